@@ -28,6 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             ".envoy.service.discovery.v3",
             "::envoy_types::pb::envoy::service::discovery::v3",
         )
+        .codec_path("crate::codec::BoundedCodec")
         .include_file("proto.rs")
         .compile_fds(files)?;
     Ok(())

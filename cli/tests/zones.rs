@@ -9,7 +9,8 @@ use std::time::Duration;
 use higuma_testkit::{FakeEnvoy, loopback, poll_until, wait_for};
 use reqwest::{Certificate, Identity};
 use serde_json::{Value, json};
-use tonic::transport::ClientTlsConfig;
+use tonic::codegen::Service as _;
+use tonic::transport::{ClientTlsConfig, Endpoint};
 
 /// A start and an election on a machine that is busy.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -140,6 +141,8 @@ impl Lab {
         let body = json!({"instance": "a", "dataplane": web(), "adminAddress": "127.0.0.1",
             "adminPort": 9901, "controlPlanes": ["127.0.0.1:5678"]});
         let mut request = client.post(format!("https://{}:5678/bootstrap", self.zone)).json(&body);
+        let now = std::time::UNIX_EPOCH.elapsed().expect("a clock");
+        request = request.header("higuma-time", now.as_millis().to_string());
         if let Some(token) = token {
             request = request.bearer_auth(token.trim());
         }
@@ -355,4 +358,53 @@ async fn nobody_takes_a_proxys_name_while_its_control_plane_is_away() {
     }
     let mut envoy = lab.stream(Some(&own), "a").await.expect("a stream");
     wait_for(&mut envoy.resources, "a listener", PATIENCE, listens).await.expect("a listener");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renewed_zone_rejects_its_old_certificates_and_tells_its_proxies() {
+    let mut lab = Lab::start(&[]).await;
+    lab.apply("type: Mesh\nname: shop\n");
+    let (pki, zone) = (lab.folder.path().join("pki"), lab.zone);
+    let read = |name: &str| std::fs::read_to_string(pki.join(name)).expect("a file");
+    let zones = format!("--zones=east={zone}");
+    let renew = |lab: &Lab| {
+        lab.ok(&["generate", "cluster-tls", "--cluster-name=prod", "--out=pki", "--renew", &zones]);
+        read("zone-east.pem") + &read("zone-east-key.pem")
+    };
+    let reaches_raft = async |identity: &str| {
+        let tls = ClientTlsConfig::new()
+            .ca_certificate(tonic::transport::Certificate::from_pem(read("ca.pem")))
+            .identity(tonic::transport::Identity::from_pem(identity, identity));
+        let endpoint = Endpoint::from_shared(format!("https://{zone}:5684")).expect("a URL");
+        let mut channel = endpoint.tls_config(tls).expect("TLS settings").connect_lazy();
+        let request = tonic::codegen::http::Request::new(tonic::body::Body::empty());
+        std::future::poll_fn(|cx| channel.poll_ready(cx)).await.is_ok()
+            && channel.call(request).await.is_ok()
+    };
+    let (unused, used) = (renew(&lab), renew(&lab));
+    let members = format!("--members=1={zone}:5684");
+    let flags = ["--node-id=1", &members, "--dataplane-auth=none"];
+    lab.run_zone("east", "zone-east", &flags);
+    lab.until_ready(zone).await;
+    assert!(reaches_raft(&unused).await && reaches_raft(&used).await);
+
+    lab.ok(&["zone", "revoke", "east"]);
+    let new = renew(&lab);
+    let serial = higuma_serve::pki::Described::of_pem(&used).expect("a certificate").serial_text();
+    let listed = async || lab.bootstrap(None).await.1["revokedCertificates"].take();
+    poll_until("the list", PATIENCE, listed, |list| *list == json!([serial]))
+        .await
+        .expect("a list");
+    assert!(!reaches_raft(&unused).await && !reaches_raft(&used).await && reaches_raft(&new).await);
+
+    // The zone remembers without the global.
+    for mut process in lab.running.drain(..) {
+        process.kill().and_then(|()| process.wait()).expect("it exits");
+    }
+    lab.run_zone("east", "zone-east", &flags);
+    lab.until_ready(zone).await;
+    let accepted = async || (reaches_raft(&used).await, reaches_raft(&new).await);
+    poll_until("only the new one", PATIENCE, accepted, |now| *now == (false, true))
+        .await
+        .expect("rejected");
 }

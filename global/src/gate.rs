@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use clap::ValueEnum;
 use higuma_kds::{CERTIFICATE, Certificate};
-use higuma_model::{ClusterName, PROXY_URI, printable};
+use higuma_model::{ClusterName, PROXY_URI, printable, zone_of_uri};
 use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::{Request, State};
 use higuma_serve::axum::http::HeaderValue;
@@ -56,7 +56,11 @@ async fn stamp(mut request: Request, next: Next) -> Response {
         return Status::permission_denied(PROXYS).into_http();
     }
     let certificate = shown.and_then(|shown| {
-        let certificate = Certificate { serial: shown.serial_text(), begins: shown.begins };
+        let zones = shown.uris.iter().filter_map(|uri| zone_of_uri(uri));
+        // Anything else is not a zone's name, and might not be valid in a header.
+        let zones = zones.filter(|zone| zone.bytes().all(|c| c.is_ascii_graphic()));
+        let zones = zones.map(str::to_owned).collect();
+        let certificate = Certificate { serial: shown.serial_text(), begins: shown.begins, zones };
         HeaderValue::try_from(certificate.to_string()).ok()
     });
     let headers = request.headers_mut();

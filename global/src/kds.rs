@@ -1,15 +1,65 @@
 //! The endpoint that zones connect to.
 
-use higuma_kds::{KEEPALIVE, KEEPALIVE_TIMEOUT};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use higuma_kds::{CERTIFICATE, CLIENT_ID, KEEPALIVE, KEEPALIVE_TIMEOUT};
+use higuma_serve::axum::body::Body;
+use higuma_serve::axum::extract::{Request, State};
+use higuma_serve::axum::http::HeaderValue;
+use higuma_serve::axum::middleware::{self, Next};
+use higuma_serve::axum::response::Response;
 use higuma_serve::{ClientAuth, HttpServer, Transport};
+use http_body_util::BodyExt as _;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 use tonic::service::Routes;
 
 use crate::gate::{self, Gate};
 
 /// Streams of one connection at a time: a zone has two, its calls beside them one each.
 const MAX_STREAMS: u32 = 64;
+
+/// Concurrent calls of one zone at one node, over all connections. A zone needs three, and as many
+/// again while those of its previous leader time out. Each call is bounded in bytes.
+pub(crate) const MAX_CALLS: usize = 8;
+
+/// Open calls by zone and certificate; each holds a reference. The certificate is part of the key
+/// so that the holder of a revoked one cannot use up the zone's share.
+#[derive(Default)]
+struct Calls(Mutex<HashMap<[Option<HeaderValue>; 2], Weak<()>>>);
+
+impl Calls {
+    fn acquire(&self, request: &Request) -> Option<Arc<()>> {
+        let caller = [CLIENT_ID, CERTIFICATE].map(|name| request.headers().get(name).cloned());
+        let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let permit = calls.get(&caller).and_then(Weak::upgrade).unwrap_or_else(|| {
+            calls.retain(|_, open| open.strong_count() > 0);
+            let first = Arc::new(());
+            calls.insert(caller, Arc::downgrade(&first));
+            first
+        });
+        (Arc::strong_count(&permit) <= MAX_CALLS).then_some(permit)
+    }
+}
+
+/// Counts a call from before its body is read until its response is dropped.
+async fn limit_calls(State(calls): State<Arc<Calls>>, request: Request, next: Next) -> Response {
+    let Some(permit) = calls.acquire(&request) else {
+        let why = format!(
+            "the zone already has {MAX_CALLS} open calls at this node: check that no other control \
+             plane uses its name"
+        );
+        return Status::resource_exhausted(why).into_http();
+    };
+    let (parts, body) = next.run(request).await.into_parts();
+    let body = body.map_err(move |error| {
+        let _held = &permit;
+        error
+    });
+    Response::from_parts(parts, Body::new(body))
+}
 
 /// Serves until `stop`; the streams' own stop is in `routes`.
 ///
@@ -22,7 +72,8 @@ pub(crate) async fn serve(
     gate: Option<Gate>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let routes = gate::before(routes.prepare().into_axum_router(), gate);
+    let limit = middleware::from_fn_with_state(Arc::<Calls>::default(), limit_calls);
+    let routes = gate::before(routes.prepare().into_axum_router().layer(limit), gate);
     let server = HttpServer::new(listener, routes)
         .max_streams(MAX_STREAMS)
         .pings(KEEPALIVE, KEEPALIVE_TIMEOUT);

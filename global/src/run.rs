@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::{Loopback, Role};
-use higuma_rest::{Api, BuiltinAuthority, Slots, members_tls, roles, router};
+use higuma_rest::{Api, BuiltinAuthority, Slots, members_tls, roles};
 use higuma_serve::mutant::keeps_little;
 use higuma_serve::{
     Metrics, Readiness, RestListeners, Tasks, Transport, diagnostics, listen, mutant, transport,
@@ -17,7 +17,6 @@ use tonic::service::Routes;
 
 use crate::contents;
 use crate::flags::RunArgs;
-use crate::gate::Gate;
 use crate::mutant::Mutant;
 use crate::zones::{self, Endpoint, ZonesCollector};
 use crate::{kds, zone_cas};
@@ -78,7 +77,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
 
     tasks.spawn("readiness", follow_leader(store.clone(), ready, tasks.token()));
     tasks.spawn("contents", contents::compare(store.clone(), metrics.clone(), tasks.token()));
-    let endpoint = serve_zones(&store, &metrics, (kds, transport, args.gate()), &mut tasks);
+    let endpoint = serve_zones(&store, &args, &metrics, (kds, transport), &mut tasks);
     let api = Api {
         store: store.clone(),
         role: Role::Global,
@@ -92,7 +91,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         mutant: mutant.and_then(Mutant::of_rest),
         slots: Slots::default(),
     };
-    let rest = rest.run(router(Arc::new(api), zones::router(endpoint)), tasks.token());
+    let rest = rest.run(zones::router(Arc::new(api), endpoint), tasks.token());
     tasks.spawn("REST and store", keep(store, rest, tasks.token()));
     tasks.run_until_signal(DRAIN).await
 }
@@ -100,22 +99,25 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
 /// Starts what serves zones.
 fn serve_zones(
     store: &Store,
+    args: &RunArgs,
     metrics: &Metrics,
-    (listener, tls, gate): (TcpListener, Option<Transport>, Option<Gate>),
+    (listener, tls): (TcpListener, Option<Transport>),
     tasks: &mut Tasks,
 ) -> Endpoint {
-    let (endpoint, routes) = follow_zones(store, metrics, tasks);
-    tasks.spawn("KDS", kds::serve(listener, routes, tls, gate, tasks.token()));
+    let (endpoint, routes) = follow_zones(store, args.state_quota, metrics, tasks);
+    tasks.spawn("KDS", kds::serve(listener, routes, tls, args.gate(), tasks.token()));
     endpoint
 }
 
 /// Starts what is done for zones, and gives what they call.
 pub(crate) fn follow_zones(
     store: &Store,
+    quota: u64,
     metrics: &Metrics,
     tasks: &mut Tasks,
 ) -> (Endpoint, Routes) {
-    let endpoint = Endpoint::new(store.clone());
+    let mut endpoint = Endpoint::new(store.clone());
+    endpoint.quota = quota;
     let collector = ZonesCollector(endpoint.clone());
     metrics.register(|registry| registry.register_collector(Box::new(collector)));
     let insights = zones::keep_insights(endpoint.clone(), tasks.token());

@@ -8,5 +8,5 @@ use crate::run::follow_zones;
 
 /// Starts what a node does for zones, and gives what they call.
 pub fn zones(store: &Store, tasks: &mut Tasks) -> Routes {
-    follow_zones(store, &Metrics::new(), tasks).1
+    follow_zones(store, higuma_model::DEFAULT_QUOTA_BYTES, &Metrics::new(), tasks).1
 }

@@ -22,18 +22,20 @@ mod streams;
 mod tests;
 mod verify;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use higuma_kds::batch::Batch;
+use higuma_kds::batch::{Batch, MAX_VERDICTS};
 use higuma_kds::inbox::{
     Denied, Flow, Inbox, InboxError, ZoneEvent, ZoneReport, ZoneStream, Zones,
 };
 use higuma_kds::{Hello, StreamState};
 use higuma_model::spec::Zone;
 use higuma_model::{
-    Admission, Check, ClusterId, Document, Key, Kind, Labels, Loopback, Operation, Owner,
-    Precondition, Refusal, Rejection, RequestId, Role, Snapshot, Terms, Timestamp, Transaction,
+    Admission, Check, ClusterId, DEFAULT_QUOTA_BYTES, Document, Key, Kind, Labels, Loopback,
+    Operation, Owner, Precondition, Received, Refusal, Rejection, RequestId, Resource, Role,
+    Snapshot, Terms, Timestamp, Transaction, ZoneRevocations, owned_by,
 };
 use higuma_store::{Consistency, Store, WriteError};
 use serde_json::{Map, Value};
@@ -45,7 +47,6 @@ pub(crate) use metrics::ZonesCollector;
 pub(crate) use reports::Reports;
 #[cfg(test)]
 pub(crate) use revocations::revoke;
-pub(crate) use revocations::{Revocations, key as revocations_key};
 pub(crate) use routes::router;
 use streams::Streams;
 pub(crate) use streams::{Open, with_own_cas};
@@ -59,13 +60,35 @@ pub(crate) struct Endpoint {
     pub(crate) store: Store,
     streams: Streams,
     pub(crate) reports: Reports,
+    /// `--state-quota`, in bytes.
+    pub(crate) quota: u64,
 }
 
 impl Endpoint {
     pub(crate) fn new(store: Store) -> Self {
         let streams = Streams::new(store.node());
         let reports = Reports::new(store.clone(), streams.clone());
-        Self { store, streams, reports }
+        Self { store, streams, reports, quota: DEFAULT_QUOTA_BYTES }
+    }
+
+    /// Rejects a batch that grows a zone's resources beyond half of the quota.
+    fn check_share(&self, zone: &str, batch: &Received) -> Result<(), InboxError> {
+        let (state, share) = (self.store.snapshot(), self.quota / 2);
+        let size = |resource: &Resource| resource.size() as u64;
+        let added: u64 = batch.upserts.iter().map(size).sum();
+        if state.bytes() + added <= share {
+            return Ok(());
+        }
+        let keys = batch.upserts.iter().map(|resource| &resource.key).chain(&batch.removed);
+        let replaced = BTreeSet::from_iter(keys).into_iter().filter_map(|key| state.get(key));
+        let growth = added.saturating_sub(replaced.map(|resource| size(resource)).sum());
+        if growth == 0 || owned_by(&state, zone).map(size).sum::<u64>() + growth <= share {
+            return Ok(());
+        }
+        Err(InboxError::Refused(format!(
+            "zone {zone} would store more than {share} bytes at the global, half of its \
+             --state-quota: remove proxies from the zone, or raise the quota"
+        )))
     }
 
     /// The streams of zones that are open at this node, as they change.
@@ -129,12 +152,9 @@ enum Uncreated {
 impl Inbox for Endpoint {
     async fn apply(&self, batch: Batch) -> Result<(), InboxError> {
         let zone = batch.zone().clone();
-        let Some((received, refused)) = batch.into_received() else {
-            let why = "a zone of Kuma gives its resources no versions; following one is not in \
-                       this version of Higuma";
-            return Err(InboxError::Refused(why.to_owned()));
-        };
-        for verdict in &refused {
+        let (received, refused) = batch.into_received();
+        self.check_share(&zone, &received)?;
+        for verdict in refused.iter().take(MAX_VERDICTS) {
             let (kind, name, reason) = (&verdict.r#type, &verdict.name, &verdict.reason);
             tracing::warn!(%zone, kind, name, reason, "the zone sent what can't be used");
         }
@@ -211,8 +231,11 @@ impl Zones for Endpoint {
     fn may_stay(&self, hello: &Hello, state: &Snapshot) -> Result<(), Denied> {
         let zone = &hello.zone;
         let denied = |why: String| Denied { zone: zone.clone(), why };
+        // Where zones need not prove their name, a certificate may be presented under another one.
         if let Some(certificate) = &hello.certificate
-            && Revocations::of(state, zone).include(certificate)
+            && certificate.zones.iter().map(String::as_str).chain([&**zone]).any(|zone| {
+                ZoneRevocations::of(state, zone).covers(&certificate.serial, certificate.begins)
+            })
         {
             return Err(denied(format!(
                 "its certificate, with serial number {}, is revoked: make a new one, with \
@@ -236,7 +259,6 @@ impl Zones for Endpoint {
                 flow = ?event.flow,
                 stream,
                 program = hello.version,
-                commits = hello.commits,
                 position = hello.position.map(|position| position.version),
                 certificate = hello.certificate.as_ref().map(|shown| &shown.serial),
                 "stream opened"
@@ -302,6 +324,18 @@ pub(crate) fn as_seen(state: &Snapshot, key: &Key) -> Check {
         Some(stored) => Check::Unchanged { key: key.clone(), modified_at: stored.modified_at },
         None => Check::Absent(key.clone()),
     }
+}
+
+/// A transaction that applies only if the resources it puts or deletes are unchanged since `state`.
+pub(crate) fn compare_and_swap(state: &Snapshot, operations: Vec<Operation>) -> Transaction {
+    let checks = operations.iter().filter_map(|operation| match operation {
+        Operation::Put(draft) => Some(as_seen(state, &draft.key)),
+        Operation::Delete(key) => Some(as_seen(state, key)),
+        _ => None,
+    });
+    let ((id, at), checks) = (request_id(state), checks.collect());
+    let (writer, demands, terms) = (Owner::Global, Vec::new(), Terms::default());
+    Transaction { id, at, writer, demands, checks, operations, terms }
 }
 
 pub(crate) fn request_id(snapshot: &Snapshot) -> (RequestId, Timestamp) {

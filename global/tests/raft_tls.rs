@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use higuma_model::{
     Audience, ClusterName, Draft, Key, Operation, Owner, RequestId, Spec, Timestamp, Transaction,
+    ZoneRevocations,
 };
 use higuma_rest::members_tls;
-use higuma_serve::pki::{Authority, Issued, Subject, write_certificate, write_key};
+use higuma_serve::pki::{Authority, Described, Issued, Subject, write_certificate, write_key};
 use higuma_serve::{Transport, TransportPaths};
 use higuma_store::{Cluster, MemberNames, Options, SecretsKeys, Store, Timers, WriteError};
 use higuma_testkit::{loopback, poll_until};
@@ -363,4 +364,35 @@ async fn a_node_with_anothers_certificate_takes_no_part() {
     lab.restart(3, Some(name())).await;
     lab.all_well().await;
     lab.stop.cancel();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_zone_certificate_loses_its_open_connections_until_it_is_replaced() {
+    let ca = Authority::generate("ca", DAY).unwrap();
+    let certificates = [(); 4].map(|()| issue(&ca, &[name().zone_uri("east")]));
+    let lab = Lab::open(&ca, |id| certificates[id as usize].clone(), None).await;
+    let leader = lab.leader().await;
+    lab.all_well().await;
+    let revoked = leader % 3 + 1;
+    let client = &lab.transports[&revoked];
+    lab.shown(leader, client).await.unwrap();
+    lab.write(revoked).await;
+
+    let serial = Described::of(&client.certificate()).unwrap().serial_text();
+    let list = ZoneRevocations { serials: [(serial, 0)].into(), ..ZoneRevocations::default() };
+    let revoke = Transaction { operations: vec![Operation::Put(list.draft("east"))], ..put(0, "") };
+    let write = async || lab.stores[&leader].write(&revoke).await;
+    let version =
+        poll_until("the revocation", PATIENCE, write, Result::is_ok).await.unwrap().unwrap();
+    lab.write(leader).await;
+    assert!(lab.shown(leader, client).await.is_err(), "a new connection");
+    for (from, to) in [(leader, revoked), (revoked, leader)] {
+        let members = lab.stores[&from].cluster().await.members;
+        assert!(members[to as usize - 1].state.is_err(), "node {from} still reaches node {to}");
+    }
+    assert!(lab.stores[&revoked].snapshot().version() <= version, "it received a later entry");
+
+    lab.put_own(revoked, &certificates[0]);
+    lab.all_well().await;
+    lab.write(revoked).await;
 }

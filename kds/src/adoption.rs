@@ -55,7 +55,7 @@ impl Offer {
     /// From the batch of a receiver that was `looking`; none for a zone that has followed nothing,
     /// which takes the first global without being asked. `keeps`: see the module.
     pub(crate) fn new(batch: Batch, local: &Snapshot, keeps: bool) -> Option<Self> {
-        let (position, replaces) = (batch.position?, local.upstream()?);
+        let (position, replaces) = (batch.position, local.upstream()?);
         let mut offer = Self {
             position,
             replaces,
@@ -110,7 +110,7 @@ impl Offer {
     pub(crate) fn batch(&self, zone: Arc<str>) -> Batch {
         Batch {
             direction: Direction::ToZone(zone),
-            position: Some(self.position),
+            position: self.position,
             from: None,
             replaces: Some(self.replaces),
             upserts: self.upserts.clone(),

@@ -33,9 +33,8 @@ pub const MAX_VERDICTS: usize = 256;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Batch {
     pub direction: Direction,
-    /// Where the receiver stands once this is written; absent from a Kuma peer, which has no
-    /// versions.
-    pub position: Option<Position>,
+    /// Where the receiver stands once this is written.
+    pub position: Position,
     /// The version that was written here when the batch came; absent where nothing was. The
     /// stream's own position may be above it by marks. A store that stands above writes the batch
     /// all the same (it holds last values), one below has lost something and must not.
@@ -44,7 +43,7 @@ pub struct Batch {
     /// one followed so far: the batch is written in its place, whatever history it is of, and only
     /// there. Of a batch that leads nowhere it is the same position.
     pub replaces: Option<Position>,
-    /// `modified_at` is 0 until it is written here; a Kuma peer's have no `version` either.
+    /// `modified_at` is 0 until it is written here.
     pub upserts: Vec<Resource>,
     /// Explicit: absence from a list is already turned into removals, and never for a kind of
     /// which the list is empty.
@@ -54,15 +53,15 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// The operation that writes it, and what was refused; none from a Kuma peer.
-    pub fn into_received(self) -> Option<(Received, Vec<Verdict>)> {
+    /// The operation that writes it, and what was refused.
+    pub fn into_received(self) -> (Received, Vec<Verdict>) {
         let zone = match self.direction {
             Direction::ToZone(_) => None,
             Direction::ToGlobal(zone) => Some(zone),
         };
-        let (position, builds_on) = (self.position?, self.from);
+        let (position, builds_on) = (self.position, self.from);
         let (upserts, removed) = (self.upserts, self.removed);
-        Some((Received { zone, position, builds_on, upserts, removed }, self.refused))
+        (Received { zone, position, builds_on, upserts, removed }, self.refused)
     }
 
     /// Both as one, of a list that comes in parts: what a part lacks is gone only where no later one

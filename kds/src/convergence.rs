@@ -257,7 +257,7 @@ impl World {
                     assert_eq!(batch.refused, [], "nothing here is refused");
                     let before = self.durable();
                     self.local = write(&self.local, &batch);
-                    let position = batch.position.unwrap();
+                    let position = batch.position;
                     let leads_on = |before: Position| match batch.replaces {
                         Some(_) => before.version <= position.version,
                         None => before.version < position.version,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use higuma_model::{ClusterId, Kind};
+use higuma_model::{ClusterId, Kind, ZoneRevocations};
 use tonic::Status;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
@@ -20,6 +20,8 @@ const FEATURES: &str = "features";
 const ZONE_CAS: &str = "higuma-zone-cas";
 const COMMIT: &str = "higuma-commit";
 const RESUME: &str = "higuma-resume";
+/// The zone's revoked certificates: `BEFORE,SERIAL,SERIAL,...`.
+const REVOKED: &str = "higuma-revoked";
 const STORE: &str = "higuma-store";
 const FOLLOWED: &str = "higuma-followed";
 const KDS_VERSION: &str = "kds-version";
@@ -32,8 +34,6 @@ const MAX_ZONE_BYTES: usize = 63;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
     pub zone: Arc<str>,
-    /// Whether the peer is Higuma's: commits and resume.
-    pub commits: bool,
     /// Where it stands: for what comes down, in the global's history, absent where it has followed
     /// none; for what goes up, in its own store's.
     pub position: Option<Position>,
@@ -49,25 +49,29 @@ pub struct Hello {
     pub certificate: Option<Certificate>,
 }
 
-/// What tells a zone's certificate from others: as text `SERIAL/BEGINS`.
+/// What tells a zone's certificate from others: as text `SERIAL/BEGINS/ZONE/...`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
     /// In hexadecimal.
     pub serial: String,
     /// From when on it is valid, in Unix seconds.
     pub begins: i64,
+    /// The zones that its URIs name.
+    pub zones: Vec<String>,
 }
 
 impl fmt::Display for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.serial, self.begins)
+        write!(f, "{}/{}", self.serial, self.begins)?;
+        self.zones.iter().try_for_each(|zone| write!(f, "/{zone}"))
     }
 }
 
 impl Certificate {
     fn parse(text: &str) -> Option<Self> {
-        let (serial, begins) = text.split_once('/')?;
-        Some(Self { serial: serial.to_owned(), begins: begins.parse().ok()? })
+        let mut parts = text.split('/').map(str::to_owned);
+        let (serial, begins) = (parts.next()?, parts.next()?.parse().ok()?);
+        Some(Self { serial, begins, zones: parts.collect() })
     }
 }
 
@@ -98,7 +102,7 @@ impl Hello {
                  and '-'"
             )));
         }
-        let (commits, position) = peer(metadata)?;
+        let position = peer(metadata)?;
         let store = match text(metadata, STORE) {
             None => None,
             Some(id) => Some(parse_cluster(id).ok_or_else(|| {
@@ -112,7 +116,7 @@ impl Hello {
         let own_cas = has_feature(metadata, ZONE_CAS);
         let certificate = text(metadata, CERTIFICATE).and_then(Certificate::parse);
         let zone = zone.into();
-        Ok(Self { zone, commits, position, store, followed, version, own_cas, certificate })
+        Ok(Self { zone, position, store, followed, version, own_cas, certificate })
     }
 
     pub(crate) fn write(
@@ -147,16 +151,40 @@ pub(crate) fn agree(position: Option<Position>, metadata: &mut MetadataMap) {
     }
 }
 
-/// Whether the peer is Higuma's, and where it stands.
-pub(crate) fn peer(metadata: &MetadataMap) -> Result<(bool, Option<Position>), Status> {
-    let commits = has_feature(metadata, COMMIT);
+/// Tells a zone which of its certificates are revoked, if any.
+pub(crate) fn write_revocations(revoked: &ZoneRevocations, metadata: &mut MetadataMap) {
+    if *revoked != ZoneRevocations::default() {
+        let serials: String = revoked.serials.keys().map(|serial| format!(",{serial}")).collect();
+        metadata.insert(REVOKED, ascii(&format!("{}{serials}", revoked.before)));
+    }
+}
+
+/// Reads what [`write_revocations`] wrote.
+pub(crate) fn read_revocations(metadata: &MetadataMap) -> Result<Option<ZoneRevocations>, Status> {
+    let Some(text) = text(metadata, REVOKED) else { return Ok(None) };
+    let mut parts = text.split(',');
+    let before = parts.next().and_then(|before| before.parse().ok());
+    let before =
+        before.ok_or_else(|| Status::invalid_argument(format!("malformed metadata {REVOKED}")))?;
+    let serials = parts.map(|serial| (serial.to_owned(), before)).collect();
+    Ok(Some(ZoneRevocations { times: 0, before, serials }))
+}
+
+/// The peer's position. Fails unless the peer is a Higuma control plane.
+pub(crate) fn peer(metadata: &MetadataMap) -> Result<Option<Position>, Status> {
+    if !has_feature(metadata, COMMIT) {
+        return Err(Status::failed_precondition(format!(
+            "the peer does not support {COMMIT}: Kuma and Higuma control planes cannot be \
+             connected. To migrate, see \"Moving a running mesh\" in docs/from-kuma.md"
+        )));
+    }
     let position = match text(metadata, RESUME) {
         None => None,
         Some(resume) => Some(parse_resume(resume).ok_or_else(|| {
             Status::invalid_argument(format!("metadata {RESUME} must be cluster/epoch/version"))
         })?),
     };
-    Ok((commits, position))
+    Ok(position)
 }
 
 fn has_feature(metadata: &MetadataMap, feature: &str) -> bool {
@@ -183,9 +211,13 @@ mod tests {
             let mut metadata = MetadataMap::new();
             Hello::write("west", Some(ClusterId(7)), position, &mut metadata);
             let hello = Hello::read(&metadata).unwrap();
-            assert_eq!((&*hello.zone, hello.commits, hello.position), ("west", true, position));
+            assert_eq!((&*hello.zone, hello.position), ("west", position));
             assert!(hello.own_cas && hello.certificate.is_none());
-            let shown = Certificate { serial: "0a".to_owned(), begins: 1_766_000_000 };
+            let shown = Certificate {
+                serial: "0a".to_owned(),
+                begins: 1_766_000_000,
+                zones: vec!["west".to_owned()],
+            };
             metadata.insert(CERTIFICATE, ascii(&shown.to_string()));
             assert_eq!(Hello::read(&metadata).unwrap().certificate, Some(shown));
             assert_eq!((hello.store, hello.followed), (Some(ClusterId(7)), None));
@@ -197,14 +229,14 @@ mod tests {
     }
 
     #[test]
-    fn kumas_zones_have_no_commits() {
+    fn revocations_round_trip() {
         let mut metadata = MetadataMap::new();
-        metadata.insert(CLIENT_ID, ascii("west"));
-        metadata.append(FEATURES, ascii("zone-ping-health"));
-        metadata.append(FEATURES, ascii("hash-suffix"));
-        let hello = Hello::read(&metadata).unwrap();
-        assert_eq!((hello.commits, hello.position, hello.store), (false, None, None));
-        assert!(!hello.own_cas, "they need the meshes' keys");
+        write_revocations(&ZoneRevocations::default(), &mut metadata);
+        assert_eq!(read_revocations(&metadata).unwrap(), None);
+        let serials = [("0a".to_owned(), 7), ("0b".to_owned(), 7)].into();
+        let revoked = ZoneRevocations { times: 0, before: 7, serials };
+        write_revocations(&revoked, &mut metadata);
+        assert_eq!(read_revocations(&metadata).unwrap(), Some(revoked));
     }
 
     #[test]

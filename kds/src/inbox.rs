@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use higuma_model::{Resource, Snapshot};
+use higuma_model::{Resource, Snapshot, ZoneRevocations};
 
 use tokio::sync::Notify;
 
@@ -45,6 +45,10 @@ pub trait ZoneEnd: Inbox {
     /// Writes, as this zone's own, what the global has of it and this store has not. Nobody serves it now:
     /// all of it is offline. It is asked again where it fails.
     async fn take_back(&self, owned: Vec<Resource>) -> Result<(), InboxError>;
+
+    /// Durably adds to the zone's revoked certificates. Called when a stream opens and before any
+    /// batch of it is applied, so that the holder of a revoked certificate never sees that batch.
+    async fn revoke(&self, revoked: ZoneRevocations) -> Result<(), InboxError>;
 }
 
 /// What a global knows of its zones.

@@ -2,7 +2,7 @@
 //!
 //! Kuma's wire (delta discovery messages around `KumaResource`, one wildcard subscription a type),
 //! and on it what Higuma adds: batches that become visible at once, resume from a version, fencing.
-//! The cores ([`Sender`], [`Receiver`] and their plain forms for Kuma's own control planes) do no
+//! The cores ([`Sender`] and [`Receiver`]) do no
 //! IO; [`server`] and [`client`] drive them over tonic. Nothing here writes a store: batches go to
 //! an [`Inbox`](inbox::Inbox).
 //!
@@ -14,11 +14,11 @@
 mod adoption;
 pub mod batch;
 mod client;
+mod codec;
 mod hello;
 pub mod inbox;
 mod messages;
 mod mutant;
-pub mod plain;
 mod receiver;
 mod sender;
 mod server;

@@ -8,7 +8,6 @@ mod refused;
 mod store;
 mod tls;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use higuma_model::{Audience, ClusterId, Kind, Owner, Snapshot};
@@ -155,7 +154,7 @@ async fn both_ways_converge_and_move_on_to_another_node() {
         match event.what {
             ZoneStream::Opened(hello) => {
                 opened += 1;
-                assert!(hello.commits && *event.zone == *"west");
+                assert_eq!((&*hello.zone, &*event.zone), ("west", "west"));
             }
             ZoneStream::State(StreamState::Applied(version)) => {
                 assert!(version >= applied, "the zone goes back from {applied} to {version}");
@@ -288,67 +287,21 @@ fn kuma_call<T>(message: T) -> tonic::Request<T> {
     call
 }
 
-async fn kuma_zone(node: &Node) -> Channel {
+async fn connect(node: &Node) -> Channel {
     Channel::from_shared(format!("http://{}", node.address)).unwrap().connect().await.unwrap()
 }
 
 #[tokio::test]
-async fn a_kuma_zone_is_served_its_lists() {
-    let (global, _) = Store::new(global().now());
+async fn a_kuma_zone_is_rejected_before_anything_is_sent() {
+    let (global, mut events) = Store::new(global().now());
     let node = Node::serve(&global, ANY).await;
-    let channel = kuma_zone(&node).await;
-    let mut sync =
-        super::proto::kuma::mesh::v1alpha1::kds_sync_service_client::KdsSyncServiceClient::new(
-            channel,
-        );
-    let (requests, queue) = mpsc::channel::<Request>(16);
-    for type_url in ["Mesh", "TrafficPermission", "MeshRetry"] {
-        requests.send(messages::subscription(&to_west(), type_url)).await.unwrap();
+    let mut sync = kuma::kds_sync_service_client::KdsSyncServiceClient::new(connect(&node).await);
+    let subscribe = futures::stream::iter([messages::subscription(&to_west(), "Mesh")]);
+    let down = sync.global_to_zone_sync(kuma_call(subscribe)).await.unwrap_err();
+    let up = sync.zone_to_global_sync(kuma_call(futures::stream::empty())).await.unwrap_err();
+    for status in [down, up] {
+        assert_eq!(status.code(), tonic::Code::FailedPrecondition);
+        assert!(status.message().contains("docs/from-kuma.md"), "{status}");
     }
-    let answer = sync.global_to_zone_sync(kuma_call(ReceiverStream::new(queue))).await.unwrap();
-    assert!(answer.metadata().get("higuma-resume").is_none(), "{:?}", answer.metadata());
-    let mut responses = answer.into_inner();
-    let mut sizes = HashMap::new();
-    for _ in 0..3 {
-        let response = responses.message().await.unwrap().unwrap();
-        sizes.insert(response.type_url.clone(), response.resources.len());
-        assert_eq!(response.control_plane.as_ref().unwrap().identifier, "global");
-        let ack = messages::ack(&to_west(), &response.type_url, &response.nonce);
-        requests.send(ack).await.unwrap();
-    }
-    let expected = [("Mesh", 1), ("TrafficPermission", 1), ("MeshRetry", 0)];
-    assert_eq!(sizes, expected.map(|(name, size)| (name.to_owned(), size)).into());
-
-    global.put(Kind::TrafficPermission, "b", Owner::Global, Audience::AllZones);
-    let change = responses.message().await.unwrap().unwrap();
-    assert_eq!((change.type_url.as_str(), change.resources.len()), ("TrafficPermission", 1));
-    assert!(change.resources[0].name.starts_with("b-"), "{}", change.resources[0].name);
-}
-
-#[tokio::test]
-async fn a_kuma_zones_own_resources_are_taken() {
-    let (global, _) = Store::new(global().now());
-    let node = Node::serve(&global, ANY).await;
-    let channel = kuma_zone(&node).await;
-    let mut sync = kuma::kds_sync_service_client::KdsSyncServiceClient::new(channel.clone());
-    let (responses, queue) = mpsc::channel::<Response>(16);
-    let call = kuma_call(ReceiverStream::new(queue));
-    let mut requests = sync.zone_to_global_sync(call).await.unwrap().into_inner();
-    let mut sender = crate::plain::PlainSender::new(up(), zone().now());
-    for _ in up().kinds() {
-        let request = requests.message().await.unwrap().unwrap();
-        assert_eq!(request.node.as_ref().unwrap().id, "west");
-        sender.receive(&request).unwrap();
-    }
-    for response in sender.advance() {
-        responses.send(response).await.unwrap();
-    }
-    global.until("the zone's dataplane", |s| copy(&up(), s) == view(&up(), &zone().now())).await;
-
-    let mut services = kuma::global_kds_service_client::GlobalKdsServiceClient::new(channel);
-    let health = services.health_check(kuma_call(kuma::ZoneHealthCheckRequest {})).await.unwrap();
-    assert!(health.into_inner().interval.unwrap().seconds > 0);
-    let (_keep, queue) = mpsc::channel::<kuma::StatsResponse>(1);
-    let tunnel = services.stream_stats(kuma_call(ReceiverStream::new(queue))).await;
-    assert_eq!(tunnel.unwrap_err().code(), tonic::Code::Unimplemented);
+    assert!(events.try_recv().is_err(), "no stream was opened");
 }

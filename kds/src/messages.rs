@@ -9,7 +9,7 @@ use envoy_types::pb::google::protobuf::Any;
 use envoy_types::pb::google::rpc::Status;
 use prost::Message;
 
-use crate::batch::{MAX_VERDICTS, Verdict};
+use crate::batch::{MAX_REASON_CHARS, MAX_VERDICTS, Verdict};
 use crate::proto::higuma::Commit;
 use crate::wire::Direction;
 
@@ -19,6 +19,9 @@ pub(crate) const APPLIED_BUT: i32 = 3;
 
 const COMMIT: &str = "type.googleapis.com/higuma.Commit";
 const VERDICT: &str = "type.googleapis.com/higuma.Verdict";
+
+/// Five fields of the longest text that a receiver writes, in UTF-8, with their tags.
+const MAX_VERDICT_BYTES: usize = 5 * (4 * MAX_REASON_CHARS + 3);
 
 /// The wildcard of a type's one subscription.
 const EVERYTHING: &str = "*";
@@ -42,7 +45,7 @@ pub(crate) fn ack(direction: &Direction, type_url: &str, nonce: &str) -> Request
     }
 }
 
-/// A NACK. Kuma's peers expect the subscription again, and read only the message.
+/// A NACK. It repeats the subscription.
 pub(crate) fn nack(ack: Request, code: i32, message: String, verdicts: &[Verdict]) -> Request {
     let detail =
         |verdict: &Verdict| Any { type_url: VERDICT.to_owned(), value: verdict.encode_to_vec() };
@@ -64,7 +67,7 @@ pub(crate) fn summary(verdicts: &[Verdict]) -> String {
 pub(crate) fn verdicts_of(status: &Status) -> Vec<Verdict> {
     let details = status.details.iter().take(MAX_VERDICTS);
     details
-        .filter(|any| any.type_url == VERDICT)
+        .filter(|any| any.type_url == VERDICT && any.value.len() <= MAX_VERDICT_BYTES)
         .filter_map(|any| Verdict::decode(&*any.value).ok())
         .collect()
 }

@@ -258,7 +258,7 @@ impl Receiver {
         self.pending = Some(Pending { nonce, position: at, refused: refused.clone() });
         Ok(vec![Action::Apply(Batch {
             direction: self.direction.clone(),
-            position: Some(at),
+            position: at,
             from: self.written(local),
             replaces: self.replaced(local, at),
             upserts,

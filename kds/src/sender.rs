@@ -22,7 +22,9 @@ use std::sync::Arc;
 use higuma_model::{Kind, Snapshot};
 use prost::Message;
 
-use crate::batch::{MAX_BATCH_BYTES, Position, Verdict, epoch_at, position_at, position_of};
+use crate::batch::{
+    MAX_BATCH_BYTES, MAX_VERDICTS, Position, Verdict, epoch_at, position_at, position_of,
+};
 use crate::messages::{self, FENCED, Request, Response};
 use crate::proto::higuma::Commit;
 use crate::proto::higuma::commit::{ResumeMode, Step};
@@ -168,7 +170,7 @@ impl Sender {
             self.kinds.insert(kind);
         }
         if matches!(self.phase, Phase::Deciding | Phase::Opening { .. }) {
-            self.inventory.add(kind, &request.initial_resource_versions);
+            self.inventory.add(kind, &request.initial_resource_versions)?;
         }
         Ok(())
     }
@@ -213,6 +215,7 @@ impl Sender {
             Phase::InFlight { then, .. } => {
                 let refused = request.error_detail.as_ref().map(messages::verdicts_of);
                 self.verdicts.extend(refused.unwrap_or_default());
+                self.verdicts.truncate(MAX_VERDICTS);
                 self.phase = *then;
                 Ok(())
             }

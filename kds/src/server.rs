@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::stream::BoxStream;
-use higuma_model::Snapshot;
+use higuma_model::{Snapshot, ZoneRevocations};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding;
@@ -25,7 +25,6 @@ use crate::inbox::{Flow, InboxError, ZoneEvent, ZoneStream, Zones};
 use crate::messages;
 use crate::proto::higuma::kds::v1::owned_server::OwnedServer;
 use crate::proto::higuma::kds::v1::report_server::ReportServer;
-use crate::proto::kuma::mesh::v1alpha1::global_kds_service_server::GlobalKdsServiceServer;
 use crate::proto::kuma::mesh::v1alpha1::kds_sync_service_server::{
     KdsSyncService, KdsSyncServiceServer,
 };
@@ -33,6 +32,9 @@ use complaints::Complaints;
 
 /// Bytes of one message, either way; Kuma's bound.
 pub const MAX_MESSAGE_BYTES: usize = 10 << 20;
+
+/// Bytes of a unary request. The largest is a report, which the global keeps for each zone.
+const MAX_UNARY_BYTES: usize = 1 << 20;
 
 /// How often either end asks whether the other lives, and how long it waits for the answer: a
 /// dead node is noticed in at most their sum.
@@ -60,6 +62,7 @@ pub fn server(
     let (streams, complaints) = (Arc::default(), Complaints::default());
     let owned = services::OwnedResources { snapshots: snapshots.clone(), zones: zones.clone() };
     let owned = OwnedServer::new(owned)
+        .max_decoding_message_size(MAX_UNARY_BYTES)
         .send_compressed(CompressionEncoding::Gzip)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let global = Global { snapshots, zones, stop, streams, complaints };
@@ -68,10 +71,10 @@ pub fn server(
         .send_compressed(CompressionEncoding::Gzip)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    let kds = GlobalKdsServiceServer::new(services::ZoneServices)
+    let report = ReportServer::new(reports)
+        .max_decoding_message_size(MAX_UNARY_BYTES)
         .accept_compressed(CompressionEncoding::Gzip);
-    let report = ReportServer::new(reports).accept_compressed(CompressionEncoding::Gzip);
-    Routes::new(sync).add_service(kds).add_service(report).add_service(owned)
+    Routes::new(sync).add_service(report).add_service(owned)
 }
 
 /// Sets what KDS needs of the connection on a gRPC server.
@@ -92,10 +95,13 @@ impl KdsSyncService for Global {
     ) -> Result<Response<Self::GlobalToZoneSyncStream>, Status> {
         let hello = self.admitted(Flow::ToZone, &request).await?;
         let own = crate::batch::position_of(&self.snapshots.borrow());
-        let commits = hello.commits;
         let presence = self.presence(hello.clone(), Flow::ToZone);
-        let stream = down::stream(self.clone(), hello, presence, request.into_inner());
-        Ok(answer(stream, commits, Some(own)))
+        let revoked = ZoneRevocations::of(&self.snapshots.borrow(), &hello.zone);
+        let stream =
+            down::stream(self.clone(), hello, revoked.times, presence, request.into_inner());
+        let mut response = answer(stream, Some(own));
+        hello::write_revocations(&revoked, response.metadata_mut());
+        Ok(response)
     }
 
     async fn zone_to_global_sync(
@@ -104,10 +110,9 @@ impl KdsSyncService for Global {
     ) -> Result<Response<Self::ZoneToGlobalSyncStream>, Status> {
         let hello = self.admitted(Flow::ToGlobal, &request).await?;
         let cursor = self.snapshots.borrow().cursor(&hello.zone);
-        let commits = hello.commits;
         let presence = self.presence(hello.clone(), Flow::ToGlobal);
         let stream = up::stream(self.clone(), hello, cursor, presence, request.into_inner());
-        Ok(answer(stream, commits, cursor))
+        Ok(answer(stream, cursor))
     }
 }
 
@@ -155,11 +160,9 @@ impl Drop for Presence {
 }
 
 /// Response headers go out at once: a Higuma zone waits for them before it says anything.
-fn answer<S>(stream: S, commits: bool, own: Option<crate::batch::Position>) -> Response<S> {
+fn answer<S>(stream: S, own: Option<crate::batch::Position>) -> Response<S> {
     let mut response = Response::new(stream);
-    if commits {
-        hello::agree(own, response.metadata_mut());
-    }
+    hello::agree(own, response.metadata_mut());
     response
 }
 

@@ -194,10 +194,9 @@ pub(crate) fn write(local: &Snapshot, batch: &Batch) -> Snapshot {
         assert_eq!(written, Some(replaces), "it replaces what is not here");
     }
     assert!(batch.from.unwrap_or(0) <= stands, "it builds on {:?}, {stands} is here", batch.from);
-    match (&batch.direction, batch.position) {
-        (_, None) => {}
-        (Direction::ToZone(_), Some(position)) => state.set_upstream(position, at),
-        (Direction::ToGlobal(zone), Some(position)) => state.set_cursor(zone.clone(), position, at),
+    match &batch.direction {
+        Direction::ToZone(_) => state.set_upstream(batch.position, at),
+        Direction::ToGlobal(zone) => state.set_cursor(zone.clone(), batch.position, at),
     }
     state
 }

@@ -22,6 +22,7 @@ mod names;
 mod origin;
 mod printable;
 pub mod resource;
+mod revocation;
 mod schema;
 mod snapshot;
 pub mod spec;
@@ -57,6 +58,7 @@ pub use resource::{
     Audience, Encrypted, KindSpec, Labels, Owner, Resource, SecretBytes, SecretsKeyId, Spec,
     Timestamp, UnreadableSpec,
 };
+pub use revocation::{ZoneRevocations, zone_of_uri};
 pub use schema::{Canonical, Source, canonical_spec, canonicalise};
 pub use snapshot::{
     BelowHorizon, Changes, ClusterId, Contents, Encryption, Epoch, Keyed, MAX_PREDECESSORS,

@@ -39,7 +39,7 @@ use crate::replica::fanout::Fanout;
 use crate::replica::live::Live;
 use crate::replica::metrics::XdsMetrics;
 use crate::replica::others::{Replicas, Told};
-use crate::replica::{ads, bootstrap, hosts, names, registrar};
+use crate::replica::{ads, bootstrap, hosts, names, registrar, revoked};
 use crate::start::{self, Start, TOO_EARLY};
 use crate::view::{self, Followers, View};
 use crate::zone::{Zone, random};
@@ -117,6 +117,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     let api = api(&zone, following, &args, roles);
     tasks.spawn("REST", rest.run(api, tasks.token()));
     begin(&zone, &ready);
+    tasks.spawn("certificates", revoked::record_certificates(zone.clone(), transport.clone()));
     let global = Global {
         nodes: args.global.clone(),
         transport: Some(transport),

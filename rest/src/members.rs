@@ -11,10 +11,10 @@ use higuma_store::{MemberNames, NodeId, PING_INTERVAL, PING_TIMEOUT, Serve, Tls}
 /// Mutual TLS between members, whose certificates carry `names` where there are any.
 pub fn members_tls(transport: &Transport, names: Option<MemberNames>) -> Tls {
     let (client, server) = (transport.grpc_client(), transport.grpc_server(ClientAuth::Required));
-    let serve: Serve = Box::new(|listener, routes, stop| {
+    let serve: Serve = Box::new(|listener, routes, revocation, stop| {
         let router = routes.prepare().into_axum_router().layer(map_request(show_certificate));
         let served = HttpServer::new(listener, router)
-            .tls(server)
+            .tls_with_revocation(server, revocation)
             .pings(PING_INTERVAL, PING_TIMEOUT)
             .run(stop);
         let served = async {

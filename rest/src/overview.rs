@@ -146,9 +146,9 @@ fn with_applications(mut state: State, proxy: &Resource) -> State {
     state
 }
 
-/// Which meshes' own keys a zone has, if it could do without them. One that shares them on purpose is not told of.
+/// Which meshes' own keys a zone has, if it could do without them.
 fn with_mesh_keys(mut state: State, snapshot: &Snapshot, zone: &str) -> State {
-    if snapshot.cluster_version() < ClusterVersion::ZONE_CAS || snapshot.zone(zone).shared_ca {
+    if snapshot.cluster_version() < ClusterVersion::ZONE_CAS {
         return state;
     }
     let has_key = |mesh: &&Arc<Resource>| {

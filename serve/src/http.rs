@@ -3,6 +3,7 @@
 
 mod answer;
 mod connection;
+mod tls;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,10 +13,11 @@ use axum::Router;
 use rustls::ServerConfig;
 use rustls_pki_types::CertificateDer;
 use tokio::net::TcpListener;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use self::connection::Connection;
+pub use self::tls::RevocationCheck;
+use self::tls::Tls;
 use crate::connections::Connections;
 use crate::descriptors;
 
@@ -87,7 +89,7 @@ pub fn most_connections() -> usize {
 pub struct HttpServer {
     listener: TcpListener,
     router: Router,
-    tls: Option<TlsAcceptor>,
+    tls: Option<Tls>,
     max_connections: usize,
     limits: Limits,
 }
@@ -102,7 +104,18 @@ impl HttpServer {
     /// TLS, with a configuration of [`crate::Transport::rustls_server`].
     #[must_use]
     pub fn tls(mut self, config: Arc<ServerConfig>) -> Self {
-        self.tls = Some(TlsAcceptor::from(config));
+        self.tls = Some(Tls { acceptor: config.into(), revocation: None });
+        self
+    }
+
+    /// Like [`tls`](Self::tls), but also closes connections whose client certificate is revoked.
+    #[must_use]
+    pub fn tls_with_revocation(
+        mut self,
+        config: Arc<ServerConfig>,
+        check: RevocationCheck,
+    ) -> Self {
+        self.tls = Some(Tls { acceptor: config.into(), revocation: Some(check) });
         self
     }
 

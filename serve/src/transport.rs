@@ -165,6 +165,11 @@ impl Transport {
         Ok(Self { current: Arc::new(current) })
     }
 
+    /// The certificate that this process currently presents (DER).
+    pub fn certificate(&self) -> rustls_pki_types::CertificateDer<'static> {
+        self.current.now().certified.cert[0].clone()
+    }
+
     /// The URIs that the own certificate carries.
     pub fn uris(&self) -> Vec<String> {
         self.current.now().uris.clone()

@@ -35,7 +35,7 @@ pub use latency::LatencyCounts;
 pub use machine::preview;
 pub use metrics::StoreCollector;
 pub use open::OpenError;
-pub use options::{MemberNames, Mutant, NodeId, Options, Serve, Timers, Tls};
+pub use options::{MemberNames, Mutant, NodeId, Options, RevocationCheck, Serve, Timers, Tls};
 pub use raft::log_counters::LogCounts;
 pub use raft::log_storage::OpenLogError;
 pub use raft::network::{PING_INTERVAL, PING_TIMEOUT};

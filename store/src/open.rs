@@ -117,10 +117,7 @@ impl Store {
             node,
             members: options.members.clone(),
             listens: options.listener.is_some(),
-            tls: options
-                .tls
-                .as_ref()
-                .map(|tls| LinksTls { config: tls.client.clone(), names: tls.names.clone() }),
+            tls: options.tls.as_ref().map(LinksTls::new),
         };
         let founding = Arc::new(Founding::new(folder.clone(), node, known));
         let running = Arc::new(OnceLock::new());
@@ -135,7 +132,8 @@ impl Store {
         };
         match options.listener.take() {
             Some(listener) => {
-                endpoint::serve(&mut tasks, listener, options.tls.take(), service, stop.clone());
+                let tls = options.tls.take().map(|tls| (tls, links.revocations()));
+                endpoint::serve(&mut tasks, listener, tls, service, stop.clone());
             }
             None if options.members.len() == 1 => {}
             None if host::is_simulated() => {
@@ -243,6 +241,7 @@ impl Starting {
         let source = HistorySource::new(log.reader(), files.clone(), watermarks.clone());
         let (history, history_writer) = self.history(source)?;
         let (outputs, applied, snapshots) = outputs(self.cluster);
+        self.links.revocations().read_from(snapshots.clone());
         let start = (self.cluster, state);
         let follows = (history.clone(), self.supports);
         let machine = StateMachine::new(start, outputs, files.clone(), raise.clone(), follows)

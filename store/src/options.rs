@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use higuma_model::ClusterName;
+use rustls::pki_types::CertificateDer;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -88,8 +89,15 @@ impl Mutant {
 
 /// Serves the other members on a listener until the token is cancelled, and bounds what strangers can
 /// take of it. Each request's extensions hold its caller's verified certificate, a `CertificateDer<'static>`.
-pub type Serve =
-    Box<dyn FnOnce(TcpListener, Routes, CancellationToken) -> BoxFuture<'static, ()> + Send>;
+/// It must close a connection as soon as the [`RevocationCheck`] reports its certificate.
+pub type Serve = Box<
+    dyn FnOnce(TcpListener, Routes, RevocationCheck, CancellationToken) -> BoxFuture<'static, ()>
+        + Send,
+>;
+
+/// Given a peer's verified certificate, returns a function that tells whether it is revoked now.
+pub type RevocationCheck =
+    Arc<dyn Fn(&CertificateDer<'_>) -> Box<dyn FnMut() -> bool + Send> + Send + Sync>;
 
 /// Mutual TLS of the Raft endpoint. What it shows and trusts is asked at each connection, so the
 /// certificates may change while the store is open.

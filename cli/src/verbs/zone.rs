@@ -51,19 +51,25 @@ pub(crate) async fn revoke(args: &RevokeZoneArgs) -> Result<(), Failure> {
     let request = Request::post(&["zones", name, "_revoke"], json!({"certificate": certificate}));
     let answer = at_global(client.send(&request).await)?.body;
     print(format!(
-        "whoever has a certificate of zone {name} until now is cut off, and what the zone's CAs signed is trusted no more"
+        "zone {name} is cut off from the global: all its certificates and CAs are revoked"
     ))?;
     if answer["known"] != true {
         print(format!("there is no Zone {name} now; nobody creates it with those certificates"))?;
     }
-    if answer["sharedCA"] == true {
-        print(
-            "the zone has the meshes' own keys (sharedCA), and can go on making identities with them: those meshes \
-             need new CAs. Take `mtls` out of each Mesh, then put it back with a backend of another name",
-        )?;
+    if let Some(version) = answer["version"].as_u64() {
+        print(format!(
+            "the revocation lists are stored; `higuma wait --version {version}` shows which zones and proxies have them"
+        ))?;
+    }
+    for mesh in answer["exposedMeshes"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        print(format!(
+            "warning: an earlier version sent the root key of mesh {mesh} to this zone, and a root \
+             cannot be revoked: move the mesh to a new CA backend"
+        ))?;
     }
     print(format!(
-        "next: give it a new certificate with `higuma generate cluster-tls --renew --zones {name}=ADDRESS …`"
+        "next: install a new certificate on every replica (`higuma generate cluster-tls --renew --zones \
+         {name}=ADDRESS …`). The zone's own replicas and proxies accept the old ones until then"
     ))
 }
 

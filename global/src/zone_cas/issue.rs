@@ -1,18 +1,18 @@
 //! A plan as a transaction: what is signed, and what it rests on.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 
 use higuma_model::{
-    Audience, Check, Draft, Key, Kind, Operation, Owner, Snapshot, Spec, Terms, Transaction,
+    Audience, Draft, Key, Kind, Operation, Snapshot, Spec, Transaction, ZoneRevocations,
     ca_certificate_key, ca_private_key_key, ca_revocations_key, ca_secret, ca_spares_key,
     zone_ca_key,
 };
-use higuma_serve::pki::{Authority, Described, PkiError, UnreadableCertificate, revocation_lists};
+use higuma_serve::pki::{Authority, PkiError, UnreadableCertificate, revocation_lists};
 
 use super::LIFE;
-use super::plan::{AFTER_REVOCATIONS, Plan, Root, own_cas};
-use crate::zones::{Revocations, as_seen, now, random, request_id, revocations_key};
+use super::ledger::Ledger;
+use super::plan::{AFTER_REVOCATIONS, MAX_CAS, Plan, Root};
+use crate::zones::{as_seen, compare_and_swap, now, random};
 
 /// CAs whose lists zones have before anybody has the CA: a zone that gets one is trusted also by zones that are cut off from
 /// the global.
@@ -21,145 +21,101 @@ const SPARES: usize = 4;
 /// Why CAs can't be made.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unissued {
-    #[error("a zone's CA below {backend} of mesh {mesh} can't be read")]
-    Unreadable { mesh: String, backend: String },
+    #[error(
+        "the zone already has {MAX_CAS} unexpired CAs in mesh {mesh}: wait until one expires, or revoke \
+         them all with `higuma zone revoke`"
+    )]
+    TooMany { mesh: String },
+    #[error("the record of issued zone CAs is malformed: {0}")]
+    Ledger(#[from] serde_json::Error),
     #[error(transparent)]
     Pki(#[from] PkiError),
     #[error(transparent)]
     Certificate(#[from] UnreadableCertificate),
 }
 
-/// None where the mesh's own CA is not there.
+/// Signs what the plan asks for.
 ///
 /// # Errors
-/// That CA, or one of a zone, can't be used.
+/// The root or a spare CA cannot sign.
 pub(super) fn transaction(
     state: &Snapshot,
     root: &Root,
     plan: &Plan,
-) -> Result<Option<Transaction>, Unissued> {
-    let (certificate_at, key_at) = (
-        ca_certificate_key(&root.mesh, &root.backend),
-        ca_private_key_key(&root.mesh, &root.backend),
-    );
-    let (Some(certificate), Some(key)) = (text(state, &certificate_at), text(state, &key_at))
-    else {
-        return Ok(None);
-    };
-    let authority = Authority::from_pem(certificate, key)?;
-    let spares = spares(state, root)?;
-    let mut changes = Changes { state, root, spares, checks: Vec::new(), puts: Vec::new() };
-    changes.rests_on(&certificate_at);
-    changes.rests_on(&key_at);
-    for zone in &plan.new {
-        let ca = match changes.spares.pop_front() {
-            Some(spare) => authority.renew(&spare, LIFE)?,
-            None => authority.subordinate(&name(root), LIFE)?,
+) -> Result<Transaction, Unissued> {
+    let Root { mesh, backend } = root;
+    let (mut spares, mut ledger) = (spares(state, root)?, plan.ledger.clone());
+    let mut issued = Vec::new();
+    for grant in &plan.new {
+        let ca = match spares.pop_front() {
+            Some(spare) => plan.authority.renew(&spare, LIFE)?,
+            None => plan.authority.subordinate(&name(root), LIFE)?,
         };
-        changes.give(zone, &ca);
+        issued.push((grant, ca));
     }
-    for zone in &plan.renew {
-        let before = changes.of_zone(zone)?;
-        changes.give(zone, &authority.renew(&before, LIFE)?);
+    for grant in &plan.renew {
+        issued.push((grant, plan.authority.renew(&plan.current[&grant.zone].authority, LIFE)?));
     }
-    if !plan.new.is_empty() || !plan.revoke.is_empty() || plan.lists {
-        changes.publish(&authority, &plan.revoke, plan.lists)?;
+    let mut puts: Vec<Draft> = Vec::new();
+    let mut inputs = vec![ca_certificate_key(mesh, backend)];
+    for (grant, ca) in &issued {
+        let zone = grant.zone.as_str();
+        ledger.record(ca, (*grant).clone())?;
+        inputs.extend([Key::new(Kind::Zone, "", zone), ZoneRevocations::key(zone)]);
+        let audience = Audience::Only([zone.into()].into());
+        let mut draft =
+            ca_secret(zone_ca_key(mesh, backend, zone), audience, ca.bundle().as_bytes());
+        draft.labels.insert(AFTER_REVOCATIONS.to_owned(), grant.revocations.to_string());
+        puts.push(draft);
     }
-    let gone = plan.drop.iter().chain(&plan.revoke);
-    let gone: Vec<_> = gone.map(|zone| zone_ca_key(&root.mesh, &root.backend, zone)).collect();
-    gone.iter().for_each(|key| changes.rests_on(key));
+    if let Some(audience) = &plan.lists {
+        while spares.len() < SPARES {
+            spares.push_back(plan.authority.subordinate(&name(root), LIFE)?);
+        }
+        let bundles: String = spares.iter().map(Authority::bundle).collect();
+        puts.push(ca_secret(ca_spares_key(mesh, backend), Audience::None, bundles.as_bytes()));
+        let key = ca_revocations_key(mesh, backend);
+        let new = issued.iter().take(plan.new.len()).map(|(_, ca)| ca);
+        let lists = lists(plan, new.chain(&spares), text(state, &key).unwrap_or_default())?;
+        puts.push(ca_secret(key, audience.clone(), lists.as_bytes()));
+    }
     if let Some(audience) = &plan.audience {
-        changes.puts.push(ca_secret(key_at, audience.clone(), key.as_bytes()));
+        let key = ca_private_key_key(mesh, backend);
+        let pem = text(state, &key).unwrap_or_default();
+        puts.push(ca_secret(key, audience.clone(), pem.as_bytes()));
     }
-    let (id, at) = request_id(state);
-    let puts = changes.puts.into_iter().map(Operation::Put);
-    Ok(Some(Transaction {
-        id,
-        at,
-        writer: Owner::Global,
-        demands: Vec::new(),
-        checks: changes.checks,
-        operations: puts.chain(gone.into_iter().map(Operation::Delete)).collect(),
-        terms: Terms::default(),
-    }))
+    puts.push(ledger.draft(Ledger::key(&plan.authority.fingerprint()))?);
+    let deletes =
+        plan.revoke.iter().map(|zone| Operation::Delete(zone_ca_key(mesh, backend, zone)));
+    let operations = puts.into_iter().map(Operation::Put).chain(deletes).collect();
+    let mut transaction = compare_and_swap(state, operations);
+    transaction.checks.extend(inputs.iter().map(|key| as_seen(state, key)));
+    Ok(transaction)
 }
 
-/// What a transaction is made of.
-struct Changes<'a> {
-    state: &'a Snapshot,
-    root: &'a Root,
-    spares: VecDeque<Authority>,
-    checks: Vec<Check>,
-    puts: Vec<Draft>,
-}
-
-impl Changes<'_> {
-    fn rests_on(&mut self, key: &Key) {
-        self.checks.push(as_seen(self.state, key));
+/// The root's revocation list, followed by an empty one for each zone CA, as PEM. Once Envoy has
+/// any list, it rejects a CA that has none.
+fn lists<'a>(
+    plan: &'a Plan,
+    new: impl Iterator<Item = &'a Authority>,
+    previous: &str,
+) -> Result<String, Unissued> {
+    let Ledger { issued, revoked, .. } = &plan.ledger;
+    let mut lists = plan.authority.revocations(&Vec::from_iter(revoked.iter().cloned()))?;
+    for ca in plan.current.values().map(|ca| &ca.authority).chain(new) {
+        lists.push_str(&ca.revocations(&[])?);
     }
-
-    fn of_zone(&self, zone: &str) -> Result<Authority, Unissued> {
-        let key = zone_ca_key(&self.root.mesh, &self.root.backend, zone);
-        let Root { mesh, backend } = self.root.clone();
-        let bundle = text(self.state, &key).ok_or(Unissued::Unreadable { mesh, backend })?;
-        Ok(Authority::from_bundle(bundle)?)
-    }
-
-    /// Gives a zone a CA.
-    fn give(&mut self, zone: &Arc<str>, ca: &Authority) {
-        let key = zone_ca_key(&self.root.mesh, &self.root.backend, zone);
-        self.rests_on(&key);
-        self.rests_on(&Key::new(Kind::Zone, "", zone));
-        self.rests_on(&revocations_key(zone));
-        let audience = Audience::Only([zone.clone()].into());
-        let mut draft = ca_secret(key, audience, ca.bundle().as_bytes());
-        let revoked = Revocations::of(self.state, zone).times;
-        draft.labels.insert(AFTER_REVOCATIONS.to_owned(), revoked.to_string());
-        self.puts.push(draft);
-    }
-
-    /// Writes the lists of what is revoked. Envoy wants one of each CA where it has any; so there is one also of those that
-    /// nobody has yet, and of those that were replaced. Zones get them from the first revocation on, of
-    /// any CA of the mesh.
-    fn publish(
-        &mut self,
-        authority: &Authority,
-        revoked: &[Arc<str>],
-        told: bool,
-    ) -> Result<(), Unissued> {
-        let Root { mesh, backend } = self.root;
-        while self.spares.len() < SPARES {
-            self.spares.push_back(authority.subordinate(&name(self.root), LIFE)?);
+    let written: BTreeSet<_> = revocation_lists(&lists).map(|list| list.issuer).collect();
+    let since = now().0 / 1000 - LIFE.as_secs().cast_signed();
+    for list in revocation_lists(previous).filter(|list| !written.contains(&list.issuer)) {
+        // A CA that was rotated before there was a ledger may belong to any zone. From the first
+        // revocation on its list is left out, which makes Envoy reject it.
+        let is_recorded = issued.iter().any(|ca| ca.subject == list.issuer);
+        if is_recorded || (revoked.is_empty() && list.begins > since) {
+            lists.push_str(list.pem);
         }
-        let spares: String = self.spares.iter().map(Authority::bundle).collect();
-        let (spares_at, key) = (ca_spares_key(mesh, backend), ca_revocations_key(mesh, backend));
-        self.rests_on(&spares_at);
-        self.rests_on(&key);
-        let before = text(self.state, &key).unwrap_or_default();
-        let before: Vec<_> = revocation_lists(before).collect();
-        let mut serials = before.first().map(|list| list.serials.clone()).unwrap_or_default();
-        for zone in revoked {
-            serials.push(Described::of_pem(self.of_zone(zone)?.certificate_pem())?.serial);
-        }
-        let mut lists = authority.revocations(&serials)?;
-        let made = self.puts.iter().filter_map(|draft| secret_text(&draft.spec));
-        let had = own_cas(self.state, self.root).into_iter();
-        let had = had.filter_map(|(_, ca)| secret_text(&ca.spec));
-        for ca in Authority::from_bundles(&made.chain(had).chain([&*spares]).collect::<String>())? {
-            lists.push_str(&ca.revocations(&[])?);
-        }
-        let current: BTreeSet<_> = revocation_lists(&lists).map(|list| list.issuer).collect();
-        let since = now().0 / 1000 - LIFE.as_secs().cast_signed();
-        let others = before.iter().filter(|list| !current.contains(&list.issuer));
-        lists.extend(others.filter(|list| list.begins > since).map(|list| list.pem));
-        let told =
-            told || self.state.get(&key).is_some_and(|had| had.audience == Audience::AllZones);
-        let audience =
-            if serials.is_empty() && !told { Audience::None } else { Audience::AllZones };
-        self.puts.push(ca_secret(spares_at, Audience::None, spares.as_bytes()));
-        self.puts.push(ca_secret(key, audience, lists.as_bytes()));
-        Ok(())
     }
+    Ok(lists)
 }
 
 /// CAs that no zone has yet. Those of an earlier CA of the mesh are none.

@@ -5,32 +5,43 @@
 //! state, connected zones ──plan──► who lacks a CA, whose is old, whose is revoked ──issue──► one transaction
 //! ```
 //!
-//! The node that a zone is connected to gives it its CAs; the leader takes them away.
+//! The node that a zone is connected to issues its CAs. Every node revokes; of concurrent writes
+//! one succeeds and the others find nothing left to do.
 
+mod input;
 mod issue;
+mod ledger;
 mod plan;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use higuma_model::spec::Mesh;
-use higuma_model::{ClusterVersion, Delta, Kind, Snapshot};
-use higuma_store::{Consistency, WriteError};
+use higuma_model::spec::Zone;
+use higuma_model::{
+    ClusterVersion, Draft, Kind, Operation, Refusal, Resource, Snapshot, Spec, canonical_spec,
+};
+use higuma_store::{Store, WriteError};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::zones::{Endpoint, now, with_own_cas};
-use issue::Unissued;
-use plan::{Plan, Root, Seen};
+use crate::zones::{Endpoint, compare_and_swap, now, with_own_cas};
+use input::{Input, Reads};
+pub(crate) use issue::Unissued;
+use ledger::Ledger;
+use plan::{Goal, Root, roots};
 
 /// Of a zone's CA. It ends what a zone can do without its global, and what a lost one can do that nobody revoked.
 const LIFE: Duration = Duration::from_hours(24 * 365);
 
-/// CAs grow old without a change of the state.
-const LOOK: Duration = Duration::from_hours(1);
+/// How often everything is planned again, because CAs age without any change of the state.
+const RESYNC: Duration = Duration::from_hours(1);
 
-/// After a write that failed.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Delay after a failure.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Attempts at a write that conflicts with another node's.
+const MAX_ATTEMPTS: usize = 8;
 
 /// Why a plan was not carried out.
 #[derive(Debug, thiserror::Error)]
@@ -41,30 +52,21 @@ pub(crate) enum Undone {
     Unwritten(#[from] WriteError),
 }
 
-/// Gives and takes CAs until `stop`.
+/// Issues, renews and revokes CAs until `stop`.
 pub(crate) async fn keep(endpoint: Endpoint, stop: CancellationToken) -> anyhow::Result<()> {
     let store = &endpoint.store;
     let (mut streams, mut snapshots) = (endpoint.streams(), store.watch());
-    let mut looked_at = None;
+    let mut reconciler = Reconciler::new(store.snapshot(), BTreeSet::new());
     loop {
-        let snapshot = snapshots.borrow_and_update().clone();
+        let state = snapshots.borrow_and_update().clone();
         let connected = with_own_cas(&streams.borrow_and_update());
-        let leads = store.leader() == Some(store.node());
-        let at = (connected, leads);
-        let is_new = looked_at.as_ref().is_none_or(|(seen, before): &(_, Arc<Snapshot>)| {
-            *seen != at || concerns(&snapshot.since(before))
-        });
-        let done = if is_new { look(&endpoint, &snapshot, &at.0, leads).await } else { Ok(()) };
-        let pause = match done {
-            Ok(()) => {
-                looked_at = Some((at, snapshot));
-                LOOK
-            }
-            Err(error) => {
-                tracing::debug!(%error, "the CAs of zones are not as they should be yet");
-                // This node's state may have been old.
-                drop(store.read(Consistency::Linearizable).await);
-                PAUSE
+        reconciler.observe(state, connected);
+        let deadline = match stop.run_until_cancelled(reconciler.run(store)).await {
+            None => return Ok(()),
+            Some(Ok(())) => reconciler.resync_at,
+            Some(Err(error)) => {
+                tracing::debug!(%error, "cannot reconcile zone CAs yet");
+                Instant::now() + RETRY
             }
         };
         tokio::select! {
@@ -75,76 +77,156 @@ pub(crate) async fn keep(endpoint: Endpoint, stop: CancellationToken) -> anyhow:
                 stop.cancelled().await;
                 return Ok(());
             },
-            () = tokio::time::sleep(pause) => looked_at = None,
+            () = tokio::time::sleep_until(deadline) => {}
         }
     }
 }
 
-/// Whether a change is of what decides about CAs.
-fn concerns(delta: &Delta) -> bool {
-    let decides = |kind| matches!(kind, Kind::Mesh | Kind::Zone | Kind::Secret);
-    delta.keys().any(|key| decides(key.kind()))
+/// Skips work only while everything that the work read is unchanged.
+struct Reconciler {
+    state: Arc<Snapshot>,
+    connected: BTreeSet<Arc<str>>,
+    resync_at: Instant,
+    roots: Option<(Vec<Root>, Reads)>,
+    /// The roots whose plan is empty.
+    settled: BTreeMap<Root, Reads>,
 }
 
-async fn look(
-    endpoint: &Endpoint,
-    state: &Snapshot,
-    connected: &BTreeSet<Arc<str>>,
-    leads: bool,
-) -> Result<(), Undone> {
-    if state.cluster_version() < ClusterVersion::ZONE_CAS {
-        return Ok(());
-    }
-    let seen = Seen { connected, leads, now: now() };
-    for root in roots(state) {
-        let plan = plan::plan(state, &root, &seen);
-        if !plan.is_empty() {
-            carry_out(endpoint, state, &root, &plan).await?;
+impl Reconciler {
+    fn new(state: Arc<Snapshot>, connected: BTreeSet<Arc<str>>) -> Self {
+        Self {
+            state,
+            connected,
+            resync_at: Instant::now() + RESYNC,
+            roots: None,
+            settled: BTreeMap::new(),
         }
     }
-    Ok(())
+
+    fn observe(&mut self, state: Arc<Snapshot>, connected: BTreeSet<Arc<str>>) {
+        if connected != self.connected || Instant::now() >= self.resync_at {
+            *self = Self::new(state, connected);
+            return;
+        }
+        let delta = state.since(&self.state);
+        self.roots.take_if(|(_, reads)| reads.are_changed_by(&delta));
+        self.settled.retain(|_, reads| !reads.are_changed_by(&delta));
+        self.state = state;
+    }
+
+    /// A root that fails does not hold up the others.
+    async fn run(&mut self, store: &Store) -> Result<(), Undone> {
+        if self.state.cluster_version() < ClusterVersion::ZONE_CAS {
+            return Ok(());
+        }
+        if self.roots.is_none() {
+            let input = Input::new(&self.state);
+            let (roots, operations) = (roots(&input), cleanup(&input));
+            let reads = input.into_reads();
+            if !operations.is_empty() {
+                store.write(&compare_and_swap(&self.state, operations)).await?;
+            }
+            self.roots = Some((roots, reads));
+        }
+        let (goal, mut result) = (Goal::Serve(&self.connected), Ok(()));
+        for root in self.roots.iter().flat_map(|(roots, _)| roots) {
+            if self.settled.contains_key(root) {
+                continue;
+            }
+            let input = Input::new(&self.state);
+            if matches!(plan::plan(&input, root, goal, now()), Ok(None)) {
+                self.settled.insert(root.clone(), input.into_reads());
+            } else {
+                result = result.and(apply(store, root, goal).await.map(drop));
+            }
+        }
+        result
+    }
+}
+
+/// Removes what is obsolete: the `sharedCA` field of stored Zones, which nodes of an earlier
+/// version would act on, and the ledgers of unused roots once all their CAs have expired.
+fn cleanup(input: &Input<'_>) -> Vec<Operation> {
+    let zones = input.all(Kind::Zone).into_iter().filter_map(|(_, zone)| {
+        matches!(&zone.spec, Spec::Json(json) if json.contains("\"sharedCA\":")).then_some(())?;
+        let spec = canonical_spec(&zone.decode::<Zone>().ok()?).ok()?;
+        let Resource { key, labels, audience, status, .. } = Resource::clone(zone);
+        Some(Operation::Put(Draft { key, labels, audience, spec, status }))
+    });
+    let mut ledgers = input.with_prefix(&Ledger::key(""));
+    let expired = now().0 - 2 * LIFE.as_secs().cast_signed() * 1000;
+    ledgers.retain(|(_, ledger)| ledger.modified.0 < expired);
+    if !ledgers.is_empty() {
+        let used = roots(input).into_iter().filter_map(|root| root.authority(input).ok());
+        let used: BTreeSet<_> = used.map(|root| root.fingerprint()).collect();
+        ledgers.retain(|(fingerprint, _)| !used.contains(*fingerprint));
+    }
+    zones.chain(ledgers.iter().map(|(_, ledger)| Operation::Delete(ledger.key.clone()))).collect()
+}
+
+/// Plans one root from the latest state and writes the result. Returns whether a CA was issued.
+async fn apply(store: &Store, root: &Root, goal: Goal<'_>) -> Result<bool, Undone> {
+    let mut attempts = 1;
+    loop {
+        let state = store.snapshot();
+        let Some(plan) = plan::plan(&Input::new(&state), root, goal, now())? else {
+            return Ok(false);
+        };
+        let transaction = issue::transaction(&state, root, &plan)?;
+        match store.write(&transaction).await {
+            Ok(_) => {
+                let [new, renew] = [&plan.new, &plan.renew]
+                    .map(|grants| Vec::from_iter(grants.iter().map(|grant| &grant.zone)));
+                tracing::info!(mesh = root.mesh, ?new, ?renew, revoke = ?plan.revoke, "CAs of zones");
+                return Ok(!new.is_empty());
+            }
+            Err(WriteError::Refused(Refusal::Stale { .. })) if attempts < MAX_ATTEMPTS => {
+                attempts += 1
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Returns once the revocation lists include every CA that this node's state revokes.
+///
+/// # Errors
+/// Some lists are not stored. The reconciler keeps trying.
+pub(crate) async fn store_revocations(store: &Store) -> Result<(), Undone> {
+    apply_all(store, Goal::RevokeOnly).await.map(drop)
 }
 
 /// Gives a zone new CAs in place of those that it has, and says in which meshes.
 ///
 /// # Errors
 /// The CAs that were not replaced stay as they are.
-pub(crate) async fn rotate(
-    endpoint: &Endpoint,
-    state: &Snapshot,
-    zone: &str,
-) -> Result<Vec<String>, Undone> {
-    let mut meshes = Vec::new();
-    for root in roots(state) {
-        if let Some(plan) = plan::rotation(state, &root, zone) {
-            carry_out(endpoint, state, &root, &plan).await?;
-            meshes.push(root.mesh);
+pub(crate) async fn rotate(store: &Store, zone: &str) -> Result<Vec<String>, Undone> {
+    apply_all(store, Goal::Rotate(zone)).await
+}
+
+/// Returns the meshes in which a CA was issued.
+async fn apply_all(store: &Store, goal: Goal<'_>) -> Result<Vec<String>, Undone> {
+    let (state, mut meshes) = (store.snapshot(), Vec::new());
+    if state.cluster_version() >= ClusterVersion::ZONE_CAS {
+        let roots = roots(&Input::new(&state));
+        for root in roots {
+            if apply(store, &root, goal).await? {
+                meshes.push(root.mesh);
+            }
         }
     }
+    meshes.dedup();
     Ok(meshes)
 }
 
-async fn carry_out(
-    endpoint: &Endpoint,
-    state: &Snapshot,
-    root: &Root,
-    plan: &Plan,
-) -> Result<(), Undone> {
-    let Some(transaction) = issue::transaction(state, root, plan)? else { return Ok(()) };
-    endpoint.store.write(&transaction).await?;
-    let Plan { new, renew, drop, revoke, .. } = plan;
-    tracing::info!(mesh = root.mesh, ?new, ?renew, ?drop, ?revoke, "CAs of zones");
-    Ok(())
-}
-
-/// The CAs of all meshes.
-fn roots(state: &Snapshot) -> Vec<Root> {
-    let meshes = state.of_kind(Kind::Mesh).filter_map(|mesh| {
-        let mtls = mesh.decode::<Mesh>().ok()?.mtls?;
-        Some((mesh.key.name(), mtls.backends))
-    });
-    let roots = meshes.flat_map(|(mesh, backends)| {
-        backends.into_iter().map(|ca| Root { mesh: mesh.to_owned(), backend: ca.name })
-    });
-    roots.collect()
+/// The meshes that use a root key which `zone` is known to have received. No revocation list can
+/// take that back.
+pub(crate) fn exposed_meshes(state: &Snapshot, zone: &str) -> BTreeSet<String> {
+    let input = Input::new(state);
+    let is_exposed = |root: &Root| {
+        let key = root.authority(&input).map(|root| Ledger::key(&root.fingerprint()));
+        let ledger = key.and_then(|key| Ledger::read(&input, &key));
+        root.is_listed(&input) && ledger.is_ok_and(|ledger| ledger.key_holders.contains(zone))
+    };
+    roots(&input).into_iter().filter(is_exposed).map(|root| root.mesh).collect()
 }

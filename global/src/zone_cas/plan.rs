@@ -1,162 +1,236 @@
-//! Which zones are to have which CAs, by the state and by who is connected. Pure.
+//! Decides which zone CAs below one root to issue, renew and revoke.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use higuma_model::spec::{Mesh, Zone};
+use higuma_model::spec::Mesh;
 use higuma_model::{
-    Audience, Key, Kind, Resource, Snapshot, Timestamp, ca_certificate_key, ca_private_key_key,
-    ca_revocations_key, zone_ca_prefix,
+    Audience, Key, Kind, Resource, Timestamp, ca_certificate_key, ca_private_key_key,
+    ca_revocations_key, zone_ca_key,
 };
+use higuma_serve::pki::{Authority, CLOCK_SLACK, Described, revocation_lists};
 
-use crate::zones::Revocations;
+use super::input::Input;
+use super::issue::Unissued;
+use super::ledger::{Grant, Ledger};
 
-/// A label of a zone's CA: how often certificates of the zone were revoked before it got it.
+/// A label of a zone's CA: how many times the zone had been revoked when the CA was issued.
+/// Versions without a ledger rely on it.
 pub(super) const AFTER_REVOCATIONS: &str = "higuma.io/after-revocations";
 
 /// Milliseconds after which a zone's CA is renewed: a third of its life, so that a zone which loses its global has two
 /// thirds left.
 const RENEWED_AFTER: i64 = 122 * 24 * 60 * 60 * 1000;
 
-/// Zones that get, keep, lose a CA in one transaction: together they fit into one. The others follow.
+/// CAs issued, and CAs renewed, in one transaction. The rest follow in the next.
 const AT_ONCE: usize = 30;
 
+/// Unexpired CAs of one zone in one mesh. It keeps rotation from growing the ledger and the
+/// revocation lists until a revocation no longer fits in a transaction.
+pub(super) const MAX_CAS: usize = 64;
+
 /// A CA of a mesh.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Root {
     pub(super) mesh: String,
     pub(super) backend: String,
 }
 
-/// What is to be changed about the zones' CAs below one of a mesh.
-#[derive(Debug, PartialEq, Eq)]
+/// The stored roots of all meshes. That includes backends that the Mesh no longer lists: proxies
+/// may still trust them, and they can be listed again.
+pub(super) fn roots(input: &Input<'_>) -> Vec<Root> {
+    let of_mesh = |(mesh, _): (&str, _)| {
+        let stored = input.with_prefix(&ca_certificate_key(mesh, "")).into_iter();
+        stored
+            .map(|(backend, _)| Root { mesh: mesh.to_owned(), backend: backend.to_owned() })
+            .collect::<Vec<_>>()
+    };
+    input.all(Kind::Mesh).into_iter().flat_map(of_mesh).collect()
+}
+
+impl Root {
+    pub(super) fn authority(&self, input: &Input<'_>) -> Result<Authority, Unissued> {
+        let [certificate, key] = [ca_certificate_key, ca_private_key_key]
+            .map(|key| input.text(&key(&self.mesh, &self.backend)).unwrap_or_default());
+        Ok(Authority::from_pem(certificate, key)?)
+    }
+
+    pub(super) fn is_listed(&self, input: &Input<'_>) -> bool {
+        let mesh = input.get(&Key::mesh_resource(&self.mesh));
+        let mtls = mesh.and_then(|mesh| mesh.decode::<Mesh>().ok()?.mtls);
+        mtls.is_some_and(|mtls| mtls.backends.iter().any(|listed| listed.name == self.backend))
+    }
+}
+
+/// The CAs to issue, in addition to the revocations that every plan includes.
+#[derive(Clone, Copy)]
+pub(super) enum Goal<'a> {
+    RevokeOnly,
+    /// These connected zones each need a CA that is not due for renewal.
+    Serve(&'a BTreeSet<Arc<str>>),
+    /// This zone's CA gets a new key.
+    Rotate(&'a str),
+}
+
+/// The changes below one root.
 pub(super) struct Plan {
+    pub(super) authority: Authority,
+    /// With the new revocations, and without the CAs in `new`.
+    pub(super) ledger: Ledger,
+    /// The stored CAs that are not revoked, by zone.
+    pub(super) current: BTreeMap<String, ZoneCa>,
     /// Zones that get a CA with a new key.
-    pub(super) new: Vec<Arc<str>>,
-    /// Zones whose CA is to be valid for longer, with the key that it has.
-    pub(super) renew: Vec<Arc<str>>,
-    /// Zones whose CA is not to be used any more; what it signed stays good.
-    pub(super) drop: Vec<Arc<str>>,
-    /// Zones whose CA is no longer to be trusted.
-    pub(super) revoke: Vec<Arc<str>>,
-    /// Who gets the key of the mesh's own CA; none: as before.
+    pub(super) new: Vec<Grant>,
+    /// Zones whose CA gets a later expiry and keeps its key.
+    pub(super) renew: Vec<Grant>,
+    /// Zones whose stored CA is revoked, and is deleted.
+    pub(super) revoke: Vec<String>,
+    /// The zones that keep the root key, if that changes.
     pub(super) audience: Option<Audience>,
-    /// Zones are to have the lists of what it revoked, though that is nothing.
-    pub(super) lists: bool,
+    /// Who receives the revocation lists, if they have to be written.
+    pub(super) lists: Option<Audience>,
+}
+
+pub(super) struct ZoneCa {
+    pub(super) authority: Authority,
+    serial: Vec<u8>,
+    resource: Arc<Resource>,
+}
+
+/// Returns `None` if nothing has to change.
+///
+/// # Errors
+/// A stored CA or the ledger is unreadable, or a rotation exceeds [`MAX_CAS`].
+pub(super) fn plan(
+    input: &Input<'_>,
+    root: &Root,
+    goal: Goal<'_>,
+    now: Timestamp,
+) -> Result<Option<Plan>, Unissued> {
+    let Root { mesh, backend } = root;
+    let Some(signer) = input.get(&ca_certificate_key(mesh, backend)) else { return Ok(None) };
+    let authority = root.authority(input)?;
+    let stored = Ledger::read(input, &Ledger::key(&authority.fingerprint()))?;
+    let lists = input.text(&ca_revocations_key(mesh, backend)).unwrap_or_default();
+    let published: BTreeSet<_> =
+        revocation_lists(lists).take(1).flat_map(|list| list.serials).collect();
+
+    let mut ledger = stored.clone();
+    ledger.revoked.extend(published.iter().cloned());
+    let mut current = stored_cas(input, root, &mut ledger)?;
+    ledger.revoke_outdated(input);
+    let expired = now.0 / 1000 - CLOCK_SLACK.as_secs().cast_signed();
+    ledger.issued.retain(|ca| ca.expires > expired);
+    let revoke = current.iter().filter(|(_, ca)| ledger.revoked.contains(&ca.serial));
+    let revoke: Vec<_> = revoke.map(|(zone, _)| zone.clone()).collect();
+    // A CA that is older than the root was signed by an earlier root.
+    current
+        .retain(|zone, ca| !revoke.contains(zone) && signer.modified_at < ca.resource.modified_at);
+
+    let (new, renew) = (Vec::new(), Vec::new());
+    let mut plan =
+        Plan { authority, ledger, current, new, renew, revoke, audience: None, lists: None };
+    if root.is_listed(input) {
+        plan.issue(input, mesh, goal, now)?;
+    }
+    plan.withdraw_root_key(input, root);
+
+    // Once Envoy has any list, it needs one for every root that it trusts.
+    let mut sent = input.with_prefix(&ca_revocations_key(mesh, ""));
+    sent.retain(|(_, lists)| lists.audience == Audience::AllZones);
+    let send = !sent.is_empty() || !plan.ledger.revoked.is_empty();
+    let unsent = send && !sent.iter().any(|(name, _)| name == backend);
+    let revoked = &plan.ledger.revoked;
+    if unsent || !plan.new.is_empty() || *revoked != published || *revoked != stored.revoked {
+        plan.lists = Some(if send { Audience::AllZones } else { Audience::None });
+    }
+    let unchanged = plan.lists.is_none()
+        && plan.audience.is_none()
+        && plan.renew.is_empty()
+        && plan.revoke.is_empty()
+        && plan.ledger == stored;
+    Ok((!unchanged).then_some(plan))
+}
+
+/// Reads the zones' CAs, and adds those that an earlier version issued to the ledger.
+fn stored_cas(
+    input: &Input<'_>,
+    root: &Root,
+    ledger: &mut Ledger,
+) -> Result<BTreeMap<String, ZoneCa>, Unissued> {
+    let mut cas = BTreeMap::new();
+    let stored = input.with_prefix(&zone_ca_key(&root.mesh, &root.backend, ""));
+    // Zone names have no dots. These belong to a backend whose name starts with this one's.
+    for (zone, resource) in stored.into_iter().filter(|(zone, _)| !zone.contains('.')) {
+        let authority = Authority::from_bundle(input.text(&resource.key).unwrap_or_default())?;
+        let serial = Described::of_pem(authority.certificate_pem())?.serial;
+        let revocations = resource.labels.get(AFTER_REVOCATIONS).and_then(|n| n.parse().ok());
+        match Grant::current(input, zone, &root.mesh) {
+            Some(grant) if Some(grant.revocations) == revocations => {
+                ledger.record(&authority, grant)?
+            }
+            _ => drop(ledger.revoked.insert(serial.clone())),
+        }
+        cas.insert(zone.to_owned(), ZoneCa { authority, serial, resource: resource.clone() });
+    }
+    Ok(cas)
 }
 
 impl Plan {
-    pub(super) fn is_empty(&self) -> bool {
-        let Self { new, renew, drop, revoke, audience, lists } = self;
-        let nobody = [new, renew, drop, revoke].iter().all(|zones| zones.is_empty());
-        nobody && audience.is_none() && !lists
+    fn issue(
+        &mut self,
+        input: &Input<'_>,
+        mesh: &str,
+        goal: Goal<'_>,
+        now: Timestamp,
+    ) -> Result<(), Unissued> {
+        match goal {
+            Goal::Serve(zones) => {
+                for grant in zones.iter().filter_map(|zone| Grant::current(input, zone, mesh)) {
+                    match self.current.get(&grant.zone) {
+                        None => self.new.push(grant),
+                        Some(ca) if now.0 - ca.resource.modified.0 > RENEWED_AFTER => {
+                            self.renew.push(grant)
+                        }
+                        Some(_) => {}
+                    }
+                }
+                // A zone that is being revoked may still count as connected.
+                self.new.retain(|grant| !self.revoke.contains(&grant.zone));
+                self.new.truncate(AT_ONCE);
+                self.renew.truncate(AT_ONCE);
+            }
+            Goal::Rotate(zone) if self.current.contains_key(zone) => {
+                self.new.extend(Grant::current(input, zone, mesh));
+                let unexpired = self.ledger.issued.iter().filter(|ca| self.new.contains(&ca.grant));
+                if unexpired.count() >= MAX_CAS {
+                    return Err(Unissued::TooMany { mesh: mesh.to_owned() });
+                }
+            }
+            Goal::Rotate(_) | Goal::RevokeOnly => {}
+        }
+        Ok(())
     }
-}
 
-/// What a node knows beside the state.
-pub(super) struct Seen<'a> {
-    /// Zones that are connected to it and can do with CAs of their own.
-    pub(super) connected: &'a BTreeSet<Arc<str>>,
-    /// Of several nodes one takes CAs away.
-    pub(super) leads: bool,
-    pub(super) now: Timestamp,
-}
-
-/// What is to become of a zone's CA.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
-    Keep,
-    Drop,
-    Revoke,
-}
-
-pub(super) fn plan(state: &Snapshot, root: &Root, seen: &Seen<'_>) -> Plan {
-    let own = own_cas(state, root);
-    let fates: Vec<_> = own.iter().map(|(zone, ca)| (zone, fate(state, root, zone, ca))).collect();
-    let of = |wanted: Fate| {
-        let zones = fates.iter().filter(|(_, fate)| seen.leads && *fate == wanted);
-        let zones = zones.take(AT_ONCE);
-        zones.map(|(zone, _)| Arc::clone(zone)).collect::<Vec<_>>()
-    };
-    let may = |zone: &&Arc<str>| {
-        let spec = known(state, zone);
-        spec.is_some_and(|spec| spec.may_serve(&root.mesh) && !spec.shared_ca)
-    };
-    // One that an earlier CA of the mesh signed is none.
-    let signer = state.get(&ca_certificate_key(&root.mesh, &root.backend));
-    let is_signed = |ca: &&&Arc<Resource>| signer.is_some_and(|by| by.modified_at < ca.modified_at);
-    let has = |zone: &Arc<str>| {
-        own.iter().find(|(with, _)| with == zone).map(|(_, ca)| ca).filter(is_signed)
-    };
-    let connected = || seen.connected.iter().filter(may);
-    let is_old = |ca: &Arc<Resource>| seen.now.0 - ca.modified.0 > RENEWED_AFTER;
-    let new = connected().filter(|zone| has(zone).is_none()).take(AT_ONCE);
-    let new: Vec<_> = new.cloned().collect();
-    let stays = |zone: &Arc<str>, ca: &Arc<Resource>| fate(state, root, zone, ca) == Fate::Keep;
-    let old = connected().filter(|zone| has(zone).is_some_and(|ca| is_old(ca) && stays(zone, ca)));
-    let old = old.take(AT_ONCE);
-    let renew = old.cloned().collect();
-    let lacks = |zone: &Arc<str>| has(zone).is_none() && !new.contains(zone);
-    let audience = audience(state, root, lacks);
-    let lists = seen.leads && owes_lists(state, root);
-    Plan { new, renew, drop: of(Fate::Drop), revoke: of(Fate::Revoke), audience, lists }
-}
-
-/// Whether zones have the lists of another CA of the mesh, and not this one's: Envoy wants some of each that it trusts.
-fn owes_lists(state: &Snapshot, root: &Root) -> bool {
-    let told = |backend: &str| {
-        let lists = state.get(&ca_revocations_key(&root.mesh, backend));
-        lists.is_some_and(|lists| lists.audience == Audience::AllZones)
-    };
-    let mesh = state.get(&Key::mesh_resource(&root.mesh));
-    let mtls = mesh.and_then(|mesh| mesh.decode::<Mesh>().ok()).and_then(|mesh| mesh.mtls);
-    let others = mtls.iter().flat_map(|mtls| &mtls.backends);
-    !told(&root.backend) && others.into_iter().any(|other| told(&other.name))
-}
-
-/// A new CA for a zone that has one. None for one that is to be revoked: replaced, it would stay trusted.
-pub(super) fn rotation(state: &Snapshot, root: &Root, zone: &str) -> Option<Plan> {
-    let own = own_cas(state, root);
-    let (zone, ca) = own.iter().find(|(with, _)| **with == *zone)?;
-    let new = vec![zone.clone()];
-    let plan =
-        Plan { new, renew: vec![], drop: vec![], revoke: vec![], audience: None, lists: false };
-    (fate(state, root, zone, ca) == Fate::Keep).then_some(plan)
-}
-
-/// The zones that have a CA below this one.
-pub(super) fn own_cas<'a>(state: &'a Snapshot, root: &Root) -> Vec<(Arc<str>, &'a Arc<Resource>)> {
-    let prefix = zone_ca_prefix(&root.mesh, &root.backend);
-    let from = Key::new(Kind::Secret, &root.mesh, &prefix);
-    let of_zone = |ca: &'a Arc<Resource>| Some((ca.key.name().strip_prefix(&prefix)?.into(), ca));
-    state.from_key(&from).map_while(of_zone).collect()
-}
-
-fn known(state: &Snapshot, zone: &str) -> Option<Zone> {
-    state.get(&Key::new(Kind::Zone, "", zone))?.decode().ok()
-}
-
-fn fate(state: &Snapshot, root: &Root, zone: &str, ca: &Resource) -> Fate {
-    let Some(spec) = known(state, zone) else { return Fate::Revoke };
-    let made_after = ca.labels.get(AFTER_REVOCATIONS).and_then(|times| times.parse().ok());
-    if !spec.may_serve(&root.mesh) || made_after != Some(Revocations::of(state, zone).times) {
-        return Fate::Revoke;
+    /// Zones that got the root key from an earlier version keep it until they have their own CA.
+    /// No zone is ever added.
+    fn withdraw_root_key(&mut self, input: &Input<'_>, root: &Root) {
+        let key = input.get(&ca_private_key_key(&root.mesh, &root.backend));
+        let Some(key) = key.filter(|key| key.audience != Audience::None) else { return };
+        let mut keep = BTreeSet::new();
+        let zones = input.all(Kind::Zone).into_iter();
+        for (zone, _) in zones.filter(|(zone, _)| key.audience.includes(zone)) {
+            self.ledger.key_holders.insert(zone.to_owned());
+            let has_ca =
+                self.current.contains_key(zone) || self.new.iter().any(|new| new.zone == zone);
+            if !has_ca && root.is_listed(input) && Grant::current(input, zone, &root.mesh).is_some()
+            {
+                keep.insert(Arc::from(zone));
+            }
+        }
+        let wanted = if keep.is_empty() { Audience::None } else { Audience::Only(keep) };
+        self.audience = (wanted != key.audience).then_some(wanted);
     }
-    if spec.shared_ca { Fate::Drop } else { Fate::Keep }
-}
-
-/// Who is to get the key of the mesh's own CA: Kuma's zones, and those that had it and have no CA of their own yet. None: who
-/// gets it now.
-fn audience(state: &Snapshot, root: &Root, lacks: impl Fn(&Arc<str>) -> bool) -> Option<Audience> {
-    let stored = &state.get(&ca_private_key_key(&root.mesh, &root.backend))?.audience;
-    let zones = state.of_kind(Kind::Zone).map(|zone| Arc::<str>::from(zone.key.name()));
-    let gets = |zone: &Arc<str>| {
-        let spec = known(state, zone).unwrap_or_default();
-        spec.may_serve(&root.mesh) && (spec.shared_ca || (stored.includes(zone) && lacks(zone)))
-    };
-    let zones: BTreeSet<_> = zones.filter(gets).collect();
-    let wanted = if zones.is_empty() { Audience::None } else { Audience::Only(zones) };
-    (wanted != *stored).then_some(wanted)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ impl std::fmt::Debug for ZonesCollector {
 
 impl Collector for ZonesCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let Endpoint { store, streams, reports } = &self.0;
+        let Endpoint { store, streams, reports, .. } = &self.0;
         let snapshot = store.snapshot();
         let names: Vec<&str> = snapshot.of_kind(Kind::Zone).map(|z| z.key.name()).collect();
         let online = snapshot

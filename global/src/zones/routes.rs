@@ -9,6 +9,7 @@
 //! POST /zones/NAME/_verify    compares what the zone has with what it is to have, and sends what differs
 //! ```
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_kds::batch::parse_cluster;
@@ -16,17 +17,19 @@ use higuma_model::spec::ZoneInsight;
 use higuma_model::{
     Admission, ClusterVersion, Key, Kind, Loopback, Rejection, Resource, Role, owned_by,
 };
-use higuma_rest::{ApiError, Doing};
+use higuma_rest::{Api, ApiError, Doing};
 use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::rejection::JsonRejection;
-use higuma_serve::axum::extract::{DefaultBodyLimit, Json, Path, State};
+use higuma_serve::axum::extract::{DefaultBodyLimit, Json, Path, Request, State};
 use higuma_serve::axum::http::StatusCode;
+use higuma_serve::axum::middleware::{self, Next};
+use higuma_serve::axum::response::Response;
 use higuma_serve::axum::routing::{get, post};
-use higuma_store::Consistency;
+use higuma_store::{Consistency, Store, WriteError};
 use serde_json::{Value, json};
 
 use super::{Endpoint, drain, request_id, revocations, verify};
-use crate::zone_cas::{self, Undone};
+use crate::zone_cas::{self, Undone, Unissued};
 
 /// Resources that one answer names; the rest is counted.
 const MAX_NAMED: usize = 200;
@@ -34,7 +37,44 @@ const MAX_NAMED: usize = 200;
 /// A store's id is 32 digits.
 const MAX_BODY: usize = 4 << 10;
 
-pub(crate) fn router(endpoint: Endpoint) -> Router {
+/// The global's REST API.
+pub(crate) fn router(api: Arc<Api>, endpoint: Endpoint) -> Router {
+    let revocations = middleware::from_fn_with_state(endpoint.store.clone(), await_revocations);
+    higuma_rest::router(api, zone_routes(endpoint)).layer(revocations)
+}
+
+/// Deleting a Zone or narrowing its `meshes` revokes CAs. Holds the response to such a write until
+/// the revocation lists are stored.
+async fn await_revocations(
+    State(store): State<Store>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let path = request.uri().path();
+    // A retry changes no Zone, and must still wait.
+    let names_zone = path.starts_with("/zones/");
+    if request.method().is_safe() {
+        return Ok(next.run(request).await);
+    }
+    let before = store.snapshot();
+    let response = next.run(request).await;
+    let zones_changed = !before.of_kind(Kind::Zone).eq(store.snapshot().of_kind(Kind::Zone));
+    if response.status().is_success() && (names_zone || zones_changed) {
+        store_revocations(&store).await?;
+    }
+    Ok(response)
+}
+
+async fn store_revocations(store: &Store) -> Result<(), ApiError> {
+    zone_cas::store_revocations(store).await.map_err(|why| {
+        let why = format!(
+            "the change is stored, but the revocation lists are not yet ({why}); the global keeps trying"
+        );
+        (Doing::RevokeZone, WriteError::Unknown(why)).into()
+    })
+}
+
+fn zone_routes(endpoint: Endpoint) -> Router {
     Router::new()
         .route("/zones/{name}/_owned", get(owned))
         .route("/zones/{name}/_replace", post(replace))
@@ -90,8 +130,11 @@ async fn rotate_cas(
     if snapshot.get(&key).is_none() {
         return Err(ApiError::rejected(doing, Rejection::NotFound(key)));
     }
-    let meshes = zone_cas::rotate(&endpoint, &snapshot, &zone).await.map_err(|why| match why {
+    let meshes = zone_cas::rotate(&endpoint.store, &zone).await.map_err(|why| match why {
         Undone::Unwritten(error) => (doing, error).into(),
+        Undone::Unissued(why @ Unissued::TooMany { .. }) => {
+            ApiError::new(StatusCode::CONFLICT, "Too many CAs", why.to_string())
+        }
         Undone::Unissued(why) => {
             let status = StatusCode::INTERNAL_SERVER_ERROR;
             ApiError::new(status, "Internal Server Error", why.to_string())
@@ -131,11 +174,18 @@ async fn revoke(
     })?;
     endpoint.store.write(&transaction).await.map_err(|error| (doing, error))?;
     tracing::warn!(zone, "the certificates that the zone has are revoked");
+    store_revocations(&endpoint.store).await?;
+    let stored = endpoint.store.snapshot();
     // Who makes a new certificate upon the answer gets one that is good.
     let left = u64::try_from(good_from.0 - super::now().0).unwrap_or_default();
     tokio::time::sleep(Duration::from_millis(left)).await;
     let known = snapshot.get(&Key::new(Kind::Zone, "", &zone)).is_some();
-    Ok(Json(json!({"zone": zone, "known": known, "sharedCA": snapshot.zone(&zone).shared_ca})))
+    Ok(Json(json!({
+        "zone": zone,
+        "known": known,
+        "version": stored.version(),
+        "exposedMeshes": zone_cas::exposed_meshes(&stored, &zone),
+    })))
 }
 
 /// 20 bytes at most (RFC 5280).

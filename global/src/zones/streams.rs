@@ -24,7 +24,7 @@ pub(crate) struct Stream {
     pub(super) fenced: Option<String>,
     /// Whether the zone can do with CAs of its own.
     pub(super) own_cas: bool,
-    /// Compares what the zone has with what it is to have. None: a zone of Kuma, or a stream that goes up.
+    /// Compares what the zone has with what it is to have. None: a stream that goes up.
     pub(super) compare: Option<Compare>,
     pub(super) verified: Option<Verified>,
 }
@@ -37,7 +37,7 @@ impl Stream {
         let mut undone = String::new();
         match (&self.fenced, &self.compare) {
             (Some(why), _) => undone = format!("the zone does not follow this global: {why}"),
-            (None, None) => "a zone of Kuma does not say what it has".clone_into(&mut undone),
+            (None, None) => "the zone is still connecting: try again".clone_into(&mut undone),
             (None, Some(compare)) => compare.ask(),
         }
         let done = !undone.is_empty();

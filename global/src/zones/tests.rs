@@ -9,7 +9,7 @@ use higuma_kds::wire::Direction;
 use higuma_kds::{Client, ClientState, client};
 use higuma_model::spec::ZoneInsight;
 use higuma_model::{ClusterId, KindSpec, Loopback, Upstream, hashed_name, testing};
-use higuma_rest::{Api, BuiltinAuthority, Slots, router};
+use higuma_rest::{Api, BuiltinAuthority, Slots};
 use higuma_serve::Peer;
 use higuma_serve::axum::body::Body;
 use higuma_serve::axum::http::Request;
@@ -26,7 +26,9 @@ use tower::ServiceExt;
 use super::*;
 
 mod drain;
+mod limits;
 mod lost;
+mod revocation;
 
 /// Far longer than anything here takes on a busy machine; a failure shows the last state.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -85,7 +87,7 @@ impl Global {
             role: Role::Global,
             authority: Arc::new(BuiltinAuthority),
             progress: Arc::new(endpoint.reports.clone()),
-            quota: higuma_model::DEFAULT_QUOTA_BYTES,
+            quota: DEFAULT_QUOTA_BYTES,
             loopback: Loopback::Refused,
             localhost_is_admin: true,
             roles: watch::channel(Arc::default()).1,
@@ -93,7 +95,7 @@ impl Global {
             mutant: None,
             slots: Slots::default(),
         });
-        let rest = router(api, routes::router(endpoint.clone()));
+        let rest = router(api, endpoint.clone());
         Self { _folder: folder, store, endpoint, address, rest, _tasks: tasks }
     }
 
@@ -136,7 +138,7 @@ struct SiteInbox(Store);
 #[tonic::async_trait]
 impl Inbox for SiteInbox {
     async fn apply(&self, batch: Batch) -> Result<(), InboxError> {
-        let (received, _) = batch.into_received().unwrap();
+        let (received, _) = batch.into_received();
         let (id, at) = request_id(&self.0.snapshot());
         let (demands, checks, terms) = (vec![], vec![], Terms::default());
         let operations = vec![Operation::Receive(received)];
@@ -152,10 +154,14 @@ impl Inbox for SiteInbox {
 
 #[tonic::async_trait]
 impl ZoneEnd for SiteInbox {
-    async fn take_back(&self, owned: Vec<higuma_model::Resource>) -> Result<(), InboxError> {
+    async fn revoke(&self, _: ZoneRevocations) -> Result<(), InboxError> {
+        Ok(())
+    }
+
+    async fn take_back(&self, owned: Vec<Resource>) -> Result<(), InboxError> {
         let (id, at) = request_id(&self.0.snapshot());
         let operations = owned.into_iter().map(|resource| {
-            let higuma_model::Resource { key, audience, labels, spec, status, .. } = resource;
+            let Resource { key, audience, labels, spec, status, .. } = resource;
             Operation::Put(higuma_model::Draft { key, audience, labels, spec, status })
         });
         let (operations, writer) = (operations.collect(), Owner::zone("east"));
@@ -177,7 +183,7 @@ impl Site {
         if let Some(position) = position {
             let batch = Batch {
                 direction: Direction::ToZone("east".into()),
-                position: Some(position),
+                position,
                 from: None,
                 replaces: None,
                 upserts: vec![],
@@ -356,7 +362,7 @@ async fn a_replay_changes_nothing_and_another_store_is_refused() {
         let web = web.resource(Owner::zone("east"), version);
         Batch {
             direction: Direction::ToGlobal("east".into()),
-            position: Some(Upstream { cluster: ClusterId(cluster), epoch: 1, version }),
+            position: Upstream { cluster: ClusterId(cluster), epoch: 1, version },
             from,
             replaces: None,
             upserts: vec![web],
@@ -373,7 +379,6 @@ async fn a_replay_changes_nothing_and_another_store_is_refused() {
     for (what, batch, text) in [
         ("another store", batch(8, Some(5), 9), "is bound to another store"),
         ("a gap", batch(9, Some(7), 9), "the batch builds on version 7, written is 5"),
-        ("Kuma's", Batch { position: None, ..batch(9, None, 5) }, "a zone of Kuma gives"),
     ] {
         let error = global.endpoint.apply(batch).await.unwrap_err();
         assert!(matches!(error, InboxError::Refused(_)), "{what}: {error:?}");
@@ -417,7 +422,6 @@ async fn zones_that_may_not_come_in_are_told_why() {
 
     let nameless = Hello {
         zone: "-".into(),
-        commits: true,
         position: None,
         store: None,
         followed: None,

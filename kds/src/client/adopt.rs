@@ -199,10 +199,7 @@ impl Looker {
         let said = |status: tonic::Status| format!("{}: {}", status.code(), status.message());
         let mut service = super::sync_service(channel);
         let answer = soon(service.global_to_zone_sync(call)).await?.map_err(said)?;
-        let (commits, _) = hello::peer(answer.metadata()).map_err(said)?;
-        if !commits {
-            return Err("it is no global of Higuma: it offers no higuma-commit".to_owned());
-        }
+        hello::peer(answer.metadata()).map_err(said)?;
         let mut responses = answer.into_inner();
         let mut listed: Option<Batch> = None;
         while let Some(response) = soon(responses.message()).await?.map_err(said)? {

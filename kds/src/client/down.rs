@@ -14,7 +14,7 @@ use super::adopt::{AdoptError, Order};
 use super::{ClientState, Ended, FENCED_PAUSE, LOOK_PAUSE};
 use crate::batch::Position;
 use crate::hello::{self, Hello};
-use crate::inbox::Inbox;
+use crate::inbox::ZoneEnd;
 use crate::messages::{Request, Response};
 use crate::wire::Direction;
 use crate::{Action, Fence, Mutant, Receiver};
@@ -32,7 +32,7 @@ pub(super) struct Zone<'a> {
     pub(super) zone: &'a Arc<str>,
     pub(super) pinned: Option<ClusterId>,
     pub(super) snapshots: watch::Receiver<Arc<Snapshot>>,
-    pub(super) inbox: &'a dyn Inbox,
+    pub(super) inbox: &'a dyn ZoneEnd,
     pub(super) state: &'a watch::Sender<ClientState>,
     /// Whether the global's history is the one that this zone follows.
     pub(super) accepted: watch::Sender<bool>,
@@ -67,7 +67,7 @@ pub(super) async fn run(
     let mut call = tonic::Request::new(ReceiverStream::new(queue));
     Hello::write(zone.zone, Some(local.cluster()), position, call.metadata_mut());
     Hello::write_followed(&known, call.metadata_mut());
-    let mut responses = open(channel, call).await?;
+    let mut responses = open(channel, call, zone.inbox).await?;
     loop {
         let Some(response) = responses.message().await? else {
             return Err(Ended::Broken("the global closed the stream".to_owned()));
@@ -121,14 +121,14 @@ pub(super) async fn run(
 async fn open(
     channel: Channel,
     call: tonic::Request<ReceiverStream<Request>>,
+    inbox: &dyn ZoneEnd,
 ) -> Result<Streaming<Response>, Ended> {
     let answer = super::sync_service(channel).global_to_zone_sync(call).await?;
-    match hello::peer(answer.metadata())? {
-        (true, _) => Ok(answer.into_inner()),
-        (false, _) => Err(Ended::Broken(
-            "the peer is no global of Higuma: it offers no higuma-commit".to_owned(),
-        )),
+    hello::peer(answer.metadata())?;
+    if let Some(revoked) = hello::read_revocations(answer.metadata())? {
+        inbox.revoke(revoked).await.map_err(|error| Ended::Broken(error.to_string()))?;
     }
+    Ok(answer.into_inner())
 }
 
 impl Zone<'_> {

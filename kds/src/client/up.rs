@@ -33,7 +33,7 @@ pub(super) async fn run(
     let own = crate::batch::position_of(&snapshot);
     Hello::write(zone, Some(own.cluster), Some(own), call.metadata_mut());
     let answer = super::sync_service(channel).zone_to_global_sync(call).await?;
-    let (_, cursor) = hello::peer(answer.metadata())?;
+    let cursor = hello::peer(answer.metadata())?;
     let mut requests = answer.into_inner();
     let mut sender = Sender::new(Direction::ToGlobal(zone.clone()), snapshot, cursor);
     loop {

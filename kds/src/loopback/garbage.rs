@@ -74,7 +74,7 @@ fn noise(length: usize) -> Bytes {
 
 /// Sends messages as they are, until the other end has enough of them.
 async fn send_raw(node: &Node, path: &'static str, messages: Vec<Bytes>) -> Status {
-    let mut grpc = Grpc::new(kuma_zone(node).await).max_encoding_message_size(usize::MAX);
+    let mut grpc = Grpc::new(connect(node).await).max_encoding_message_size(usize::MAX);
     grpc.ready().await.unwrap();
     let (sender, queue) = mpsc::channel(1);
     let mut call = tonic::Request::new(ReceiverStream::new(queue));
@@ -302,4 +302,26 @@ async fn an_inventory_is_bounded_however_often_it_is_sent() {
         sender.receive(&names(n)).unwrap();
     }
     assert_eq!(sender.inventory_len(), 1000, "the last one of a kind counts");
+}
+
+#[tokio::test]
+async fn messages_that_would_take_much_memory_are_rejected() {
+    let (global, _) = Store::new(global().now());
+    let node = Node::serve(&global, ANY).await;
+    let inventory = |kind: &Kind, name: usize, version: usize| {
+        let mut request = messages::subscription(&to_west(), kind.name());
+        request.initial_resource_versions.insert("n".repeat(name), "1".repeat(version));
+        Bytes::from(prost::Message::encode_to_vec(&request))
+    };
+    let inventories = to_west().kinds()[..4].iter().map(|kind| inventory(kind, 1, 9 << 20));
+    let empty_entries = |count| Bytes::from([0x12, 0].repeat(count));
+    for (what, path, messages, says) in [
+        ("a long name", DOWN, vec![inventory(&Kind::Mesh, 4 << 20, 1)], "too long"),
+        ("inventories of several kinds", DOWN, inventories.collect(), "inventory is too large"),
+        ("empty entries in one message", UP, vec![empty_entries(600_000)], "too large to decode"),
+        ("empty entries in many messages", UP, vec![empty_entries(10_000); 6], "grew past"),
+    ] {
+        let status = send_raw(&node, path, messages).await;
+        assert!(status.message().contains(says), "{what}: {status}");
+    }
 }

@@ -71,6 +71,10 @@ impl Inbox for Store {
 
 #[tonic::async_trait]
 impl ZoneEnd for Store {
+    async fn revoke(&self, _: higuma_model::ZoneRevocations) -> Result<(), InboxError> {
+        Ok(())
+    }
+
     async fn take_back(&self, owned: Vec<Resource>) -> Result<(), InboxError> {
         self.state.send_modify(|state| {
             let mut next = (**state).clone();

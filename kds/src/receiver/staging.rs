@@ -14,10 +14,14 @@ use crate::wire::{self, Direction, split_entry_name};
 /// Bytes staged before the stream is given up: what a sender may put in a batch, and the framing.
 const MAX_STAGED_BYTES: usize = 2 * MAX_BATCH_BYTES;
 
+/// Charged for each staged item, so that empty ones are not free. Half of what a sender charges.
+const ITEM_BYTES: usize = 64;
+
 /// Responses of types, by type name, waiting for their Commit.
 #[derive(Debug, Default)]
 pub(crate) struct Staged {
-    by_type: BTreeMap<String, (Vec<Entry>, Vec<String>)>,
+    /// Entries stay encoded until the commit: decoded, they can be many times larger.
+    by_type: BTreeMap<String, (Vec<Vec<u8>>, Vec<String>)>,
     bytes: usize,
 }
 
@@ -69,20 +73,13 @@ pub(super) fn inventory_of(
 
 impl Staged {
     pub(crate) fn add(&mut self, response: Response) -> Result<(), ReceiveError> {
-        self.add_within(response, MAX_STAGED_BYTES)
-    }
-
-    pub(crate) fn add_within(
-        &mut self,
-        response: Response,
-        limit: usize,
-    ) -> Result<(), ReceiveError> {
-        self.bytes += response.encoded_len();
-        if self.bytes > limit {
-            return Err(ReceiveError::TooLarge { limit });
+        let items = 1 + response.resources.len() + response.removed_resources.len();
+        self.bytes += response.encoded_len() + items * ITEM_BYTES;
+        if self.bytes > MAX_STAGED_BYTES {
+            return Err(ReceiveError::TooLarge { limit: MAX_STAGED_BYTES });
         }
         let (entries, removed) = self.by_type.entry(response.type_url).or_default();
-        entries.extend(response.resources);
+        entries.extend(response.resources.iter().map(Entry::encode_to_vec));
         removed.extend(response.removed_resources);
         Ok(())
     }
@@ -107,9 +104,10 @@ impl Staged {
             }
         }
         for (type_url, (entries, names)) in self.by_type {
+            let entries = entries.iter().map(|entry| Entry::decode(&entry[..]).unwrap_or_default());
             let kind = type_url.parse::<Kind>().ok().filter(|k| direction.kinds().contains(k));
             let Some(kind) = kind else {
-                judged.refuse_type(&type_url, &entries);
+                judged.refuse_type(&type_url, entries);
                 continue;
             };
             let before = judged.refused.len();
@@ -155,9 +153,9 @@ impl Judged {
         });
     }
 
-    fn refuse_type(&mut self, type_name: &str, entries: &[Entry]) {
+    fn refuse_type(&mut self, type_name: &str, entries: impl Iterator<Item = Entry>) {
         for entry in entries {
-            self.refuse(type_name, entry, "this type is not received here");
+            self.refuse(type_name, &entry, "this type is not received here");
         }
     }
 }

@@ -7,10 +7,17 @@ use envoy_types::pb::envoy::service::discovery::v3::Resource as Entry;
 use higuma_model::{Changes, Key, Kind, Owner, Resource, Snapshot, digest};
 use prost::Message;
 
+use super::SendError;
 use crate::wire::{self, Direction, entry_name};
 
 /// Bytes that an entry costs in a log beside its text: field tags, versions, times, owner.
 const ENTRY_BYTES: usize = 128;
+
+/// Memory for the inventory of one stream, over all kinds: about 200,000 resources.
+const MAX_INVENTORY_BYTES: usize = 32 << 20;
+
+/// Memory for one inventory item in addition to its name and version.
+const INVENTORY_ITEM_BYTES: usize = 96;
 
 /// Entries and names of removed ones, by kind.
 #[derive(Debug, Default)]
@@ -59,11 +66,25 @@ pub(super) struct Scope<'a> {
 }
 
 impl Inventory {
-    pub(super) fn add(&mut self, kind: Kind, versions: &HashMap<String, String>) {
-        if !versions.is_empty() {
-            let of_kind = versions.iter().map(|(name, version)| (name.clone(), version.clone()));
-            self.0.insert(kind, of_kind.collect());
+    pub(super) fn add(
+        &mut self,
+        kind: Kind,
+        versions: &HashMap<String, String>,
+    ) -> Result<(), SendError> {
+        if versions.is_empty() {
+            return Ok(());
         }
+        self.0.remove(&kind);
+        let items = self.0.values().flatten().chain(versions);
+        let bytes = items.map(|(name, version)| name.len() + version.len() + INVENTORY_ITEM_BYTES);
+        if bytes.sum::<usize>() > MAX_INVENTORY_BYTES {
+            return Err(SendError::InventoryTooLarge(MAX_INVENTORY_BYTES));
+        }
+        if versions.keys().any(|name| name.len() > 2 * wire::MAX_NAME_BYTES + 1) {
+            return Err(SendError::Protocol("a name in its inventory is too long"));
+        }
+        self.0.insert(kind, versions.clone().into_iter().collect());
+        Ok(())
     }
 
     #[cfg(test)]

@@ -23,6 +23,8 @@ pub enum SendError {
          holds {MAX_BATCH_BYTES}: write less at once"
     )]
     TooLarge { version: u64, bytes: usize, entries: u32 },
+    #[error("the inventory is too large: it may take at most {0} bytes")]
+    InventoryTooLarge(usize),
     #[error("this node's history was replaced while the stream was open: open it anew")]
     Replaced,
     #[error("the peer broke the protocol: {0}")]

@@ -1,18 +1,16 @@
 //! A GlobalToZoneSync stream: the sender's core between a zone's requests and this node's state.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt};
-use higuma_model::Snapshot;
+use higuma_model::ZoneRevocations;
 use tonic::{Status, Streaming};
 
 use super::{Global, Presence, stopping};
 use crate::hello::Hello;
 use crate::inbox::{Compare, ZoneStream, Zones};
 use crate::messages::{Request, Response};
-use crate::plain::PlainSender;
 use crate::wire::Direction;
 use crate::{SendError, Sender, StreamState};
 
@@ -23,37 +21,38 @@ struct Down {
     global: Global,
     presence: Presence,
     requests: Streaming<Request>,
-    end: End,
+    sender: Sender,
+    /// How many times the zone had been revoked when the stream opened.
+    revocations: u64,
     out: VecDeque<Response>,
     told: Option<StreamState>,
     compare: Compare,
     over: bool,
 }
 
-enum End {
-    Higuma(Box<Sender>),
-    Kuma(PlainSender),
-}
-
 pub(super) fn stream(
     mut global: Global,
     hello: Hello,
+    revocations: u64,
     presence: Presence,
     requests: Streaming<Request>,
 ) -> BoxStream<'static, Result<Response, Status>> {
     let direction = Direction::ToZone(hello.zone);
     let snapshot = global.snapshots.borrow_and_update().clone();
-    let end = if hello.commits {
-        let sender = Sender::new(direction, snapshot, hello.position);
-        End::Higuma(Box::new(sender.of_followed(hello.followed)))
-    } else {
-        End::Kuma(PlainSender::new(direction, snapshot))
-    };
+    let sender = Sender::new(direction, snapshot, hello.position).of_followed(hello.followed);
     let (out, compare) = (VecDeque::new(), Compare::default());
-    if matches!(end, End::Higuma(_)) {
-        presence.tell(ZoneStream::Comparable(compare.clone()));
-    }
-    let down = Down { global, presence, requests, end, out, told: None, compare, over: false };
+    presence.tell(ZoneStream::Comparable(compare.clone()));
+    let down = Down {
+        global,
+        presence,
+        requests,
+        sender,
+        revocations,
+        out,
+        told: None,
+        compare,
+        over: false,
+    };
     stream::unfold(down, Down::next).boxed()
 }
 
@@ -83,31 +82,32 @@ impl Down {
     /// Sends what there is to send, or waits for an input. False: the zone has left.
     async fn step(&mut self) -> Result<bool, Status> {
         self.global.still_admitted(&self.presence.hello)?;
-        self.out.extend(self.end.advance()?);
+        let zone = &self.presence.hello.zone;
+        if ZoneRevocations::of(&self.global.snapshots.borrow(), zone).times != self.revocations {
+            // The zone learns of revocations from the response headers.
+            return Err(Status::unavailable("the zone's revocation list changed: reconnect"));
+        }
+        self.out.extend(self.sender.advance()?);
         self.tell();
         if !self.out.is_empty() {
             return Ok(true);
         }
-        let (held, zones) = (self.end.wants_proof(), self.global.zones.clone());
+        let (held, zones) = (self.sender.wants_proof(), self.global.zones.clone());
         tokio::select! {
             () = self.global.stop.cancelled() => return Err(stopping()),
             request = self.requests.message() => match request? {
-                Some(request) => self.end.receive(&request)?,
+                Some(request) => self.sender.receive(&request)?,
                 None => return Ok(false),
             },
             changed = self.global.snapshots.changed() => {
                 changed.map_err(|_| stopping())?;
                 let snapshot = self.global.snapshots.borrow_and_update().clone();
-                self.end.offer(snapshot)?;
+                self.sender.offer(snapshot)?;
             }
-            () = self.compare.asked() => {
-                if let End::Higuma(sender) = &mut self.end {
-                    sender.compare();
-                }
-            }
+            () = self.compare.asked() => self.sender.compare(),
             proved = prove(&*zones), if held => {
-                if let (End::Higuma(sender), Some(version)) = (&mut self.end, proved) {
-                    sender.proved(version);
+                if let Some(version) = proved {
+                    self.sender.proved(version);
                 }
             }
         }
@@ -116,7 +116,7 @@ impl Down {
 
     /// What is new about how far the zone is.
     fn tell(&mut self) {
-        let End::Higuma(sender) = &mut self.end else { return };
+        let sender = &mut self.sender;
         if let Some(compared) = sender.compared() {
             self.presence.tell(ZoneStream::Compared(compared));
         }
@@ -141,38 +141,12 @@ async fn prove(zones: &dyn Zones) -> Option<u64> {
     proved
 }
 
-impl End {
-    fn advance(&mut self) -> Result<Vec<Response>, Status> {
-        match self {
-            Self::Higuma(sender) => Ok(sender.advance()?),
-            Self::Kuma(sender) => Ok(sender.advance()),
-        }
-    }
-
-    fn receive(&mut self, request: &Request) -> Result<(), Status> {
-        match self {
-            Self::Higuma(sender) => Ok(sender.receive(request)?),
-            Self::Kuma(sender) => Ok(sender.receive(request)?),
-        }
-    }
-
-    fn offer(&mut self, snapshot: Arc<Snapshot>) -> Result<(), Status> {
-        match self {
-            Self::Higuma(sender) => sender.offer(snapshot)?,
-            Self::Kuma(sender) => sender.offer(snapshot),
-        }
-        Ok(())
-    }
-
-    fn wants_proof(&self) -> bool {
-        matches!(self, Self::Higuma(sender) if sender.wants_proof())
-    }
-}
-
 impl From<SendError> for Status {
     fn from(error: SendError) -> Self {
         match error {
-            SendError::TooLarge { .. } => Self::resource_exhausted(error.to_string()),
+            SendError::TooLarge { .. } | SendError::InventoryTooLarge(_) => {
+                Self::resource_exhausted(error.to_string())
+            }
             SendError::Replaced => Self::aborted(error.to_string()),
             SendError::Protocol(_) => Self::invalid_argument(error.to_string()),
         }

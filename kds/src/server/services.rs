@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::stream::{self, BoxStream, StreamExt};
 use higuma_model::{Resource, Snapshot};
 use tokio::sync::watch;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
 
 use crate::hello::Hello;
 use crate::inbox::{Flow, ZoneReport, Zones};
@@ -13,15 +13,9 @@ use crate::messages::{self, Response as List};
 use crate::proto::higuma::kds::v1::owned_server::Owned;
 use crate::proto::higuma::kds::v1::report_server::Report;
 use crate::proto::higuma::kds::v1::{OwnedRequest, ReportReceived};
-use crate::proto::kuma::mesh::v1alpha1::global_kds_service_server::GlobalKdsService;
-use crate::proto::kuma::mesh::v1alpha1::{
-    ClustersRequest, ClustersResponse, StatsRequest, StatsResponse, XdsConfigRequest,
-    XdsConfigResponse, ZoneHealthCheckRequest, ZoneHealthCheckResponse,
-};
-
 use crate::wire::{self, Direction};
 
-/// When the next report or health check is due at the latest.
+/// When the next report is due at the latest.
 const INTERVAL_SECONDS: u32 = 10;
 
 /// Laggards that one report names: enough to see a pattern, bounded for whoever keeps them.
@@ -30,9 +24,6 @@ pub(crate) const MAX_LAGGARDS: usize = 16;
 /// Bytes of resources in one message of what a zone owns. It becomes one transaction of the zone, and
 /// one batch when that sends it up again.
 const MAX_OWNED_BYTES: usize = 1 << 20;
-
-/// Kuma's admin tunnels are not offered (its zones tolerate that); health checks are answered.
-pub(super) struct ZoneServices;
 
 /// Takes reports of progress.
 pub(super) struct Reports {
@@ -44,47 +35,6 @@ pub(super) struct Reports {
 pub(super) struct OwnedResources {
     pub(super) snapshots: watch::Receiver<Arc<Snapshot>>,
     pub(super) zones: Arc<dyn Zones>,
-}
-
-fn no_tunnel<T>() -> Result<Response<T>, Status> {
-    Err(Status::unimplemented("this global asks zones for no Envoy admin output"))
-}
-
-#[tonic::async_trait]
-impl GlobalKdsService for ZoneServices {
-    type StreamXDSConfigsStream = BoxStream<'static, Result<XdsConfigRequest, Status>>;
-    type StreamStatsStream = BoxStream<'static, Result<StatsRequest, Status>>;
-    type StreamClustersStream = BoxStream<'static, Result<ClustersRequest, Status>>;
-
-    async fn stream_xds_configs(
-        &self,
-        _: Request<Streaming<XdsConfigResponse>>,
-    ) -> Result<Response<Self::StreamXDSConfigsStream>, Status> {
-        no_tunnel()
-    }
-
-    async fn stream_stats(
-        &self,
-        _: Request<Streaming<StatsResponse>>,
-    ) -> Result<Response<Self::StreamStatsStream>, Status> {
-        no_tunnel()
-    }
-
-    async fn stream_clusters(
-        &self,
-        _: Request<Streaming<ClustersResponse>>,
-    ) -> Result<Response<Self::StreamClustersStream>, Status> {
-        no_tunnel()
-    }
-
-    async fn health_check(
-        &self,
-        request: Request<ZoneHealthCheckRequest>,
-    ) -> Result<Response<ZoneHealthCheckResponse>, Status> {
-        Hello::read(request.metadata())?;
-        let interval = prost_types::Duration { seconds: i64::from(INTERVAL_SECONDS), nanos: 0 };
-        Ok(Response::new(ZoneHealthCheckResponse { interval: Some(interval) }))
-    }
 }
 
 #[tonic::async_trait]
@@ -144,6 +94,7 @@ impl Report for Reports {
             )));
         }
         report.laggards.truncate(MAX_LAGGARDS);
+        report.laggards.shrink_to_fit();
         self.zones.report(report);
         Ok(Response::new(ReportReceived { interval_ms: INTERVAL_SECONDS * 1000 }))
     }

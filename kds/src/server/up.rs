@@ -9,7 +9,6 @@ use super::{Global, Presence, stopping, unwritten};
 use crate::batch::{Batch, Position};
 use crate::hello::Hello;
 use crate::messages::{Request, Response};
-use crate::plain::PlainReceiver;
 use crate::wire::Direction;
 use crate::{Action, ReceiveError, Receiver};
 
@@ -17,16 +16,11 @@ struct Up {
     global: Global,
     presence: Presence,
     responses: Streaming<Response>,
-    end: End,
+    receiver: Receiver,
     out: VecDeque<Request>,
     /// Ends the stream once `out` is sent.
     last: Option<Status>,
     over: bool,
-}
-
-enum End {
-    Higuma(Receiver),
-    Kuma(PlainReceiver),
 }
 
 pub(super) fn stream(
@@ -37,17 +31,9 @@ pub(super) fn stream(
     responses: Streaming<Response>,
 ) -> BoxStream<'static, Result<Request, Status>> {
     let direction = Direction::ToGlobal(hello.zone);
-    let (end, out) = if hello.commits {
-        let receiver = Receiver::new(direction, cursor, None);
-        let out = receiver.subscriptions();
-        (End::Higuma(receiver), out)
-    } else {
-        let receiver = PlainReceiver::new(direction);
-        let out = receiver.subscriptions();
-        (End::Kuma(receiver), out)
-    };
-    let out = out.into();
-    let up = Up { global, presence, responses, end, out, last: None, over: false };
+    let receiver = Receiver::new(direction, cursor, None);
+    let out = receiver.subscriptions().into();
+    let up = Up { global, presence, responses, receiver, out, last: None, over: false };
     stream::unfold(up, Up::next).boxed()
 }
 
@@ -84,26 +70,17 @@ impl Up {
         };
         let Some(response) = response else { return Ok(false) };
         let local = self.global.snapshots.borrow().clone();
-        match &mut self.end {
-            End::Kuma(receiver) => {
-                let batch = receiver.receive(response, &local)?;
-                write(&self.global, batch).await?;
-                self.out.extend(receiver.applied());
-            }
-            End::Higuma(receiver) => {
-                for action in receiver.receive(response, &local)? {
-                    match action {
-                        Action::Reply(request) => self.out.push_back(*request),
-                        Action::Apply(batch) => {
-                            write(&self.global, batch).await?;
-                            self.out.extend(receiver.applied());
-                        }
-                        Action::Fenced(fence) => {
-                            self.last = Some(Status::failed_precondition(fence.to_string()));
-                        }
-                        Action::Accepted | Action::Moved(_) => {}
-                    }
+        for action in self.receiver.receive(response, &local)? {
+            match action {
+                Action::Reply(request) => self.out.push_back(*request),
+                Action::Apply(batch) => {
+                    write(&self.global, batch).await?;
+                    self.out.extend(self.receiver.applied());
                 }
+                Action::Fenced(fence) => {
+                    self.last = Some(Status::failed_precondition(fence.to_string()));
+                }
+                Action::Accepted | Action::Moved(_) => {}
             }
         }
         Ok(true)

@@ -103,11 +103,8 @@ const MESH_SERVICES: &[Field] = &[here(
 )];
 
 /// Kuma has the first; the others are Higuma's, with numbers that it will not come to.
-pub(super) const ZONE: &[Field] = &[
-    here(1, "enabled", Optional(&Bool)),
-    here(1001, "meshes", List(&Text)),
-    here(1002, "sharedCA", Bool),
-];
+pub(super) const ZONE: &[Field] =
+    &[here(1, "enabled", Optional(&Bool)), here(1001, "meshes", List(&Text))];
 
 /// No message of Kuma: it never leaves its zone.
 pub(super) const VIP: &[Field] = &[here(1, "address", Text), here(2, "services", TAGS)];

@@ -13,10 +13,6 @@ pub struct Zone {
     /// The meshes that the zone may serve. Empty: all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub meshes: Vec<String>,
-    /// Whether the zone gets the keys of the meshes' own CAs, as Kuma's zones need them, in place of CAs of
-    /// its own.
-    #[serde(rename = "sharedCA", skip_serializing_if = "std::ops::Not::not")]
-    pub shared_ca: bool,
 }
 
 impl KindSpec for Zone {

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use higuma_kds::batch::Batch;
 use higuma_kds::inbox::{Inbox, InboxError, ZoneEnd};
 use higuma_model::spec::DataplaneInsight;
-use higuma_model::{Adopted, Draft, Operation, Resource, Role, rfc3339};
+use higuma_model::{Adopted, Draft, Operation, Resource, Role, ZoneRevocations, rfc3339};
 use higuma_store::{Consistency, WriteError};
 
+use crate::replica::revoked;
 use crate::zone::{Zone, now};
 
 /// The zone's end of the downward stream.
@@ -17,10 +18,7 @@ pub(crate) struct ZoneInbox(pub(crate) Arc<Zone>);
 impl Inbox for ZoneInbox {
     async fn apply(&self, batch: Batch) -> Result<(), InboxError> {
         let replaces = batch.replaces;
-        let Some((received, refused)) = batch.into_received() else {
-            let why = "a global without versions can't be followed in this version";
-            return Err(InboxError::Refused(why.to_owned()));
-        };
+        let (received, refused) = batch.into_received();
         for verdict in &refused {
             let (kind, name, reason) = (&verdict.r#type, &verdict.name, &verdict.reason);
             tracing::warn!(
@@ -57,6 +55,10 @@ impl Inbox for ZoneInbox {
 
 #[tonic::async_trait]
 impl ZoneEnd for ZoneInbox {
+    async fn revoke(&self, revocations: ZoneRevocations) -> Result<(), InboxError> {
+        revoked::store(&self.0, revocations).await.map_err(unwritten)
+    }
+
     async fn take_back(&self, owned: Vec<Resource>) -> Result<(), InboxError> {
         let drafts = owned.into_iter().map(|resource| offline(&self.0.role, resource));
         let operations = drafts.map(Operation::Put).collect();

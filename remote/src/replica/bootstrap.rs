@@ -12,7 +12,7 @@ use higuma_rest::{ApiError, Doing};
 use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::rejection::JsonRejection;
 use higuma_serve::axum::extract::{DefaultBodyLimit, Json, Request, State};
-use higuma_serve::axum::http::StatusCode;
+use higuma_serve::axum::http::{HeaderMap, StatusCode};
 use higuma_serve::axum::middleware::{self, Next};
 use higuma_serve::axum::response::{IntoResponse, Response};
 use higuma_serve::axum::routing::post;
@@ -28,6 +28,7 @@ use crate::replica::introduction::{
 };
 use crate::replica::live::{Taken, check_instance};
 use crate::replica::proof::{self, Shown, Unproven};
+use crate::replica::revoked;
 use crate::start::too_early;
 use crate::zone::Zone;
 
@@ -88,6 +89,7 @@ struct Asked {
 async fn answer(
     State(zone): State<Arc<Zone>>,
     shown: Shown,
+    headers: HeaderMap,
     asked: Result<Json<Asked>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
     let Json(asked) = asked.map_err(|why| ApiError::bad_request(why.body_text()))?;
@@ -141,7 +143,7 @@ async fn answer(
     }
     metadata.extend(asked.metrics.map(|at| (METRICS_KEY.to_owned(), at.to_string())));
     let service = service_of(&document);
-    Ok(Json(bootstrap(&BootstrapRequest {
+    let response = bootstrap(&BootstrapRequest {
         kind,
         mesh: document.mesh,
         name: document.name,
@@ -153,7 +155,17 @@ async fn answer(
         ca_pem: (zone.ca_pem)(),
         token: shown.token.map(|token| format!("Bearer {token}")),
         metadata,
-    })))
+    });
+    Ok(Json(with_revocations(response, &zone, &headers)))
+}
+
+/// Only for agents, which send `higuma-time`. An earlier `dp` passes the response to Envoy
+/// unchanged, and Envoy rejects unknown fields.
+fn with_revocations(mut bootstrap: Value, zone: &Zone, headers: &HeaderMap) -> Value {
+    if headers.contains_key("higuma-time") {
+        bootstrap["revokedCertificates"] = json!(revoked::serials(zone));
+    }
+    bootstrap
 }
 
 fn conflict(taken: &Taken) -> ApiError {
@@ -207,7 +219,12 @@ async fn replicas(
         Some(replicas) => replicas.addresses(&zone.store),
         None => (Vec::new(), true),
     };
-    Ok(Json(json!({"controlPlanes": control_planes, "complete": complete})))
+    Ok(Json(json!({
+        "controlPlanes": control_planes,
+        "complete": complete,
+        "revokedCertificates": revoked::serials(&zone),
+        "revokedBefore": revoked::before(&zone),
+    })))
 }
 
 /// Takes a proxy out of the mesh and answers when its peers in the zone have followed.

@@ -19,4 +19,5 @@ mod packed;
 pub(crate) mod proof;
 mod quota;
 pub(crate) mod registrar;
+pub(crate) mod revoked;
 mod stream;

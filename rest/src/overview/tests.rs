@@ -333,5 +333,5 @@ fn a_zone_that_has_a_meshs_key_is_named() {
         snapshot.upgrade(snapshot.cluster_version().next());
     }
     assert!(reason(&snapshot, "east").is_some_and(|why| why.contains("the CA of default")));
-    assert_eq!(reason(&snapshot, "kuma"), None, "it is meant to");
+    assert!(reason(&snapshot, "kuma").is_some(), "a stored sharedCA has no effect");
 }

@@ -19,7 +19,6 @@ use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
@@ -34,7 +33,7 @@ const KEEP_ALIVE_PROBES: u32 = 3;
 
 pub(super) struct Connection {
     pub(super) router: Router,
-    pub(super) tls: Option<TlsAcceptor>,
+    pub(super) tls: Option<super::Tls>,
     pub(super) addr: SocketAddr,
     pub(super) slot: Arc<Slot>,
     pub(super) stop: CancellationToken,
@@ -50,14 +49,19 @@ impl Connection {
                 let peer = Peer { addr: self.addr, tls: false, certificate: None };
                 self.http(stream, peer).await
             }
-            Some(acceptor) => {
-                let accepted = timeout(self.limits.first_bytes, acceptor.accept(stream));
+            Some(tls) => {
+                let accepted = timeout(self.limits.first_bytes, tls.acceptor.accept(stream));
                 let stream = accepted.await.context("TLS handshake")?.context("TLS handshake")?;
                 let shown = stream.get_ref().1.peer_certificates();
                 let certificate =
                     shown.and_then(|chain| chain.first()).map(|c| c.clone().into_owned());
                 let peer = Peer { addr: self.addr, tls: true, certificate };
-                self.http(Box::new(stream), peer).await
+                let revoked = tls.revoked(peer.certificate.as_ref());
+                tokio::select! {
+                    biased;
+                    () = revoked => bail!("the client certificate is revoked"),
+                    served = self.http(Box::new(stream), peer) => served,
+                }
             }
         }
     }

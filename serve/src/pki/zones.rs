@@ -87,6 +87,12 @@ impl Authority {
         format!("{}{}", self.certificate_pem, self.key_pem())
     }
 
+    /// A hash of the public key, in hexadecimal. Equal for all certificates of one key.
+    pub fn fingerprint(&self) -> String {
+        let hash = rcgen::CertificateParams::default().key_identifier(self.issuer.key());
+        hash.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
     /// How its certificate names its key: by that a list is found to be its own.
     fn key_id(&self) -> KeyIdMethod {
         let der = CertificateDer::from_pem_slice(self.certificate_pem.as_bytes());

@@ -7,6 +7,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::server::TcpIncoming;
 
 use super::network::{MAX_MESSAGE_BYTES, PING_INTERVAL, PING_TIMEOUT};
+use super::revocation::Revocations;
 use super::service::Service;
 use super::tls::Gate;
 use crate::options::{MemberNames, Tls};
@@ -15,14 +16,16 @@ use crate::proto::raft_server::RaftServer;
 pub(crate) fn serve(
     tasks: &mut JoinSet<()>,
     listener: tokio::net::TcpListener,
-    tls: Option<Tls>,
+    tls: Option<(Tls, Revocations)>,
     service: Service,
     stop: CancellationToken,
 ) {
-    let names = tls.as_ref().and_then(|tls| tls.names.clone());
+    let names = tls.as_ref().and_then(|(tls, _)| tls.names.clone());
     let routes = routes(service, names);
     match tls {
-        Some(tls) => drop(tasks.spawn((tls.serve)(listener, routes, stop))),
+        Some((tls, revocations)) => {
+            drop(tasks.spawn((tls.serve)(listener, routes, revocations.check(), stop)))
+        }
         None => drop(tasks.spawn(serve_plain(listener, routes, stop))),
     }
 }

@@ -15,6 +15,7 @@ pub(crate) mod orders;
 mod receiving;
 pub(crate) mod removed;
 pub(crate) mod retention;
+pub(crate) mod revocation;
 pub(crate) mod roster;
 pub(crate) mod rounds;
 pub(crate) mod running;

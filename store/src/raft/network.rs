@@ -28,11 +28,12 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
 
 use super::appending::{self, Answer};
+use super::revocation::Revocations;
 use super::state_machine::SnapshotData;
 use super::tls::Dial;
 use super::types::{NodeId, Peer, Types};
 use crate::host;
-use crate::options::MemberNames;
+use crate::options::{MemberNames, Tls};
 use crate::proto;
 use crate::proto::raft_client::RaftClient;
 
@@ -101,9 +102,25 @@ pub(crate) struct Links {
 pub(crate) struct LinksTls {
     pub(crate) config: Arc<rustls::ClientConfig>,
     pub(crate) names: Option<MemberNames>,
+    revocations: Revocations,
+}
+
+impl LinksTls {
+    pub(crate) fn new(tls: &Tls) -> Self {
+        Self {
+            config: tls.client.clone(),
+            names: tls.names.clone(),
+            revocations: Revocations::default(),
+        }
+    }
 }
 
 impl Links {
+    /// The revocations that apply to all of this member's connections.
+    pub(crate) fn revocations(&self) -> Revocations {
+        self.tls.as_ref().map(|tls| tls.revocations.clone()).unwrap_or_default()
+    }
+
     /// A client of one member; connects when it is first used, and again after each failure.
     pub(crate) fn client(
         &self,
@@ -120,8 +137,8 @@ impl Links {
             .tcp_nodelay(true);
         let channel = match self.tls.clone() {
             None => host::connect_lazily(&endpoint),
-            Some(LinksTls { config, names }) => {
-                let dial = Dial { config, to, names };
+            Some(LinksTls { config, names, revocations }) => {
+                let dial = Dial { config, to, revocations, names };
                 let connect = tower::service_fn(move |uri| dial.clone().connect(uri));
                 let origin: Result<Uri, _> = format!("https://{address}").parse();
                 // An address that `from_shared` took is one here too.

@@ -20,6 +20,7 @@ use tonic::{Request, Status};
 use x509_parser::extensions::GeneralName;
 
 use super::network::FROM_KEY;
+use super::revocation::{Revocable, Revocations};
 use super::types::NodeId;
 use crate::options::MemberNames;
 
@@ -46,7 +47,7 @@ impl Holder {
     }
 }
 
-fn uris(certificate: &CertificateDer<'_>) -> Vec<String> {
+pub(super) fn uris(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else {
         return Vec::new();
     };
@@ -131,12 +132,16 @@ impl fmt::Display for MemberNames {
 pub(crate) struct Dial {
     pub(crate) config: Arc<ClientConfig>,
     pub(crate) to: NodeId,
+    pub(crate) revocations: Revocations,
     /// None: whoever has a certificate of the CA for the address.
     pub(crate) names: Option<MemberNames>,
 }
 
 impl Dial {
-    pub(crate) async fn connect(self, uri: Uri) -> io::Result<TokioIo<ClientStream<TcpStream>>> {
+    pub(crate) async fn connect(
+        self,
+        uri: Uri,
+    ) -> io::Result<TokioIo<Revocable<ClientStream<TcpStream>>>> {
         let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let server = ServerName::try_from(host.clone()).map_err(|why| invalid(why.to_string()))?;
@@ -159,6 +164,10 @@ impl Dial {
                 ));
             }
         }
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let certificate = certificate.ok_or_else(|| invalid("no server certificate".to_owned()))?;
+        let mut stream = Revocable { is_revoked: self.revocations.watch(certificate), stream };
+        stream.verified()?;
         Ok(TokioIo::new(stream))
     }
 }

@@ -1,6 +1,6 @@
 use higuma_model::testing::{mesh, secret, snapshot, zone};
 use higuma_model::{
-    Owner, Spec, ca_certificate_key, ca_revocations_key, ca_spares_key, zone_ca_key,
+    Owner, Snapshot, Spec, ca_certificate_key, ca_revocations_key, ca_spares_key, zone_ca_key,
 };
 use higuma_serve::pki::{Authority, Described, revocation_lists};
 use higuma_store::preview;
@@ -35,7 +35,8 @@ impl World {
 
     fn zone(&mut self, name: &str, spec: &str) {
         let version = self.0.version() + 1;
-        let resource = zone(name).resource(Owner::Global, version);
+        let resource =
+            Resource { created: Timestamp(0), ..zone(name).resource(Owner::Global, version) };
         self.0.put(Arc::new(Resource { spec: Spec::Json(spec.into()), ..resource }));
     }
 
@@ -43,24 +44,38 @@ impl World {
         self.0 = preview(&self.0, &crate::zones::revoke(&self.0, zone, None).unwrap().0).unwrap();
     }
 
-    fn rotate(&mut self, zone: &str) {
-        let plan = rotation(&self.0, &root(), zone).unwrap();
-        let transaction = issue::transaction(&self.0, &root(), &plan).unwrap().unwrap();
-        self.0 = preview(&self.0, &transaction).unwrap();
+    /// Plans and writes once. Returns `None` if there was nothing to do.
+    fn apply(&mut self, goal: Goal<'_>, days: i64) -> Option<Plan> {
+        let now = Timestamp(crate::zones::now().0 + days * DAY);
+        let plan = plan(&Input::new(&self.0), &root(), goal, now).unwrap()?;
+        self.0 = preview(&self.0, &issue::transaction(&self.0, &root(), &plan).unwrap()).unwrap();
+        Some(plan)
     }
 
-    /// Looks once, with these zones connected, and says what was to be done.
-    fn look(&mut self, connected: &[&str], leads: bool, days: i64) -> Plan {
+    fn rotate(&mut self, zone: &str) {
+        assert_eq!(self.apply(Goal::Rotate(zone), 0).unwrap().new.len(), 1);
+    }
+
+    /// Reconciles with these zones connected, and returns those that got a new CA.
+    fn look(&mut self, connected: &[&str]) -> Vec<String> {
         let connected = connected.iter().map(|&zone| zone.into()).collect();
-        let now = Timestamp(super::super::super::zones::now().0 + days * DAY);
-        let seen = Seen { connected: &connected, leads, now };
-        let found = plan(&self.0, &root(), &seen);
-        if !found.is_empty() {
-            let transaction = issue::transaction(&self.0, &root(), &found).unwrap().unwrap();
-            self.0 = preview(&self.0, &transaction).unwrap();
-            assert!(plan(&self.0, &root(), &seen).is_empty(), "nothing is left to do");
-        }
-        found
+        let plan = self.apply(Goal::Serve(&connected), 0);
+        assert!(self.apply(Goal::Serve(&connected), 0).is_none(), "nothing is left to do");
+        plan.into_iter().flat_map(|plan| plan.new).map(|grant| grant.zone).collect()
+    }
+
+    fn serial(&self, zone: &str) -> Vec<u8> {
+        Described::of_pem(&self.bundle(zone).unwrap()).unwrap().serial
+    }
+
+    fn remove(&mut self, key: &Key) -> Resource {
+        Resource::clone(&self.0.remove(key, self.0.version() + 1).unwrap())
+    }
+
+    fn recreate(&mut self, key: &Key) {
+        let old = self.remove(key);
+        let (created, modified_at) = (Timestamp(old.created.0 + 1), self.0.version() + 1);
+        self.0.put(Arc::new(Resource { created, modified_at, ..old }));
     }
 
     /// Which zones get the mesh's own key.
@@ -106,28 +121,28 @@ impl World {
 fn zones_cross_over_one_by_one_and_the_mesh_keeps_its_key_in_the_end() {
     let mut world = World::new(&[("east", "{}"), ("west", "{}"), ("kuma", r#"{"sharedCA":true}"#)]);
     assert_eq!(world.shared(), ["east", "kuma", "west"]);
-    assert_eq!(world.look(&["east", "kuma"], false, 0).new, ["east".into()]);
+    assert_eq!(world.look(&["east"]), ["east"]);
     assert_eq!(world.shared(), ["kuma", "west"], "west has no other yet");
     let audience = &world.0.get(&zone_ca_key("shop", "ca-1", "east")).unwrap().audience;
     assert!(audience.includes("east") && !audience.includes("west"), "of its own");
-    world.look(&["west"], true, 0);
+    world.look(&["west"]);
     assert_eq!(world.shared(), ["kuma"]);
     assert!(world.revoked().is_empty());
-    world.zone("kuma", "{}");
-    assert_eq!(world.look(&["kuma"], false, 0).new, ["kuma".into()]);
+    assert_eq!(world.look(&["kuma"]), ["kuma"]);
     assert!(world.shared().is_empty());
-    // Whoever comes later and can't do with one of its own gets none, unless an operator says so.
+    assert_eq!(super::super::exposed_meshes(&world.0, "kuma"), ["shop".to_owned()].into());
+    // Whoever comes later and can't do with one of its own gets none.
     world.0.remove(&Key::new(Kind::Zone, "", "west"), 100);
-    world.look(&[], true, 0);
-    world.zone("west", "{}");
-    assert!(world.look(&[], true, 0).is_empty());
+    world.look(&[]);
+    world.zone("west", r#"{"sharedCA":true}"#);
+    assert!(world.look(&[]).is_empty());
     assert!(world.shared().is_empty());
 }
 
 #[test]
 fn another_ca_of_the_mesh_signs_anew() {
     let mut world = World::new(&[("east", "{}")]);
-    world.look(&["east"], true, 0);
+    world.look(&["east"]);
     let before = world.bundle("east");
     let spares = world.text(&ca_spares_key("shop", "ca-1")).unwrap();
     let (other, at) = (World::new(&[]), world.0.version() + 1);
@@ -138,7 +153,7 @@ fn another_ca_of_the_mesh_signs_anew() {
         let another = (**other.0.get(&key).unwrap()).clone();
         world.0.put(Arc::new(Resource { modified_at: at, audience: Audience::None, ..another }));
     }
-    assert_eq!(world.look(&["east"], true, 0).new, ["east".into()]);
+    assert_eq!(world.look(&["east"]), ["east"]);
     assert_ne!(world.bundle("east"), before);
     let given = Authority::from_bundle(&world.bundle("east").unwrap()).unwrap();
     assert!(!spares.contains(&given.key_pem()), "the earlier one signed them");
@@ -147,40 +162,110 @@ fn another_ca_of_the_mesh_signs_anew() {
 #[test]
 fn a_ca_is_renewed_with_its_key_long_before_it_ends() {
     let mut world = World::new(&[("east", "{}")]);
-    world.look(&["east"], true, 0);
+    world.look(&["east"]);
     let (before, after) = (world.bundle("east").unwrap(), |world: &World| world.bundle("east"));
-    assert!(world.look(&["east"], true, 121).is_empty());
-    let connected = BTreeSet::from(["east".into()]);
-    let now = Timestamp(super::super::super::zones::now().0 + 123 * DAY);
-    let seen = Seen { connected: &connected, leads: true, now };
-    let found = plan(&world.0, &root(), &seen);
-    assert_eq!(found.renew, ["east".into()]);
-    let transaction = issue::transaction(&world.0, &root(), &found).unwrap().unwrap();
-    world.0 = preview(&world.0, &transaction).unwrap();
+    let (connected, serial) = (BTreeSet::from(["east".into()]), world.serial("east"));
+    assert!(world.apply(Goal::Serve(&connected), 121).is_none());
+    assert_eq!(world.apply(Goal::Serve(&connected), 123).unwrap().renew.len(), 1);
+    assert_eq!(world.serial("east"), serial, "one entry in the list revokes both");
     let after = after(&world).unwrap();
     let key = |bundle: &str| Authority::from_bundle(bundle).unwrap().key_pem();
     assert!(after != before && key(&after) == key(&before));
 }
 
 #[test]
-fn who_may_not_have_a_ca_loses_it_and_nobody_trusts_it_any_more() {
-    for why in [r#"{"meshes":["other"]}"#, "revoked", "gone"] {
+fn every_ca_that_a_zone_had_is_revoked() {
+    for why in [r#"{"meshes":["other"]}"#, "revoked", "deleted", "recreated"] {
         let mut world = World::new(&[("east", "{}"), ("west", "{}")]);
-        world.look(&["east", "west"], true, 0);
-        let before = world.bundle("west").unwrap();
+        world.look(&["east", "west"]);
+        let mut serials = BTreeSet::from([world.serial("west")]);
+        for zone in ["west", "east", "west"] {
+            world.rotate(zone);
+            serials.insert(world.serial("west"));
+        }
+        let key = Key::new(Kind::Zone, "", "west");
         match why {
-            "gone" => drop(world.0.remove(&Key::new(Kind::Zone, "", "west"), 100)),
+            "deleted" => drop(world.remove(&key)),
+            "recreated" => world.recreate(&key),
             "revoked" => world.revoke("west"),
             spec => world.zone("west", spec),
         }
-        assert!(world.look(&["west"], false, 200).is_empty(), "one node does it");
-        assert_eq!(rotation(&world.0, &root(), "west"), None, "it would never be revoked: {why}");
-        assert_eq!(world.look(&[], true, 0).revoke, ["west".into()], "{why}");
+        assert!(world.apply(Goal::Rotate("west"), 0).unwrap().new.is_empty(), "{why}");
         assert_eq!(world.bundle("west"), None);
-        assert_eq!(world.revoked(), [Described::of_pem(&before).unwrap().serial]);
-        // With a new certificate the zone gets another one.
-        let comes_back = usize::from(why == "revoked");
-        assert_eq!(world.look(&["west"], true, 0).new.len(), comes_back, "{why}");
+        assert_eq!(world.revoked(), Vec::from_iter(serials), "{why}");
+        let comes_back = usize::from(matches!(why, "revoked" | "recreated"));
+        assert_eq!(world.look(&["west"]).len(), comes_back, "{why}");
+    }
+}
+
+#[test]
+fn a_mesh_recreated_with_the_same_root_trusts_no_earlier_ca() {
+    let mut world = World::new(&[("east", "{}"), ("west", "{}")]);
+    world.look(&["east", "west"]);
+    let serials = BTreeSet::from([world.serial("east"), world.serial("west")]);
+    world.revoke("west");
+    world.look(&[]);
+    world.remove(&zone_ca_key("shop", "ca-1", "east"));
+    world.remove(&ca_revocations_key("shop", "ca-1"));
+    world.remove(&ca_spares_key("shop", "ca-1"));
+    world.recreate(&Key::mesh_resource("shop"));
+    assert_eq!(world.look(&["east"]), ["east"]);
+    assert_eq!(world.revoked(), Vec::from_iter(serials));
+}
+
+#[test]
+fn a_backend_that_is_no_longer_listed_still_revokes() {
+    let mut world = World::new(&[("east", "{}"), ("west", "{}")]);
+    world.look(&["west"]);
+    let serial = world.serial("west");
+    let old = world.remove(&Key::mesh_resource("shop"));
+    let (spec, modified_at) = (Spec::Json("{}".into()), world.0.version() + 1);
+    world.0.put(Arc::new(Resource { spec, modified_at, ..old }));
+    assert_eq!(roots(&Input::new(&world.0)), [root()]);
+    assert!(world.look(&["east"]).is_empty() && world.revoked().is_empty());
+    assert!(world.shared().is_empty());
+    world.revoke("west");
+    world.look(&[]);
+    assert_eq!(world.revoked(), [serial]);
+}
+
+#[test]
+fn cas_from_before_the_ledger_are_revoked_too() {
+    let mut world = World::new(&[("east", "{}"), ("west", "{}")]);
+    world.look(&["east", "west"]);
+    let rotated = world.name("west");
+    world.rotate("west");
+    let serial = world.serial("west");
+    world.remove(&Ledger::key(&root().authority(&Input::new(&world.0)).unwrap().fingerprint()));
+    assert!(world.look(&["east", "west"]).is_empty() && world.issuers().contains(&rotated));
+    world.revoke("west");
+    world.look(&[]);
+    assert_eq!(world.revoked(), [serial]);
+    assert!(!world.issuers().contains(&rotated) && world.issuers().contains(&world.name("east")));
+}
+
+#[test]
+fn a_plan_reruns_when_its_input_changes_or_its_deadline_passes() {
+    use super::super::{RESYNC, Reconciler};
+    let mut world = World::new(&[("east", "{}")]);
+    world.look(&["east"]);
+    let [mut by_input, mut by_time] = [(); 2].map(|()| {
+        let input = Input::new(&world.0);
+        assert!(plan(&input, &root(), Goal::RevokeOnly, crate::zones::now()).unwrap().is_none());
+        let settled = [(root(), input.into_reads())].into();
+        Reconciler { settled, ..Reconciler::new(Arc::new(world.0.clone()), BTreeSet::new()) }
+    });
+    let reruns = |reconciler: &mut Reconciler, world: &World| {
+        reconciler.observe(Arc::new(world.0.clone()), BTreeSet::new());
+        reconciler.settled.is_empty()
+    };
+    let mut revoked = World(world.0.clone());
+    revoked.revoke("east");
+    assert!(reruns(&mut by_input, &revoked));
+    for is_due in [false, true] {
+        by_time.resync_at -= RESYNC / 2;
+        world.0.put(Arc::new(mesh("other").resource(Owner::Global, world.0.version() + 1)));
+        assert_eq!(reruns(&mut by_time, &world), is_due);
     }
 }
 
@@ -188,17 +273,17 @@ fn who_may_not_have_a_ca_loses_it_and_nobody_trusts_it_any_more() {
 #[test]
 fn zones_have_the_lists_of_cas_before_and_after_they_are_used() {
     let mut world = World::new(&[("east", "{}"), ("west", "{}"), ("lost", "{}")]);
-    world.look(&["east", "west", "lost"], true, 0);
+    world.look(&["east", "west", "lost"]);
     let first = world.name("east");
     world.rotate("east");
     world.revoke("lost");
-    world.look(&[], true, 0);
+    world.look(&[]);
     let cut_off = world.issuers();
     assert!(cut_off.contains(&first) && cut_off.contains(&world.name("east")));
     // A zone that is cut off from here on goes on with these.
     world.rotate("east");
     world.zone("south", "{}");
-    world.look(&["south", "lost"], true, 0);
+    world.look(&["south", "lost"]);
     for zone in ["east", "west", "south", "lost"] {
         assert!(cut_off.contains(&world.name(zone)), "{zone}");
     }

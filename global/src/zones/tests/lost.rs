@@ -111,7 +111,6 @@ async fn a_data_folder_is_of_one_zone() {
     global.until("it speaks", |state| speaks(state, &site.store)).await;
     let hello = Hello {
         zone: "renamed".into(),
-        commits: true,
         position: None,
         store: Some(site.store.cluster_id()),
         followed: None,

@@ -128,6 +128,9 @@ pub(crate) fn plan(
     planner.register_ingresses(live, &view.world);
     if moment.leads {
         planner.give_names(&view.world, changed.services);
+    } else {
+        // A deadline left from leading would never be cleared, and would wake this in a loop.
+        (planner.memory.names, planner.memory.names_again) = Default::default();
     }
     let again = planner.memory.again.values().chain(&planner.memory.names_again);
     planner.plan.wake_at = again.min().copied();
@@ -169,6 +172,7 @@ fn look(role: &Role, view: &View, live: &LiveProxies, memory: &mut Memory, now: 
                     Kind::DataplaneInsight => {
                         look.proxies.insert(Key::new(Kind::Dataplane, key.mesh(), key.name()));
                     }
+                    Kind::Vip => look.services = true,
                     Kind::Presence => look.proxies.extend(Presence::proxy(key)),
                     _ => {}
                 }

@@ -1,0 +1,35 @@
+//! The TLS settings of a listener, and revocation of client certificates on open connections.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+
+use rustls_pki_types::CertificateDer;
+use tokio_rustls::TlsAcceptor;
+
+/// Given a verified client certificate, returns a function that tells whether it is revoked now.
+/// That function runs before every read and write on the connection, so it must be cheap.
+pub type RevocationCheck =
+    Arc<dyn Fn(&CertificateDer<'_>) -> Box<dyn FnMut() -> bool + Send> + Send + Sync>;
+
+#[derive(Clone)]
+pub(super) struct Tls {
+    pub(super) acceptor: TlsAcceptor,
+    pub(super) revocation: Option<RevocationCheck>,
+}
+
+impl Tls {
+    /// Completes once `certificate` is revoked. It registers no waker: poll it before the
+    /// connection, in the same task.
+    pub(super) fn revoked(
+        &self,
+        certificate: Option<&CertificateDer<'_>>,
+    ) -> impl Future<Output = ()> + use<> {
+        let check = self.revocation.as_ref().zip(certificate);
+        let mut is_revoked = check.map(|(check, certificate)| check(certificate));
+        poll_fn(move |_| match is_revoked.as_mut().is_some_and(|is_revoked| is_revoked()) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        })
+    }
+}
