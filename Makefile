@@ -7,7 +7,7 @@ STEP := scripts/step
 export HIGUMA_ENVOY ?= $(CURDIR)/.tools/envoy-1.40.0/envoy
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo lab-up lab-demo lab-down package recipes rolling-upgrade bench-lab bench-store bench-operations bench-xds chaos chaos-soak torture mutants chaos-clean simulate test lint fix audit fuzz clean
+.PHONY: help setup build demo lab-up lab-demo lab-down package recipes rolling-upgrade bench-lab bench-store bench-operations bench-xds chaos chaos-soak torture mutants chaos-clean simulate test test-long lint fix audit fuzz clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -95,20 +95,30 @@ test: ## All that must be green before a change goes in (read-only)
 	@$(MAKE) --no-print-directory lint
 	@$(STEP) build cargo build $(SELECT)
 	@$(STEP) test scripts/run-tests
-	@$(STEP) simulate "$(or $(CARGO_TARGET_DIR),target)/debug/simulate" --seeds 60
+	@$(STEP) simulate "$(or $(CARGO_TARGET_DIR),target)/debug/simulate" --seeds 30
 	@$(STEP) doctest cargo test --workspace --doc --locked --quiet
 	@$(STEP) power-cut scripts/if-possible power-cut scripts/power-cut --cuts 4 --seed 7 --writer "$(or $(CARGO_TARGET_DIR),target)/debug/examples/log_writer"
 	@$(STEP) demo scripts/demo
 	@$(STEP) changes scripts/changes
 	@$(STEP) mtls scripts/mtls
-	@$(STEP) replicas scripts/replicas
 	@$(STEP) manifests scripts/manifests
 	@$(STEP) names scripts/if-possible names scripts/names
 	@$(STEP) stranger scripts/if-possible stranger scripts/stranger
-	@$(STEP) recipes scripts/if-possible recipes scripts/recipes
-	@$(STEP) lab-smoke scripts/lab-smoke
 	@$(STEP) chaos scripts/chaos-if-possible smoke
-	@$(STEP) mutants scripts/chaos-if-possible mutants
+
+LONG := simulate replicas recipes compose chaos mutants upgrade
+long-simulate := $(SIMULATE) --seeds 70 --from 31
+long-replicas := scripts/replicas
+long-recipes := scripts/if-possible recipes scripts/recipes
+long-compose := scripts/lab-smoke
+long-chaos := scripts/chaos-if-possible all
+long-mutants := scripts/chaos-if-possible mutants
+long-upgrade := scripts/rolling-upgrade
+
+test-long: build ## Slow suites, for nightly runs and releases: ONLY="replicas chaos" selects some
+	$(if $(filter-out $(LONG),$(ONLY)),$(error unknown suite in ONLY; choose from: $(LONG)))
+	@failed=; $(foreach suite,$(or $(ONLY),$(LONG)),$(STEP) $(suite) $(long-$(suite)) || failed="$$failed $(suite)";) \
+	[ -z "$$failed" ] || { echo "test-long: FAILED:$$failed" >&2; exit 1; }
 
 lint: ## Format, clippy and rustdoc, warnings are errors
 	@$(STEP) fmt cargo fmt --all --check
