@@ -126,8 +126,12 @@ impl Receiver {
         let mut all = self.subscriptions();
         if self.position.is_some() {
             for (kind, request) in self.direction.kinds().iter().zip(&mut all) {
-                let inventory = staging::inventory_of(&self.direction, *kind, local, false);
-                if !followed.contains(kind) && inventory.encoded_len() <= MAX_INVENTORY_BYTES {
+                if followed.contains(kind) {
+                    continue;
+                }
+                // With digests: an older binary may have stored a version without some of its fields.
+                let inventory = staging::inventory_of(&self.direction, *kind, local, true);
+                if inventory.encoded_len() <= MAX_INVENTORY_BYTES {
                     *request = inventory;
                 }
             }

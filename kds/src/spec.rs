@@ -1,8 +1,11 @@
 //! Specs on the wire: canonical JSON here, protobuf messages there.
 //!
-//! The JSON is `model`'s canonical form, so that equal specs have equal text at both ends. Fields
-//! that no message of `proto/` has are dropped, never a reason to refuse. The bytes are Kuma's
-//! deterministic encoding: fields by number, maps by key.
+//! The JSON is `model`'s canonical form, so that equal specs have equal text at both ends. The bytes
+//! are Kuma's deterministic encoding: fields by number, maps by key.
+//!
+//! Fields from a newer peer are never a reason to reject a resource. A JSON policy keeps them
+//! verbatim. Unknown protobuf fields have no JSON form: they are logged, and a zone fetches the
+//! resource again after its next restart because its digest differs.
 
 use std::sync::OnceLock;
 
@@ -75,8 +78,23 @@ pub fn from_bytes(kind: Kind, bytes: &[u8]) -> Result<Spec, SpecError> {
     }
     let message = DynamicMessage::decode(descriptor(kind), bytes)
         .map_err(|error| unreadable(error.to_string()))?;
+    if has_unknown_fields(&message) {
+        tracing::warn!(%kind, "ignoring unknown fields sent by a newer peer; upgrade this control plane");
+    }
     let json = serde_json::to_value(&message).map_err(|error| unreadable(error.to_string()))?;
     canonical(kind, json)
+}
+
+fn has_unknown_fields(message: &DynamicMessage) -> bool {
+    fn within(value: &prost_reflect::Value) -> bool {
+        match value {
+            prost_reflect::Value::Message(message) => has_unknown_fields(message),
+            prost_reflect::Value::List(items) => items.iter().any(within),
+            prost_reflect::Value::Map(entries) => entries.values().any(within),
+            _ => false,
+        }
+    }
+    message.unknown_fields().next().is_some() || message.fields().any(|(_, value)| within(value))
 }
 
 /// A spec that came from a peer, in the form that is stored: a peer's fields that this version has
@@ -87,10 +105,12 @@ pub(crate) fn canonical(kind: Kind, spec: Value) -> Result<Spec, SpecError> {
         return Err(unreadable("it is no object".to_owned()));
     };
     if let Some(policy) = kind.info().policy {
-        let reading = policy.read(&Value::Object(fields));
+        let received = Value::Object(fields);
+        let reading = policy.read(&received);
         return match reading.findings.first() {
             Some(found) => Err(unreadable(format!("{} {}", found.field, found.reason))),
-            None => Ok(Spec::Json(reading.canonical.into())),
+            None if reading.unknown.is_empty() => Ok(Spec::Json(reading.canonical.into())),
+            None => Ok(Spec::Json(received.to_string().into())),
         };
     }
     let read = canonicalise(kind, &fields, Source::Peer).map_err(|violations| {

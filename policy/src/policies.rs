@@ -17,6 +17,7 @@ pub struct Policy {
     origin: Origin,
     rules: Arc<dyn Rules>,
     canonical: Arc<str>,
+    unknown: Vec<String>,
 }
 
 impl Policy {
@@ -34,7 +35,18 @@ impl Policy {
         }
         let rules = reading.rules.expect("invariant: a spec without findings was read");
         let by = Arc::new(PolicyName { kind: kind.name, name: name.into() });
-        Ok(Self { by, origin, rules, canonical: reading.canonical.into() })
+        Ok(Self {
+            by,
+            origin,
+            rules,
+            canonical: reading.canonical.into(),
+            unknown: reading.unknown,
+        })
+    }
+
+    /// Paths of the fields that a newer global sent and that this version ignores.
+    pub fn unknown_fields(&self) -> &[String] {
+        &self.unknown
     }
 
     /// Whether it rules anything of a proxy.

@@ -41,3 +41,21 @@ async fn a_zone_that_learns_kinds_gets_what_there_was_of_them() {
         assert_eq!(copy(&to_west(), &west.state.borrow()), wanted, "changed since: {changed}");
     }
 }
+
+#[tokio::test]
+async fn a_restarted_zone_refetches_resources_stored_with_missing_fields() {
+    let mut before = global();
+    before.policy("newer");
+    let mut state = without(&[], &before.now());
+    let complete = state.of_kind(Kind::TrafficPermission).next().unwrap().clone();
+    let spec = higuma_model::Spec::Json(r#"{"sources":[]}"#.into());
+    state.put(Arc::new(higuma_model::Resource { spec, ..(*complete).clone() }));
+
+    let mut tasks = JoinSet::new();
+    let (global, _) = Store::new(before.now());
+    let (west, _) = Store::new(Arc::new(state));
+    let node = Node::serve(&global, ANY).await;
+    follow(&mut tasks, &west, &[&node], no_reports());
+    let repaired = |state: &Snapshot| state.get(&complete.key).unwrap().spec == complete.spec;
+    west.until("the complete spec", repaired).await;
+}

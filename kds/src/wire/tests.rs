@@ -238,3 +238,11 @@ fn unknown_fields_pass() {
     any.value.extend([0xa0, 0x38, 0x01]);
     assert_eq!(decode(&to_zone(), Kind::Mesh, &entry).unwrap().spec, Spec::Json("{}".into()));
 }
+
+#[test]
+fn unknown_policy_fields_are_stored_verbatim() {
+    let json = r#"{"to":[{"targetRef":{"kind":"Mesh"},"default":{"new":[1],"idleTimeout":"1h"}}]}"#;
+    let sent = resource(Kind::MeshTimeout, "t", Owner::Global, json);
+    let entry = encode(&to_zone(), &sent).unwrap();
+    assert_eq!(decode(&to_zone(), Kind::MeshTimeout, &entry).unwrap().spec, sent.spec);
+}

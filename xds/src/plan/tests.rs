@@ -14,6 +14,17 @@ fn times() -> higuma_model::Resource {
     times
 }
 
+#[test]
+fn unknown_policy_fields_are_reported() {
+    let mut newer = times();
+    let json = r#"{"to":[{"targetRef":{"kind":"Mesh"},"default":{"new":1,"idleTimeout":"1h"}}]}"#;
+    newer.spec = Spec::Json(json.into());
+    let state = snapshot([mesh("default").resource(Owner::Global, 1), newer]);
+    let world = World::new("east", Loopback::Refused, &state);
+    let problems: Vec<_> = world.policy_faults("default").map(ToString::to_string).collect();
+    assert!(problems.concat().contains("unknown fields to[0].default.new"), "{problems:?}");
+}
+
 /// The policy that set a value, as people name it.
 fn by<T>(value: &Value<T>) -> Option<String> {
     value.by().map(|PolicyName { kind, name }| format!("{kind} {name}"))

@@ -112,7 +112,12 @@ impl World {
                     let policy = higuma_policy::Policy::new(kind, name, origin, spec);
                     let policy =
                         policy.map_err(|why| Problem::new(&key, format!("ignored: {why}")))?;
+                    let unknown = policy.unknown_fields().join(", ");
                     self.meshes.entry(mesh).or_default().policies.insert(key, policy);
+                    if !unknown.is_empty() {
+                        let message = format!("ignored unknown fields {unknown}: upgrade the zone");
+                        return Err(Problem::new(&resource.key, message));
+                    }
                 }
             }
         }
