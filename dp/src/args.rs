@@ -42,8 +42,8 @@ pub struct RunArgs {
     /// needs CAP_NET_ADMIN there
     #[arg(long, env = "HIGUMA_BIND_OUTBOUNDS")]
     pub bind_outbounds: bool,
-    /// Do not look whether the workload's application answers. By default the proxy connects to its port
-    /// each second (`serviceProbe` of an inbound says otherwise), and gets no traffic while nobody is there
+    /// Disable health checks. By default an inbound receives traffic only while its application's port
+    /// is listening
     #[arg(long, env = "HIGUMA_NO_HEALTH_CHECKS")]
     pub no_health_checks: bool,
     /// A file with the token by which the control plane knows this proxy, made by `higuma generate

@@ -2,10 +2,11 @@
 //! plane, which sends nobody to one that does not.
 //!
 //! ```text
-//! applications ──TCP connect──► Judge (pure) ──► Findings ──POST /health──► each replica
+//! applications ──Prober──► Judge (pure) ──► Findings ──POST /health──► each replica
 //! ```
 
 mod judge;
+mod listening;
 mod report;
 mod target;
 
@@ -23,6 +24,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::{ControlPlane, ProxyDocument};
 use judge::{Answer, Change, Judge};
+use listening::is_listening;
 use report::{Finding, tell};
 use target::{Target, targets};
 
@@ -85,11 +87,12 @@ pub(crate) async fn fault(tasks: &mut Option<JoinSet<Infallible>>) -> anyhow::Er
 async fn look(target: Target, index: usize, findings: Arc<watch::Sender<Findings>>) -> Infallible {
     let terms = target.terms;
     let mut judge = Judge::new(terms.healthy_threshold, terms.unhealthy_threshold);
+    let mut prober = Prober::new(target.has_probe, terms.timeout);
     let mut ticks = interval(terms.interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let Some(answer) = ask(&target, judge.looks_elsewhere(), terms.timeout).await else {
+        let Some(answer) = ask(&target, judge.looks_elsewhere(), &mut prober).await else {
             continue;
         };
         if let Some(change) = judge.take(answer) {
@@ -100,16 +103,59 @@ async fn look(target: Target, index: usize, findings: Arc<watch::Sender<Findings
 }
 
 /// Where the application answers now; none: this host is short of something, which says nothing of it.
-async fn ask(target: &Target, elsewhere: bool, limit: Duration) -> Option<Answer> {
-    if connects(target.application, limit).await? {
+async fn ask(target: &Target, elsewhere: bool, prober: &mut Prober) -> Option<Answer> {
+    if prober.is_up(target.application).await? {
         return Some(Answer::Here);
     }
     for address in target.elsewhere.iter().filter(|_| elsewhere) {
-        if connects(*address, limit).await? {
+        if prober.is_up(*address).await? {
             return Some(Answer::Elsewhere(address.ip()));
         }
     }
     Some(Answer::None)
+}
+
+/// Checks whether an application accepts connections.
+///
+/// Without a `serviceProbe` the application must not notice the check: MariaDB, for example, blocks
+/// a host after 100 connections without a handshake.
+struct Prober {
+    /// The inbound has a `serviceProbe`, so every check connects.
+    active: bool,
+    timeout: Duration,
+    /// An address that accepted a connection although this host has no listener for it.
+    unobservable: Option<SocketAddr>,
+}
+
+impl Prober {
+    fn new(active: bool, timeout: Duration) -> Self {
+        Self { active, timeout, unobservable: None }
+    }
+
+    /// Returns `None` if the check failed for a local reason.
+    async fn is_up(&mut self, address: SocketAddr) -> Option<bool> {
+        if self.active {
+            return connects(address, self.timeout).await;
+        }
+        if is_listening(address) {
+            self.unobservable = None;
+            return Some(true);
+        }
+        if self.unobservable == Some(address) {
+            return Some(true);
+        }
+        // A refused connection is harmless, and at most one succeeds.
+        let connected = connects(address, self.timeout).await?;
+        if connected && !is_listening(address) {
+            tracing::warn!(
+                %address,
+                "the application has no listening socket on this host and is assumed to stay \
+                 healthy; add a serviceProbe to the inbound to check it with TCP connections"
+            );
+            self.unobservable = Some(address);
+        }
+        Some(connected)
+    }
 }
 
 async fn connects(address: SocketAddr, limit: Duration) -> Option<bool> {
@@ -146,5 +192,39 @@ fn say(target: &Target, change: &Change) {
             service,
             "nothing answers on {application}, where inbound {port} leads: no traffic until it does"
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use higuma_testkit::loopback;
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(5);
+
+    #[tokio::test]
+    async fn only_a_service_probe_connects_to_the_application() {
+        let ip = loopback();
+        for bind in [format!("{ip}:0"), "0.0.0.0:0".to_owned()] {
+            let application = TcpListener::bind(&bind).unwrap();
+            application.set_nonblocking(true).unwrap();
+            let address = SocketAddr::from((ip, application.local_addr().unwrap().port()));
+
+            let mut passive = Prober::new(false, TIMEOUT);
+            assert_eq!(passive.is_up(address).await, Some(true), "{bind}");
+            assert_eq!(application.accept().unwrap_err().kind(), ErrorKind::WouldBlock, "{bind}");
+            assert!(!is_listening(([198, 51, 100, 1], address.port()).into()), "another host");
+
+            assert_eq!(Prober::new(true, TIMEOUT).is_up(address).await, Some(true), "{bind}");
+            application.set_nonblocking(false).unwrap();
+            let _established = application.accept().unwrap();
+
+            // Not `drop`: a process that another test forks may briefly keep the socket open.
+            rustix::net::shutdown(&application, rustix::net::Shutdown::Both).unwrap();
+            assert_eq!(passive.is_up(address).await, Some(false), "{bind}");
+        }
     }
 }

@@ -21,6 +21,8 @@ pub(super) struct Target {
     /// Where it may be if it is not there and nobody has said where it is.
     pub(super) elsewhere: Vec<SocketAddr>,
     pub(super) terms: ProbeTerms,
+    /// Whether the inbound has a `serviceProbe`.
+    pub(super) has_probe: bool,
 }
 
 impl Target {
@@ -70,6 +72,7 @@ fn target(inbound: &Inbound, listener: IpAddr, own: &[Listener]) -> Target {
         service: inbound.service().to_owned(),
         application,
         elsewhere: places.into_iter().filter(|place| said.is_none() && free(place)).collect(),
+        has_probe: inbound.service_probe.is_some(),
         terms: inbound.service_probe.as_ref().map(|probe| probe.terms()).unwrap_or_default(),
     }
 }

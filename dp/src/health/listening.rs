@@ -1,0 +1,56 @@
+//! Asks the kernel whether a TCP port is listening, without connecting to it (`sock_diag(7)`).
+
+use std::io;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+
+use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
+
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const NLM_F_REQUEST: u16 = 1;
+const IPPROTO_TCP: u8 = 6;
+/// Size of `struct nlmsghdr` followed by `struct inet_diag_req_v2`.
+const REQUEST_BYTES: u32 = 72;
+
+/// Whether a socket in this network namespace would accept a connection to `address`.
+///
+/// `false` is not conclusive: the address may be on another host or translated by NAT, and a
+/// sandbox may not support the query.
+pub(super) fn is_listening(address: SocketAddr) -> bool {
+    // A wildcard listener matches any address, including those of other hosts.
+    lookup(address).unwrap_or(false) && UdpSocket::bind((address.ip(), 0)).is_ok()
+}
+
+fn lookup(address: SocketAddr) -> io::Result<bool> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let protocol = Some(netlink::SOCK_DIAG);
+    let socket = net::socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, protocol)?;
+    // The kernel queues its response before `send` returns: the socket, or an error message.
+    net::send(&socket, &request(address), SendFlags::empty())?;
+    let mut header = [0; 16];
+    net::recv(&socket, &mut header, RecvFlags::empty())?;
+    Ok(header[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes())
+}
+
+/// A lookup of the socket with this local address and no peer. The kernel resolves it as it would
+/// an incoming connection, so wildcard and dual-stack listeners match.
+fn request(address: SocketAddr) -> Vec<u8> {
+    let (family, ip) = match address.ip() {
+        IpAddr::V4(ip) => (AddressFamily::INET, u128::from(ip.to_bits()) << 96),
+        IpAddr::V6(ip) => (AddressFamily::INET6, ip.to_bits()),
+    };
+    let family = u8::try_from(family.as_raw()).expect("invariant: address families fit a byte");
+    [
+        &REQUEST_BYTES.to_ne_bytes()[..],
+        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
+        &NLM_F_REQUEST.to_ne_bytes(),
+        &[0; 8], // sequence number and sender
+        &[family, IPPROTO_TCP, 0, 0],
+        &[0xff; 4], // any state
+        &address.port().to_be_bytes(),
+        &[0; 2], // peer port
+        &ip.to_be_bytes(),
+        &[0; 20],   // peer address and interface
+        &[0xff; 8], // INET_DIAG_NOCOOKIE
+    ]
+    .concat()
+}
