@@ -184,6 +184,26 @@ class Lab:
         check(versions, "the version of each write", out)
         return int(versions[-1])
 
+    @contextlib.contextmanager
+    def proxy(self, name, zone, address, dataplane):
+        """Runs an additional `higuma dp run` with the given Dataplane document."""
+        document, token = self.folder / f"{name}.yaml", self.folder / f"{name}.token"
+        document.write_text(dataplane)
+        generate = ["generate", "dataplane-token", "--name", name, "--valid-for", "1d"]
+        generate += ["--signing-key", self.folder / "pki/signing-key.pem", "--key-name", "lab"]
+        token.write_text(self.higuma(*generate, show=False)[0])
+        words = ["dp", "run", "--dataplane-file", document, "--dataplane-token-file", token]
+        words += ["--cp", f"{REMOTES[zone]}:5678", "--tls-ca", self.folder / "pki/ca.pem"]
+        words += ["--admin", f"{address}:9901", "--diagnostics", f"{address}:5680"]
+        words += ["--concurrency", "1", "--drain-time", "1s"]
+        with open(self.folder / "logs" / f"{name}-dp.log", "ab") as log:
+            process = subprocess.Popen([self.program, *words], env=self.environment, stderr=log)
+        try:
+            yield process
+        finally:
+            process.terminate()
+            process.wait(COMMAND_TIMEOUT_S)
+
     def cluster(self):
         return json.loads(self.higuma("inspect", "cluster", "-o", "json", show=False)[0])
 
