@@ -101,6 +101,8 @@ x-east-proxy: &east-proxy
   HIGUMA_DIAGNOSTICS: 0.0.0.0:5680
   HIGUMA_CP: ${HIGUMA_NET:-172.30}.11.10:5678
   HIGUMA_TLS_CA: /etc/higuma/pki/ca.pem
+  # The lab's scripts read Envoy's statistics. The default is an owner-only Unix socket.
+  HIGUMA_ADMIN: 127.0.0.1:9901
   HIGUMA_CONCURRENCY: 1
   HIGUMA_DRAIN_TIME: 2s
   HIGUMA_DATAPLANE_FILE: /etc/higuma/dataplane.yaml

@@ -20,6 +20,7 @@ mod verbs;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _};
+use tokio::runtime::Builder;
 
 use crate::args::{Arguments, Command, DpCommand};
 use crate::failure::{Exit, Failure};
@@ -58,7 +59,12 @@ fn start(arguments: Arguments) -> Result<(), Failure> {
         higuma_serve::logging::init(higuma_serve::logging::Format::Auto)
             .map_err(|error| Failure::usage(error.to_string()))?;
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    let mut builder = match arguments.command {
+        // An agent runs beside every workload; its memory must not grow with the number of cores.
+        Command::Dp { .. } | Command::Ingress { .. } => Builder::new_current_thread(),
+        _ => Builder::new_multi_thread(),
+    };
+    let runtime = builder
         .enable_all()
         .build()
         .map_err(|error| Failure::refused(format!("cannot start threads: {error}")))?;

@@ -2,6 +2,8 @@
 
 #[path = "lab/adopt.rs"]
 mod adopt;
+#[path = "lab/agent.rs"]
+mod agent;
 #[path = "lab/application.rs"]
 mod application;
 #[path = "lab/disaster.rs"]

@@ -1,6 +1,8 @@
 //! The few things this process asks of its Envoy's admin interface.
 
+use std::fmt;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use reqwest::{Client, Response, StatusCode, Url};
@@ -13,8 +15,8 @@ use crate::call::{self, CallError};
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// `/ready` answers a word, `/stats` two numbers.
 const MAX_ANSWER_BYTES: usize = 64 << 10;
-/// Some kilobytes for each service that the proxy calls.
-const MAX_METRICS_BYTES: usize = 64 << 20;
+/// Metrics are streamed, so this includes the time that the scraper takes to read them.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
 const LISTENER_STATS: &str = "/stats?format=json&filter=^listener_manager\\.(lds\\.update_(success|rejected)|workers_started)$";
 
 /// Why an Envoy is not ready, or did not do as it was told.
@@ -40,10 +42,34 @@ pub enum AdminError {
     RefusesListeners,
 }
 
+/// Where Envoy's admin interface listens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AdminAddress {
+    /// A Unix socket that only its owner can use.
+    Socket(PathBuf),
+    /// A loopback port, which every local user can use.
+    Port(SocketAddr),
+}
+
+impl From<SocketAddr> for AdminAddress {
+    fn from(address: SocketAddr) -> Self {
+        Self::Port(address)
+    }
+}
+
+impl fmt::Display for AdminAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Socket(path) => path.display().fmt(f),
+            Self::Port(address) => address.fmt(f),
+        }
+    }
+}
+
 /// Envoy's admin interface.
 #[derive(Clone, Debug)]
 pub struct Admin {
-    address: SocketAddr,
+    authority: String,
     client: Client,
 }
 
@@ -52,12 +78,12 @@ impl Admin {
     ///
     /// # Errors
     /// An HTTP client could not be made, for lack of some resource of the process.
-    pub fn new(address: SocketAddr) -> Result<Self, CallError> {
-        Ok(Self { address, client: call::client(Vec::new(), None, CALL_TIMEOUT)? })
-    }
-
-    pub fn address(&self) -> SocketAddr {
-        self.address
+    pub fn new(address: &AdminAddress) -> Result<Self, CallError> {
+        let (socket, authority) = match address {
+            AdminAddress::Socket(path) => (Some(path.as_path()), "localhost".to_owned()),
+            AdminAddress::Port(address) => (None, address.to_string()),
+        };
+        Ok(Self { authority, client: call::client(socket, CALL_TIMEOUT)? })
     }
 
     /// Whether Envoy serves: it is LIVE, its workers run and, if `from_control_plane`, its
@@ -99,15 +125,13 @@ impl Admin {
         &self,
         used_only: bool,
         filter: &str,
-    ) -> Result<String, CallError> {
+    ) -> Result<Response, CallError> {
         let asked = [("usedonly", "", used_only), ("filter", filter, !filter.is_empty())];
         let asked = asked.iter().filter(|(.., is_asked)| *is_asked);
         let asked = asked.map(|(name, value, _)| (*name, *value));
         let url = Url::parse_with_params(&self.url("/stats/prometheus"), asked);
         let url = url.expect("invariant: an address makes a URL");
-        let answer = self.client.get(url).send().await?.error_for_status()?;
-        let body = call::body(answer, MAX_METRICS_BYTES).await?;
-        Ok(String::from_utf8_lossy(&body).into_owned())
+        Ok(self.client.get(url).timeout(METRICS_TIMEOUT).send().await?.error_for_status()?)
     }
 
     async fn get(&self, path: &str) -> Result<Response, CallError> {
@@ -121,7 +145,7 @@ impl Admin {
     }
 
     fn url(&self, path: &str) -> String {
-        format!("http://{}{path}", self.address)
+        format!("http://{}{path}", self.authority)
     }
 }
 

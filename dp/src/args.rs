@@ -23,7 +23,7 @@ Examples:
   Two proxies on one host:
     higuma dp run --dataplane-file a.yaml --cp 127.0.0.1:5678 --tls-ca ca.pem
     higuma dp run --dataplane-file b.yaml --cp 127.0.0.1:5678 --tls-ca ca.pem \\
-        --admin 127.0.0.1:9902 --diagnostics 127.0.0.1:5690
+        --diagnostics 127.0.0.1:5690
 
   In a container whose resolver asks the zone's DNS, so that `curl http://billing.mesh/` works in it:
     docker run --cap-add NET_ADMIN --dns 10.1.0.1 … higuma dp run --bind-outbounds \\
@@ -47,11 +47,11 @@ pub struct RunArgs {
     #[arg(long, env = "HIGUMA_NO_HEALTH_CHECKS")]
     pub no_health_checks: bool,
     /// A file with the token by which the control plane knows this proxy, made by `higuma generate
-    /// dataplane-token`. It is read once, and stands in Envoy's bootstrap, which only its owner reads
+    /// dataplane-token`. Reloaded when it changes
     #[arg(long, env = "HIGUMA_DATAPLANE_TOKEN_FILE", value_name = "FILE")]
     pub dataplane_token_file: Option<PathBuf>,
-    /// In place of a token: a certificate (PEM) that names this proxy, made by `higuma generate dataplane-tls`. Envoy
-    /// reads it when it starts
+    /// In place of a token: a certificate (PEM) that names this proxy, made by `higuma generate dataplane-tls`.
+    /// Reloaded when it changes
     #[arg(long, env = "HIGUMA_TLS_CERT", value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
     /// The key of --tls-cert (PEM)
@@ -68,7 +68,7 @@ pub struct ProxyArgs {
     #[arg(long, env = "HIGUMA_CP", value_name = "ADDR", value_delimiter = ',', required = true)]
     pub cp: Vec<String>,
 
-    /// CA certificates (PEM) that the control plane's certificate must chain to
+    /// CA certificates (PEM) that the control plane's certificate must chain to. Reloaded when it changes
     #[arg(long, env = "HIGUMA_TLS_CA", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
 
@@ -80,8 +80,8 @@ pub struct ProxyArgs {
     #[arg(long, env = "HIGUMA_ENVOY", value_name = "PATH")]
     pub envoy: Option<PathBuf>,
 
-    /// Envoy's admin interface, a loopback address
-    /// [default: networking.admin.port of the document on 127.0.0.1, then 127.0.0.1:9901]
+    /// Serve Envoy's admin interface on this loopback address, where every local user can use it
+    /// [default: the document's networking.admin.port, otherwise an owner-only Unix socket in --work-dir]
     #[arg(long, env = "HIGUMA_ADMIN", value_name = "ADDR:PORT")]
     pub admin: Option<SocketAddr>,
 
@@ -118,6 +118,11 @@ pub struct ProxyArgs {
     /// Folder for the files of this run, removed at its end [default: the system's for temporary files]
     #[arg(long, env = "HIGUMA_WORK_DIR", value_name = "DIR")]
     pub work_dir: Option<PathBuf>,
+
+    /// Directory in which to cache the last accepted configuration, so that the proxy can restart while
+    /// the zone is down. It holds the workload's private key; use one directory per proxy [default: no cache]
+    #[arg(long, env = "HIGUMA_STATE_DIR", value_name = "DIR")]
+    pub state_dir: Option<PathBuf>,
 
     /// Least level of Envoy's own log lines (HIGUMA_LOG filters them further, target `envoy`)
     #[arg(long, env = "HIGUMA_ENVOY_LOG_LEVEL", value_name = "LEVEL", default_value = "warning",

@@ -3,6 +3,8 @@
 
 mod answer;
 mod retry;
+mod rewrite;
+mod select;
 
 use std::net::SocketAddr;
 
@@ -13,9 +15,10 @@ use tokio::time::Instant;
 
 use crate::envoy::Version;
 use crate::{ControlPlane, ProxyDocument};
-use answer::Outcome;
 pub use answer::Refusal;
 pub(crate) use retry::{Pace, Reasons};
+pub(crate) use rewrite::{rewrite, zone_uris};
+pub(crate) use select::{SelectError, Selected, select};
 
 /// The body of `POST /bootstrap`.
 #[derive(Clone, Debug, Serialize)]
@@ -64,10 +67,12 @@ impl Request {
     pub fn new(
         document: &ProxyDocument,
         instance: String,
-        admin: SocketAddr,
+        admin: Option<SocketAddr>,
         control_plane: &ControlPlane,
         envoy: Version,
     ) -> Self {
+        // The zone requires an address even if the agent replaces it with a Unix socket.
+        let admin = admin.unwrap_or_else(|| ([127, 0, 0, 1], 0).into());
         let value = |kind| (document.kind == kind).then(|| document.value.clone());
         Self {
             mesh: document.mesh.clone(),
@@ -77,7 +82,7 @@ impl Request {
             zone_ingress: value(Kind::ZoneIngress),
             admin_address: admin.ip().to_string(),
             admin_port: admin.port(),
-            control_planes: control_plane.addresses().to_vec(),
+            control_planes: control_plane.configured().to_vec(),
             bind_outbounds: false,
             metrics: None,
             version: Versions {
@@ -102,8 +107,10 @@ pub struct Bootstrap {
 pub enum Progress {
     /// A call is about to be made.
     Asking,
-    /// There is no bootstrap yet, because of this.
+    /// No replica is available, for this reason.
     Waiting(String),
+    /// The zone rejects the proxy for a reason that may be temporary.
+    Rejected(String),
 }
 
 /// Asks every replica in turn until one gives the bootstrap. An unreachable control plane and a
@@ -119,35 +126,23 @@ pub async fn fetch(
     let mut reasons = Reasons::default();
     let mut pace = Pace::default();
     loop {
-        let mut failures = Vec::new();
-        let mut waiting = None;
-        for address in control_plane.addresses().iter() {
-            progress(Progress::Asking);
-            let answer = control_plane.post(address, "/bootstrap", request).await;
-            match answer::read(answer) {
-                Outcome::Given(config) => return Ok(Bootstrap { config, from: address.clone() }),
-                Outcome::Refused(refusal) => return Err(refusal),
-                Outcome::NotYet(why) => {
-                    waiting = Some(why);
-                    break;
-                }
-                Outcome::Unavailable(why) => failures.push(format!("{address}: {why}")),
+        let selected = select(control_plane, request, |_| {}, || progress(Progress::Asking)).await;
+        let (why, pause, rejected) = match selected {
+            Ok(Selected { connection, config }) => {
+                return Ok(Bootstrap { config, from: connection.address.clone() });
             }
-        }
-        let pause = match &waiting {
-            Some(_) => pace.waiting(),
-            None => pace.failed(),
+            Err(SelectError::Refused(refusal)) => return Err(refusal),
+            Err(SelectError::NotYet(why)) => (why, pace.waiting(), true),
+            Err(SelectError::Unavailable(why)) => (why, pace.failed(), false),
         };
-        let repeats = waiting.is_some();
-        let why = waiting.unwrap_or_else(|| failures.join("; "));
-        if reasons.worth_a_line(&why, repeats, Instant::now()) {
+        if reasons.worth_a_line(&why, rejected, Instant::now()) {
             tracing::warn!(
                 mesh = request.mesh,
                 name = request.name,
                 "no bootstrap yet, asking again: {why}"
             );
         }
-        progress(Progress::Waiting(why));
+        progress(if rejected { Progress::Rejected(why) } else { Progress::Waiting(why) });
         tokio::time::sleep(pause).await;
     }
 }

@@ -1,38 +1,50 @@
 //! Calls to the zone's control plane: its addresses, how they are trusted, and one bounded POST.
 //! What is said is `bootstrap`'s and `lifecycle`'s.
 
-use std::net::IpAddr;
+mod connection;
+mod credentials;
+mod trust;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use http::{HeaderValue, StatusCode};
-use reqwest::{Certificate, Client};
+use futures::future::join_all;
+use http::StatusCode;
+use rustls::pki_types::ServerName;
 use serde::Serialize;
 use tokio::sync::watch;
 
-use crate::call::{self, CallError};
-use crate::certificate::ClientCertificate;
+use crate::{CallError, lock};
+pub(crate) use connection::{Body, Client, Connection};
+pub use credentials::ClientCertificate;
+pub(crate) use credentials::Credentials;
+use credentials::{File, Role};
+use trust::Trust;
 
 /// Replicas of one zone: three, and room for a change of them.
 const MAX_ADDRESSES: usize = 16;
-/// The whole of a call: the control plane writes to its store before it answers.
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// A bootstrap is some 10 KiB; the largest part of it is the document, of 1 MiB at most.
-const MAX_ANSWER_BYTES: usize = 4 << 20;
-/// A CA file; a bundle of all public CAs has some 300 KiB.
-const MAX_CA_BYTES: u64 = 1 << 20;
-/// Control planes take tokens of half the size.
-const MAX_TOKEN_FILE_BYTES: u64 = 16 << 10;
+/// After this long, the previous addresses of a DNS name are used.
+const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The zone's control plane: one or more replicas, any of which serves any proxy.
 #[derive(Clone, Debug)]
 pub struct ControlPlane {
     addresses: Arc<watch::Sender<Arc<[String]>>>,
-    scheme: &'static str,
-    client: Client,
-    /// What shows who this proxy is.
-    authorization: Option<HeaderValue>,
+    configured: Arc<[String]>,
+    directory: Arc<Mutex<Directory>>,
+    client: watch::Sender<Arc<Client>>,
+}
+
+/// Addresses that were learned at run time.
+#[derive(Debug, Default)]
+struct Directory {
+    /// By the `--cp` entry that resolves to them.
+    resolved: BTreeMap<String, Vec<String>>,
+    /// Reported by the replicas.
+    discovered: Vec<SocketAddr>,
 }
 
 /// What is wrong with the addresses or with how they are trusted.
@@ -59,12 +71,10 @@ pub enum ControlPlaneError {
         path.display()
     )]
     Ca { path: PathBuf, reason: String },
-    #[error("--dataplane-token-file: {} can't be used: {why}", path.display())]
+    #[error("cannot use the token file {}: {why}", path.display())]
     Token { path: PathBuf, why: String },
     #[error("--tls-cert, --tls-key: {} can't be used: {why}", path.display())]
     Certificate { path: PathBuf, why: String },
-    #[error("cannot make an HTTP client: {0}")]
-    Client(CallError),
 }
 
 /// An answer, whatever its status.
@@ -92,48 +102,74 @@ impl ControlPlane {
             return Err(ControlPlaneError::TooMany(addresses.len()));
         }
         let addresses: Vec<_> = addresses.iter().map(|a| a.trim().to_owned()).collect();
-        for address in &addresses {
-            if host(address).is_none() {
-                return Err(ControlPlaneError::Address(address.clone()));
-            }
-        }
-        let (roots, scheme) = match (ca, plaintext) {
+        let name =
+            |at: &String| server_name(at).ok_or_else(|| ControlPlaneError::Address(at.clone()));
+        let hosts = addresses.iter().map(name).collect::<Result<_, _>>()?;
+        let ca = match (ca, plaintext) {
             (Some(_), true) => return Err(ControlPlaneError::Both),
             (None, false) => return Err(ControlPlaneError::NoCa),
-            (Some(path), false) => (certificates(path)?, "https"),
+            (Some(path), false) => Some(File::read(path, Role::Ca)?),
             (None, true) => match addresses.iter().find(|address| !is_loopback(address)) {
                 Some(address) => return Err(ControlPlaneError::Plaintext(address.clone())),
-                None => (Vec::new(), "http"),
+                None => None,
             },
         };
-        let identity = certificate.map(ClientCertificate::identity).transpose()?;
-        let client = call::client(roots, identity, CALL_TIMEOUT);
-        let client = client.map_err(ControlPlaneError::Client)?;
-        let addresses = Arc::new(watch::Sender::new(addresses.into()));
-        Ok(Self { addresses, scheme, client, authorization: None })
+        let certificate = match certificate {
+            Some(ClientCertificate { certificate, key }) => {
+                Some([File::read(certificate, Role::Certificate)?, File::read(key, Role::Key)?])
+            }
+            None => None,
+        };
+        let trust = Arc::new(Trust { hosts, ..Trust::default() });
+        let client = Client::new(Credentials { ca, token: None, certificate }, trust)?;
+        let configured: Arc<[String]> = addresses.into();
+        Ok(Self {
+            addresses: Arc::new(watch::Sender::new(configured.clone())),
+            configured,
+            directory: Arc::default(),
+            client: watch::Sender::new(Arc::new(client)),
+        })
     }
 
     /// Shows the token of a file with each call.
     ///
     /// # Errors
     /// The file can't be read, everybody may write it, or it holds no token.
-    pub fn with_token(mut self, file: &Path) -> Result<Self, ControlPlaneError> {
-        let unusable = |why: String| ControlPlaneError::Token { path: file.to_owned(), why };
-        let exposure = higuma_files::exposure(file).map_err(|why| unusable(why.to_string()))?;
-        if let Some(why) = exposure {
-            tracing::warn!(file = %file.display(), "the dataplane token: {why}");
-        }
-        let text = higuma_files::read_text(file, MAX_TOKEN_FILE_BYTES);
-        let text = text.map_err(|why| unusable(why.to_string()))?;
-        let token = text.trim();
-        if token.is_empty() || !token.bytes().all(|c| c.is_ascii_graphic()) {
-            return Err(unusable("it must hold one word, and nothing else".to_owned()));
-        }
-        let value = HeaderValue::from_str(&format!("Bearer {token}"));
-        let mut value = value.map_err(|why| unusable(why.to_string()))?;
-        value.set_sensitive(true);
-        self.authorization = Some(value);
-        Ok(self)
+    pub fn with_token(self, file: &Path) -> Result<Self, ControlPlaneError> {
+        let token = Some(File::read(file, Role::Token)?);
+        self.with_credentials(Credentials { token, ..self.client().credentials.clone() })
+    }
+
+    /// The same zone with other credentials. `self` is unaffected until [`Self::adopt`].
+    pub(crate) fn with_credentials(
+        &self,
+        credentials: Credentials,
+    ) -> Result<Self, ControlPlaneError> {
+        let client = Arc::new(Client::new(credentials, self.trust())?);
+        Ok(Self { client: watch::Sender::new(client), ..self.clone() })
+    }
+
+    /// Switches all clones of `self` to the credentials of `other`.
+    pub(crate) fn adopt(&self, other: &Self) {
+        self.client.send_replace(other.client());
+    }
+
+    pub(crate) fn client(&self) -> Arc<Client> {
+        self.client.borrow().clone()
+    }
+
+    /// Resolves once `client` no longer has the current credentials.
+    pub(crate) async fn replaced(&self, client: &Arc<Client>) {
+        drop(self.client.subscribe().wait_for(|current| !Arc::ptr_eq(current, client)).await);
+    }
+
+    pub(crate) fn trust(&self) -> Arc<Trust> {
+        self.client.borrow().trust.clone()
+    }
+
+    /// The entries of `--cp`.
+    pub(crate) fn configured(&self) -> &[String] {
+        &self.configured
     }
 
     /// The replicas: those of the flag first, in its order.
@@ -146,9 +182,73 @@ impl ControlPlane {
         self.addresses.subscribe()
     }
 
-    /// Takes other replicas for the zone's from now on, in all clones.
-    pub(crate) fn are_at(&self, addresses: impl Iterator<Item = String>) {
-        self.addresses.send_replace(addresses.collect());
+    pub(crate) fn discovered(&self) -> Vec<SocketAddr> {
+        lock(&self.directory).discovered.clone()
+    }
+
+    /// Sets the replicas to use in addition to `--cp`. If that has a DNS name, DNS alone decides.
+    pub(crate) fn set_discovered(&self, mut replicas: Vec<SocketAddr>) {
+        if self.dns_names().is_empty() {
+            replicas.sort();
+            replicas.dedup();
+            replicas.truncate(MAX_ADDRESSES);
+            lock(&self.directory).discovered = replicas;
+            self.publish();
+        }
+    }
+
+    fn dns_names(&self) -> Vec<&String> {
+        self.configured.iter().filter(|address| address.parse::<SocketAddr>().is_err()).collect()
+    }
+
+    /// Resolves the DNS names in `--cp`, each of which may stand for several replicas, and returns
+    /// the updated [`Self::addresses`].
+    pub(crate) async fn resolve(&self) -> Arc<[String]> {
+        join_all(self.dns_names().into_iter().map(|name| self.look_up(name))).await;
+        self.addresses()
+    }
+
+    async fn look_up(&self, name: &str) {
+        if let Ok(Ok(found)) =
+            tokio::time::timeout(DNS_TIMEOUT, tokio::net::lookup_host(name)).await
+        {
+            let mut found: Vec<_> = found.take(MAX_ADDRESSES).map(|at| at.to_string()).collect();
+            found.sort();
+            lock(&self.directory).resolved.insert(name.to_owned(), found);
+            self.publish();
+        }
+    }
+
+    fn publish(&self) {
+        let directory = lock(&self.directory);
+        let resolved = self.configured.iter().flat_map(|name| {
+            directory.resolved.get(name).cloned().unwrap_or_else(|| vec![name.clone()])
+        });
+        let mut all = Vec::new();
+        for address in resolved.chain(directory.discovered.iter().map(ToString::to_string)) {
+            if !all.contains(&address) {
+                all.push(address);
+            }
+        }
+        let client = self.client();
+        // Credentials never leave the host unencrypted, whatever a replica reports.
+        all.retain(|address| client.credentials.ca.is_some() || is_loopback(address));
+        if *self.addresses() != all {
+            tracing::info!(control_planes = ?all, "the zone's control planes");
+            lock(&client.pool).retain(|address, _| all.contains(address));
+            self.addresses.send_replace(all.into());
+        }
+    }
+
+    /// Returns a connection to one of [`Self::addresses`], with the current credentials.
+    pub(crate) async fn connect(&self, address: &str) -> Result<Arc<Connection>, CallError> {
+        let name = {
+            let resolved = &lock(&self.directory).resolved;
+            let entry = resolved.iter().find(|(_, found)| found.iter().any(|at| at == address));
+            server_name(entry.map_or(address, |(name, _)| name))
+        };
+        let name = name.ok_or_else(|| CallError::Failed("invalid address".to_owned()))?;
+        self.client().connect(address, name).await
     }
 
     /// One call to one replica.
@@ -161,27 +261,12 @@ impl ControlPlane {
         path: &str,
         body: &impl Serialize,
     ) -> Result<Answer, CallError> {
-        let url = format!("{}://{address}{path}", self.scheme);
-        let mut request = self.client.post(url).header(http::header::ACCEPT, "application/json");
-        if let Some(authorization) = &self.authorization {
-            request = request.header(http::header::AUTHORIZATION, authorization);
-        }
-        let answer = request.json(body).send().await?;
-        let media_type = answer.headers().get(http::header::CONTENT_TYPE);
-        let media_type = media_type.and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let media_type = media_type.split(';').next().unwrap_or_default().trim().to_owned();
-        let status = answer.status();
-        let body = call::body(answer, MAX_ANSWER_BYTES).await?;
-        Ok(Answer { status, media_type, body })
+        self.connect(address).await?.post(path, body).await
     }
 }
 
-fn certificates(path: &Path) -> Result<Vec<Certificate>, ControlPlaneError> {
-    let pem = higuma_files::read(path, MAX_CA_BYTES)
-        .map_err(|source| ControlPlaneError::ReadCa { path: path.to_owned(), source })?;
-    let unusable = |reason: String| ControlPlaneError::Ca { path: path.to_owned(), reason };
-    let found = Certificate::from_pem_bundle(&pem).map_err(|e| unusable(format!(" ({e})")))?;
-    if found.is_empty() { Err(unusable(String::new())) } else { Ok(found) }
+fn server_name(address: &str) -> Option<ServerName<'static>> {
+    ServerName::try_from(host(address)?.to_owned()).ok()
 }
 
 /// The host of `HOST:PORT`, without an IPv6 address's brackets.

@@ -9,7 +9,6 @@ mod log;
 use std::fmt;
 use std::fs::Permissions;
 use std::io::Write as _;
-use std::net::SocketAddr;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -22,9 +21,8 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::Admin;
 use crate::call::CallError;
-use crate::replicas::Directory;
+use crate::{Admin, AdminAddress};
 pub use binary::{Binary, BinaryError, Version};
 pub use exec::{ExecEnvoyArgs, Launcher, exec_envoy};
 use log::Tail;
@@ -47,7 +45,7 @@ pub struct Start<'a> {
     pub launcher: &'a Launcher,
     /// Envoy's bootstrap; its admin address is `admin`.
     pub bootstrap: &'a Value,
-    pub admin: SocketAddr,
+    pub admin: &'a AdminAddress,
     pub concurrency: u32,
     pub drain_time: Duration,
     /// Envoy's name of the least level it logs.
@@ -98,8 +96,6 @@ pub struct Envoy {
     dynamic: bool,
     tail: Tail,
     log: JoinSet<()>,
-    /// Where it reads who the control planes are.
-    control_planes: Option<Directory>,
     /// Holds the bootstrap; removed with this value.
     _folder: TempDir,
 }
@@ -112,7 +108,7 @@ impl Envoy {
     /// # Errors
     /// Nothing was left behind.
     pub fn start(start: &Start<'_>) -> Result<Self, StartError> {
-        let (folder, config, control_planes) = write_bootstrap(start)?;
+        let (folder, config) = write_bootstrap(start)?;
         let admin = Admin::new(start.admin).map_err(StartError::Admin)?;
         let mut command = Command::from(start.launcher.command(&start.binary.path));
         command
@@ -143,7 +139,7 @@ impl Envoy {
         log.spawn(log::forward(stderr, tail.clone()));
         let dynamic = start.bootstrap.pointer("/dynamic_resources").is_some()
             || start.bootstrap.pointer("/dynamicResources").is_some();
-        Ok(Self { child, pid, admin, dynamic, tail, log, control_planes, _folder: folder })
+        Ok(Self { child, pid, admin, dynamic, tail, log, _folder: folder })
     }
 
     /// Its process id.
@@ -154,11 +150,6 @@ impl Envoy {
     /// Its admin interface.
     pub fn admin(&self) -> &Admin {
         &self.admin
-    }
-
-    /// Where it reads who the control planes are; none: it asks DNS, or has none.
-    pub(crate) fn control_planes(&self) -> Option<Directory> {
-        self.control_planes.clone()
     }
 
     /// Whether its listeners come from a control plane, for [`Admin::ready`].
@@ -218,8 +209,8 @@ impl Envoy {
     }
 }
 
-/// A private folder (0700) with the bootstrap (0600): later it may hold tokens.
-fn write_bootstrap(start: &Start<'_>) -> Result<(TempDir, PathBuf, Option<Directory>), StartError> {
+/// A private folder (0700) with the bootstrap (0600).
+fn write_bootstrap(start: &Start<'_>) -> Result<(TempDir, PathBuf), StartError> {
     let parent = start.work_dir.map_or_else(std::env::temp_dir, Path::to_owned);
     let made = std::fs::create_dir_all(&parent).and_then(|()| {
         tempfile::Builder::new()
@@ -229,14 +220,9 @@ fn write_bootstrap(start: &Start<'_>) -> Result<(TempDir, PathBuf, Option<Direct
     });
     let folder = made.map_err(|source| StartError::Folder { path: parent, source })?;
     let path = folder.path().join("bootstrap.json");
-    let mut bootstrap = start.bootstrap.clone();
-    let directory = match Directory::of(&mut bootstrap, folder.path()) {
-        Ok(directory) => directory,
-        Err(source) => return Err(StartError::Write { path: folder.path().to_owned(), source }),
-    };
     let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-    match file.and_then(|mut file| file.write_all(bootstrap.to_string().as_bytes())) {
-        Ok(()) => Ok((folder, path, directory)),
+    match file.and_then(|mut file| file.write_all(start.bootstrap.to_string().as_bytes())) {
+        Ok(()) => Ok((folder, path)),
         Err(source) => Err(StartError::Write { path, source }),
     }
 }

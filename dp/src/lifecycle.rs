@@ -1,5 +1,6 @@
 //! The life of one proxy's process, whatever its kind: bootstrap, Envoy, readiness, clean leave.
 
+mod agent;
 mod leave;
 mod metrics;
 
@@ -10,15 +11,17 @@ use std::time::Duration;
 use anyhow::Context as _;
 use higuma_model::Kind;
 use higuma_serve::{HttpServer, Metrics, Readiness, Tasks, diagnostics, listen};
+use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::bootstrap::{self, Bootstrap, Progress, Request};
+use crate::bootstrap::{Progress, Request};
 use crate::envoy::{Binary, STOP_TIMEOUT, Start};
 use crate::ports::{Ports, listeners};
-use crate::replicas::{self, Asks};
+use crate::replicas;
 use crate::settings::Settings;
 use crate::{Admin, BoundOutbounds, Envoy, Launcher, ProxyArgs, ProxyDocument, health, scrape};
+use agent::Agent;
 use leave::{LEAVE_TIMEOUT, Leave};
 use metrics::ProxyMetrics;
 
@@ -57,13 +60,16 @@ pub async fn run_proxy(
     let setting = "--diagnostics (or HIGUMA_DIAGNOSTICS)";
     let listener = listen::bind(args.diagnostics, "the diagnostics port", setting).await?;
     // Envoy itself would say which address is taken, but not which flag changes that.
-    drop(
-        listen::bind(settings.admin, "Envoy's admin interface", "--admin (or HIGUMA_ADMIN)")
-            .await?,
-    );
+    if let Some(admin) = settings.admin {
+        drop(listen::bind(admin, "Envoy's admin interface", "--admin (or HIGUMA_ADMIN)").await?);
+    }
+    let agent = Agent::new(&args, &settings, &document, &sidecar)?;
+    let port = agent.cached_metrics_port();
     // For Envoy, which serves them to others as the mesh says.
     let metrics_for = match document.kind {
-        Kind::Dataplane => Some(scrape::bind().await.context("no port of the loopback is free")?),
+        Kind::Dataplane => {
+            Some(scrape::bind(port).await.context("no port of the loopback is free")?)
+        }
         _ => None,
     };
     let names = sidecar.outbounds.as_ref().map(BoundOutbounds::listener);
@@ -81,7 +87,7 @@ pub async fn run_proxy(
     let mut tasks = Tasks::new();
     let metrics_at = metrics_for.as_ref().map(|(_, address)| *address);
     if let Some((listener, _)) = metrics_for {
-        let server = HttpServer::new(listener, scrape::router(settings.admin)?);
+        let server = HttpServer::new(listener, scrape::router(agent.admin.clone())?);
         tasks.spawn("metrics", server.run(tasks.token()));
     }
     let limit = LEAVE_TIMEOUT + args.drain_time + STOP_TIMEOUT + STOP_SLACK;
@@ -97,16 +103,17 @@ pub async fn run_proxy(
         settings,
         readiness,
         sidecar,
+        agent,
     };
     // Diagnostics answer until Envoy is gone, so that its leave can be watched.
     let over = CancellationToken::new();
-    tasks.spawn("diagnostics", diagnostics::run(listener, watched, metrics, over.clone()));
+    tasks.spawn("diagnostics", diagnostics::run(listener, watched, metrics.clone(), over.clone()));
     let (outcome, ended) = oneshot::channel();
     let stop = tasks.token();
     tasks.spawn("proxy", async move {
         let _over = over.drop_guard();
         // Whoever waits for it is gone only when the whole process is being ended.
-        drop(outcome.send(proxy.live(ports).await));
+        drop(outcome.send(proxy.run(ports, metrics).await));
         stop.cancel();
         Ok(())
     });
@@ -134,19 +141,46 @@ struct Proxy {
     stop: CancellationToken,
     /// Held until Envoy is gone.
     sidecar: Sidecar,
+    agent: Agent,
 }
 
 impl Proxy {
     /// Until the process is told to stop; every other end is an error.
-    async fn live(self, ports: Ports) -> anyhow::Result<()> {
-        let mut bootstrap = tokio::select! {
-            bootstrap = self.bootstrap() => bootstrap?,
+    async fn run(self, ports: Ports, metrics: Metrics) -> anyhow::Result<()> {
+        let request = self.request();
+        let stopped = self.stop.child_token();
+        let run = async {
+            let _stopped = stopped.clone().drop_guard();
+            tokio::select! {
+                result = self.start(ports, &request) => result,
+                error = self.agent.maintain(&request, &self.readiness, &metrics) => Err(error),
+            }
+        };
+        tokio::join!(biased; self.agent.persist(&request, &stopped), run).1
+    }
+
+    /// Obtains the bootstrap, then runs Envoy and the relay.
+    async fn start(&self, ports: Ports, request: &Request) -> anyhow::Result<()> {
+        let progress = |progress| match progress {
+            Progress::Asking => {
+                self.metrics.bootstrap_requests.inc();
+            }
+            Progress::Waiting(why) | Progress::Rejected(why) => {
+                self.wait(format!("no bootstrap yet: {why}"))
+            }
+        };
+        let (bootstrap, cached) = tokio::select! {
+            bootstrap = self.agent.bootstrap(request, progress) => bootstrap?,
             // Nothing of this proxy is known to anyone yet.
             () = self.stop.cancelled() => return Ok(()),
         };
-        if let Some(certificate) = &self.args.certificate {
-            certificate.show(&mut bootstrap.config);
+        tokio::select! {
+            result = self.live(ports, &bootstrap) => result,
+            never = self.agent.relay(request, cached, &self.stop) => match never {},
         }
+    }
+
+    async fn live(&self, ports: Ports, bootstrap: &Value) -> anyhow::Result<()> {
         self.wait("it is starting");
         // Before Envoy, so that others hear of the proxy and of its applications at once.
         let mut applications = self
@@ -156,18 +190,17 @@ impl Proxy {
         let mut envoy = Envoy::start(&Start {
             binary: &self.binary,
             launcher: &self.launcher,
-            bootstrap: &bootstrap.config,
-            admin: self.settings.admin,
+            bootstrap,
+            admin: &self.agent.admin,
             concurrency: self.args.concurrency,
             drain_time: self.args.drain_time,
             log_level: &self.args.envoy_log_level,
             work_dir: self.args.work_dir.as_deref(),
         })?;
         self.metrics.up.set(1);
-        tracing::info!(pid = envoy.id(), control_plane = bootstrap.from, "Envoy started");
+        tracing::info!(pid = envoy.id(), admin = %self.agent.admin, "Envoy started");
         let watching = (envoy.admin().clone(), envoy.is_dynamic());
-        let asks = Asks { mesh: &self.document.mesh, name: &self.document.name };
-        let replicas = replicas::follow(&self.settings.control_plane, envoy.control_planes(), asks);
+        let replicas = replicas::follow(&self.settings.control_plane, &self.document);
         tokio::select! {
             exit = envoy.exited() => {
                 self.metrics.up.set(0);
@@ -181,10 +214,10 @@ impl Proxy {
         }
         drop(applications);
         let _draining = ports.drain();
-        self.leave(envoy, &bootstrap.from).await
+        self.leave(envoy).await
     }
 
-    async fn bootstrap(&self) -> Result<Bootstrap, bootstrap::Refusal> {
+    fn request(&self) -> Request {
         let control_plane = &self.settings.control_plane;
         let mut request = Request::new(
             &self.document,
@@ -195,13 +228,7 @@ impl Proxy {
         );
         request.bind_outbounds = self.sidecar.outbounds.is_some();
         request.metrics = self.metrics_at;
-        bootstrap::fetch(control_plane, &request, |progress| match progress {
-            Progress::Asking => {
-                self.metrics.bootstrap_requests.inc();
-            }
-            Progress::Waiting(why) => self.wait(format!("no bootstrap yet: {why}")),
-        })
-        .await
+        request
     }
 
     /// Keeps `/ready` true to what Envoy says of itself.
@@ -210,6 +237,7 @@ impl Proxy {
         loop {
             let now = admin.ready(dynamic).await;
             if was.as_ref() != Some(&now) {
+                self.agent.status.envoy_ready.send_replace(now.is_ok());
                 match &now {
                     Ok(()) => {
                         tracing::info!("Envoy is ready");
@@ -225,14 +253,14 @@ impl Proxy {
     }
 
     /// The clean leave: others stop sending, then Envoy drains, then it ends.
-    async fn leave(&self, mut envoy: Envoy, control_plane: &str) -> anyhow::Result<()> {
+    async fn leave(&self, mut envoy: Envoy) -> anyhow::Result<()> {
         self.wait("it is leaving");
         let leave = Leave {
             mesh: &self.document.mesh,
             name: &self.document.name,
             instance: &self.instance,
         };
-        leave.tell(&self.settings.control_plane, control_plane).await;
+        leave.tell(&self.settings.control_plane, self.agent.status.replica().as_deref()).await;
         envoy.drain(self.args.drain_time).await;
         let status = envoy.stop().await.context("cannot stop Envoy")?;
         self.metrics.up.set(0);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_serve::axum::Router;
+use higuma_serve::axum::body::Body;
 use higuma_serve::axum::extract::State;
 use higuma_serve::axum::http::{HeaderMap, StatusCode, header};
 use higuma_serve::axum::response::{IntoResponse, Response};
@@ -19,8 +20,8 @@ use tokio::task::JoinSet;
 
 use text::{Families, label};
 
-use crate::Admin;
 use crate::call::{self, CallError};
+use crate::{Admin, AdminAddress};
 
 /// Set by Envoy, over whatever came; JSON in hexadecimal.
 const ASKS_HEADER: &str = "x-higuma-metrics";
@@ -50,23 +51,26 @@ struct Application {
 struct Scraper {
     envoy: Admin,
     /// Where that is: not for applications.
-    admin: SocketAddr,
+    admin: AdminAddress,
     client: Client,
 }
 
-/// A port of the loopback for it.
+/// Binds a loopback port: `preferred` if it is free, otherwise any.
 ///
 /// # Errors
 /// There is none left.
-pub(crate) async fn bind() -> std::io::Result<(TcpListener, SocketAddr)> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+pub(crate) async fn bind(preferred: Option<u16>) -> std::io::Result<(TcpListener, SocketAddr)> {
+    let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, preferred.unwrap_or(0))).await {
+        Ok(listener) => listener,
+        Err(_) => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?,
+    };
     let address = listener.local_addr()?;
     Ok((listener, address))
 }
 
-pub(crate) fn router(admin: SocketAddr) -> Result<Router, CallError> {
-    let client = call::client(Vec::new(), None, LIMIT)?;
-    let scraper = Arc::new(Scraper { envoy: Admin::new(admin)?, admin, client });
+pub(crate) fn router(admin: AdminAddress) -> Result<Router, CallError> {
+    let client = call::client(None, LIMIT)?;
+    let scraper = Arc::new(Scraper { envoy: Admin::new(&admin)?, admin, client });
     Ok(Router::new().route("/metrics", get(answer)).with_state(scraper))
 }
 
@@ -84,10 +88,10 @@ async fn answer(State(scraper): State<Arc<Scraper>>, headers: HeaderMap) -> Resp
         asked.spawn(async move { (at, scraper.application(&application).await) });
     }
     let mut families = Families::default();
-    match scraper.envoy.prometheus(asks.used_only, &asks.filter_regex).await {
-        Ok(text) => families.add(&text, None),
+    let envoy = match scraper.envoy.prometheus(asks.used_only, &asks.filter_regex).await {
+        Ok(response) => response,
         Err(why) => return (StatusCode::BAD_GATEWAY, format!("Envoy: {why}")).into_response(),
-    }
+    };
     let mut answers: Vec<_> = asked.join_all().await;
     answers.sort_by_key(|(at, _)| *at);
     let up = "higuma_application_up";
@@ -108,7 +112,24 @@ async fn answer(State(scraper): State<Arc<Scraper>>, headers: HeaderMap) -> Resp
         }
         families.add(&format!("{up}{{{APPLICATION}=\"{name}\"}} {is_up}\n"), None);
     }
-    ([(header::CONTENT_TYPE, TEXT)], families.text()).into_response()
+    ([(header::CONTENT_TYPE, TEXT)], merge(envoy, families)).into_response()
+}
+
+/// Streams Envoy's metrics, which take megabytes with many services, and adds the applications'.
+fn merge(envoy: reqwest::Response, applications: Families) -> Body {
+    let start = Some((envoy, applications, Vec::new()));
+    Body::from_stream(futures::stream::try_unfold(start, |state| async move {
+        let Some((mut envoy, mut applications, mut lines)) = state else { return Ok(None) };
+        let Some(chunk) = envoy.chunk().await? else {
+            let last = applications.interleave(&String::from_utf8_lossy(&lines));
+            return Ok(Some((last + &applications.text(), None)));
+        };
+        lines.extend_from_slice(&chunk);
+        let end = lines.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let partial = lines.split_off(end);
+        let text = applications.interleave(&String::from_utf8_lossy(&lines));
+        reqwest::Result::Ok(Some((text, Some((envoy, applications, partial)))))
+    }))
 }
 
 /// Why an application has no metrics.
@@ -126,7 +147,7 @@ impl Scraper {
     /// Only metrics are passed on: whoever may say where they are need not see what else is there.
     async fn application(&self, of: &Application) -> Result<String, NoMetrics> {
         let address = SocketAddr::new(of.address, of.port);
-        if of.port == self.admin.port() {
+        if matches!(self.admin, AdminAddress::Port(admin) if admin.port() == of.port) {
             return Err(NoMetrics::Admin(address));
         }
         let url = format!("http://{address}{}", of.path);

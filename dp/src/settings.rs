@@ -4,14 +4,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use crate::{ControlPlane, ProxyArgs, ProxyDocument};
 
-/// Envoy's admin port where nobody says otherwise (Kuma's default).
-const DEFAULT_ADMIN_PORT: u16 = 9901;
-
 /// Checked settings of one run.
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) control_plane: ControlPlane,
-    pub(crate) admin: SocketAddr,
+    /// The TCP address of Envoy's admin interface, if one was requested.
+    pub(crate) admin: Option<SocketAddr>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -20,7 +18,7 @@ pub(crate) enum AdminError {
         "--admin: {0} is not a loopback address, and Envoy's admin interface asks nobody for a password: give 127.0.0.1:PORT"
     )]
     NotLoopback(SocketAddr),
-    #[error("--admin: {0} has no port; the control plane must know it: give 127.0.0.1:PORT")]
+    #[error("--admin: {0} has no port: give 127.0.0.1:PORT")]
     NoPort(SocketAddr),
     #[error(
         "--admin says port {flag} and the document's networking.admin.port says {document}: leave one out"
@@ -41,7 +39,10 @@ impl Settings {
     }
 }
 
-fn admin(flag: Option<SocketAddr>, document: Option<u16>) -> Result<SocketAddr, AdminError> {
+fn admin(
+    flag: Option<SocketAddr>,
+    document: Option<u16>,
+) -> Result<Option<SocketAddr>, AdminError> {
     match (flag, document) {
         (Some(flag), _) if !flag.ip().to_canonical().is_loopback() => {
             Err(AdminError::NotLoopback(flag))
@@ -50,10 +51,8 @@ fn admin(flag: Option<SocketAddr>, document: Option<u16>) -> Result<SocketAddr, 
         (Some(flag), Some(document)) if flag.port() != document => {
             Err(AdminError::Disagree { flag: flag.port(), document })
         }
-        (Some(flag), _) => Ok(flag),
-        (None, port) => {
-            Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port.unwrap_or(DEFAULT_ADMIN_PORT))))
-        }
+        (Some(flag), _) => Ok(Some(flag)),
+        (None, port) => Ok(port.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)))),
     }
 }
 
@@ -70,7 +69,7 @@ mod tests {
         }
         let case = |flag, document, want| Case { flag, document, want };
         for case in [
-            case(None, None, "127.0.0.1:9901"),
+            case(None, None, "no port"),
             case(None, Some(9910), "127.0.0.1:9910"),
             case(Some("127.0.0.5:9902"), None, "127.0.0.5:9902"),
             case(Some("127.0.0.5:9902"), Some(9902), "127.0.0.5:9902"),
@@ -88,12 +87,13 @@ mod tests {
             case(
                 Some("127.0.0.1:0"),
                 None,
-                "--admin: 127.0.0.1:0 has no port; the control plane must know it: give 127.0.0.1:PORT",
+                "--admin: 127.0.0.1:0 has no port: give 127.0.0.1:PORT",
             ),
         ] {
             let flag = case.flag.map(|flag| flag.parse().expect("address"));
             let got = match admin(flag, case.document) {
-                Ok(address) => address.to_string(),
+                Ok(Some(address)) => address.to_string(),
+                Ok(None) => "no port".to_owned(),
                 Err(error) => error.to_string(),
             };
             assert_eq!(got, case.want);

@@ -31,7 +31,7 @@ pub struct RunArgs {
     #[arg(long, env = "HIGUMA_INGRESS_FILE", value_name = "FILE")]
     pub ingress_file: PathBuf,
     /// A file with the token by which the control plane knows this ingress, made by `higuma generate
-    /// zone-token`. It is read once, and stands in Envoy's bootstrap, which only its owner reads
+    /// zone-token`. Reloaded when it changes
     #[arg(long, env = "HIGUMA_ZONE_TOKEN_FILE", value_name = "FILE")]
     pub zone_token_file: Option<PathBuf>,
     #[command(flatten)]

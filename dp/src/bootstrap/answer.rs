@@ -30,7 +30,7 @@ pub struct Refusal {
 #[derive(Debug, PartialEq)]
 pub(super) enum Outcome {
     Given(Value),
-    /// The mesh, or the key of the token, is not known yet.
+    /// A rejection that may be temporary, such as an unknown mesh or signing key.
     NotYet(String),
     Refused(Refusal),
     /// Nothing that says yes or no: another replica or another time may.
@@ -40,6 +40,7 @@ pub(super) enum Outcome {
 pub(super) fn read(answer: Result<Answer, CallError>) -> Outcome {
     let answer = match answer {
         Ok(answer) => answer,
+        Err(why @ CallError::ClientCertificate(_)) => return Outcome::NotYet(why.to_string()),
         Err(why) => return Outcome::Unavailable(why.to_string()),
     };
     let status = answer.status;
@@ -48,6 +49,9 @@ pub(super) fn read(answer: Result<Answer, CallError>) -> Outcome {
     }
     let problem: Problem = serde_json::from_slice(&answer.body).unwrap_or_default();
     let what = problem.text().unwrap_or_else(|| repeated(&answer.body));
+    if status == StatusCode::INSUFFICIENT_STORAGE {
+        return Outcome::NotYet(what);
+    }
     let busy = [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT].contains(&status);
     if !status.is_client_error() || busy {
         return Outcome::Unavailable(format!("{status}: {what}"));

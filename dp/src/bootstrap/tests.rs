@@ -3,15 +3,16 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::State;
 use higuma_serve::axum::routing::post;
-use higuma_serve::pki::{Authority, Subject};
+use higuma_serve::pki::{Authority, Described, Subject};
 use higuma_serve::{ClientAuth, HttpServer, Transport};
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, StatusCode};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 
+const ZONE: &str = "higuma://cluster/test/zone/east";
 const DAY: Duration = Duration::from_hours(24);
 const LONG: Duration = Duration::from_secs(30);
 
@@ -26,6 +28,7 @@ type Scripted = (StatusCode, &'static str, String);
 
 #[derive(Clone, Default)]
 struct Script {
+    degraded: Arc<AtomicBool>,
     answers: Arc<Mutex<VecDeque<Scripted>>>,
     requests: Arc<Mutex<Vec<(HeaderMap, Value)>>>,
 }
@@ -34,18 +37,20 @@ async fn answer(
     State(script): State<Script>,
     headers: HeaderMap,
     body: String,
-) -> (StatusCode, [(header::HeaderName, &'static str); 1], String) {
+) -> (StatusCode, [(&'static str, &'static str); 2], String) {
     let body = serde_json::from_str(&body).expect("a JSON body");
     script.requests.lock().expect("lock").push((headers, body));
     let next = script.answers.lock().expect("lock").pop_front();
     let (status, media_type, text) = next.expect("an answer for each request");
-    (status, [(header::CONTENT_TYPE, media_type)], text)
+    let degraded = if script.degraded.load(Relaxed) { "true" } else { "false" };
+    (status, [("content-type", media_type), ("higuma-degraded", degraded)], text)
 }
 
 /// A control plane with its CA on disk; gone when dropped.
 struct Fake {
     address: String,
     ca: PathBuf,
+    serial: String,
     script: Script,
     _folder: TempDir,
     _server: JoinSet<anyhow::Result<()>>,
@@ -53,9 +58,12 @@ struct Fake {
 
 impl Fake {
     async fn start(answers: impl IntoIterator<Item = Scripted>) -> Self {
-        let ca = Authority::generate("test", DAY).expect("CA");
+        Self::signed_by(&Authority::generate("test", DAY).expect("CA"), answers).await
+    }
+
+    async fn signed_by(ca: &Authority, answers: impl IntoIterator<Item = Scripted>) -> Self {
         let ip: IpAddr = higuma_testkit::loopback();
-        let subject = Subject { ips: vec![ip], ..Subject::default() };
+        let subject = Subject { ips: vec![ip], uris: vec![ZONE.to_owned()], ..Subject::default() };
         let issued = ca.issue(&subject, DAY).expect("certificate");
         let pem = ca.certificate_pem();
         let transport = Transport::from_pem(pem, &issued.certificate_pem, &issued.key_pem);
@@ -71,7 +79,8 @@ impl Fake {
         let address = listener.local_addr().expect("address").to_string();
         let mut server = JoinSet::new();
         server.spawn(HttpServer::new(listener, router).tls(tls).run(CancellationToken::new()));
-        Self { address, ca: path, script, _folder: folder, _server: server }
+        let serial = Described::of_pem(&issued.certificate_pem).expect("PEM").serial_text();
+        Self { address, serial, ca: path, script, _folder: folder, _server: server }
     }
 
     fn control_plane(&self, addresses: &[&str]) -> ControlPlane {
@@ -100,7 +109,7 @@ fn request(kind: Kind, control_plane: &ControlPlane) -> Request {
     };
     let envoy = Version { version: "1.40.0".to_owned(), build: "9e/1.40.0".to_owned() };
     let admin = "127.0.0.3:9901".parse().expect("address");
-    Request::new(&document, "i-1".to_owned(), admin, control_plane, envoy)
+    Request::new(&document, "i-1".to_owned(), Some(admin), control_plane, envoy)
 }
 
 fn ok(config: &Value) -> Scripted {
@@ -129,6 +138,8 @@ async fn the_request_says_who_asks() {
     let requests = fake.script.requests.lock().expect("lock").clone();
     assert_eq!(requests[0].0["accept"], "application/json");
     assert_eq!(requests[0].0["content-type"], "application/json");
+    let time: i64 = requests[0].0["higuma-time"].to_str().unwrap().parse().unwrap();
+    assert!(crate::expiry::now().abs_diff(time / 1000) <= LONG.as_secs(), "{time}");
     let mut want = json!({
         "mesh": "default", "name": "web-1", "instance": "i-1",
         "dataplane": {"type": "Dataplane", "name": "web-1"},
@@ -194,7 +205,7 @@ async fn what_may_change_is_waited_for() {
     let reasons: Vec<_> = seen
         .iter()
         .filter_map(|progress| match progress {
-            Progress::Waiting(why) => Some(why.as_str()),
+            Progress::Waiting(why) | Progress::Rejected(why) => Some(why.as_str()),
             Progress::Asking => None,
         })
         .collect();
@@ -241,4 +252,45 @@ async fn nobody_there_is_said_with_each_address() {
     assert!(parts[0].starts_with(&format!("{down}: ")) && parts[0].contains("refused"), "{said}");
     let untrusted = parts[1].starts_with(&format!("{}: ", stranger.address));
     assert!(untrusted && parts[1].contains("certificate"), "{said}");
+}
+
+#[tokio::test]
+async fn a_degraded_replica_is_used_only_if_no_other_gives_a_verdict() {
+    let ca = Authority::generate("test", DAY).unwrap();
+    let degraded = Fake::signed_by(&ca, vec![ok(&json!({})); 3]).await;
+    degraded.script.degraded.store(true, Relaxed);
+    let down = problem(StatusCode::SERVICE_UNAVAILABLE, "Not ready");
+    let rejects = problem(StatusCode::UNAUTHORIZED, "Unauthenticated");
+    let other = Fake::signed_by(&ca, [ok(&json!({})), down, rejects]).await;
+    let control_plane = other.control_plane(&[&degraded.address, &other.address]);
+    assert_eq!(fetch_from(&control_plane).await.0.unwrap().from, other.address);
+    assert_eq!(fetch_from(&control_plane).await.0.unwrap().from, degraded.address);
+    assert_eq!(fetch_from(&control_plane).await.0.unwrap_err().status, StatusCode::UNAUTHORIZED);
+}
+
+#[tokio::test]
+async fn a_revoked_certificate_is_rejected_on_open_and_new_connections() {
+    let ca = Authority::generate("test", DAY).unwrap();
+    let revoked = Fake::signed_by(&ca, []).await;
+    let lists = [json!([revoked.serial]), json!([])];
+    let other =
+        Fake::signed_by(&ca, lists.map(|list| ok(&json!({"revokedCertificates": list})))).await;
+    let control_plane = other.control_plane(&[&other.address, &revoked.address]);
+    let open = control_plane.connect(&revoked.address).await.unwrap();
+    for _ in 0..2 {
+        control_plane.post(&other.address, "/bootstrap", &json!({})).await.unwrap();
+        tokio::time::timeout(LONG, open.revoked()).await.unwrap();
+        let error = control_plane.connect(&revoked.address).await.unwrap_err().to_string();
+        assert!(error.contains("Revoked"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_discovered_replica_must_have_a_certificate_of_the_zone() {
+    let replica = Fake::start([]).await;
+    let control_plane = replica.control_plane(&["192.0.2.1:5678"]);
+    for (uri, trusted) in [("higuma://cluster/test/zone/west", false), (ZONE, true)] {
+        control_plane.trust().uris.send_replace(vec![uri.to_owned()]);
+        assert_eq!(control_plane.connect(&replica.address).await.is_ok(), trusted);
+    }
 }

@@ -22,9 +22,9 @@ pub(super) struct Leave<'a> {
 }
 
 impl Leave<'_> {
-    /// Tells the replica that gave the bootstrap, or else another. Nobody reached is only logged:
+    /// Tells the replica that serves the stream, or else another. Nobody reached is only logged:
     /// the end of Envoy's stream says the same, later.
-    pub(super) async fn tell(&self, control_plane: &ControlPlane, first: &str) {
+    pub(super) async fn tell(&self, control_plane: &ControlPlane, first: Option<&str>) {
         if timeout(LEAVE_TIMEOUT, self.tell_one(control_plane, first)).await.is_err() {
             tracing::warn!(
                 "the control plane did not confirm within {LEAVE_TIMEOUT:?} that the proxy left; going on"
@@ -32,10 +32,10 @@ impl Leave<'_> {
         }
     }
 
-    async fn tell_one(&self, control_plane: &ControlPlane, first: &str) {
+    async fn tell_one(&self, control_plane: &ControlPlane, first: Option<&str>) {
         let others = control_plane.addresses();
         let others = others.iter().map(String::as_str);
-        for address in [first].into_iter().chain(others.filter(|address| *address != first)) {
+        for address in first.into_iter().chain(others.filter(|address| Some(*address) != first)) {
             match control_plane.post(address, "/leave", self).await {
                 Ok(answer) if answer.status.is_success() => {
                     tracing::info!(control_plane = address, "left the mesh");

@@ -56,6 +56,19 @@ struct Family {
 }
 
 impl Families {
+    /// Returns Envoy's `lines`, moving in the samples of any family that Envoy also declares.
+    pub(super) fn interleave(&mut self, lines: &str) -> String {
+        let mut text = String::with_capacity(lines.len());
+        for line in lines.lines().filter(|line| !line.is_empty()) {
+            text.extend([line, "\n"]);
+            let name = line.strip_prefix("# TYPE ").and_then(|rest| rest.split(' ').next());
+            if let Some(family) = name.and_then(|name| self.by_name.get_mut(name)) {
+                text.push_str(&std::mem::take(family).samples);
+            }
+        }
+        text
+    }
+
     /// Adds a text of Prometheus' format, its series with the label of an application.
     pub(super) fn add(&mut self, text: &str, application: Option<&str>) {
         let mut current = String::new();
@@ -112,6 +125,14 @@ impl Families {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_family_shared_with_envoy_is_declared_once() {
+        let mut families = Families::default();
+        families.add("# TYPE shared counter\nshared{a=\"1\"} 1\nown 2\n", None);
+        let merged = families.interleave("# TYPE shared counter\nshared{} 3\n") + &families.text();
+        assert_eq!(merged, "# TYPE shared counter\nshared{a=\"1\"} 1\nshared{} 3\nown 2\n");
+    }
 
     #[test]
     fn what_is_no_metric_is_told_from_what_is() {

@@ -68,7 +68,7 @@ pub(crate) fn start(
         binary,
         launcher: &launcher(),
         bootstrap,
-        admin,
+        admin: &admin.into(),
         concurrency: 1,
         drain_time,
         log_level: "warning",

@@ -1,0 +1,66 @@
+//! Adapts the zone's bootstrap to the relay. The zone still describes a direct connection,
+//! including the token, because older agents pass its bootstrap to Envoy unchanged.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::Request;
+use crate::AdminAddress;
+
+/// Envoy's reconnect back-off also paces the agent's attempts to reach the zone. The zone's grace
+/// period after a restart relies on the maximum.
+const RECONNECT_BASE: &str = "0.100s";
+const RECONNECT_MAX: &str = "2s";
+const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+const SERVER_NAMES: &str = "/staticResources/clusters/0/transportSocket/typedConfig\
+    /commonTlsContext/validationContext/matchTypedSubjectAltNames";
+
+/// The URI SANs that identify the zone's replicas.
+pub(crate) fn zone_uris(config: &Value) -> Vec<String> {
+    let names = config.pointer(SERVER_NAMES).and_then(Value::as_array).into_iter().flatten();
+    let uris = names.filter(|name| name["sanType"] == "URI");
+    uris.filter_map(|name| Some(name["matcher"]["exact"].as_str()?.to_owned())).collect()
+}
+
+/// Removes the token and points Envoy at this process. Also applies to a cached bootstrap, which
+/// an earlier process has already rewritten.
+pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: &AdminAddress) {
+    let Some(fields) = config.as_object_mut() else { return };
+    fields.remove("revokedCertificates");
+    let address = match admin {
+        AdminAddress::Socket(path) => json!({"pipe": {"path": path, "mode": 0o600}}),
+        AdminAddress::Port(at) => {
+            json!({"socketAddress": {"address": at.ip(), "portValue": at.port()}})
+        }
+    };
+    fields.insert("admin".to_owned(), json!({"address": address}));
+    if let Some(Value::Object(metadata)) = config.pointer_mut("/node/metadata") {
+        metadata.insert("higuma.instance".to_owned(), json!(request.instance));
+        metadata.insert("version".to_owned(), json!(request.version).to_string().into());
+        metadata.extend(request.metrics.map(|at| ("higuma.metrics".to_owned(), json!(at))));
+    }
+    let Some(services) = config.pointer_mut("/dynamicResources/adsConfig/grpcServices") else {
+        return;
+    };
+    let name = services[0]["envoyGrpc"]["clusterName"].clone();
+    let back_off = json!({"baseInterval": RECONNECT_BASE, "maxInterval": RECONNECT_MAX});
+    *services = json!([{"envoyGrpc": {
+        "clusterName": name,
+        "authority": "agent",
+        "retryPolicy": {"retryBackOff": back_off},
+    }}]);
+    let endpoint = json!({"endpoint": {"address": {"pipe": {"path": ads}}}});
+    let clusters = config.pointer_mut("/staticResources/clusters").and_then(Value::as_array_mut);
+    for cluster in clusters.into_iter().flatten().filter(|cluster| cluster["name"] == name) {
+        *cluster = json!({
+            "name": name,
+            "type": "STATIC",
+            "loadAssignment": {"clusterName": name, "endpoints": [{"lbEndpoints": [endpoint]}]},
+            "typedExtensionProtocolOptions": {HTTP_OPTIONS: {
+                "@type": format!("type.googleapis.com/{HTTP_OPTIONS}"),
+                "explicitHttpConfig": {"http2ProtocolOptions": {}},
+            }},
+        });
+    }
+}

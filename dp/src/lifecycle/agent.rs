@@ -1,0 +1,143 @@
+//! The agent: everything that a proxy's process does on Envoy's behalf at the zone.
+
+use std::sync::{Mutex, OnceLock};
+
+use higuma_serve::{Metrics, Readiness};
+use serde_json::Value;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::bootstrap::{self, Progress, Refusal, Request};
+use crate::relay::{Accepted, Relay, Resources, Sockets};
+use crate::settings::Settings;
+use crate::state::{Cache, StateDir};
+use crate::status::{Link, Status};
+use crate::{AdminAddress, ControlPlane, ProxyArgs, ProxyDocument, Sidecar, expiry, lock, reload};
+
+pub(super) struct Agent {
+    pub(super) admin: AdminAddress,
+    pub(super) status: Status,
+    control_plane: ControlPlane,
+    sockets: Sockets,
+    state: Option<StateDir>,
+    /// See [`Cache::inputs`].
+    inputs: String,
+    /// What an earlier process left, until Envoy starts.
+    cache: Mutex<Option<Cache>>,
+    /// The bootstrap that Envoy was started with, as JSON.
+    bootstrap: OnceLock<String>,
+    accepted: Mutex<Accepted>,
+}
+
+impl Agent {
+    /// Binds the ADS socket and loads the state directory.
+    pub(super) fn new(
+        args: &ProxyArgs,
+        settings: &Settings,
+        document: &ProxyDocument,
+        sidecar: &Sidecar,
+    ) -> anyhow::Result<Self> {
+        let control_plane = settings.control_plane.clone();
+        let sockets = Sockets::bind(args.work_dir.as_deref())?;
+        let state = args.state_dir.as_deref().map(StateDir::open).transpose()?;
+        let inputs =
+            serde_json::json!([document.value, args.cp, sidecar.outbounds.is_some()]).to_string();
+        Ok(Self {
+            admin: settings.admin.map_or_else(|| AdminAddress::Socket(sockets.admin()), Into::into),
+            status: Status::default(),
+            cache: Mutex::new(
+                state.as_ref().and_then(|state| state.load(&inputs, &control_plane, expiry::now())),
+            ),
+            bootstrap: OnceLock::new(),
+            accepted: Mutex::new(Accepted::new(state.is_some())),
+            control_plane,
+            sockets,
+            state,
+            inputs,
+        })
+    }
+
+    /// The metrics port that the cached configuration refers to.
+    pub(super) fn cached_metrics_port(&self) -> Option<u16> {
+        Some(lock(&self.cache).as_ref()?.metrics?.port())
+    }
+
+    /// Reloads credentials and reports status. Returns only on a failure.
+    pub(super) async fn maintain(
+        &self,
+        request: &Request,
+        readiness: &watch::Sender<Readiness>,
+        metrics: &Metrics,
+    ) -> anyhow::Error {
+        tokio::select! {
+            never = self.status.report(&self.control_plane, readiness, metrics) => match never {},
+            panic = reload::follow(&self.control_plane, request, &self.status) => {
+                anyhow::Error::from(panic).context("reloading the credentials failed")
+            }
+        }
+    }
+
+    /// Updates the state directory until `stop`. From then on a successor may be using it.
+    pub(super) async fn persist(&self, request: &Request, stop: &CancellationToken) {
+        let Some(state) = &self.state else { return };
+        let template = || Cache {
+            inputs: self.inputs.clone(),
+            bootstrap: self.bootstrap.get().cloned().unwrap_or_default(),
+            metrics: request.metrics,
+            ..Cache::default()
+        };
+        state.persist(template, (&self.control_plane, &self.status, &self.accepted), stop).await;
+    }
+
+    /// Returns Envoy's bootstrap and any cached resources. The bootstrap comes from the cache only
+    /// if no replica accepts or rejects the proxy.
+    pub(super) async fn bootstrap(
+        &self,
+        request: &Request,
+        mut progress: impl FnMut(Progress),
+    ) -> Result<(Value, Option<Resources>), Refusal> {
+        let cache = lock(&self.cache).take();
+        let cached = cache.as_ref().and_then(|cache| serde_json::from_str(&cache.bootstrap).ok());
+        let (usable, unavailable) = (cached.is_some(), Notify::new());
+        let fetch = bootstrap::fetch(&self.control_plane, request, |step| {
+            match &step {
+                Progress::Rejected(why) => self.status.set(Link::Rejected(why.clone())),
+                Progress::Waiting(why) if usable && !self.status.is_rejected() => {
+                    self.status.set(Link::Disconnected(why.clone()));
+                    unavailable.notify_one();
+                }
+                Progress::Waiting(_) | Progress::Asking => {}
+            }
+            progress(step);
+        });
+        let mut config: Value = tokio::select! {
+            fetched = fetch => {
+                let reject = |refusal: &Refusal| self.status.set(Link::Rejected(refusal.what.clone()));
+                let config = fetched.inspect_err(reject)?.config;
+                self.control_plane.trust().uris.send_replace(bootstrap::zone_uris(&config));
+                config
+            }
+            () = unavailable.notified() => cached.unwrap_or_default(),
+        };
+        let mut resources = cache.map(|cache| cache.resources);
+        if self.status.is_rejected() {
+            // The zone has accepted the proxy since, but the cache predates the rejection.
+            resources = None;
+            self.status.set(Link::Starting);
+        }
+        bootstrap::rewrite(&mut config, request, &self.sockets.ads(), &self.admin);
+        self.bootstrap.get_or_init(|| config.to_string());
+        Ok((config, resources))
+    }
+
+    /// Relays ADS. After `leaving` is cancelled, only the current stream is served.
+    pub(super) async fn relay(
+        &self,
+        request: &Request,
+        cached: Option<Resources>,
+        leaving: &CancellationToken,
+    ) -> std::convert::Infallible {
+        let Self { control_plane, status, accepted, sockets, .. } = self;
+        Relay { control_plane, request, status, accepted, leaving }.run(sockets, cached).await
+    }
+}

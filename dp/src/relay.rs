@@ -1,0 +1,326 @@
+//! Relays delta ADS between Envoy and one replica of the zone (ADR 0087).
+//!
+//! Each stream from Envoy maps to one stream to a replica, so nonces and ACKs pass through
+//! unchanged. To change replica or credentials, the agent closes Envoy's stream. Envoy keeps its
+//! configuration, reconnects, and states which versions it has.
+
+mod accepted;
+mod socket;
+mod wire;
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use higuma_model::printable;
+use prost::{DecodeError, Message as _};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tonic::Code;
+
+use crate::bootstrap::{self, Pace, Request, SelectError};
+use crate::control_plane::{Body, Client, Connection};
+use crate::status::{Link, Status};
+use crate::{CallError, ControlPlane, lock};
+pub(crate) use accepted::{Accepted, Resources};
+use socket::Downstream;
+pub(crate) use socket::Sockets;
+use wire::Reader;
+
+/// A replica responds on every new stream once the proxy is registered. After this long without a
+/// response, the agent looks for another.
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a replaced stream stays open while its successor has not been answered.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long Envoy may take to load the cached configuration before the zone is tried again.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(20);
+/// Envoy resets its back-off on any response, so this paces streams that fail right after one.
+const MIN_STREAM_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(crate) struct Relay<'a> {
+    pub(crate) control_plane: &'a ControlPlane,
+    pub(crate) request: &'a Request,
+    pub(crate) status: &'a Status,
+    pub(crate) accepted: &'a Mutex<Accepted>,
+    /// Once cancelled, no new stream is opened: it could register a proxy that has left.
+    pub(crate) leaving: &'a CancellationToken,
+}
+
+/// A stream to a replica. Dropping it closes it.
+struct Upstream {
+    connection: Arc<Connection>,
+    requests: mpsc::Sender<Bytes>,
+    responses: Option<Reader>,
+}
+
+/// State that outlives a stream.
+#[derive(Default)]
+struct Session {
+    /// Kept open until its successor is answered, so that the zone never sees the proxy offline.
+    replaced: Mutex<Option<(Upstream, Instant)>>,
+    /// The cached configuration, until it is replayed or the zone accepts or rejects the proxy.
+    cached: Mutex<Option<Resources>>,
+    /// Whether the replica has responded on the current stream.
+    answered: AtomicBool,
+}
+
+/// Which replica to try first or last.
+enum Preference {
+    Any,
+    Prefer(String),
+    Avoid(String),
+}
+
+/// Why a stream was closed.
+enum Closed {
+    /// The agent is moving to the replica at this address, or to new credentials.
+    Handover(String),
+    Envoy,
+    Failed(String),
+    Rejected(String),
+}
+
+impl From<tonic::Status> for Closed {
+    fn from(status: tonic::Status) -> Self {
+        let why = printable(status.message()).into_owned();
+        match status.code() {
+            Code::Unauthenticated | Code::PermissionDenied => Self::Rejected(why),
+            // Other errors may be specific to this replica; the next probe decides.
+            _ => Self::Failed(why),
+        }
+    }
+}
+
+impl From<DecodeError> for Closed {
+    fn from(error: DecodeError) -> Self {
+        Self::Failed(format!("malformed ADS message: {error}"))
+    }
+}
+
+impl Relay<'_> {
+    /// Serves Envoy. `cached` is replayed if the zone is unavailable before it has sent anything.
+    pub(crate) async fn run(&self, sockets: &Sockets, cached: Option<Resources>) -> Infallible {
+        let (sender, mut streams) = mpsc::channel(1);
+        let session = Session { cached: Mutex::new(cached), ..Session::default() };
+        let relay = async {
+            let mut preference = Preference::Any;
+            loop {
+                lock(&session.replaced).take_if(|(_, since)| since.elapsed() > HANDOVER_TIMEOUT);
+                if let Ok(Some(downstream)) = timeout(HANDOVER_TIMEOUT, streams.recv()).await {
+                    preference = self.serve(downstream, &session, preference).await;
+                }
+            }
+        };
+        tokio::select! {
+            never = sockets.serve(sender) => never,
+            never = relay => never,
+        }
+    }
+
+    /// Serves one stream from Envoy, and returns the preference for the next.
+    async fn serve(
+        &self,
+        downstream: Downstream,
+        session: &Session,
+        preference: Preference,
+    ) -> Preference {
+        lock(self.accepted).start_stream();
+        session.answered.store(false, Relaxed);
+        let cached =
+            lock(&session.cached).take_if(|_| *self.status.link.borrow() != Link::Starting);
+        if let Some(cached) = cached.filter(|_| !self.status.is_rejected()) {
+            self.replay(downstream, &cached).await;
+            return preference;
+        }
+        let client = self.control_plane.client();
+        let connection = match self.leaving.run_until_cancelled(self.select(&preference)).await {
+            Some(Ok(connection)) => connection,
+            Some(Err(link)) => {
+                self.status.set(link);
+                return preference;
+            }
+            None => return preference,
+        };
+        let (address, opened) = (connection.address.clone(), Instant::now());
+        self.status.set(match self.relay(downstream, connection, &client, session).await {
+            Closed::Handover(next) => return Preference::Prefer(next),
+            Closed::Rejected(why) => Link::Rejected(why),
+            _ if self.leaving.is_cancelled() => return preference,
+            Closed::Envoy => Link::Disconnected("Envoy's ADS stream was closed".to_owned()),
+            Closed::Failed(why) => Link::Disconnected(format!("{address}: {why}")),
+        });
+        tokio::time::sleep_until(opened + MIN_STREAM_INTERVAL).await;
+        Preference::Avoid(address)
+    }
+
+    async fn select(&self, preference: &Preference) -> Result<Arc<Connection>, Link> {
+        let arrange = |addresses: &mut [String]| {
+            // A random order spreads the proxies over the replicas.
+            addresses.sort_by_cached_key(|address| {
+                let later = match preference {
+                    Preference::Any => false,
+                    Preference::Prefer(first) => address != first,
+                    Preference::Avoid(last) => address == last,
+                };
+                (later, getrandom::u32().unwrap_or_default())
+            });
+        };
+        match bootstrap::select(self.control_plane, self.request, arrange, || {}).await {
+            Ok(selected) => Ok(selected.connection),
+            Err(SelectError::Refused(refusal)) => Err(Link::Rejected(refusal.what)),
+            Err(SelectError::NotYet(why)) => Err(Link::Rejected(why)),
+            Err(SelectError::Unavailable(why)) => Err(Link::Disconnected(why)),
+        }
+    }
+
+    async fn relay(
+        &self,
+        mut envoy: Downstream,
+        connection: Arc<Connection>,
+        client: &Arc<Client>,
+        session: &Session,
+    ) -> Closed {
+        let (requests, body) = wire::channel(None);
+        let mut upstream = Upstream { connection, requests, responses: None };
+        let Upstream { connection, requests, responses } = &mut upstream;
+        let connection = &*connection;
+        let to_envoy = async {
+            let responses = responses.insert(open(connection, body).await?);
+            self.forward_responses(responses, &envoy.responses, connection, session).await
+        };
+        let handover = self.leaving.run_until_cancelled(async {
+            tokio::select! {
+                () = self.control_plane.replaced(client) => Closed::Handover(connection.address.clone()),
+                closed = self.monitor(connection, session) => closed,
+            }
+        });
+        let closed = tokio::select! {
+            biased;
+            () = connection.revoked() => Closed::Failed(CallError::Revoked.to_string()),
+            Some(closed) = handover => closed,
+            Err(closed) = self.forward_requests(&mut envoy.requests, requests) => closed,
+            Err(closed) = to_envoy => closed,
+        };
+        if matches!(closed, Closed::Handover(_)) {
+            *lock(&session.replaced) = Some((upstream, Instant::now()));
+        }
+        closed
+    }
+
+    /// Returns `Ok` if the replica has closed the stream; its response carries the reason.
+    async fn forward_requests(
+        &self,
+        from: &mut Reader,
+        to: &mpsc::Sender<Bytes>,
+    ) -> Result<(), Closed> {
+        while to.send(self.receive(from).await?).await.is_ok() {}
+        Ok(())
+    }
+
+    async fn forward_responses(
+        &self,
+        from: &mut Reader,
+        to: &mpsc::Sender<Bytes>,
+        connection: &Connection,
+        session: &Session,
+    ) -> Result<Infallible, Closed> {
+        loop {
+            self.send(to, from.next().await?).await?;
+            if !session.answered.swap(true, Relaxed) {
+                lock(&session.replaced).take();
+                lock(&session.cached).take();
+                tracing::info!(
+                    control_plane = connection.address,
+                    "connected to the control plane"
+                );
+                self.connected(connection);
+            }
+        }
+    }
+
+    async fn receive(&self, envoy: &mut Reader) -> Result<Bytes, Closed> {
+        let mut message = envoy.next().await.map_err(|_| Closed::Envoy)?;
+        if let Some(certificates) = lock(self.accepted).on_request(&mut message)? {
+            self.status.certificates.send_replace(certificates);
+        }
+        Ok(message)
+    }
+
+    async fn send(&self, envoy: &mpsc::Sender<Bytes>, message: Bytes) -> Result<(), Closed> {
+        lock(self.accepted).on_response(&message)?;
+        envoy.send(message).await.map_err(|_| Closed::Envoy)
+    }
+
+    fn connected(&self, connection: &Connection) {
+        let (address, degraded) = (connection.address.clone(), connection.is_degraded());
+        self.status.set(Link::Connected { address, degraded });
+    }
+
+    /// While the replica is degraded or unresponsive, probes the others. Resolves to leave it.
+    async fn monitor(&self, current: &Arc<Connection>, session: &Session) -> Closed {
+        let opened = Instant::now();
+        loop {
+            sleep(Pace::default().waiting()).await;
+            let answered = session.answered.load(Relaxed);
+            let silent = !answered && opened.elapsed() > FIRST_RESPONSE_TIMEOUT;
+            if answered {
+                self.connected(current);
+            } else if silent {
+                let why = format!("{} has sent no configuration", current.address);
+                self.status.set(Link::Disconnected(why));
+                if lock(&session.cached).is_some() {
+                    return Closed::Failed("no configuration was received".to_owned());
+                }
+            }
+            if !(silent || current.is_degraded() || current.has_failed()) {
+                continue;
+            }
+            match self.select(&Preference::Avoid(current.address.clone())).await {
+                Ok(other) if !Arc::ptr_eq(&other, current) && (silent || !other.is_degraded()) => {
+                    return Closed::Handover(other.address.clone());
+                }
+                Err(Link::Rejected(why)) => return Closed::Rejected(why),
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+
+    /// Serves the cached configuration until Envoy is ready.
+    async fn replay(&self, mut envoy: Downstream, cached: &Resources) {
+        tracing::warn!("the zone is unavailable; starting from the cached configuration");
+        let respond = async {
+            let mut types = BTreeSet::new();
+            for nonce in 0..u64::MAX {
+                let request = wire::Request::decode(self.receive(&mut envoy.requests).await?)?;
+                let first = types.insert(request.type_url.clone());
+                if let Some(mut response) = cached.respond(request, first) {
+                    response.nonce = format!("cache-{nonce}");
+                    self.send(&envoy.responses, response.encode_to_vec().into()).await?;
+                }
+            }
+            Ok::<(), Closed>(())
+        };
+        let mut ready = self.status.envoy_ready.subscribe();
+        tokio::select! {
+            biased;
+            _ = respond => {}
+            _ = timeout(REPLAY_TIMEOUT, ready.wait_for(|ready| *ready)) => {}
+        }
+    }
+}
+
+async fn open(connection: &Connection, requests: Body) -> Result<Reader, Closed> {
+    let response = connection.send(wire::PATH, wire::GRPC, requests).await;
+    let response = response.map_err(|error| Closed::Failed(error.to_string()))?;
+    if let Some(status) = tonic::Status::from_header_map(response.headers()) {
+        return Err(status.into());
+    }
+    if !response.status().is_success() {
+        return Err(Closed::Failed(format!("the ADS request returned {}", response.status())));
+    }
+    Ok(Reader::new(response.into_body()))
+}

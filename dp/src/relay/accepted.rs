@@ -1,0 +1,254 @@
+//! Tracks which resources Envoy has acknowledged, by observing both directions of its stream.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::{DecodeError, Message as _};
+use serde::{Deserialize, Serialize};
+
+use super::wire::{self, Request, Resource, Response};
+use crate::expiry::{self, Expiry, Kind};
+
+const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
+const LISTENER: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";
+/// A service takes a few KiB. A larger configuration is relayed but not cached.
+const MAX_BYTES: usize = 32 << 20;
+
+/// Encoded `Resource` messages by type URL and name. Includes private keys.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Resources(BTreeMap<String, BTreeMap<String, Arc<[u8]>>>);
+
+impl Resources {
+    /// When each workload certificate, or a CA in its chain, expires.
+    pub(crate) fn certificates(&self) -> Vec<Expiry> {
+        let secrets = self.0.get(SECRET).into_iter().flatten();
+        let expiries = secrets.filter_map(|(name, resource)| {
+            let chain = wire::certificate_chain(resource)?;
+            let validity = expiry::of_certificates(&chain).min_by_key(|validity| validity.end)?;
+            Some(Expiry { kind: Kind::WorkloadCertificate, name: name.clone(), validity })
+        });
+        expiries.collect()
+    }
+
+    /// The response to a request, if it needs one. `first` marks the first request of its type.
+    pub(super) fn respond(&self, request: Request, first: bool) -> Option<Response> {
+        let Request { type_url, subscribe: mut names, .. } = request;
+        if names.is_empty() && !first {
+            return None;
+        }
+        let none = BTreeMap::new();
+        let stored = self.0.get(&type_url).unwrap_or(&none);
+        if names.is_empty() || names.iter().any(|name| name == "*") {
+            names = stored.keys().cloned().collect();
+        }
+        let mut response = Response { type_url, ..Response::default() };
+        for name in names {
+            match stored.get(&name) {
+                Some(resource) => response.resources.push(Bytes::from_owner(resource.clone())),
+                None => response.removed.push(name),
+            }
+        }
+        Some(response)
+    }
+}
+
+/// One resource type on the current stream.
+#[derive(Default)]
+struct Subscription {
+    /// `None` for a wildcard subscription.
+    names: Option<BTreeSet<String>>,
+    /// Responses that Envoy has not answered, by nonce, with their size in bytes.
+    pending: BTreeMap<String, (Response, usize)>,
+}
+
+#[derive(Default)]
+pub(crate) struct Accepted {
+    /// Without a cache, only secrets are tracked, for their expiry.
+    caching: bool,
+    resources: Resources,
+    subscriptions: BTreeMap<String, Subscription>,
+    /// Increases whenever [`Self::snapshot`] may have changed.
+    pub(crate) revision: u64,
+}
+
+impl Accepted {
+    pub(crate) fn new(caching: bool) -> Self {
+        Self { caching, ..Self::default() }
+    }
+
+    /// The configuration to cache; `None` until Envoy has accepted listeners, or if it is too large.
+    pub(crate) fn snapshot(&self) -> Option<Resources> {
+        self.resources.0.contains_key(LISTENER).then(|| self.resources.clone())
+    }
+
+    pub(super) fn start_stream(&mut self) {
+        self.subscriptions.clear();
+    }
+
+    pub(super) fn on_response(&mut self, message: &Bytes) -> Result<(), DecodeError> {
+        let response = Response::decode(message.clone())?;
+        let Some(subscription) = self.subscriptions.get_mut(&response.type_url) else {
+            return Ok(());
+        };
+        subscription.pending.insert(response.nonce.clone(), (response, message.len()));
+        let pending = self.subscriptions.values().flat_map(|one| one.pending.values());
+        let stored = self.resources.0.values().flatten().map(|(_, resource)| resource.len());
+        if pending.map(|(_, size)| *size).chain(stored).sum::<usize>() > MAX_BYTES {
+            tracing::warn!("the configuration exceeds {MAX_BYTES} bytes and is no longer cached");
+            if !std::mem::take(&mut self.caching) {
+                self.resources.0.clear();
+                self.subscriptions.clear();
+            }
+            self.resources.0.retain(|type_url, _| type_url == SECRET);
+            self.subscriptions.retain(|type_url, _| type_url == SECRET);
+            self.revision += 1;
+        }
+        Ok(())
+    }
+
+    /// Observes a request, and may amend it. Returns the certificates if they may have changed.
+    pub(super) fn on_request(
+        &mut self,
+        message: &mut Bytes,
+    ) -> Result<Option<Vec<Expiry>>, DecodeError> {
+        let request = Request::decode(message.clone())?;
+        let is_secret = request.type_url == SECRET;
+        if !self.caching && !is_secret {
+            return Ok(None);
+        }
+        if !self.subscriptions.contains_key(&request.type_url) {
+            self.resume(&request, message);
+        }
+        let Subscription { names, pending } =
+            self.subscriptions.entry(request.type_url.clone()).or_default();
+        if !request.subscribe.is_empty() {
+            names.get_or_insert_default().extend(request.subscribe);
+        }
+        for name in &request.unsubscribe {
+            names.get_or_insert_default().remove(name);
+            if let Some(stored) = self.resources.0.get_mut(&request.type_url) {
+                stored.remove(name);
+            }
+        }
+        if let Some((response, _)) = pending.remove(&request.nonce)
+            && request.error.is_none()
+        {
+            let stored = self.resources.0.entry(request.type_url).or_default();
+            for resource in response.resources {
+                let Resource { name, .. } = Resource::decode(&*resource)?;
+                if names.as_ref().is_none_or(|names| names.contains(&name) || names.contains("*")) {
+                    // Copied, so that one resource does not keep a whole response in memory.
+                    stored.insert(name, Arc::from(&*resource));
+                }
+            }
+            for name in &response.removed {
+                stored.remove(name);
+            }
+        }
+        self.revision += 1;
+        Ok(is_secret.then(|| self.resources.certificates()))
+    }
+
+    /// Catches up with acknowledgements that were lost with the previous stream. Versions that
+    /// Envoy has and the agent lacks are masked in the request, so that the zone sends them again.
+    fn resume(&mut self, request: &Request, message: &mut Bytes) {
+        let mut none = BTreeMap::new();
+        let stored = self.resources.0.get_mut(&request.type_url).unwrap_or(&mut none);
+        stored.retain(|name, _| request.initial_versions.contains_key(name));
+        let mut mask = Request::default();
+        for (name, version) in &request.initial_versions {
+            let known = stored.get(name).and_then(|resource| Resource::decode(&**resource).ok());
+            if known.is_none_or(|known| known.version != *version) {
+                mask.initial_versions.insert(name.clone(), "unknown".to_owned());
+            }
+        }
+        // Concatenated protobuf messages are merged, and the last value of a map key wins.
+        *message = [&message[..], &mask.encode_to_vec()].concat().into();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Resources {
+        /// One SDS secret with this certificate chain.
+        pub(crate) fn with_certificate(pem: &str) -> Self {
+            let resource =
+                [2, 1, 2, 2, 2].into_iter().fold(pem.as_bytes().to_vec(), |inner, tag| {
+                    let mut outer = Vec::new();
+                    prost::encoding::bytes::encode(tag, &inner, &mut outer);
+                    outer
+                });
+            Self([(SECRET.into(), [("identity".into(), resource.into())].into())].into())
+        }
+    }
+
+    const TYPE: &str = "example.com/UnknownToTheAgent";
+
+    fn request(accepted: &mut Accepted, edit: impl FnOnce(&mut Request)) -> Request {
+        let mut request = Request { type_url: TYPE.to_owned(), ..Request::default() };
+        edit(&mut request);
+        let mut message = request.encode_to_vec().into();
+        accepted.on_request(&mut message).unwrap();
+        Request::decode(message).unwrap()
+    }
+
+    /// Sends `version` of each name, with the version as the nonce.
+    fn send(accepted: &mut Accepted, version: &str, names: &[&str]) {
+        let resource = |name: &&str| Resource { version: version.into(), name: (*name).into() };
+        let resources = names.iter().map(|name| resource(name).encode_to_vec().into()).collect();
+        let response =
+            Response { resources, type_url: TYPE.into(), nonce: version.into(), removed: vec![] };
+        accepted.on_response(&response.encode_to_vec().into()).unwrap();
+    }
+
+    fn replayed(accepted: &Accepted) -> String {
+        let all = Request { type_url: TYPE.to_owned(), ..Request::default() };
+        let resources = accepted.resources.respond(all, true).unwrap().resources.into_iter();
+        resources
+            .map(|one| Resource::decode(one).unwrap())
+            .map(|one| one.name + &one.version)
+            .collect()
+    }
+
+    #[test]
+    fn only_acknowledged_and_subscribed_resources_are_kept() {
+        let accepted = &mut Accepted::new(true);
+        request(accepted, |request| request.subscribe = vec!["a".into(), "b".into()]);
+        send(accepted, "1", &["a", "b"]);
+        assert_eq!(replayed(accepted), "");
+        request(accepted, |ack| ack.nonce = "1".into());
+        send(accepted, "2", &["a"]);
+        request(accepted, |nack| (nack.nonce, nack.error) = ("2".into(), Some(Bytes::new())));
+        assert_eq!(replayed(accepted), "a1b1");
+        request(accepted, |request| request.unsubscribe = vec!["b".into()]);
+        send(accepted, "3", &["a", "b"]);
+        request(accepted, |ack| ack.nonce = "3".into());
+        assert_eq!(replayed(accepted), "a3");
+    }
+
+    #[test]
+    fn a_resource_whose_ack_was_lost_is_requested_again() {
+        let accepted = &mut Accepted::new(true);
+        request(accepted, |_| {});
+        send(accepted, "1", &["a", "b", "removed"]);
+        request(accepted, |ack| ack.nonce = "1".into());
+        send(accepted, "2", &["b"]);
+        accepted.start_stream();
+        let versions = |b: &str| BTreeMap::from([("a".into(), "1".into()), ("b".into(), b.into())]);
+        let forwarded = request(accepted, |request| request.initial_versions = versions("2"));
+        assert_eq!(forwarded.initial_versions, versions("unknown"));
+        assert_eq!(replayed(accepted), "a1b1");
+    }
+
+    #[test]
+    fn an_oversized_configuration_is_not_kept() {
+        let accepted = &mut Accepted::new(true);
+        request(accepted, |_| {});
+        send(accepted, "1", &[&"a".repeat(MAX_BYTES)]);
+        request(accepted, |ack| ack.nonce = "1".into());
+        assert!(replayed(accepted).is_empty());
+    }
+}

@@ -1,0 +1,97 @@
+//! The format of the files in the state directory: a magic number that includes the format
+//! version, a CRC-32 of the payload, and the payload in bincode (ADR 0088).
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+use bincode::Options;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// bincode is not self-describing: change the version whenever a stored type changes.
+const MAGIC: &[u8; 8] = b"HIGUMA01";
+/// Twice the limit on cached resources, which leaves room for their names and the bootstrap.
+const MAX_BYTES: u64 = 64 << 20;
+
+fn codec() -> impl Options {
+    bincode::DefaultOptions::new().with_fixint_encoding().with_limit(MAX_BYTES)
+}
+
+/// Reads a file. One that is missing or unusable yields `None`; the latter is logged.
+pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    let log = |error: &io::Error| {
+        if error.kind() != ErrorKind::NotFound {
+            tracing::warn!(file = %path.display(), %error, "ignoring a state file");
+        }
+    };
+    decode(path).inspect_err(log).ok()
+}
+
+fn decode<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
+    let metadata = fs::symlink_metadata(path)?;
+    if metadata.uid() != rustix::process::geteuid().as_raw() || metadata.mode() & 0o022 != 0 {
+        return Err(io::Error::other("another user owns it or can write to it"));
+    }
+    let bytes = higuma_files::read(path, MAX_BYTES)?;
+    let parts = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk);
+    let (checksum, payload) = parts.ok_or_else(|| io::Error::other("unknown format"))?;
+    if *checksum != crc32fast::hash(payload).to_le_bytes() {
+        return Err(io::Error::other("checksum mismatch"));
+    }
+    codec().deserialize(payload).map_err(io::Error::other)
+}
+
+/// Replaces a file atomically and durably, with mode 0600.
+pub(super) fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    let payload = codec().serialize(value).map_err(io::Error::other)?;
+    let temporary = path.with_extension("tmp");
+    remove(&temporary)?;
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    for part in [&MAGIC[..], &crc32fast::hash(&payload).to_le_bytes(), &payload] {
+        file.write_all(part)?;
+    }
+    file.sync_all()?;
+    fs::rename(&temporary, path)?;
+    sync_parent(path)
+}
+
+/// Removes a file durably, if it exists.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| sync_parent(path)),
+    }
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_corrupt_truncated_or_writable_file_is_ignored() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("state.bin");
+        write(&path, &"value").unwrap();
+        let intact = fs::read(&path).unwrap();
+        for at in 0..intact.len() {
+            let mut flipped = intact.clone();
+            flipped[at] ^= 1;
+            for damaged in [&flipped[..], &intact[..at]] {
+                fs::write(&path, damaged).unwrap();
+                assert_eq!(read::<String>(&path), None, "byte {at}");
+            }
+        }
+        fs::write(&path, intact).unwrap();
+        assert_eq!(read::<String>(&path).as_deref(), Some("value"));
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).unwrap();
+        assert_eq!(read::<String>(&path), None);
+    }
+}

@@ -1,0 +1,177 @@
+//! Reports the state of the control plane connection and of the credentials in `/ready`,
+//! `/metrics` and the log.
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use higuma_serve::{Metrics, Readiness};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::watch;
+
+use crate::ControlPlane;
+use crate::expiry::{self, Expiry, Kind};
+
+/// How often expiry times are compared with the clock.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Keys in the response of `/ready`.
+const CONTROL_PLANE: &str = "control plane";
+const CREDENTIALS: &str = "credentials";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Link {
+    #[default]
+    Starting,
+    /// A replica has responded on the current ADS stream.
+    Connected {
+        address: String,
+        degraded: bool,
+    },
+    Disconnected(String),
+    Rejected(String),
+}
+
+/// State shared by the agent's tasks.
+#[derive(Debug, Default)]
+pub(crate) struct Status {
+    pub(crate) link: watch::Sender<Link>,
+    /// Why the credential files on disk are not in use.
+    pub(crate) reload_error: watch::Sender<Option<String>>,
+    /// The certificates that Envoy has acknowledged.
+    pub(crate) certificates: watch::Sender<Vec<Expiry>>,
+    pub(crate) envoy_ready: watch::Sender<bool>,
+    has_connected: AtomicBool,
+}
+
+impl Status {
+    /// Updates the link. A rejection stands until a replica accepts the proxy again.
+    pub(crate) fn set(&self, next: Link) {
+        self.has_connected.fetch_or(matches!(next, Link::Connected { .. }), Relaxed);
+        self.link.send_if_modified(|link| {
+            if *link == next
+                || matches!((&*link, &next), (Link::Rejected(_), Link::Disconnected(_)))
+            {
+                return false;
+            }
+            if let Some(problem) = next.problem() {
+                tracing::warn!("{problem}");
+            }
+            *link = next;
+            true
+        });
+    }
+
+    /// Whether a replica has ever sent this process a configuration.
+    pub(crate) fn has_connected(&self) -> bool {
+        self.has_connected.load(Relaxed)
+    }
+
+    pub(crate) fn is_rejected(&self) -> bool {
+        matches!(*self.link.borrow(), Link::Rejected(_))
+    }
+
+    /// The address of the replica that serves the ADS stream.
+    pub(crate) fn replica(&self) -> Option<String> {
+        match &*self.link.borrow() {
+            Link::Connected { address, .. } => Some(address.clone()),
+            _ => None,
+        }
+    }
+
+    /// Keeps readiness and metrics up to date.
+    pub(crate) async fn report(
+        &self,
+        control_plane: &ControlPlane,
+        readiness: &watch::Sender<Readiness>,
+        metrics: &Metrics,
+    ) -> Infallible {
+        let gauges = Gauges::register(metrics);
+        let (mut link, mut logged) = (self.link.subscribe(), Vec::new());
+        loop {
+            let now = expiry::now();
+            let mut expiries = control_plane.client().expiries.clone();
+            expiries.extend(self.certificates.borrow().iter().cloned());
+            let mut warnings: Vec<_> = expiries.iter().filter_map(|one| one.warning(now)).collect();
+            warnings.extend(self.reload_error.borrow().clone());
+            for warning in warnings.iter().filter(|warning| !logged.contains(*warning)) {
+                tracing::warn!("{warning}");
+            }
+            let expired =
+                |one: &Expiry| one.kind == Kind::WorkloadCertificate && one.has_passed(now);
+            let problem = link.borrow_and_update().problem();
+            let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
+            let parts = [
+                (CONTROL_PLANE, problem, self.is_rejected()),
+                (CREDENTIALS, warning, expiries.iter().any(expired)),
+            ];
+            // Holding the registry's lock keeps a scrape from seeing a partial update.
+            metrics.register(|_| gauges.set(self, &control_plane.addresses(), &expiries));
+            readiness.send_modify(|readiness| {
+                for (part, problem, blocks) in parts {
+                    readiness.done(part);
+                    match problem {
+                        Some(problem) if blocks => readiness.wait(part, problem),
+                        Some(problem) => readiness.note(part, problem),
+                        None => {}
+                    }
+                }
+            });
+            logged = warnings;
+            drop(tokio::time::timeout(INTERVAL, link.changed()).await);
+        }
+    }
+}
+
+impl Link {
+    fn problem(&self) -> Option<String> {
+        Some(match self {
+            Self::Starting | Self::Connected { degraded: false, .. } => return None,
+            Self::Connected { address, .. } => {
+                format!("replica {address} is degraded (no quorum); looking for another replica")
+            }
+            Self::Disconnected(why) => format!("not connected to the control plane: {why}"),
+            Self::Rejected(why) => format!("rejected by the control plane: {why}"),
+        })
+    }
+}
+
+#[derive(Default)]
+struct Gauges {
+    connected: Family<[(&'static str, String); 1], Gauge>,
+    rejected: Gauge,
+    expiry: Family<[(&'static str, String); 2], Gauge>,
+}
+
+impl Gauges {
+    fn register(metrics: &Metrics) -> Self {
+        let this = Self::default();
+        metrics.register(|registry| {
+            let help = "Whether this replica serves the proxy's ADS stream";
+            registry.register("higuma_dp_control_plane_connected", help, this.connected.clone());
+            let help = "Whether the control plane rejects this proxy";
+            registry.register("higuma_dp_rejected", help, this.rejected.clone());
+            let name = "higuma_credential_expiry_timestamp_seconds";
+            registry.register(name, "When a token or certificate expires", this.expiry.clone());
+        });
+        this
+    }
+
+    fn set(&self, status: &Status, addresses: &[String], expiries: &[Expiry]) {
+        self.rejected.set(status.is_rejected().into());
+        self.connected.clear();
+        let current = status.replica();
+        for address in addresses.iter().chain(&current) {
+            let connected = Some(address) == current.as_ref();
+            self.connected.get_or_create(&[("address", address.clone())]).set(connected.into());
+        }
+        self.expiry.clear();
+        for Expiry { kind, name, validity } in expiries {
+            // The encoder does not escape label values.
+            let name = name.replace(['"', '\\', '\n'], "_");
+            let labels = [("kind", kind.label().to_owned()), ("name", name)];
+            self.expiry.get_or_create(&labels).set(validity.end);
+        }
+    }
+}
