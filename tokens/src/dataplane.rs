@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use higuma_model::spec::Dataplane;
+use higuma_model::spec::{Dataplane, PROTOCOL_TAG, ZONE_TAG};
 use higuma_model::{Key, Labels};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -13,6 +13,8 @@ use crate::term::Term;
 const WORKLOAD: &str = "kuma.io/workload";
 /// What a token may be for; empty is the same.
 const DATAPLANE: &str = "dataplane";
+/// Tags that a strict token need not list: the control plane sets the zone, and the protocol identifies no one.
+const IMPLICIT_TAGS: [&str; 2] = [ZONE_TAG, PROTOCOL_TAG];
 
 /// What a dataplane token says; Kuma's names. What is empty is not asked for, but for the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +26,9 @@ pub struct DataplaneClaims {
     /// The values that a proxy may have, by tag.
     #[serde(rename = "Tags", default, deserialize_with = "or_null")]
     pub tags: BTreeMap<String, Vec<String>>,
+    /// Requires every tag in `tags` on every inbound, and forbids all others except zone and protocol. Not in Kuma.
+    #[serde(rename = "StrictTags", default, skip_serializing_if = "std::ops::Not::not")]
+    pub strict_tags: bool,
     #[serde(rename = "Type", default)]
     pub kind: String,
     #[serde(rename = "Workload", default)]
@@ -53,6 +58,10 @@ pub enum NotItsToken {
     Untagged(String),
     #[error("its credential lets {tag:?} be {allowed:?}, and this proxy has {has:?}")]
     Tag { tag: String, allowed: Vec<String>, has: String },
+    #[error("its credential has strict tags and does not list tag {0:?}")]
+    UnlistedTag(String),
+    #[error("its credential has strict tags and requires tag {0:?} on every inbound")]
+    PartlyTagged(String),
     #[error("its credential is for zone {0:?}, and this is zone {1:?}")]
     Zone(String, String),
     #[error("its credential is for {0:?}, and this is an ingress")]
@@ -103,6 +112,15 @@ impl DataplaneClaims {
                 return Err(NotItsToken::Tag { tag, allowed, has });
             }
         }
+        for tags in all.iter().filter(|_| self.strict_tags) {
+            let allowed = |tag: &str| self.tags.contains_key(tag) || IMPLICIT_TAGS.contains(&tag);
+            if let Some(tag) = tags.keys().find(|tag| !allowed(tag)) {
+                return Err(NotItsToken::UnlistedTag(tag.clone()));
+            }
+            if let Some(tag) = self.tags.keys().find(|tag| !tags.contains_key(*tag)) {
+                return Err(NotItsToken::PartlyTagged(tag.clone()));
+            }
+        }
         let workload = labels.get(WORKLOAD).map_or("", String::as_str);
         if !self.workload.is_empty() && self.workload != workload {
             return Err(NotItsToken::Workload(self.workload.clone(), workload.to_owned()));
@@ -130,6 +148,7 @@ mod tests {
             name: String::new(),
             mesh: "default".to_owned(),
             tags: BTreeMap::new(),
+            strict_tags: false,
             kind: String::new(),
             workload: String::new(),
             term: Term::new(Timestamp(0), 60).unwrap(),

@@ -76,6 +76,11 @@ impl Proof {
         Self { family, kid: None, jti: term.jti.clone(), exp: term.exp }
     }
 
+    /// The token's ID, or the certificate's serial number.
+    pub fn id(&self) -> &str {
+        &self.jti
+    }
+
     /// The key that signed the token.
     pub fn kid(&self) -> Option<&str> {
         self.kid.as_deref()

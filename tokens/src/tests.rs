@@ -203,6 +203,7 @@ fn a_zone_judges_what_it_cannot_sign() {
         name: "web-1".to_owned(),
         mesh: "shop".to_owned(),
         tags: BTreeMap::from([("kuma.io/service".to_owned(), vec!["web".to_owned()])]),
+        strict_tags: false,
         kind: String::new(),
         workload: String::new(),
         term: claims().term,

@@ -59,6 +59,9 @@ pub(crate) struct DataplaneTokenArgs {
     /// The values that a tag of the proxy may have; repeatable
     #[arg(long, value_name = "TAG=VALUE,…", value_parser = tag)]
     pub(crate) tag: Vec<(String, Vec<String>)>,
+    /// Require each --tag on every inbound, and forbid all other tags except kuma.io/zone and kuma.io/protocol
+    #[arg(long)]
+    pub(crate) strict_tags: bool,
     /// The only value that the proxy's label kuma.io/workload may have
     #[arg(long)]
     pub(crate) workload: Option<String>,

@@ -35,6 +35,9 @@ pub(super) struct DataplaneTlsArgs {
     /// The values that a tag of the proxy may have; repeatable
     #[arg(long, value_name = "TAG=VALUE,…", value_parser = tag)]
     tag: Vec<(String, Vec<String>)>,
+    /// Require each --tag on every inbound, and forbid all other tags except kuma.io/zone and kuma.io/protocol
+    #[arg(long)]
+    strict_tags: bool,
     /// How long the certificate is valid
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
@@ -54,7 +57,7 @@ pub(super) fn dataplane_tls(args: &DataplaneTlsArgs) -> Result<(), Failure> {
         let why = "what is in a certificate has none of & = ? #";
         return Err(Failure::usage(format!("--tag {tag}: {why}; take a dataplane token")));
     }
-    let uris = vec![higuma_tokens::dataplane_uri(&args.mesh, &args.name, &tags)];
+    let uris = vec![higuma_tokens::dataplane_uri(&args.mesh, &args.name, &tags, args.strict_tags)];
     let subjects = [Subject { common_name: name.clone(), uris, ..Subject::default() }];
     present(&args.out, &subjects, args.renew)?;
     let authority = stored(&args.out)?.ok_or_else(|| {

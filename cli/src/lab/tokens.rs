@@ -45,6 +45,7 @@ impl Bearer<'_> {
                     name: name.to_owned(),
                     mesh: mesh.to_owned(),
                     tags: BTreeMap::from([(SERVICE_TAG.to_owned(), vec![service.to_owned()])]),
+                    strict_tags: false,
                     kind: String::new(),
                     workload: String::new(),
                     term,

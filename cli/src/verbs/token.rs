@@ -37,16 +37,19 @@ pub(crate) async fn generate_dataplane_token(args: &DataplaneTokenArgs) -> Resul
         tags.entry(tag).or_default().extend(values.iter().map(String::as_str));
     }
     let (name, workload) = (args.name.as_deref(), args.workload.as_deref());
-    let body = json!({
+    let mut body = json!({
         "mesh": args.mesh,
         "name": name.unwrap_or_default(),
         "tags": tags,
         "workload": workload.unwrap_or_default(),
         "validFor": args.valid_for,
     });
-    if name.is_none() && !tags.contains_key(SERVICE_TAG) {
+    if args.strict_tags {
+        // Sent only when set, because older control planes reject the field.
+        body["strictTags"] = json!(true);
+    } else if !tags.contains_key(SERVICE_TAG) {
         note(
-            "warning: with this token a proxy can be any service of the mesh: bind it with --name or --tag",
+            "warning: with this token a proxy can be any service of the mesh: bind it with --tag kuma.io/service=NAME",
         );
     }
     if args.offline.signing_key.is_none() {
@@ -59,6 +62,7 @@ pub(crate) async fn generate_dataplane_token(args: &DataplaneTokenArgs) -> Resul
         name: name.unwrap_or_default().to_owned(),
         mesh: args.mesh.clone(),
         tags: tags.collect(),
+        strict_tags: args.strict_tags,
         kind: String::new(),
         workload: workload.unwrap_or_default().to_owned(),
         term: term(&args.valid_for)?,

@@ -50,6 +50,9 @@ struct Dataplane {
     name: String,
     #[serde(default)]
     tags: Option<BTreeMap<String, Vec<String>>>,
+    /// Not in Kuma.
+    #[serde(default)]
+    strict_tags: bool,
     #[serde(default, rename = "type")]
     kind: String,
     #[serde(default)]
@@ -135,7 +138,7 @@ pub(super) async fn zone_token(State(api): Shared, request: Request) -> Response
 
 impl Dataplane {
     fn checked(self) -> Result<DataplaneClaims, ApiError> {
-        let Self { mesh, name, tags, kind, workload, valid_for } = self;
+        let Self { mesh, name, tags, strict_tags, kind, workload, valid_for } = self;
         let tags = tags.unwrap_or_default();
         let mut wrong = Wrong::default();
         wrong.unless_plain("mesh", &mesh);
@@ -157,7 +160,7 @@ impl Dataplane {
             wrong.unless_few(&field, values);
         }
         let term = wrong.term(if valid_for.is_empty() { LONGEST } else { &valid_for })?;
-        Ok(DataplaneClaims { name, mesh, tags, kind, workload, term })
+        Ok(DataplaneClaims { name, mesh, tags, strict_tags, kind, workload, term })
     }
 }
 
