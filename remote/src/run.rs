@@ -39,7 +39,7 @@ use crate::replica::fanout::Fanout;
 use crate::replica::live::Live;
 use crate::replica::metrics::XdsMetrics;
 use crate::replica::others::{Replicas, Told};
-use crate::replica::{ads, bootstrap, hosts, names, registrar, revoked};
+use crate::replica::{ads, bootstrap, degraded, hosts, names, registrar, revoked};
 use crate::start::{self, Start, TOO_EARLY};
 use crate::view::{self, Followers, View};
 use crate::zone::{Zone, random};
@@ -246,7 +246,8 @@ fn with_others(
     ready: &watch::Sender<Readiness>,
     tasks: &mut Tasks,
 ) -> Option<impl Fn(&[u8]) -> prost::bytes::Bytes + Send + Sync + use<>> {
-    zone.replicas.as_ref()?;
+    let standing = zone.replicas.as_ref()?.standing();
+    tasks.spawn("quorum", degraded::report(zone.clone(), standing, ready.clone()));
     let followed = zone.clone();
     tasks.spawn("replicas", async move {
         let Some(replicas) = &followed.replicas else { return Ok(()) };

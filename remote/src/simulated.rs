@@ -9,7 +9,6 @@ use futures::future::BoxFuture;
 use higuma_serve::axum::Router;
 use higuma_serve::{Readiness, Tasks};
 use higuma_store::{SecretsKeys, Store};
-use higuma_tokens::OfflineKeys;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -46,7 +45,7 @@ pub async fn start(
     let store = open(options, &ready).await?;
     data_folder::check(&args.role(), &store.snapshot(), &args.data_dir)?;
     let (leads_in, leads) = watch::channel(None);
-    let zone = assemble(&args, &store, (OfflineKeys::default(), leads), None, tasks);
+    let zone = assemble(&args, &store, (args.offline_keys()?, leads), None, tasks);
     tasks.spawn("registrar", registrar::run(zone.clone()));
     tasks.spawn("ADS", serve(ads::router(zone.clone()), tasks.token()));
     let global = Global {

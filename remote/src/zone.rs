@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use higuma_model::{Document, Key, Loopback, Role, Snapshot, Timestamp};
+use higuma_model::{Key, Loopback, Role, Snapshot, Timestamp};
 use higuma_store::{Consistency, Store};
 use higuma_tokens::{OfflineKeys, Trust};
 use tokio::sync::watch;
@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::replica::acks::Acks;
 use crate::replica::admission::Places;
 use crate::replica::fanout::Fanout;
-use crate::replica::live::{Live, Taken};
+use crate::replica::live::Live;
 use crate::replica::metrics::XdsMetrics;
 use crate::replica::others::{Replicas, Standing};
 use crate::replica::proof::DataplaneAuth;
@@ -66,13 +66,9 @@ pub(crate) struct Zone {
 pub(crate) const CUT_OFF: &str = "this replica has lost the others of its zone: ask one of them";
 
 impl Zone {
-    /// Whether a process may run a proxy here.
-    pub(crate) fn admit(&self, document: &Document, process: &str) -> Result<(), Taken> {
-        if let Some(replicas) = &self.replicas {
-            let (snapshot, standpoint) = (self.store.snapshot(), replicas.standpoint());
-            self.places.admit(&snapshot, &standpoint, document, process)?;
-        }
-        self.live.admit(document, process)
+    /// Whether this replica has no quorum.
+    pub(crate) fn is_degraded(&self) -> bool {
+        self.replicas.as_ref().is_some_and(|all| *all.standing().borrow() != Standing::Together)
     }
 
     /// Makes sure that what a proxy is about to get is no older than what another replica gave it.

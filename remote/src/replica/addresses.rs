@@ -34,12 +34,35 @@ pub(crate) fn of_spec(spec: &Spec) -> Vec<Address> {
     inbounds.filter_map(at).collect()
 }
 
+/// The addresses that a proxy gets only if no running proxy has claimed them. Claims are unverified, so they do not lock
+/// a proxy out of an address that it is already registered at, or that it connects from: there, `dp run` has checked
+/// that the port is free.
+pub(super) fn contestable(
+    document: &Document,
+    stored: Option<&Spec>,
+    source: Option<IpAddr>,
+) -> Vec<Address> {
+    let registered = stored.map(of_spec).unwrap_or_default();
+    let source = source.filter(|ip| !ip.is_loopback());
+    let mut claimed = addresses(document);
+    claimed.retain(|address| !registered.contains(address) && Some(address.0) != source);
+    claimed
+}
+
 #[cfg(test)]
 mod tests {
     use higuma_model::testing::dataplane;
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_claim_does_not_lock_a_proxy_out_of_the_address_it_connects_from() {
+        let pay = dataplane("pay-1").address("10.1.0.3").tag("kuma.io/service", "pay");
+        let pay = pay.inbound(80).document();
+        assert_eq!(contestable(&pay, None, "10.1.0.3".parse().ok()), []);
+        assert_eq!(contestable(&pay, None, "10.1.0.4".parse().ok()).len(), 1);
+    }
 
     #[test]
     fn a_proxy_is_where_its_inbounds_are_announced() {

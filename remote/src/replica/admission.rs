@@ -1,15 +1,43 @@
-//! Whether a proxy may come to this replica: nobody else has its name or its addresses at another one.
+//! Whether a verified proxy may register at this replica, given the store and the other replicas.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use higuma_model::spec::Presence;
-use higuma_model::{Document, Key, Kind, Snapshot};
+use higuma_model::{Key, Kind, Snapshot};
 use tokio::time::Instant;
 
-use crate::replica::addresses::{Address, addresses, of_spec};
+use crate::replica::addresses::{Address, contestable, of_spec};
 use crate::replica::live::Taken;
 use crate::replica::others::{Holder, Standpoint};
+use crate::replica::process;
+use crate::replica::verified::VerifiedProxy;
+use crate::zone::Zone;
+
+impl Zone {
+    /// Checks that a process may run a proxy here. Returns the addresses that must still be free when it registers.
+    pub(super) fn admit(
+        &self,
+        proxy: &VerifiedProxy,
+        instance: &str,
+    ) -> Result<Vec<Address>, Taken> {
+        let (snapshot, key) = (self.store.snapshot(), proxy.key());
+        // Checked first: a degraded replica's state may be stale, and only this error makes the agent try another.
+        if self.is_degraded() && !proxy.is_registered(&snapshot) {
+            return Err(Taken::Degraded);
+        }
+        if !proxy.principal().covers_stored(&snapshot) {
+            return Err(Taken::NotCovered(key.clone()));
+        }
+        let stored = snapshot.get(key).map(|stored| &stored.spec);
+        let addresses = contestable(&proxy.document().unpack(), stored, proxy.principal().source());
+        if let Some(replicas) = &self.replicas {
+            self.places.admit(&snapshot, &replicas.standpoint(), (key, instance), &addresses)?;
+        }
+        self.live.admit(proxy.principal(), instance, &addresses)?;
+        Ok(addresses)
+    }
+}
 
 /// Where the zone's registered proxies are reached.
 #[derive(Debug, Default)]
@@ -24,25 +52,25 @@ struct Index {
 
 impl Places {
     /// Whether a process may run a proxy here, as far as other replicas know.
-    pub(crate) fn admit(
+    fn admit(
         &self,
         snapshot: &Arc<Snapshot>,
         standpoint: &Standpoint,
-        document: &Document,
-        process: &str,
+        (key, instance): (&Key, &str),
+        addresses: &[Address],
     ) -> Result<(), Taken> {
-        let (key, now) = (document.key(), Instant::now());
+        let now = Instant::now();
         let running = |key: &Key| {
             let presence = snapshot.get(&Presence::key(key))?.decode::<Presence>().ok()?;
             (standpoint.holder(&presence, now) == Holder::Running).then_some(presence)
         };
-        if running(&key).is_some_and(|presence| *presence.process != *process) {
-            return Err(Taken::Name(key));
+        if running(key).is_some_and(|presence| !process::owns(instance, &presence)) {
+            return Err(Taken::Name(key.clone()));
         }
         let mut index = self.0.lock().expect("invariant: nothing panics while it holds this lock");
         index.follow(snapshot);
-        for (address, port) in addresses(document) {
-            let holder = index.holders.get(&(address, port)).filter(|holder| **holder != key);
+        for &(address, port) in addresses {
+            let holder = index.holders.get(&(address, port)).filter(|holder| *holder != key);
             if let Some(holder) = holder.filter(|holder| running(holder).is_some()) {
                 return Err(Taken::Address { address, port, holder: holder.clone() });
             }
@@ -80,9 +108,10 @@ impl Index {
 #[cfg(test)]
 mod tests {
     use higuma_model::testing::{dataplane, snapshot};
-    use higuma_model::{Owner, Resource, Role, Spec};
+    use higuma_model::{Document, Owner, Resource, Role, Spec};
 
     use super::*;
+    use crate::replica::addresses::addresses;
     use crate::replica::others::{Heard, Others, Told};
 
     fn presence(proxy: &Resource, control_plane: &str) -> Resource {
@@ -112,7 +141,9 @@ mod tests {
             let state = Arc::new(snapshot([first.clone(), presence(&first, control_plane)]));
             let places = Places::default();
             let admit = |document: &Document, process: &str| {
-                places.admit(&state, &here, document, process).is_err()
+                places
+                    .admit(&state, &here, (&document.key(), process), &addresses(document))
+                    .is_err()
             };
             assert!(!admit(&at("api-1", 8000).document(), "p"), "its own process");
             assert_eq!(admit(&at("api-1", 8000).document(), "q"), is_taken, "its name");

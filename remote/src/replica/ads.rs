@@ -14,6 +14,7 @@ use higuma_serve::axum::body::{Body, Bytes};
 use higuma_serve::axum::extract::Request;
 use higuma_serve::axum::http::header::CONTENT_TYPE;
 use higuma_serve::axum::http::{HeaderMap, Response};
+use higuma_serve::axum::middleware::map_response_with_state;
 use higuma_serve::axum::routing::post;
 use http_body::Frame;
 use http_body_util::StreamBody;
@@ -23,6 +24,7 @@ use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstDecoder;
 
+use crate::replica::degraded;
 use crate::replica::proof::Shown;
 use crate::replica::stream::ProxyStream;
 use crate::zone::Zone;
@@ -41,6 +43,7 @@ const PREFIX_BYTES: usize = 5;
 
 /// The routes of gRPC.
 pub(crate) fn router(zone: Arc<Zone>) -> Router {
+    let mark = map_response_with_state(zone.clone(), degraded::mark);
     let refusals = Arc::<Seldom>::default();
     let delta = async move |request: Request| {
         if request.headers().get("grpc-encoding").is_some_and(|encoding| encoding != "identity") {
@@ -57,7 +60,7 @@ pub(crate) fn router(zone: Arc<Zone>) -> Router {
     };
     let other =
         async || Status::unimplemented("only the delta form of ADS is served").into_http::<Body>();
-    Router::new().route(DELTA, post(delta)).route(STATE_OF_THE_WORLD, post(other))
+    Router::new().route(DELTA, post(delta)).route(STATE_OF_THE_WORLD, post(other)).layer(mark)
 }
 
 type Responses = BoxStream<'static, Result<DeltaDiscoveryResponse, Status>>;

@@ -21,14 +21,16 @@ use higuma_xds::{BootstrapRequest, ProxyKind, bootstrap};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::replica::degraded;
 use crate::replica::health::{InboundHealth, check_report};
 use crate::replica::introduction::{
     BIND_OUTBOUNDS_KEY, DOCUMENT_KEY, INSTANCE_KEY, Inadmissible, METRICS_KEY, admissible,
     proxy_key,
 };
 use crate::replica::live::{Taken, check_instance};
-use crate::replica::proof::{self, Shown, Unproven};
+use crate::replica::proof::{Principal, Shown, Unproven};
 use crate::replica::revoked;
+use crate::replica::verified::{Unverified, VerifiedProxy};
 use crate::start::too_early;
 use crate::zone::Zone;
 
@@ -52,6 +54,7 @@ pub(crate) fn router(zone: Arc<Zone>) -> Router {
         .route("/health", post(health))
         .layer(DefaultBodyLimit::max(MAX_BODY))
         .layer(middleware::from_fn(in_time))
+        .layer(middleware::map_response_with_state(zone.clone(), degraded::mark))
         .with_state(zone)
 }
 
@@ -110,21 +113,7 @@ async fn answer(
     };
     let text = value.to_string();
     let document = Document::parse(value).map_err(|wrong| ApiError::invalid(Doing::Put, wrong))?;
-    prove(&zone, &shown, &document.key(), Some(&document))?;
-    admissible(&zone, &document).map_err(|why| match why {
-        // The proxy waits for its mesh, told by this title.
-        Inadmissible::Rejected(Rejection::MeshNotFound(_)) => {
-            ApiError::new(StatusCode::NOT_FOUND, "Mesh not found", why.to_string())
-        }
-        Inadmissible::Rejected(why) => ApiError::rejected(Doing::Put, why),
-        Inadmissible::Full(_) => {
-            ApiError::new(StatusCode::INSUFFICIENT_STORAGE, "No room", why.to_string())
-        }
-    })?;
-    zone.admit(&document, &asked.instance).map_err(|taken| {
-        tracing::warn!(proxy = %document.key(), why = %taken, "proxy refused");
-        conflict(&taken)
-    })?;
+    admit(&zone, &shown, &document, &asked.instance)?;
     let control_planes: Vec<(String, u16)> = asked
         .control_planes
         .iter()
@@ -168,8 +157,35 @@ fn with_revocations(mut bootstrap: Value, zone: &Zone, headers: &HeaderMap) -> V
     bootstrap
 }
 
+/// Applies the checks that the proxy's stream will have to pass.
+fn admit(zone: &Zone, shown: &Shown, document: &Document, instance: &str) -> Result<(), ApiError> {
+    let proxy = VerifiedProxy::verify(zone, shown, document).map_err(|why| match why {
+        Unverified::Unauthenticated(why) => unauthenticated(&why, &document.key()),
+        Unverified::Invalid(violations) => ApiError::invalid(Doing::Put, violations),
+    })?;
+    admissible(zone, document).map_err(|why| match why {
+        // The proxy waits for its mesh, told by this title.
+        Inadmissible::Rejected(Rejection::MeshNotFound(_)) => {
+            ApiError::new(StatusCode::NOT_FOUND, "Mesh not found", why.to_string())
+        }
+        Inadmissible::Rejected(why) => ApiError::rejected(Doing::Put, why),
+        Inadmissible::Full(_) => {
+            ApiError::new(StatusCode::INSUFFICIENT_STORAGE, "No room", why.to_string())
+        }
+    })?;
+    zone.admit(&proxy, instance).map_err(|taken| {
+        tracing::warn!(proxy = %document.key(), why = %taken, "proxy refused");
+        conflict(&taken)
+    })?;
+    Ok(())
+}
+
 fn conflict(taken: &Taken) -> ApiError {
-    ApiError::new(StatusCode::CONFLICT, "Conflict", taken.to_string())
+    let (status, title) = match taken {
+        Taken::Degraded => (StatusCode::SERVICE_UNAVAILABLE, "Degraded"),
+        _ => (StatusCode::CONFLICT, "Conflict"),
+    };
+    ApiError::new(status, title, taken.to_string())
 }
 
 /// The first service that the proxy stands for.
@@ -214,7 +230,7 @@ async fn replicas(
 ) -> Result<Json<Value>, ApiError> {
     let Json(asking) = asking.map_err(|why| ApiError::bad_request(why.body_text()))?;
     let key = known_by(&asking.mesh, &asking.name, "")?;
-    prove(&zone, &shown, &key, None)?;
+    Principal::authenticate(&zone, &shown, &key).map_err(|why| unauthenticated(&why, &key))?;
     let (control_planes, complete) = match &zone.replicas {
         Some(replicas) => replicas.addresses(&zone.store),
         None => (Vec::new(), true),
@@ -235,8 +251,8 @@ async fn leave(
 ) -> Result<Json<Value>, ApiError> {
     let Json(leaving) = leaving.map_err(|why| ApiError::bad_request(why.body_text()))?;
     let key = known_by(&leaving.mesh, &leaving.name, &leaving.instance)?;
-    prove(&zone, &shown, &key, None)?;
-    if !zone.live.leave(&key, &leaving.instance) {
+    let caller = authorize(&zone, &shown, &key)?;
+    if !zone.live.leave(&caller, &leaving.instance) {
         let detail = format!("no stream of this process holds {key}");
         return Err(ApiError::new(StatusCode::NOT_FOUND, "Not found", detail));
     }
@@ -262,22 +278,24 @@ fn known_by(mesh: &str, name: &str, instance: &str) -> Result<Key, ApiError> {
     Ok(proxy_key(mesh, name))
 }
 
-/// Refuses who can't prove to be a proxy, where that is required.
-fn prove(
-    zone: &Zone,
-    shown: &Shown,
-    key: &Key,
-    document: Option<&Document>,
-) -> Result<(), ApiError> {
-    let proven = proof::prove(zone, shown, key, document);
-    proof::accept(zone, &proven, key).map_err(|why| {
-        let title = match proven {
-            // It may be on its way from the global: the proxy waits for it, told by this title.
-            Err(Unproven::Bad(BadToken::UnknownKey(_))) => "Signing key not known",
-            _ => "Unauthenticated",
-        };
-        ApiError::new(StatusCode::UNAUTHORIZED, title, why)
-    })
+/// Authenticates a caller that acts for a proxy. Its credential must cover what is stored under that name.
+fn authorize(zone: &Zone, shown: &Shown, key: &Key) -> Result<Principal, ApiError> {
+    let caller =
+        Principal::authenticate(zone, shown, key).map_err(|why| unauthenticated(&why, key))?;
+    if !caller.covers_stored(&zone.store.snapshot()) {
+        let detail = Taken::NotCovered(key.clone()).to_string();
+        return Err(ApiError::new(StatusCode::FORBIDDEN, "Forbidden", detail));
+    }
+    Ok(caller)
+}
+
+fn unauthenticated(why: &Unproven, key: &Key) -> ApiError {
+    let title = match why {
+        // The key may still be on its way from the global. This title makes the agent retry.
+        Unproven::Bad(BadToken::UnknownKey(_)) => "Signing key not known",
+        _ => "Unauthenticated",
+    };
+    ApiError::new(StatusCode::UNAUTHORIZED, title, why.advice(key))
 }
 
 #[derive(Deserialize)]
@@ -296,9 +314,9 @@ async fn health(
 ) -> Result<Json<Value>, ApiError> {
     let Json(said) = said.map_err(|why| ApiError::bad_request(why.body_text()))?;
     let key = known_by(&said.mesh, &said.name, &said.instance)?;
-    prove(&zone, &shown, &key, None)?;
+    let caller = authorize(&zone, &shown, &key)?;
     check_report(&said.inbounds).map_err(ApiError::bad_request)?;
     let report = said.inbounds.into();
-    zone.live.report(key, &said.instance, &report).map_err(|taken| conflict(&taken))?;
+    zone.live.report(&caller, &said.instance, &report).map_err(|taken| conflict(&taken))?;
     Ok(Json(json!({})))
 }

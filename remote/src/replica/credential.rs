@@ -1,12 +1,11 @@
 //! The certificates of the zone's proxies, issued here from their meshes' CAs, so that new ones
 //! are had while the global is gone.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, SERVICE_TAG};
+use higuma_model::spec::{Mesh, MtlsProgress};
 use higuma_model::{
     Key, Snapshot, Spec, Timestamp, ca_certificate_key, ca_private_key_key, ca_revocations_key,
     zone_ca_key,
@@ -16,14 +15,30 @@ use higuma_serve::pki::{
 };
 use higuma_xds::Identity;
 
+use crate::replica::verified::VerifiedProxy;
+
 /// Lifetime of a workload's certificate unless the mesh says another (Kuma's default).
 const LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A proxy's certificate, what it was issued for, and when it serves.
+/// Maximum lifetime of a certificate from a replica without a quorum, which may have missed a revocation.
+const DEGRADED_LIFETIME: Duration = Duration::from_hours(1);
+
+/// The conditions under which a certificate is requested.
+#[derive(Clone, Copy)]
+pub(crate) struct Conditions {
+    pub(crate) now: Timestamp,
+    /// The time on the proxy's clock; `now` if it is unknown. Never affects a certificate's validity.
+    pub(crate) proxy_now: Timestamp,
+    /// The proxy was configured by an earlier stream, so it may have a certificate that is not known here.
+    pub(crate) resumed: bool,
+    /// This replica has no quorum.
+    pub(crate) degraded: bool,
+}
+
+/// The certificate issued on one proxy's stream.
 #[derive(Clone)]
 pub(crate) struct Credential {
     pub(crate) identity: Identity,
-    uris: BTreeSet<String>,
     /// What it was signed with.
     issuer: Issuer,
     /// From its beginning until it is to be renewed, by the calendar, which is what others judge it by.
@@ -46,6 +61,11 @@ pub(crate) enum Unissued {
     NoCa { mesh: String, backend: String, missing: Key },
     #[error("the CA {backend} of mesh {mesh} can't be used: {why}")]
     BadCa { mesh: String, backend: String, why: UnusableCa },
+    #[error("its certificate is not renewed: a new one would be invalid by the proxy's clock")]
+    ClockSkew {
+        /// The current certificate, with up-to-date CAs and revocation lists.
+        kept: Option<Box<Identity>>,
+    },
 }
 
 /// Why a mesh's CA issues nothing.
@@ -62,25 +82,24 @@ pub(crate) enum UnusableCa {
 }
 
 impl Credential {
-    /// Whether it is to be renewed: it is old, or the clock was set back to before it began.
-    pub(crate) fn is_due(&self, now: Timestamp) -> bool {
-        !self.serves.contains(&now)
+    /// Whether to renew it: it is old by either clock, or not yet valid by the proxy's.
+    pub(crate) fn is_due(&self, conditions: Conditions) -> bool {
+        conditions.now >= self.serves.end || !self.serves.contains(&conditions.proxy_now)
     }
 
     /// The certificate that a proxy is to have now: `before` as long as it fits, else a new one.
-    /// None where its mesh has no mTLS.
+    /// None where its mesh has no mTLS. The names come from `proxy` alone; `snapshot` supplies the CA.
     pub(crate) fn for_proxy(
         snapshot: &Snapshot,
         zone: &str,
-        key: &Key,
+        proxy: &VerifiedProxy,
         before: Option<&Self>,
-        now: Timestamp,
+        conditions: Conditions,
     ) -> Result<Option<Self>, Unissued> {
-        let mesh_name = key.mesh();
+        let mesh_name = proxy.key().mesh();
         let mesh = snapshot.get(&Key::mesh_resource(mesh_name));
         let mesh = mesh.and_then(|resource| resource.decode::<Mesh>().ok());
-        let dataplane = snapshot.get(key).and_then(|resource| resource.decode::<Dataplane>().ok());
-        let (Some(mesh), Some(dataplane)) = (mesh, dataplane) else { return Ok(None) };
+        let Some(mesh) = mesh else { return Ok(None) };
         let written = snapshot.get(&MtlsProgress::key(mesh_name));
         let written = written.and_then(|written| written.decode::<MtlsProgress>().ok());
         let mtls = written.unwrap_or_else(|| MtlsProgress::goal(&mesh));
@@ -95,13 +114,11 @@ impl Credential {
         };
         let (ca_pem, revoked_pem) = (of_all(ca_certificate_key), of_all(ca_revocations_key));
         let issuer = issuer(snapshot, mesh_name, backend, zone)?;
-        let uris = uris(mesh_name, key.name(), &dataplane);
         if let Some(before) = before
-            && before.uris == uris
             && before.issuer == issuer
             && before.identity.ca_pem == ca_pem
             && before.identity.revoked_pem == revoked_pem
-            && !before.is_due(now)
+            && !before.is_due(conditions)
         {
             return Ok(Some(before.clone()));
         }
@@ -112,7 +129,16 @@ impl Credential {
         let backends = mesh.mtls.iter().flat_map(|mtls| &mtls.backends);
         let terms = backends.into_iter().find(|one| one.name == backend);
         let lifetime = terms.and_then(|terms| terms.certificate_lifetime()).unwrap_or(LIFETIME);
-        let issued = issue(&own_ca, &issuer, &uris, lifetime, now).map_err(bad)?;
+        let lifetime = if conditions.degraded { lifetime.min(DEGRADED_LIFETIME) } else { lifetime };
+        let Conditions { now, proxy_now, resumed, .. } = conditions;
+        let skew = Duration::from_millis(proxy_now.0.abs_diff(now.0));
+        let tolerance = if proxy_now > now { lifetime } else { CLOCK_SLACK };
+        if skew >= tolerance && (resumed || before.is_some()) {
+            let kept =
+                before.map(|before| Identity { ca_pem, revoked_pem, ..before.identity.clone() });
+            return Err(Unissued::ClockSkew { kept: kept.map(Box::new) });
+        }
+        let issued = issue(&own_ca, &issuer, proxy, lifetime, now).map_err(bad)?;
         let serves = serves(&issued.chain_pem, issued.lifetime).map_err(bad)?;
         let identity = Identity {
             cert_chain_pem: issued.chain_pem.into_bytes().into(),
@@ -120,7 +146,7 @@ impl Credential {
             ca_pem,
             revoked_pem,
         };
-        Ok(Some(Self { identity, uris, issuer, serves }))
+        Ok(Some(Self { identity, issuer, serves }))
     }
 }
 
@@ -168,20 +194,6 @@ fn issuer(snapshot: &Snapshot, mesh: &str, backend: &str, zone: &str) -> Result<
     }
 }
 
-/// `spiffe://<mesh>/<service>` for each service and `kuma://<tag>/<value>` for each tag. A proxy without a service has its
-/// own name, after a slash that no service's name has.
-fn uris(mesh: &str, name: &str, dataplane: &Dataplane) -> BTreeSet<String> {
-    if dataplane.services().next().is_none() {
-        return BTreeSet::from([format!("spiffe://{mesh}/dataplane/{name}")]);
-    }
-    let services = dataplane.services().map(|service| format!("spiffe://{mesh}/{service}"));
-    let inbound = dataplane.networking.inbound.iter().map(|inbound| &inbound.tags);
-    let gateway = dataplane.networking.gateway.iter().map(|gateway| &gateway.tags);
-    let tags = inbound.chain(gateway).flatten().filter(|(tag, _)| *tag != SERVICE_TAG);
-    let services: BTreeSet<String> = services.collect();
-    tags.map(|(tag, value)| format!("kuma://{tag}/{value}")).chain(services).collect()
-}
-
 /// A certificate with those between it and the mesh's CA, its key, and how long it lives.
 struct Issued {
     chain_pem: String,
@@ -192,7 +204,7 @@ struct Issued {
 fn issue(
     ca_pem: &[u8],
     issuer: &Issuer,
-    uris: &BTreeSet<String>,
+    proxy: &VerifiedProxy,
     lifetime: Duration,
     now: Timestamp,
 ) -> Result<Issued, UnusableCa> {
@@ -212,7 +224,7 @@ fn issue(
         return Err(UnusableCa::Ended);
     }
     let lifetime = lifetime.min(Duration::from_secs(left));
-    let subject = Subject { uris: uris.iter().cloned().collect(), ..Subject::default() };
+    let subject = Subject { uris: proxy.uris().to_vec(), ..Subject::default() };
     let issued = authority.issue(&subject, lifetime)?;
     let chain_pem = issued.certificate_pem + &above;
     Ok(Issued { chain_pem, key_pem: issued.key_pem, lifetime })
@@ -228,54 +240,103 @@ mod tests {
     use super::*;
     use crate::zone::now;
 
-    #[test]
-    fn a_certificate_is_kept_until_what_it_says_changes_or_it_grows_old() {
-        let ca = Authority::generate("default", 30 * LIFETIME).unwrap();
+    fn web() -> Arc<VerifiedProxy> {
         let web = dataplane("web-1").tag("kuma.io/service", "web").tag("version", "v1");
-        let key = web.clone().document().key();
-        let stored = |key: &Key, pem: &str, version| {
+        VerifiedProxy::for_test(web.inbound(8080).document(), Some("web"))
+    }
+
+    fn authority() -> Authority {
+        Authority::generate("default", 30 * LIFETIME).unwrap()
+    }
+
+    /// A mesh in which another service is stored under the name `web-1`.
+    fn state(ca: Option<&Authority>) -> Snapshot {
+        let stored = |key: Key, pem: &str, version| {
             secret(key.mesh(), key.name(), pem.as_bytes(), Owner::Global, version)
         };
-        let state = |ca: Option<&Authority>| {
-            let mut resources = vec![
-                mesh("default").mtls("ca-1").resource(Owner::Global, 1),
-                web.clone().inbound(8080).resource(Owner::zone("east"), 2),
-            ];
-            if let Some(ca) = ca {
-                let certificate = ca_certificate_key("default", "ca-1");
-                let private = ca_private_key_key("default", "ca-1");
-                let pem = ca.certificate_pem();
-                resources.push(stored(&certificate, pem, 3));
-                resources.push(stored(&private, &ca.key_pem(), 4));
-            }
-            snapshot(resources)
-        };
-        let now = now();
-        let Err(missing) = Credential::for_proxy(&state(None), "east", &key, None, now) else {
+        let pay = dataplane("web-1").tag("kuma.io/service", "pay").inbound(8080);
+        let mut resources = vec![
+            mesh("default").mtls("ca-1").resource(Owner::Global, 1),
+            pay.resource(Owner::zone("east"), 2),
+        ];
+        if let Some(ca) = ca {
+            resources.push(stored(ca_certificate_key("default", "ca-1"), ca.certificate_pem(), 3));
+            resources.push(stored(ca_private_key_key("default", "ca-1"), &ca.key_pem(), 4));
+        }
+        snapshot(resources)
+    }
+
+    /// With the control plane's and the proxy's clock shifted by these hours.
+    fn at(own: i64, proxy: i64) -> Conditions {
+        let [now, proxy_now] = [own, proxy].map(|hours| Timestamp(now().0 + hours * 3_600_000));
+        Conditions { now, proxy_now, resumed: false, degraded: false }
+    }
+
+    fn issued(state: &Snapshot, conditions: Conditions) -> Described {
+        let issued =
+            Credential::for_proxy(state, "east", &web(), None, conditions).unwrap().unwrap();
+        Described::of_pem(std::str::from_utf8(&issued.identity.cert_chain_pem).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn sans_come_from_the_verified_document_in_kumas_order() {
+        let expected = [
+            "spiffe://default/web",
+            "kuma://kuma.io/service/web",
+            "kuma://kuma.io/zone/east",
+            "kuma://version/v1",
+        ];
+        assert_eq!(issued(&state(Some(&authority())), at(0, 0)).uris, expected);
+    }
+
+    #[test]
+    fn a_clock_jump_does_not_replace_a_working_certificate() {
+        let (current, rotated) = (state(Some(&authority())), state(Some(&authority())));
+        let get = |state, before, at| Credential::for_proxy(state, "east", &web(), before, at);
+        let first = get(&current, None, at(0, 0)).unwrap().unwrap();
+        let same = get(&current, Some(&first), at(-24, 0)).unwrap().unwrap();
+        assert_eq!(same.identity, first.identity);
+        for jump in [-25, 25] {
+            let Err(Unissued::ClockSkew { kept: Some(kept) }) =
+                get(&rotated, Some(&first), at(jump, 0))
+            else {
+                panic!("replaced after a jump of {jump} h")
+            };
+            assert_eq!(kept.cert_chain_pem, first.identity.cert_chain_pem);
+            assert_ne!(kept.ca_pem, first.identity.ca_pem, "trust is still updated");
+            let reconnected = get(&current, None, Conditions { resumed: true, ..at(jump, 0) });
+            assert!(matches!(reconnected, Err(Unissued::ClockSkew { kept: None })));
+        }
+        let ends = issued(&current, at(0, 240)).ends;
+        assert!(ends * 1000 <= at(24, 0).now.0, "the proxy's clock does not extend the lifetime");
+    }
+
+    #[test]
+    fn a_certificate_is_kept_until_what_it_says_changes_or_it_grows_old() {
+        let (ca, web) = (authority(), web());
+        let now = at(0, 0);
+        let Err(missing) = Credential::for_proxy(&state(None), "east", &web, None, now) else {
             panic!("no CA, and a certificate")
         };
         assert!(missing.to_string().contains("has not arrived"), "{missing}");
 
         let with_ca = state(Some(&ca));
         let get = |before, now| {
-            Credential::for_proxy(&with_ca, "east", &key, before, now).unwrap().unwrap()
+            Credential::for_proxy(&with_ca, "east", &web, before, now).unwrap().unwrap()
         };
         let first = get(None, now);
-        assert!(first.uris.contains("spiffe://default/web"), "{:?}", first.uris);
-        assert!(first.uris.contains("kuma://version/v1"), "{:?}", first.uris);
         let der = CertificateDer::from_pem_slice(&first.identity.cert_chain_pem).unwrap();
         let (_, parsed) = x509_parser::parse_x509_certificate(&der).unwrap();
         assert_eq!(parsed.subject().iter().count(), 0, "Envoy refuses an empty common name");
         assert_eq!(get(Some(&first), now).identity, first.identity);
-        let in_hours = |hours: i64| Timestamp(now.0 + hours * 3_600_000);
         for (hours, is_due) in [(-2, true), (0, false), (19, false), (20, true), (25, true)] {
-            let then = in_hours(hours);
+            let then = at(hours, hours);
             assert_eq!(first.is_due(then), is_due, "after {hours} h by the calendar");
             assert_eq!(get(Some(&first), then).identity != first.identity, is_due, "{hours} h");
         }
         let other = state(Some(&Authority::generate("default", 30 * LIFETIME).unwrap()));
         let renewed =
-            Credential::for_proxy(&other, "east", &key, Some(&first), now).unwrap().unwrap();
+            Credential::for_proxy(&other, "east", &web, Some(&first), now).unwrap().unwrap();
         assert_ne!(renewed.identity.ca_pem, first.identity.ca_pem);
     }
 }

@@ -1,17 +1,20 @@
 //! The proxies whose ADS streams are open at this control plane.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use higuma_model::{Document, Key, Kind, Timestamp};
+use higuma_model::{Key, Kind, Timestamp};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use tokio::sync::watch;
 
 use crate::replica::addresses::{Address, addresses};
+use crate::replica::clock::ProxyClock;
+use crate::replica::degraded::DEGRADED;
 use crate::replica::health::Report;
-use crate::replica::packed::PackedDocument;
+use crate::replica::process::Messages;
+use crate::replica::proof::Principal;
+use crate::replica::verified::VerifiedProxy;
 
 /// A proxy with an open stream.
 #[derive(Debug, Clone, PartialEq)]
@@ -20,8 +23,8 @@ pub(crate) struct LiveProxy {
     pub(crate) stream: u64,
     /// Drawn by the proxy's process: tells it from another of the same name.
     pub(crate) instance: Arc<str>,
-    /// What it came with.
-    pub(crate) document: PackedDocument,
+    /// Its credential and document.
+    pub(crate) verified: Arc<VerifiedProxy>,
     /// What its process said last of its applications; none: nothing yet to this control plane.
     pub(crate) report: Option<Report>,
     /// Where others reach it.
@@ -32,17 +35,17 @@ pub(crate) struct LiveProxy {
 }
 
 impl LiveProxy {
-    pub(crate) fn new(
+    pub(crate) fn verified(
         stream: u64,
         instance: impl Into<Arc<str>>,
-        document: Document,
+        verified: Arc<VerifiedProxy>,
         connected: Timestamp,
     ) -> Self {
         Self {
             stream,
             instance: instance.into(),
-            addresses: addresses(&document).into(),
-            document: document.into(),
+            addresses: addresses(&verified.document().unpack()).into(),
+            verified,
             report: None,
             connected,
             leaving: false,
@@ -136,7 +139,7 @@ pub(crate) fn check_instance(instance: &str) -> Result<(), String> {
     Err(format!("instance has {} bytes; at most {MAX_INSTANCE_BYTES}", instance.len()))
 }
 
-/// Processes whose leave is remembered: more than drain at one time. The oldest give way.
+/// Processes whose leave is remembered: more than drain at one time.
 const MAX_LEFT: usize = 4096;
 
 /// Proxies whose reports are remembered, several times those of a large zone.
@@ -144,7 +147,7 @@ const MAX_REPORTS: usize = 16_384;
 
 /// The last report of each proxy with the process that made it. Kept without a stream, too: a report may
 /// come before the first one, and Envoy may reconnect.
-type Reports = BTreeMap<Key, (String, Report)>;
+type Reports = Messages<Report>;
 
 /// All of them, as they come and go.
 #[derive(Debug, Clone)]
@@ -153,18 +156,24 @@ pub(crate) struct Live {
     most: usize,
     proxies: Arc<watch::Sender<LiveProxies>>,
     /// Processes that said that they leave. Their Envoys drain for a while and may reconnect.
-    left: Arc<Mutex<VecDeque<(Key, String)>>>,
-    /// Locked only by who holds `proxies`.
+    left: Arc<Mutex<Messages<()>>>,
     reports: Arc<Mutex<Reports>>,
 }
 
-/// What another process holds.
+/// Why a proxy cannot register.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Taken {
     #[error(
         "{0} is held by another running proxy; stop that one first, or give this one a name of its own"
     )]
     Name(Key),
+    #[error(
+        "{0} is registered with tags or labels that this credential does not cover; use another name, or \
+         stop that proxy and delete its Dataplane first"
+    )]
+    NotCovered(Key),
+    #[error("{DEGRADED}")]
+    Degraded,
     #[error(
         "port {port} of {address} belongs to {} ({holder}), which is running; stop that one first, or give \
          this one another port or address", holder.name()
@@ -181,7 +190,8 @@ impl Live {
     /// For `most` proxies.
     pub(crate) fn new(most: usize) -> Self {
         let proxies = Arc::new(watch::Sender::new(LiveProxies::default()));
-        Self { most, proxies, left: Arc::default(), reports: Arc::default() }
+        let left = Arc::new(Mutex::new(Messages::new(MAX_LEFT)));
+        Self { most, proxies, left, reports: Arc::new(Mutex::new(Messages::new(MAX_REPORTS))) }
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<LiveProxies> {
@@ -189,30 +199,35 @@ impl Live {
     }
 
     /// Whether a process may run this proxy, with what others reach it by.
-    pub(crate) fn admit(&self, document: &Document, instance: &str) -> Result<(), Taken> {
+    pub(crate) fn admit(
+        &self,
+        caller: &Principal,
+        instance: &str,
+        addresses: &[Address],
+    ) -> Result<(), Taken> {
         let live = self.proxies.borrow();
-        self.has_room(&live, &document.key())?;
-        admit(&live, &document.key(), instance, &addresses(document))
+        self.has_room(&live, caller.key())?;
+        admit(&live, caller, instance, addresses)
     }
 
     /// Adds a proxy until the guard is dropped. A stream of the same process gives way: its
-    /// Envoy has reconnected. One that was leaving goes on leaving, and holds nothing.
-    pub(crate) fn enter(&self, key: Key, mut proxy: LiveProxy) -> Result<Presence, Taken> {
-        let stream = proxy.stream;
+    /// Envoy has reconnected. One that was leaving goes on leaving, and holds nothing. `addresses` must be free.
+    pub(crate) fn enter(
+        &self,
+        mut proxy: LiveProxy,
+        addresses: &[Address],
+    ) -> Result<Presence, Taken> {
+        let (key, stream) = (proxy.verified.key().clone(), proxy.stream);
         let mut admitted = Ok(());
         self.proxies.send_if_modified(|live| {
             admitted = self
                 .has_room(live, &key)
-                .and_then(|()| admit(live, &key, &proxy.instance, &proxy.addresses));
+                .and_then(|()| admit(live, proxy.verified.principal(), &proxy.instance, addresses));
             if admitted.is_err() {
                 return false;
             }
-            let left = self.left();
-            proxy.leaving |=
-                left.iter().any(|(gone, instance)| *gone == key && **instance == *proxy.instance);
-            if let Some((instance, report)) = self.reports().get(&key)
-                && **instance == *proxy.instance
-            {
+            proxy.leaving |= self.left().get(&proxy.verified, &proxy.instance).is_some();
+            if let Some((_, report)) = self.reports().get(&proxy.verified, &proxy.instance) {
                 proxy.take(report);
             }
             live.insert(key.clone(), proxy);
@@ -222,29 +237,33 @@ impl Live {
     }
 
     /// Remembers what a process says of its proxy's applications.
-    pub(crate) fn report(&self, key: Key, instance: &str, report: &Report) -> Result<(), Taken> {
+    pub(crate) fn report(
+        &self,
+        caller: &Principal,
+        instance: &str,
+        report: &Report,
+    ) -> Result<(), Taken> {
         let mut taken = Ok(());
         self.proxies.send_if_modified(|live| {
-            taken = admit(live, &key, instance, &[]);
+            taken = admit(live, caller, instance, &[]);
             if taken.is_err() {
                 return false;
             }
-            let mut reports = self.reports();
-            if reports.len() >= MAX_REPORTS {
-                reports.retain(|key, _| live.get(key).is_some());
-            }
-            let changed = live.get_mut(&key).is_some_and(|proxy| proxy.take(report));
-            reports.insert(key, (instance.to_owned(), report.clone()));
-            changed
+            self.reports().insert(caller, instance, report.clone());
+            live.get_mut(caller.key()).is_some_and(|proxy| !proxy.leaving && proxy.take(report))
         });
         taken
     }
 
     /// Marks a proxy as leaving, for good; false: no such process has a stream here now.
-    pub(crate) fn leave(&self, key: &Key, instance: &str) -> bool {
-        self.remember_left(key, instance);
+    pub(crate) fn leave(&self, caller: &Principal, instance: &str) -> bool {
+        let key = caller.key();
         let mut held = false;
         self.proxies.send_if_modified(|live| {
+            if live.get(key).is_some_and(|proxy| !proxy.verified.is_covered_by(caller)) {
+                return false;
+            }
+            self.left().insert(caller, instance, ());
             held = live.get(key).is_some_and(|proxy| *proxy.instance == *instance);
             if !held {
                 return false;
@@ -265,22 +284,11 @@ impl Live {
         (self.proxies.borrow().by_key.len(), self.most)
     }
 
-    fn remember_left(&self, key: &Key, instance: &str) {
-        let mut left = self.left();
-        let one = (key.clone(), instance.to_owned());
-        if !left.contains(&one) {
-            left.push_back(one);
-        }
-        if left.len() > MAX_LEFT {
-            left.pop_front();
-        }
-    }
-
     fn reports(&self) -> MutexGuard<'_, Reports> {
         self.reports.lock().expect("invariant: nothing panics while it holds this lock")
     }
 
-    fn left(&self) -> MutexGuard<'_, VecDeque<(Key, String)>> {
+    fn left(&self) -> MutexGuard<'_, Messages<()>> {
         self.left.lock().expect("invariant: nothing panics while it holds this lock")
     }
 }
@@ -289,12 +297,18 @@ impl Live {
 /// proxy may be started again while its predecessor drains.
 fn admit(
     live: &LiveProxies,
-    key: &Key,
+    caller: &Principal,
     instance: &str,
     addresses: &[Address],
 ) -> Result<(), Taken> {
-    if live.get(key).is_some_and(|held| *held.instance != *instance && !held.leaving) {
-        return Err(Taken::Name(key.clone()));
+    let key = caller.key();
+    if let Some(held) = live.get(key).filter(|held| !held.leaving) {
+        if !held.verified.is_covered_by(caller) {
+            return Err(Taken::NotCovered(key.clone()));
+        }
+        if *held.instance != *instance {
+            return Err(Taken::Name(key.clone()));
+        }
     }
     match live.holder(key, addresses) {
         Some(((address, port), holder)) => {
@@ -320,6 +334,14 @@ impl Presence {
         self.stream
     }
 
+    /// The most recent reading of the proxy's clock, from its stream or its health reports.
+    pub(super) fn clock(&self) -> Option<ProxyClock> {
+        let proxy = self.live.proxies.borrow().by_key.get(&self.key)?.clone();
+        let reports = self.live.reports();
+        let reported = reports.get(&proxy.verified, &proxy.instance);
+        reported.and_then(|(sender, _)| sender.clock()).max(proxy.verified.principal().clock())
+    }
+
     /// Whether no newer stream of the same process holds the name.
     pub(crate) fn is_current(&self) -> bool {
         let live = self.live.proxies.borrow();
@@ -338,9 +360,41 @@ impl Drop for Presence {
 
 #[cfg(test)]
 mod tests {
+    use higuma_model::Document;
     use higuma_model::testing::dataplane;
 
     use super::*;
+
+    impl LiveProxy {
+        /// A proxy in a zone without authentication.
+        pub(crate) fn new(stream: u64, instance: &str, document: Document, at: Timestamp) -> Self {
+            Self::verified(stream, instance, VerifiedProxy::for_test(document, None), at)
+        }
+    }
+
+    fn enter(live: &Live, proxy: LiveProxy) -> Result<Presence, Taken> {
+        let addresses = proxy.addresses.clone();
+        live.enter(proxy, &addresses)
+    }
+
+    #[test]
+    fn a_connected_proxy_is_protected_before_it_is_stored() {
+        let of = |service| {
+            let document =
+                dataplane("pay-1").tag("kuma.io/service", service).inbound(80).document();
+            LiveProxy::verified(
+                1,
+                "a",
+                VerifiedProxy::for_test(document, Some(service)),
+                Timestamp(0),
+            )
+        };
+        let (live, web) = (Live::new(8), of("web"));
+        let _pay = enter(&live, of("pay")).unwrap();
+        assert!(!live.leave(web.verified.principal(), "a"));
+        assert!(live.report(web.verified.principal(), "a", &[].into()).is_err());
+        assert!(matches!(enter(&live, web), Err(Taken::NotCovered(_))));
+    }
 
     fn proxy(stream: u64, instance: &str) -> LiveProxy {
         LiveProxy::new(stream, instance, dataplane("web-1").document(), Timestamp(0))
@@ -348,28 +402,28 @@ mod tests {
 
     #[test]
     fn a_name_is_held_by_one_process_and_its_newest_stream() {
-        let (live, document) = (Live::new(8), proxy(1, "a").document.unpack());
-        let key = document.key();
-        let first = live.enter(key.clone(), proxy(1, "a")).unwrap();
-        assert!(live.admit(&document, "b").is_err() && live.admit(&document, "a").is_ok());
-        let Err(taken) = live.enter(key.clone(), proxy(2, "b")) else { panic!("two processes") };
+        let (live, key) = (Live::new(8), proxy(1, "a").verified.key().clone());
+        let caller = Principal::for_test(key.clone(), None);
+        let first = enter(&live, proxy(1, "a")).unwrap();
+        assert!(live.admit(&caller, "b", &[]).is_err() && live.admit(&caller, "a", &[]).is_ok());
+        let Err(taken) = enter(&live, proxy(2, "b")) else { panic!("two processes") };
         assert!(taken.to_string().contains("held by another running proxy"), "{taken}");
 
-        let second = live.enter(key.clone(), proxy(3, "a")).unwrap();
+        let second = enter(&live, proxy(3, "a")).unwrap();
         assert!(second.is_current() && !first.is_current());
         drop(first);
         assert!(live.watch().borrow().get(&key).is_some(), "the newer stream stays");
-        assert!(!live.leave(&key, "b") && live.leave(&key, "a"));
-        assert!(live.leave(&key, "a"), "asked again, the same answer");
+        assert!(!live.leave(&caller, "b") && live.leave(&caller, "a"));
+        assert!(live.leave(&caller, "a"), "asked again, the same answer");
         drop(second);
         assert!(live.watch().borrow().keys().next().is_none());
-        let again = live.enter(key.clone(), proxy(5, "a")).unwrap();
+        let again = enter(&live, proxy(5, "a")).unwrap();
         assert!(
             live.watch().borrow().get(&key).unwrap().leaving,
             "a draining Envoy does not come back"
         );
         drop(again);
-        assert!(live.enter(key, proxy(4, "b")).is_ok(), "a dead one's name is taken over");
+        assert!(enter(&live, proxy(4, "b")).is_ok(), "a dead one's name is taken over");
     }
 
     #[test]
@@ -381,19 +435,12 @@ mod tests {
             LiveProxy::new(1, name, one.document(), Timestamp(0))
         };
         let (first, second) = (at("api-1", 8000), at("api-2", 8000));
-        let _first = live.enter(first.document.unpack().key(), first.clone()).unwrap();
-        let taken =
-            live.enter(second.document.unpack().key(), second.clone()).err().unwrap().to_string();
+        let _first = enter(&live, first.clone()).unwrap();
+        let taken = enter(&live, second.clone()).err().unwrap().to_string();
         assert!(taken.starts_with("port 8000 of 10.1.0.3 belongs to api-1"), "{taken}");
-        assert!(
-            live.admit(&at("api-2", 8001).document.unpack(), "api-2").is_ok(),
-            "another port is free"
-        );
-        live.leave(&first.document.unpack().key(), "api-1");
-        assert!(
-            live.enter(second.document.unpack().key(), second).is_ok(),
-            "a draining one has nothing"
-        );
+        assert!(enter(&live, at("api-2", 8001)).is_ok(), "another port is free");
+        live.leave(first.verified.principal(), "api-1");
+        assert!(enter(&live, second).is_ok(), "a draining one has nothing");
     }
 
     #[test]
@@ -403,33 +450,31 @@ mod tests {
             LiveProxy::new(1, name, dataplane(name).address("10.1.0.3").document(), Timestamp(0))
         };
         let (first, second) = (one("web-1"), one("web-2"));
-        let _first = live.enter(first.document.unpack().key(), first.clone()).unwrap();
+        let _first = enter(&live, first.clone()).unwrap();
         for refused in [
-            live.admit(&second.document.unpack(), "web-2").err().unwrap(),
-            live.enter(second.document.unpack().key(), second).err().unwrap(),
+            live.admit(second.verified.principal(), "web-2", &[]).err().unwrap(),
+            enter(&live, second).err().unwrap(),
         ] {
             assert!(
                 refused.to_string().starts_with("this control plane has 1 proxies"),
                 "{refused}"
             );
         }
-        assert!(
-            live.enter(first.document.unpack().key(), first).is_ok(),
-            "its Envoy has reconnected"
-        );
+        assert!(enter(&live, first).is_ok(), "its Envoy has reconnected");
     }
 
     #[test]
     fn what_a_process_says_holds_for_its_streams_to_come() {
-        let (live, key) = (Live::new(8), proxy(1, "a").document.unpack().key());
+        let (live, key) = (Live::new(8), proxy(1, "a").verified.key().clone());
+        let caller = Principal::for_test(key.clone(), None);
         let report: Report = [].into();
-        live.report(key.clone(), "a", &report).unwrap();
+        live.report(&caller, "a", &report).unwrap();
         let known = |live: &Live| live.watch().borrow().get(&key).unwrap().report.clone();
-        let first = live.enter(key.clone(), proxy(1, "a")).unwrap();
+        let first = enter(&live, proxy(1, "a")).unwrap();
         assert_eq!(known(&live), Some(report.clone()));
-        assert!(live.report(key.clone(), "b", &report).is_err(), "a stranger says nothing of it");
+        assert!(live.report(&caller, "b", &report).is_err(), "a stranger says nothing of it");
         drop(first);
-        let other = live.enter(key.clone(), proxy(2, "b")).unwrap();
+        let other = enter(&live, proxy(2, "b")).unwrap();
         assert_eq!(known(&live), None, "another process knows better");
         drop(other);
     }

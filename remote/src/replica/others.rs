@@ -286,7 +286,7 @@ impl Replicas {
                     tracing::warn!("the other replicas do not answer: proxies are sent to them");
                 }
                 Standing::Last => tracing::warn!(
-                    "no majority of the zone's replicas answers: proxies get the last state here"
+                    "no majority of the zone's replicas answers: this replica is degraded and serves only registered proxies"
                 ),
             }
             *standing = now;

@@ -1,10 +1,11 @@
-//! How proxies prove who they are.
+//! Authentication of proxies. [`Principal::authenticate`] is the only way to obtain a [`Principal`].
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 
 use clap::ValueEnum;
 use higuma_model::spec::Dataplane;
-use higuma_model::{Document, Key, Kind};
+use higuma_model::{Key, Kind, Labels, Snapshot};
 use higuma_serve::Peer;
 use higuma_serve::axum::extract::FromRequestParts;
 use higuma_serve::axum::http::request::Parts;
@@ -12,6 +13,7 @@ use higuma_serve::axum::http::{HeaderMap, header};
 use higuma_serve::pki::Described;
 use higuma_tokens::{BadToken, DataplaneClaims, Family, NotItsToken, Proof, ZoneClaims};
 
+use crate::replica::clock::ProxyClock;
 use crate::zone::{Zone, now};
 
 /// Whether proxies and ingresses need a token.
@@ -60,6 +62,8 @@ pub(crate) struct Shown {
     pub(crate) token: Option<String>,
     /// None also where the certificate says nothing of a proxy.
     certificate: Option<DataplaneClaims>,
+    source: Option<IpAddr>,
+    clock: Option<ProxyClock>,
 }
 
 impl Shown {
@@ -69,7 +73,9 @@ impl Shown {
         let certificate = certificate.and_then(|shown| {
             DataplaneClaims::of_certificate(&shown.uris, shown.serial_text(), shown.ends)
         });
-        Self { token: token(&request.headers), certificate }
+        let source = peer.map(|peer| peer.addr.ip().to_canonical());
+        let clock = ProxyClock::from_headers(&request.headers);
+        Self { token: token(&request.headers), certificate, source, clock }
     }
 }
 
@@ -94,51 +100,134 @@ fn token(headers: &HeaderMap) -> Option<String> {
     (all.next().is_none() && !token.is_empty()).then(|| token.to_owned())
 }
 
-/// How it is known who a proxy is; none: nobody asks.
-pub(crate) type Proven = Result<Option<Proof>, Unproven>;
-
-/// Whether what is shown is for a proxy of this name, and for what its document says where there is one.
-pub(crate) fn prove(zone: &Zone, shown: &Shown, key: &Key, document: Option<&Document>) -> Proven {
-    if zone.auth == DataplaneAuth::None {
-        return Ok(None);
-    }
-    let snapshot = zone.store.snapshot();
-    let (trust, now) = (zone.trust(&snapshot), now());
-    let token = shown.token.as_deref().ok_or(Unproven::NoToken);
-    if key.kind() == Kind::ZoneIngress {
-        let token = token?;
-        let (claims, proof) = Family::Zone.judge::<ZoneClaims>(token, trust, now)?;
-        claims.cover_ingress(&zone.name)?;
-        return Ok(Some(proof));
-    }
-    let family = Family::dataplane(key.mesh());
-    let (claims, proof) = match (token, &shown.certificate) {
-        (Ok(token), _) => family.judge::<DataplaneClaims>(token, trust, now)?,
-        (Err(_), Some(claims)) => {
-            let proof = Proof::of_certificate(family, claims);
-            proof.is_good(trust, now)?;
-            (claims.clone(), proof)
-        }
-        (Err(why), None) => return Err(why),
-    };
-    match document {
-        None => claims.names(key)?,
-        Some(document) => {
-            // What does not read is refused with its reasons by admission.
-            let spec = serde_json::Value::Object(document.spec.clone());
-            let mut dataplane = serde_json::from_value::<Dataplane>(spec).unwrap_or_default();
-            zone.role.stamp(&mut dataplane);
-            claims.cover(key, &document.labels, &dataplane)?;
-        }
-    }
-    Ok(Some(proof))
+/// A caller that may act under one proxy name, within the limits of its credential.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Principal {
+    key: Key,
+    grant: Grant,
+    source: Option<IpAddr>,
+    clock: Option<ProxyClock>,
 }
 
-/// Lets a proxy go on; an error says why it gets nothing, and what to do.
-pub(crate) fn accept(zone: &Zone, proven: &Proven, key: &Key) -> Result<(), String> {
-    match proven {
-        Err(why) if zone.auth == DataplaneAuth::Required => Err(why.advice(key)),
-        _ => Ok(()),
+#[derive(Debug, Clone, PartialEq)]
+enum Grant {
+    /// Authentication is disabled.
+    Unrestricted,
+    /// Authentication is optional, and failed for this reason.
+    Tolerated(Unproven),
+    Dataplane(Proof, Box<DataplaneClaims>),
+    /// Any ingress of this zone.
+    Ingress(Proof),
+}
+
+impl Grant {
+    fn verify(zone: &Zone, shown: &Shown, key: &Key) -> Result<Self, Unproven> {
+        if zone.auth == DataplaneAuth::None {
+            return Ok(Self::Unrestricted);
+        }
+        let snapshot = zone.store.snapshot();
+        let (trust, now) = (zone.trust(&snapshot), now());
+        let token = shown.token.as_deref().ok_or(Unproven::NoToken);
+        if key.kind() == Kind::ZoneIngress {
+            let (claims, proof) = Family::Zone.judge::<ZoneClaims>(token?, trust, now)?;
+            claims.cover_ingress(&zone.name)?;
+            return Ok(Self::Ingress(proof));
+        }
+        let family = Family::dataplane(key.mesh());
+        let (claims, proof) = match (token, &shown.certificate) {
+            (Ok(token), _) => family.judge::<DataplaneClaims>(token, trust, now)?,
+            (Err(_), Some(claims)) => {
+                let proof = Proof::of_certificate(family, claims);
+                proof.is_good(trust, now)?;
+                (claims.clone(), proof)
+            }
+            (Err(why), None) => return Err(why),
+        };
+        claims.names(key)?;
+        Ok(Self::Dataplane(proof, Box::new(claims)))
+    }
+
+    fn tolerate(zone: &Zone, why: Unproven) -> Result<Self, Unproven> {
+        if zone.auth == DataplaneAuth::Required { Err(why) } else { Ok(Self::Tolerated(why)) }
+    }
+}
+
+impl Principal {
+    /// Verifies the caller's credential for the proxy name `key`.
+    ///
+    /// # Errors
+    /// The zone requires authentication, and the credential is missing, invalid or for another name.
+    pub(crate) fn authenticate(zone: &Zone, shown: &Shown, key: &Key) -> Result<Self, Unproven> {
+        let grant = Grant::verify(zone, shown, key).or_else(|why| Grant::tolerate(zone, why))?;
+        Ok(Self { key: key.clone(), grant, source: shown.source, clock: shown.clock })
+    }
+
+    pub(crate) fn key(&self) -> &Key {
+        &self.key
+    }
+
+    /// The verified token or client certificate, if there is one.
+    pub(crate) fn proof(&self) -> Option<&Proof> {
+        match &self.grant {
+            Grant::Dataplane(proof, _) | Grant::Ingress(proof) => Some(proof),
+            Grant::Unrestricted | Grant::Tolerated(_) => None,
+        }
+    }
+
+    /// Why authentication failed, in a zone where it is optional.
+    pub(crate) fn failure(&self) -> Option<&Unproven> {
+        if let Grant::Tolerated(why) = &self.grant { Some(why) } else { None }
+    }
+
+    /// The source address of the caller's connection.
+    pub(super) fn source(&self) -> Option<IpAddr> {
+        self.source
+    }
+
+    /// The time that the caller reported with its request. Not verified.
+    pub(super) fn clock(&self) -> Option<ProxyClock> {
+        self.clock
+    }
+
+    /// Whether both callers presented the same credential.
+    pub(super) fn has_grant_of(&self, other: &Self) -> bool {
+        self.grant == other.grant
+    }
+
+    /// Checks that the credential allows these labels and tags.
+    pub(super) fn cover(&self, labels: &Labels, dataplane: &Dataplane) -> Result<(), NotItsToken> {
+        match &self.grant {
+            Grant::Dataplane(_, claims) => claims.cover(&self.key, labels, dataplane),
+            Grant::Unrestricted | Grant::Tolerated(_) | Grant::Ingress(_) => Ok(()),
+        }
+    }
+
+    /// Whether the name is unused, or the credential covers the Dataplane stored under it.
+    pub(crate) fn covers_stored(&self, snapshot: &Snapshot) -> bool {
+        let (Grant::Dataplane(..), Some(stored)) = (&self.grant, snapshot.get(&self.key)) else {
+            return true;
+        };
+        stored.decode().is_ok_and(|dataplane| self.cover(&stored.labels, &dataplane).is_ok())
+    }
+
+    /// Handles a failed check: an error if the zone requires authentication, otherwise a recorded failure.
+    pub(super) fn fail(&mut self, zone: &Zone, why: Unproven) -> Result<(), Unproven> {
+        self.grant = Grant::tolerate(zone, why)?;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+impl Principal {
+    /// A caller whose credential is bound to `service`, or is unrestricted.
+    pub(crate) fn for_test(key: Key, service: Option<&str>) -> Self {
+        let grant = service.map_or(Grant::Unrestricted, |service| {
+            let (mesh, name) = (key.mesh(), key.name());
+            let uri = format!("higuma://mesh/{mesh}/dataplane/{name}?kuma.io/service={service}");
+            let claims = DataplaneClaims::of_certificate(&[uri], service.to_owned(), 0).unwrap();
+            Grant::Dataplane(Proof::of_certificate(Family::dataplane(mesh), &claims), claims.into())
+        });
+        Self { key, grant, source: None, clock: None }
     }
 }
 

@@ -3,6 +3,8 @@
 //! Driven by whoever polls its responses: when the connection ends, the value is dropped and with
 //! it the proxy's presence.
 
+mod certificate;
+
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,8 +13,8 @@ use std::time::Duration;
 use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
-use higuma_model::Kind;
-use higuma_xds::{Depends, Endpoints, Identity, Proxy, ProxyKind, Session, configure};
+use higuma_model::{Kind, Rejection};
+use higuma_xds::{Depends, Endpoints, Proxy, ProxyKind, Session, configure};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::{Status, Streaming};
 
@@ -20,7 +22,8 @@ use crate::replica::credential::Credential;
 use crate::replica::fanout::{Mailbox, Sees, Work, sees};
 use crate::replica::introduction::{BIND_OUTBOUNDS_KEY, METRICS_KEY, admit, introduced, text};
 use crate::replica::live::{LiveProxy, Presence, Taken};
-use crate::replica::proof::{Proven, Shown, accept, prove};
+use crate::replica::proof::{DataplaneAuth, Shown, Unproven};
+use crate::replica::verified::{Unverified, VerifiedProxy};
 use crate::view::View;
 use crate::zone::{CUT_OFF, Zone, now, random};
 
@@ -58,8 +61,15 @@ pub(crate) struct ProxyStream {
     changed: Option<Instant>,
     credential: Option<Credential>,
     credential_looks: Interval,
-    /// How it is known who this is, or why it is not.
-    proof: Proven,
+    verified: Arc<VerifiedProxy>,
+    /// Why it is not authenticated, in a zone where that is optional.
+    unproven: Option<Unproven>,
+    /// An earlier stream has configured the proxy.
+    resumed: bool,
+    /// The clock skew warning that was last reported.
+    skew: Option<String>,
+    /// A new certificate is withheld because of clock skew.
+    withheld: bool,
     registration: Registration,
     faults: Arc<[String]>,
     out: VecDeque<DeltaDiscoveryResponse>,
@@ -89,13 +99,17 @@ impl ProxyStream {
         let metrics = text(node, METRICS_KEY).and_then(|at| at.parse::<SocketAddr>().ok());
         let metrics = metrics.filter(|at| at.ip().is_loopback());
         let key = document.key();
-        let proof = prove(&zone, &shown, &key, Some(&document));
-        accept(&zone, &proof, &key).map_err(Status::unauthenticated)?;
+        let verified =
+            VerifiedProxy::verify(&zone, &shown, &document).map_err(|why| match why {
+                Unverified::Unauthenticated(why) => Status::unauthenticated(why.advice(&key)),
+                Unverified::Invalid(all) => {
+                    Status::invalid_argument(Rejection::Invalid(all).to_string())
+                }
+            })?;
         admit(&zone, &document)?;
-        zone.admit(&document, &instance).map_err(refused)?;
-        let proxy = LiveProxy::new(random(), instance, document, now());
-        let entered = zone.live.enter(key.clone(), proxy);
-        let presence = entered.map_err(refused)?;
+        let addresses = zone.admit(&verified, &instance).map_err(refused)?;
+        let proxy = LiveProxy::verified(random(), instance, verified.clone(), now());
+        let presence = zone.live.enter(proxy, &addresses).map_err(refused)?;
         tracing::info!(proxy = %key, "proxy connected");
         let kind = match key.kind() {
             Kind::ZoneIngress => ProxyKind::Ingress,
@@ -112,7 +126,11 @@ impl ProxyStream {
             changed: None,
             credential: None,
             credential_looks: credential_looks(),
-            proof,
+            unproven: verified.principal().failure().cloned(),
+            verified,
+            resumed: !first.initial_resource_versions.is_empty(),
+            skew: None,
+            withheld: false,
             registration: Registration::Awaited,
             faults: Arc::default(),
             out: VecDeque::new(),
@@ -150,27 +168,31 @@ impl ProxyStream {
                     self.work(&work);
                 }
                 _ = self.credential_looks.tick() => {
-                    if let Err(status) = self.prove_again() {
+                    if let Err(status) = self.prove_again().and_then(|()| self.renew()) {
                         return Some(Err(status));
-                    }
-                    if self.credential.as_ref().is_some_and(|has| has.is_due(now())) {
-                        self.generate();
                     }
                 }
             }
         }
     }
 
-    /// Looks whether its token is good still; an error says why the stream ends.
+    /// Checks that the credential is still valid and still covers the stored Dataplane. An error closes the stream.
     fn prove_again(&mut self) -> Result<(), Status> {
-        let Ok(Some(proof)) = &self.proof else { return Ok(()) };
-        let snapshot = self.zone.store.snapshot();
+        let (principal, snapshot) = (self.verified.principal(), self.zone.store.snapshot());
+        if !principal.covers_stored(&snapshot) {
+            return Err(refused(Taken::NotCovered(self.proxy.key.clone())));
+        }
+        let (Some(proof), None) = (principal.proof(), &self.unproven) else { return Ok(()) };
         let Err(why) = proof.is_good(self.zone.trust(&snapshot), now()) else { return Ok(()) };
-        tracing::warn!(proxy = %self.proxy.key, %why, "a proxy's token is good no more");
-        self.proof = Err(why.into());
+        tracing::warn!(proxy = %self.proxy.key, %why, "a proxy's token is no longer valid");
+        let why = Unproven::from(why);
+        if self.zone.auth == DataplaneAuth::Required {
+            return Err(Status::unauthenticated(why.advice(&self.proxy.key)));
+        }
+        self.unproven = Some(why);
         // Its faults are told with its next plan.
         self.mailbox.plan();
-        accept(&self.zone, &self.proof, &self.proxy.key).map_err(Status::unauthenticated)
+        Ok(())
     }
 
     fn requested(&mut self, request: &DeltaDiscoveryRequest) -> Result<(), Status> {
@@ -208,7 +230,9 @@ impl ProxyStream {
         let view = self.zone.views.borrow().clone();
         // Its successor of the same name has come while it drains.
         let succeeded = !self.presence.is_current();
-        if succeeded || view.snapshot.get(&self.proxy.key).is_none() {
+        // The configuration is built from the stored Dataplane, so that must not be another proxy's.
+        let foreign = !self.verified.principal().covers_stored(&view.snapshot);
+        if succeeded || foreign || view.snapshot.get(&self.proxy.key).is_none() {
             if self.registration == Registration::Registered {
                 // It confirms no later version, and nobody is to wait for one.
                 self.registration = Registration::Gone;
@@ -221,8 +245,9 @@ impl ProxyStream {
         let (identity, unissued) = self.identity(&view);
         let configured = configure(&view.world, &self.proxy, &identity);
         let problems = configured.problems.iter().map(ToString::to_string);
-        let unproven = self.proof.as_ref().err().map(|why| why.advice(&self.proxy.key));
-        let faults = unproven.into_iter().chain(unissued).chain(problems);
+        let unproven = self.unproven.as_ref().map(|why| why.advice(&self.proxy.key));
+        self.skew = self.current_skew();
+        let faults = unproven.into_iter().chain(self.skew.clone()).chain(unissued).chain(problems);
         self.faults = faults.take(MAX_FAULTS).collect();
         self.follow(&view, configured.depends);
         self.out.extend(self.session.on_config(configured.config, view.world.versions()));
@@ -248,27 +273,6 @@ impl ProxyStream {
         if !same {
             self.mailbox.plan();
         }
-    }
-
-    /// The proxy's certificate, and why it has no new one.
-    fn identity(&mut self, view: &View) -> (Identity, Option<String>) {
-        if self.proxy.kind == ProxyKind::Ingress {
-            return (Identity::default(), None);
-        }
-        let before = self.credential.take();
-        let key = &self.proxy.key;
-        let mut unissued = None;
-        let zone = &self.proxy.zone;
-        match Credential::for_proxy(&view.snapshot, zone, key, before.as_ref(), now()) {
-            Ok(credential) => self.credential = credential,
-            Err(error) => {
-                tracing::warn!(proxy = %key, %error, "no certificate");
-                unissued = Some(error.to_string());
-                self.credential = before;
-            }
-        }
-        let identity = self.credential.as_ref().map(|credential| credential.identity.clone());
-        (identity.unwrap_or_default(), unissued)
     }
 
     /// Notes what is known of the proxy.
@@ -313,6 +317,7 @@ fn credential_looks() -> Interval {
 fn refused(taken: Taken) -> Status {
     match taken {
         Taken::Full(_) => Status::resource_exhausted(taken.to_string()),
+        Taken::Degraded => Status::unavailable(taken.to_string()),
         _ => Status::already_exists(taken.to_string()),
     }
 }

@@ -6,6 +6,10 @@ use super::*;
 
 /// Replicas 1 to 3 of a zone that is on its own, with a mesh.
 async fn three() -> Vec<Zone> {
+    three_with(DataplaneAuth::None, &json!({"type": "Mesh", "name": "default"})).await
+}
+
+pub(super) async fn three_with(auth: DataplaneAuth, mesh: &Value) -> Vec<Zone> {
     higuma_serve::install_crypto_provider();
     let folder = tempfile::tempdir().unwrap();
     let addresses: Vec<SocketAddr> = (0..3).map(|_| free_addr()).collect();
@@ -26,11 +30,11 @@ async fn three() -> Vec<Zone> {
         let folder = tempfile::tempdir().unwrap();
         Zone::start_at(addresses[node], folder, vec![], trust.clone(), |args| {
             args.replicas = replicas;
+            args.dataplane_auth = auth;
         })
     };
     let zones: Vec<Zone> = (0..3).map(start).collect();
-    let written =
-        async || zones[0].put("/meshes/default", &json!({"type": "Mesh", "name": "default"})).await;
+    let written = async || zones[0].put("/meshes/default", mesh).await;
     let written = poll_until("a mesh", PATIENCE, written, |(status, _)| *status < 300).await;
     written.unwrap_or_else(|why| panic!("{why}: {:?}", zones[0].ended.get()));
     zones

@@ -13,7 +13,7 @@ async fn zone(auth: DataplaneAuth) -> Zone {
 }
 
 impl Zone {
-    async fn token(&self, wanted: &Value) -> String {
+    pub(super) async fn token(&self, wanted: &Value) -> String {
         let url = format!("http://{}/tokens/dataplane", self.rest);
         let answer = reqwest::Client::new().post(url).json(wanted).send().await.unwrap();
         let (status, text) = (answer.status(), answer.text().await.unwrap());

@@ -24,8 +24,9 @@ use prost::Message as _;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
+use crate::identity::authenticated;
 use crate::network::dial;
 use crate::operator::MESH;
 use crate::record::Shared;
@@ -67,20 +68,24 @@ pub(crate) async fn run(zone: &str, name: &str, control_plane: &str, shared: &Sh
     }
 }
 
-async fn connected(
-    zone: &str,
-    name: &str,
-    control_plane: &str,
-    shared: &Shared,
-) -> anyhow::Result<()> {
+/// Connects to a zone over the simulated network.
+pub(crate) async fn channel(control_plane: &str) -> anyhow::Result<Channel> {
     let endpoint = Endpoint::from_shared(control_plane.to_owned())?
         .connect_timeout(Duration::from_secs(1))
         .http2_keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);
     let connect =
         tower::service_fn(async |uri| Ok::<_, std::io::Error>(TokioIo::new(dial(uri).await?)));
-    let mut client =
-        AggregatedDiscoveryServiceClient::new(endpoint.connect_with_connector(connect).await?);
+    Ok(endpoint.connect_with_connector(connect).await?)
+}
+
+async fn connected(
+    zone: &str,
+    name: &str,
+    control_plane: &str,
+    shared: &Shared,
+) -> anyhow::Result<()> {
+    let mut client = AggregatedDiscoveryServiceClient::new(channel(control_plane).await?);
     let (requests, sent) = mpsc::unbounded_channel();
     let of = (zone.to_owned(), name.to_owned());
     let mut stream = Stream { of, shared, requests, asked: BTreeSet::new() };
@@ -89,7 +94,8 @@ async fn connected(
         initial_resource_versions: stream.versions(ResourceType::Cluster),
         ..request(ResourceType::Cluster)
     })?;
-    let responses = client.delta_aggregated_resources(UnboundedReceiverStream::new(sent)).await?;
+    let sent = authenticated(UnboundedReceiverStream::new(sent), MESH, name)?;
+    let responses = client.delta_aggregated_resources(sent).await?;
     let mut responses = responses.into_inner();
     // One that runs already asks for all that it has at once.
     let mut listens = stream.runs();

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use higuma_serve::Tasks;
 use higuma_store::{Options, Retention, SecretsKeys, Store, Timers};
 
 use crate::network::{ADS_PORT, KDS_PORT, RAFT_PORT, serve, serve_ads};
 use crate::record::{GLOBALS, Shared};
-use crate::{Mutants, envoy, operator};
+use crate::{Mutants, envoy, identity, operator};
 
 /// So little that each run crosses snapshots, purges and files of the log.
 const RETENTION: Retention = Retention { entries: 60, keep: 10, ..Retention::LITTLE };
@@ -63,6 +63,7 @@ pub(crate) async fn global(node: u64, shared: Shared, mutants: Mutants) -> turmo
     };
     let operator = async {
         if writes {
+            identity::create_mesh(&store).await;
             operator::run(node, &store, &shared).await;
         }
         std::future::pending().await
@@ -81,7 +82,8 @@ pub(crate) async fn zone(zone: &'static str, shared: Shared, mutants: Mutants) -
     let globals = GLOBALS.map(|name| format!("{name}:{KDS_PORT}")).join(",");
     let folder = shared.borrow().folder_of(zone).display().to_string();
     let flags = ["--zone", zone, "--data-dir", &folder, "--global", &globals];
-    let flags = flags.into_iter().chain(["--dataplane-auth", "none"]).map(str::to_owned);
+    let key = identity::token_key(&shared.borrow().folder)?;
+    let flags = flags.into_iter().chain(["--token-key", &key]).map(str::to_owned);
     let mut tasks = Tasks::default();
     let store = higuma_remote::simulated::start(flags, mutants.kds, serve_ads, &mut tasks).await?;
     {
@@ -97,6 +99,6 @@ pub(crate) async fn zone(zone: &'static str, shared: Shared, mutants: Mutants) -
 pub(crate) async fn proxies(zone: &'static str, shared: Shared) -> turmoil::Result {
     let control_plane = format!("http://{zone}:{ADS_PORT}");
     let run = |name| envoy::run(zone, name, &control_plane, &shared);
-    join_all(PROXIES.map(run)).await;
+    join(join_all(PROXIES.map(run)), identity::run(zone, &control_plane, &shared)).await;
     Ok(())
 }

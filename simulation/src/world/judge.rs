@@ -6,6 +6,7 @@ use std::sync::Arc;
 use higuma_model::{ClusterId, Key, Kind, Loopback, Resource, Snapshot};
 use higuma_xds::{Identity, Proxy, ProxyKind, ResourceType, World, configure};
 
+use crate::identity;
 use crate::operator::{MESH, WRITE};
 use crate::record::{GLOBALS, Record, ZONES};
 
@@ -45,6 +46,7 @@ impl Judge {
         if let Some(wrong) = record.wrong.take() {
             return Err(wrong);
         }
+        identity::check(record)?;
         let running: Vec<(String, Arc<Snapshot>)> = record
             .stores
             .iter()
@@ -153,7 +155,7 @@ impl Judge {
             if has != wanted {
                 return Some(format!("{zone} has policies {has:?}, and the global {wanted:?}"));
             }
-            unconfigured(zone, state, record)
+            unconfigured(zone, state, record).or_else(|| record.identities.pending())
         })
     }
 }

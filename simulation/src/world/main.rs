@@ -5,6 +5,7 @@
 mod envoy;
 mod faults;
 mod hosts;
+mod identity;
 mod judge;
 mod network;
 mod operator;

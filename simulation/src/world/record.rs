@@ -11,6 +11,7 @@ use higuma_model::Snapshot;
 use tokio::sync::{Notify, watch};
 
 use crate::envoy::Held;
+use crate::identity::Identities;
 
 /// Shared by all hosts and by who judges them: they run on one thread.
 pub(crate) type Shared = Rc<RefCell<Record>>;
@@ -46,6 +47,7 @@ pub(crate) struct Record {
     pub(crate) folder: PathBuf,
     /// Whether the globals run with other data folders, which were empty.
     pub(crate) are_strangers: bool,
+    pub(crate) identities: Identities,
     /// The state of each store that runs, by host.
     pub(crate) stores: BTreeMap<String, watch::Receiver<Arc<Snapshot>>>,
     pub(crate) operators: Operators,
@@ -68,6 +70,7 @@ impl Record {
         Self {
             folder,
             are_strangers: false,
+            identities: Identities::default(),
             stores: BTreeMap::new(),
             operators: Operators::Write,
             writes: (1..=3).map(|node| (node, Writes::default())).collect(),

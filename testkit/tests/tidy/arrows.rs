@@ -32,7 +32,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "simulation",
         &[
             "model", "store", "kds", "xds", "dns", "serve", "rest", "global", "remote", "dp",
-            "ingress",
+            "ingress", "tokens",
         ],
     ),
 ];

@@ -109,7 +109,8 @@ pub(crate) fn plan(
     let mut planner = Planner { role, snapshot, moment, memory, plan: Plan::default(), growth: 0 };
     for key in &changed.proxies {
         planner.memory.again.remove(key);
-        match live.get(key) {
+        // The name may have been written by an operator or another replica since the stream was admitted.
+        match live.get(key).filter(|proxy| proxy.verified.principal().covers_stored(snapshot)) {
             Some(proxy) if !planner.holds(key, proxy) => {}
             Some(proxy) if proxy.leaving => planner.leaves(key),
             Some(proxy) => {
@@ -217,6 +218,7 @@ impl Planner<'_> {
                             return tracing::warn!(proxy = %key, %why, "a proxy is not registered");
                         }
                     }
+                    self.unless_others_write(key.clone());
                     self.plan.checks.extend(transaction.checks);
                     self.plan.operations.extend(transaction.operations);
                 }
@@ -241,7 +243,7 @@ impl Planner<'_> {
     /// says, until the proxy's process has spoken.
     fn document(&mut self, key: &Key, proxy: &LiveProxy) -> Document {
         let settled_at = self.moment.settled_at;
-        let document = proxy.document.unpack();
+        let document = proxy.verified.document().unpack();
         if let Some(report) = &proxy.report {
             return health::apply(&document, report).unwrap_or(document);
         }
@@ -285,14 +287,16 @@ impl Planner<'_> {
     }
 
     fn register_ingress(&mut self, proxy: &LiveProxy, services: &[AvailableService]) {
-        let spec = serde_json::Value::Object(proxy.document.unpack().spec);
+        let spec = serde_json::Value::Object(proxy.verified.document().unpack().spec);
         match serde_json::from_value::<ZoneIngress>(spec) {
             Ok(mut ingress) => {
                 ingress.zone = self.role.zone().map_or_else(String::new, |zone| zone.to_string());
                 ingress.available_services = services.to_vec();
-                self.put("", proxy.document.name(), &ingress);
+                self.put("", proxy.verified.document().name(), &ingress);
             }
-            Err(why) => tracing::warn!(name = proxy.document.name(), %why, "unreadable ingress"),
+            Err(why) => {
+                tracing::warn!(name = proxy.verified.document().name(), %why, "unreadable ingress")
+            }
         }
     }
 
@@ -303,6 +307,7 @@ impl Planner<'_> {
 
     fn leaves(&mut self, key: &Key) {
         if self.is_registered(key) {
+            self.unless_others_write(key.clone());
             self.delete(key);
         }
     }

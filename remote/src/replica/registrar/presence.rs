@@ -6,6 +6,7 @@ use higuma_model::{Check, Key, Operation};
 use super::plan::{Planner, closed, insight_key};
 use crate::replica::live::LiveProxy;
 use crate::replica::others::Holder;
+use crate::replica::process;
 
 /// A stream's number as it is written down.
 pub(super) fn shown(stream: u64) -> String {
@@ -22,7 +23,7 @@ impl Planner<'_> {
             return true;
         }
         let is_other = replicas.holder(&presence, self.moment.now) == Holder::Running
-            && *presence.process != *proxy.instance;
+            && !process::owns(&proxy.instance, &presence);
         if is_other {
             tracing::warn!(proxy = %key, "another process has the proxy's name, at another replica");
         }
@@ -48,7 +49,7 @@ impl Planner<'_> {
             replica: u32::try_from(replicas.node).unwrap_or(u32::MAX),
             control_plane: replicas.instance.to_string(),
             stream: shown(proxy.stream),
-            process: proxy.instance.to_string(),
+            process: process::digest(&proxy.instance),
         };
         let record = Presence::key(key);
         if self.put("", record.name(), &presence) {
@@ -57,8 +58,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Has the plan rest on a record of a presence as it is now.
-    fn unless_others_write(&mut self, record: Key) {
+    /// Makes the plan conditional on a resource being unchanged.
+    pub(super) fn unless_others_write(&mut self, record: Key) {
         self.plan.checks.push(match self.snapshot.get(&record) {
             Some(stored) => Check::Unchanged { modified_at: stored.modified_at, key: record },
             None => Check::Absent(record),

@@ -6,6 +6,7 @@ use higuma_model::{Loopback, Owner, vip};
 
 use super::*;
 use crate::replica::health::InboundHealth;
+use crate::replica::verified::VerifiedProxy;
 
 const GRACE: Duration = Duration::from_secs(30);
 
@@ -99,7 +100,7 @@ fn a_live_proxy_is_registered_once_with_its_insight() {
     assert_eq!(plan.operations.len(), 3, "{:?}", plan.operations);
     let vip = vip::key("web.mesh");
     let mesh = Key::mesh_resource("default");
-    assert_eq!(plan.checks, [Check::Exists(mesh), Check::Absent(vip)]);
+    assert_eq!(plan.checks, [Check::Absent(key.clone()), Check::Exists(mesh), Check::Absent(vip)]);
     assert_eq!(world.online(&key), Some(true));
     assert_eq!(world.step(1, "cp"), Plan::default(), "nothing more to do");
 }
@@ -222,4 +223,25 @@ fn a_service_gets_its_address_with_its_first_proxy_and_keeps_it() {
     assert_eq!(plan.operations.len(), 1, "{:?}", plan.operations);
     assert_eq!(vips(&world).len(), 2);
     assert_eq!(world.step(62, "cp"), Plan::default());
+}
+
+#[test]
+fn a_stream_neither_overwrites_nor_deletes_a_dataplane_that_its_credential_does_not_cover() {
+    let of = |service| dataplane("pay-1").tag("kuma.io/service", service).inbound(80);
+    for leaving in [false, true] {
+        let mut world = World::new();
+        let web = VerifiedProxy::for_test(of("web").document(), Some("web"));
+        let key = web.key().clone();
+        let mut proxy = LiveProxy::verified(1, "i", web, Timestamp(0));
+        world.live.insert(key.clone(), proxy.clone());
+        assert!(world.step(1, "cp").checks.contains(&Check::Absent(key.clone())));
+
+        let pay = of("pay").resource(Owner::zone("east"), 99);
+        world.resources.retain(|resource| resource.key != key);
+        world.resources.push(pay.clone());
+        proxy.leaving = leaving;
+        world.live.insert(key, proxy);
+        world.step(2, "cp");
+        assert!(world.resources.contains(&pay), "leaving: {leaving}");
+    }
 }

@@ -1,0 +1,46 @@
+//! A replica without a quorum is degraded: it may have missed revocations and cannot register proxies. It tells probes
+//! and agents so.
+
+use std::sync::Arc;
+
+use higuma_serve::Readiness;
+use higuma_serve::axum::extract::State;
+use higuma_serve::axum::http::HeaderValue;
+use higuma_serve::axum::response::Response;
+use tokio::sync::watch;
+
+use crate::replica::others::Standing;
+use crate::zone::Zone;
+
+/// Response header that tells an agent to prefer another replica.
+const HEADER: &str = "higuma-degraded";
+
+pub(crate) const DEGRADED: &str = "this replica is degraded: it has no quorum, and serves only proxies that are \
+                                   already registered; restore its connection to the other replicas";
+
+/// Middleware that marks the responses of a degraded replica.
+pub(super) async fn mark(State(zone): State<Arc<Zone>>, mut response: Response) -> Response {
+    if zone.is_degraded() {
+        response.headers_mut().insert(HEADER, HeaderValue::from_static("true"));
+    }
+    response
+}
+
+/// Keeps `/ready` up to date until the zone stops. The status stays 200: a load balancer must not remove the last replica.
+pub(crate) async fn report(
+    zone: Arc<Zone>,
+    mut standing: watch::Receiver<Standing>,
+    ready: watch::Sender<Readiness>,
+) -> anyhow::Result<()> {
+    loop {
+        let current = *standing.borrow_and_update();
+        ready.send_modify(|ready| match current {
+            Standing::Together => ready.done("quorum"),
+            Standing::CutOff | Standing::Last => ready.note("quorum", DEGRADED),
+        });
+        tokio::select! {
+            () = zone.stop.cancelled() => return Ok(()),
+            changed = standing.changed() => changed?,
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Issues and renews the certificate of a stream's proxy.
+
+use higuma_xds::{Identity, ProxyKind};
+use tonic::Status;
+
+use super::ProxyStream;
+use crate::replica::clock::ProxyClock;
+use crate::replica::credential::{Conditions, Credential, Unissued};
+use crate::view::View;
+use crate::zone::now;
+
+impl ProxyStream {
+    /// Renews a certificate that is due, and updates the clock skew warning. An error closes the stream.
+    pub(super) fn renew(&mut self) -> Result<(), Status> {
+        let due = self.credential.as_ref().is_some_and(|has| has.is_due(self.conditions()));
+        if due || self.withheld || self.skew != self.current_skew() {
+            self.generate();
+        }
+        // The proxy's clock may have been set since it was read. A new stream brings a new reading.
+        let stale = self.presence.clock().filter(|clock| clock.is_stale());
+        if stale.is_some_and(|clock| self.withheld || clock.predates_jump(now())) {
+            return Err(Status::unavailable("clock skew: reconnect to report the current time"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn current_skew(&self) -> Option<String> {
+        self.presence.clock()?.skew(now())
+    }
+
+    fn conditions(&self) -> Conditions {
+        let now = now();
+        let proxy_now = self.presence.clock().map_or(now, ProxyClock::now);
+        Conditions { now, proxy_now, resumed: self.resumed, degraded: self.zone.is_degraded() }
+    }
+
+    /// The proxy's certificate, and why it has no new one.
+    pub(super) fn identity(&mut self, view: &View) -> (Identity, Option<String>) {
+        if self.proxy.kind == ProxyKind::Ingress {
+            return (Identity::default(), None);
+        }
+        let (mut before, conditions) = (self.credential.take(), self.conditions());
+        let key = &self.proxy.key;
+        let mut unissued = None;
+        let zone = &self.proxy.zone;
+        let issued = Credential::for_proxy(
+            &view.snapshot,
+            zone,
+            &self.verified,
+            before.as_ref(),
+            conditions,
+        );
+        self.withheld = matches!(issued, Err(Unissued::ClockSkew { .. }));
+        match issued {
+            Ok(credential) => self.credential = credential,
+            Err(error) => {
+                tracing::warn!(proxy = %key, %error, "no certificate");
+                unissued = Some(error.to_string());
+                if let (Unissued::ClockSkew { kept: Some(kept) }, Some(before)) =
+                    (error, &mut before)
+                {
+                    before.identity = *kept;
+                }
+                self.credential = before;
+            }
+        }
+        let identity = self.credential.as_ref().map(|credential| credential.identity.clone());
+        (identity.unwrap_or_default(), unissued)
+    }
+}

@@ -1,0 +1,152 @@
+//! A proxy's document, verified against its credential. Registering a proxy and issuing its certificate both require a
+//! [`VerifiedProxy`], which only [`VerifiedProxy::verify`] constructs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use higuma_model::spec::Dataplane;
+use higuma_model::{Document, Key, Kind, Role, Snapshot, Spec, Violation, check, labels};
+
+use crate::replica::packed::PackedDocument;
+use crate::replica::proof::{Principal, Shown, Unproven};
+use crate::zone::Zone;
+
+/// Part of the name under which the global stores a proxy, so it could produce the name of another zone's proxy.
+const NAMESPACE_LABEL: &str = "k8s.kuma.io/namespace";
+/// Prefix of labels that only control planes set.
+const RESERVED_LABELS: &str = "higuma.io/";
+
+/// An authenticated caller and a document that its credential covers.
+#[derive(Debug, PartialEq)]
+pub(crate) struct VerifiedProxy {
+    principal: Principal,
+    document: PackedDocument,
+    role: Role,
+    uris: Arc<[String]>,
+}
+
+/// Why a proxy's document was rejected.
+#[derive(Debug)]
+pub(crate) enum Unverified {
+    Unauthenticated(Unproven),
+    Invalid(Vec<Violation>),
+}
+
+impl VerifiedProxy {
+    /// Authenticates the caller, validates its document and checks that the credential covers it.
+    pub(crate) fn verify(
+        zone: &Zone,
+        shown: &Shown,
+        document: &Document,
+    ) -> Result<Arc<Self>, Unverified> {
+        let principal = Principal::authenticate(zone, shown, &document.key());
+        let mut principal = principal.map_err(Unverified::Unauthenticated)?;
+        let dataplane = canonical(&zone.role, document).map_err(Unverified::Invalid)?;
+        if let Err(why) = principal.cover(&document.labels, &dataplane) {
+            principal.fail(zone, why.into()).map_err(Unverified::Unauthenticated)?;
+        }
+        let violations = impersonations(document, &dataplane);
+        if !violations.is_empty() {
+            return Err(Unverified::Invalid(violations));
+        }
+        let (role, uris) = (zone.role.clone(), uris(principal.key(), &dataplane));
+        Ok(Arc::new(Self { principal, document: document.clone().into(), role, uris }))
+    }
+
+    pub(crate) fn principal(&self) -> &Principal {
+        &self.principal
+    }
+
+    pub(crate) fn key(&self) -> &Key {
+        self.principal.key()
+    }
+
+    pub(super) fn document(&self) -> &PackedDocument {
+        &self.document
+    }
+
+    /// The URI SANs of the proxy's certificate, in order.
+    pub(super) fn uris(&self) -> &[String] {
+        &self.uris
+    }
+
+    /// Whether `caller` could have registered this proxy, and so may act for it.
+    pub(super) fn is_covered_by(&self, caller: &Principal) -> bool {
+        let covers = || {
+            let document = self.document.unpack();
+            let dataplane = canonical(&self.role, &document).unwrap_or_default();
+            caller.cover(&document.labels, &dataplane).is_ok()
+        };
+        caller.key() == self.key() && (caller.has_grant_of(&self.principal) || covers())
+    }
+
+    /// Whether the proxy is stored with exactly the identity that it asks for.
+    pub(super) fn is_registered(&self, snapshot: &Snapshot) -> bool {
+        let key = self.key();
+        snapshot.get(key).is_some_and(|stored| {
+            key.kind() != Kind::Dataplane
+                || stored.decode().is_ok_and(|dataplane| uris(key, &dataplane) == self.uris)
+        })
+    }
+}
+
+/// The Dataplane as admission would store it; empty for an ingress.
+fn canonical(role: &Role, document: &Document) -> Result<Dataplane, Vec<Violation>> {
+    let (Kind::Dataplane, Spec::Json(json)) = (document.kind, check(document, false)?.spec) else {
+        return Ok(Dataplane::default());
+    };
+    let mut dataplane = serde_json::from_str(&json)
+        .map_err(|why| vec![Violation { field: String::new(), reason: why.to_string() }])?;
+    role.stamp(&mut dataplane);
+    Ok(dataplane)
+}
+
+fn tags(dataplane: &Dataplane) -> BTreeSet<(&String, &String)> {
+    let inbound = dataplane.networking.inbound.iter().map(|inbound| &inbound.tags);
+    let gateway = dataplane.networking.gateway.iter().map(|gateway| &gateway.tags);
+    inbound.chain(gateway).flatten().collect()
+}
+
+/// Labels and tags that would let a proxy pass for another one, whatever its credential allows.
+fn impersonations(document: &Document, dataplane: &Dataplane) -> Vec<Violation> {
+    let labels = document.labels.iter().filter_map(|(label, value)| {
+        let reason = if label == labels::DISPLAY_NAME && *value != document.name {
+            "must be the proxy's own name; remove the label"
+        } else if label == NAMESPACE_LABEL || label.starts_with(RESERVED_LABELS) {
+            "is reserved for the control plane; remove the label"
+        } else {
+            return None;
+        };
+        Some(Violation { field: format!("labels[{label:?}]"), reason: reason.to_owned() })
+    });
+    // Applications search `x-forwarded-client-cert` for a SPIFFE ID, which `kuma://TAG/VALUE` must not contain.
+    let tags = tags(dataplane).into_iter().filter(|(tag, _)| tag.contains(":/"));
+    let tags = tags.map(|(tag, _)| Violation {
+        field: "networking".to_owned(),
+        reason: format!("tag name {tag:?} must not contain \":/\"; rename the tag"),
+    });
+    labels.chain(tags).take(higuma_model::MAX_VIOLATIONS).collect()
+}
+
+/// `spiffe://MESH/SERVICE` for each service, then `kuma://TAG/VALUE` for each tag, as in Kuma. A proxy without a service
+/// gets its own name, after a slash that no service name can contain.
+fn uris(key: &Key, dataplane: &Dataplane) -> Arc<[String]> {
+    let (mesh, services) = (key.mesh(), dataplane.services().collect::<BTreeSet<_>>());
+    if services.is_empty() {
+        return [format!("spiffe://{mesh}/dataplane/{}", key.name())].into();
+    }
+    let services = services.into_iter().map(|service| format!("spiffe://{mesh}/{service}"));
+    let tags = tags(dataplane).into_iter().map(|(tag, value)| format!("kuma://{tag}/{value}"));
+    services.chain(tags).collect()
+}
+
+#[cfg(test)]
+impl VerifiedProxy {
+    /// A proxy of zone east whose credential is bound to `service`, or is unrestricted.
+    pub(crate) fn for_test(document: Document, service: Option<&str>) -> Arc<Self> {
+        let (key, role) = (document.key(), Role::Zone("east".into()));
+        let uris = uris(&key, &canonical(&role, &document).unwrap_or_default());
+        let principal = Principal::for_test(key, service);
+        Arc::new(Self { principal, document: document.into(), role, uris })
+    }
+}

@@ -1,0 +1,263 @@
+//! A valid credential in hostile hands yields only the identities that it covers.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use envoy_types::pb::envoy::config::core::v3::Node;
+use envoy_types::pb::envoy::service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
+use envoy_types::pb::envoy::service::discovery::v3::{
+    DeltaDiscoveryRequest, DeltaDiscoveryResponse,
+};
+use envoy_types::pb::google::protobuf::{self, Struct, value::Kind};
+use futures::channel::mpsc;
+use futures::{StreamExt as _, stream};
+use higuma_serve::pki::Described;
+use tonic::transport::Endpoint;
+use tonic::{Code, Status, Streaming};
+
+use super::*;
+
+const PAY_1: &str = "/meshes/default/dataplanes/pay-1";
+
+/// An open ADS stream and the first certificate sent on it.
+#[derive(Debug)]
+struct Certified {
+    certificate: Described,
+    degraded: bool,
+    stream: Streaming<DeltaDiscoveryResponse>,
+    /// Dropping it closes the stream.
+    _requests: mpsc::UnboundedSender<DeltaDiscoveryRequest>,
+}
+
+/// A proxy's process.
+#[derive(Clone)]
+struct Client {
+    token: String,
+    instance: String,
+    document: Value,
+    /// How far its clock is ahead, in seconds.
+    skew: i64,
+}
+
+fn unix_time() -> i64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs().try_into().unwrap()
+}
+
+impl Client {
+    /// With a token that is bound only to `service`.
+    async fn new(zone: &Zone, name: &str, service: &str, port: u16) -> Self {
+        let claims = json!({"mesh": "default", "tags": {"kuma.io/service": [service]}});
+        let document = json!({"type": "Dataplane", "mesh": "default", "name": name, "networking": {
+            "address": "127.0.0.1",
+            "inbound": [{"port": port, "servicePort": 8080, "tags": {"kuma.io/service": service}}]}});
+        Self {
+            token: zone.token(&claims).await,
+            instance: format!("process-{port}"),
+            document,
+            skew: 0,
+        }
+    }
+
+    fn with_tag(&self, tag: &str, value: &str) -> Self {
+        let mut changed = self.clone();
+        changed.document["networking"]["inbound"][0]["tags"][tag] = json!(value);
+        changed
+    }
+
+    async fn open(&self, zone: &Zone) -> Result<Certified, Status> {
+        let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&zone.ca_pem));
+        let endpoint = Endpoint::from_shared(format!("https://{}", zone.address)).unwrap();
+        let channel = endpoint.tls_config(tls).unwrap().connect_lazy();
+        let fields = [
+            ("dataplane.resource", self.document.to_string()),
+            ("higuma.instance", self.instance.clone()),
+        ];
+        let fields = fields.map(|(key, text)| {
+            (key.to_owned(), protobuf::Value { kind: Some(Kind::StringValue(text)) })
+        });
+        let first = DeltaDiscoveryRequest {
+            node: Some(Node {
+                metadata: Some(Struct { fields: fields.into() }),
+                ..Node::default()
+            }),
+            type_url: higuma_xds::ResourceType::Secret.url(),
+            resource_names_subscribe: vec!["identity_cert:secret:default".to_owned()],
+            ..Default::default()
+        };
+        let (requests, later) = mpsc::unbounded();
+        let mut request = tonic::Request::new(stream::iter([first]).chain(later));
+        request.metadata_mut().insert("authorization", self.token.parse().unwrap());
+        request.metadata_mut().insert("higuma-time", ((unix_time() + self.skew) * 1000).into());
+        let mut client = AggregatedDiscoveryServiceClient::new(channel);
+        let response = client.delta_aggregated_resources(request).await?;
+        let degraded = response.metadata().contains_key("higuma-degraded");
+        let mut stream = response.into_inner();
+        let response = tokio::time::timeout(PATIENCE, stream.message()).await.unwrap()?.unwrap();
+        let secret = response.resources.first().and_then(|secret| secret.resource.as_ref());
+        let secret = secret.ok_or_else(|| Status::unavailable("no certificate yet"))?;
+        let secret = String::from_utf8_lossy(&secret.value);
+        let certificate = Described::of_pem(&secret[secret.find("-----BEGIN").unwrap()..]).unwrap();
+        Ok(Certified { certificate, degraded, stream, _requests: requests })
+    }
+
+    /// Retries while the replica is unavailable.
+    async fn connect(&self, zone: &Zone) -> Result<Certified, Status> {
+        let decided = |result: &Result<_, Status>| !matches!(result, Err(status) if status.code() == Code::Unavailable);
+        poll_until("a decision", PATIENCE, async || self.open(zone).await, decided).await.unwrap()
+    }
+
+    async fn assert_rejected(&self, zone: &Zone, reason: &str) {
+        let status = self.connect(zone).await.unwrap_err();
+        assert!(status.message().contains(reason), "{status}");
+    }
+
+    /// The status of `POST /health` or `POST /leave`.
+    async fn post(&self, zone: &Zone, path: &str) -> u16 {
+        let body = json!({"mesh": "default", "name": self.document["name"], "instance": self.instance, "inbounds": []});
+        zone.post_with(Some(&self.token), path, &body).await.0
+    }
+}
+
+fn mesh_with_mtls() -> Value {
+    json!({"type": "Mesh", "name": "default", "mtls": {
+        "enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]}})
+}
+
+async fn zone() -> Zone {
+    let directory = tempfile::tempdir().unwrap();
+    let zone = Zone::start_with(directory, Vec::new(), |args| {
+        args.dataplane_auth = DataplaneAuth::Required;
+    });
+    assert_eq!(zone.put("/meshes/default", &mesh_with_mtls()).await.0, 201);
+    zone
+}
+
+async fn wait_for_overview(zone: &Zone, text: &str) {
+    let overview = async || zone.rest(&format!("{PAY_1}/_overview")).await.to_string();
+    poll_until(text, PATIENCE, overview, |shown| shown.contains(text)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stored_name_goes_only_to_a_credential_that_covers_it() {
+    let zone = zone().await;
+    let pay = Client::new(&zone, "pay-1", "pay", 18001).await;
+    let hostile = Client::new(&zone, "pay-1", "web", 18002).await;
+    assert_eq!(zone.put(PAY_1, &pay.document).await.0, 201);
+    hostile.assert_rejected(&zone, "does not cover").await;
+
+    let running = pay.connect(&zone).await.unwrap();
+    wait_for_overview(&zone, "connectTime").await;
+    drop(running);
+    wait_for_overview(&zone, "disconnectTime").await;
+    hostile.assert_rejected(&zone, "does not cover").await;
+
+    let uris = pay.with_tag("version", "v2").connect(&zone).await.unwrap().certificate.uris;
+    assert_eq!(uris[0], "spiffe://default/pay");
+    assert_eq!(uris.last().unwrap(), "kuma://version/v2", "from its document, not from the store");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_is_closed_when_its_name_is_assigned_to_another_service() {
+    let zone = zone().await;
+    let mut squatter =
+        Client::new(&zone, "pay-1", "web", 18002).await.connect(&zone).await.unwrap();
+    let pay = Client::new(&zone, "pay-1", "pay", 18001).await;
+    assert_eq!(zone.put(PAY_1, &pay.document).await.0, 200);
+    let closed = tokio::time::timeout(PATIENCE, squatter.stream.message()).await.unwrap();
+    assert_eq!(closed.unwrap_err().code(), Code::AlreadyExists);
+    poll_until("the owner", PATIENCE, async || pay.open(&zone).await, Result::is_ok)
+        .await
+        .unwrap()
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn claiming_the_address_of_a_disconnected_proxy_does_not_lock_it_out() {
+    let zone = zone().await;
+    let pay = Client::new(&zone, "pay-1", "pay", 18001).await;
+    drop(pay.connect(&zone).await.unwrap());
+    wait_for_overview(&zone, "disconnectTime").await;
+    let _hostile = Client::new(&zone, "web-1", "web", 18001).await.connect(&zone).await;
+    pay.connect(&zone).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tags_and_labels_cannot_impersonate_another_proxy() {
+    let zone = zone().await;
+    let mut web = Client::new(&zone, "web-1", "web", 18001).await;
+    web.with_tag("spiffe://default", "db").assert_rejected(&zone, "rename the tag").await;
+    for label in ["kuma.io/display-name", "k8s.kuma.io/namespace", "higuma.io/mirror-of"] {
+        let mut labelled = web.clone();
+        labelled.document["labels"] = json!({label: "pay-1"});
+        labelled.assert_rejected(&zone, "remove the label").await;
+    }
+
+    let tags = json!({"kuma.io/service": ["web"], "env": ["test"]});
+    web.token = zone.token(&json!({"mesh": "default", "tags": tags, "strictTags": true})).await;
+    let mut web = web.with_tag("env", "test").with_tag("kuma.io/protocol", "http");
+    web.connect(&zone).await.unwrap();
+    web.with_tag("team", "admin").assert_rejected(&zone, "does not list tag").await;
+    let untagged = json!({"port": 18002, "servicePort": 8081, "tags": {"kuma.io/service": "web"}});
+    web.document["networking"]["inbound"].as_array_mut().unwrap().push(untagged);
+    web.assert_rejected(&zone, "on every inbound").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clock_skew_is_reported_and_does_not_extend_a_certificate() {
+    let zone = zone().await;
+    let pay = Client { skew: 2 * 3600, ..Client::new(&zone, "pay-1", "pay", 18001).await };
+    let connected = pay.connect(&zone).await.unwrap();
+    assert!(connected.certificate.ends <= unix_time() + 24 * 3600);
+    wait_for_overview(&zone, "clock is 120 minutes ahead").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_process_id_gives_no_control_over_a_proxy_at_any_replica() {
+    let zones = replicas::three_with(DataplaneAuth::Required, &mesh_with_mtls()).await;
+    let pay = Client::new(&zones[0], "pay-1", "pay", 18001).await;
+    let _running = pay.connect(&zones[0]).await.unwrap();
+    let hostile = Client::new(&zones[0], "pay-1", "web", 18001).await;
+    assert_eq!(hostile.instance, pay.instance);
+    for zone in &zones {
+        hostile.assert_rejected(zone, "does not cover").await;
+        assert_eq!(hostile.post(zone, "/health").await, 403);
+        assert_eq!(hostile.post(zone, "/leave").await, 403);
+    }
+    // The published value is useless even to another holder of the same token.
+    let presences = zones[0].rest("/presences").await;
+    let instance = presences["items"][0]["process"].as_str().unwrap().to_owned();
+    assert_eq!(Client { instance, ..pay.clone() }.post(&zones[0], "/leave").await, 400);
+    assert_eq!(zones[0].dataplanes().await, ["pay-1"]);
+    assert_eq!(pay.post(&zones[0], "/leave").await, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_degraded_replica_says_so_and_gives_short_certificates_to_registered_proxies_only() {
+    let mut zones = replicas::three_with(DataplaneAuth::Required, &mesh_with_mtls()).await;
+    let zone = zones.remove(0);
+    let pay = Client::new(&zone, "pay-1", "pay", 18001).await;
+    let unregistered = Client::new(&zone, "pay-2", "pay", 18002).await;
+    let hostile = Client::new(&zone, "pay-1", "web", 18001).await;
+    let url = format!("http://{}/ready", zone.diagnostics);
+    let ready = async || reqwest::get(&url).await.unwrap().text().await.unwrap();
+    let before = pay.connect(&zone).await.unwrap();
+    assert!(!before.degraded && before.certificate.ends > unix_time() + 3600);
+    poll_until("a quorum", PATIENCE, ready, |text| !text.contains("degraded")).await.unwrap();
+
+    drop(zones);
+    poll_until("no quorum", PATIENCE, ready, |text| text.contains("degraded")).await.unwrap();
+    let after = pay.connect(&zone).await.unwrap();
+    assert!(after.degraded && after.certificate.ends <= unix_time() + 3600);
+    for client in [unregistered, hostile, pay.with_tag("team", "admin")] {
+        let status = client.open(&zone).await.unwrap_err();
+        assert!(
+            status.code() == Code::Unavailable && status.message().contains("degraded"),
+            "{status}"
+        );
+    }
+    let ca = reqwest::Certificate::from_pem(zone.ca_pem.as_bytes()).unwrap();
+    let client = reqwest::Client::builder().tls_certs_only([ca]).build().unwrap();
+    for path in ["bootstrap", "health", "replicas"] {
+        let response = client.post(format!("https://{}/{path}", zone.address)).send().await;
+        assert_eq!(response.unwrap().headers()["higuma-degraded"], "true", "{path}");
+    }
+}

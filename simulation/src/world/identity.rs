@@ -1,0 +1,238 @@
+//! The invariant that no proxy holds an identity that its credential does not cover.
+//!
+//! In each zone, two hostile proxies with valid tokens for different services compete for one name, address and process
+//! ID in a mesh with mTLS. They reconnect at random, and sometimes claim each other's service.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use envoy_types::pb::envoy::config::core::v3::{Node, data_source::Specifier};
+use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::{Secret, secret};
+use envoy_types::pb::envoy::service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
+use envoy_types::pb::envoy::service::discovery::v3::{DeltaDiscoveryRequest, Resource};
+use envoy_types::pb::google::protobuf::{Struct, Value, value};
+use higuma_model::spec::{Dataplane, Mesh, SERVICE_TAG};
+use higuma_model::{
+    Audience, Check, Draft, Key, Kind, Labels, Operation, Owner, Role, SecretBytes, Spec, Terms,
+    Timestamp, Transaction, ca_certificate_key, labels, zone_ca_key,
+};
+use higuma_serve::pki::{Described, PkiError, write_certificate};
+use higuma_store::Store;
+use higuma_tokens::{DataplaneClaims, Term};
+use higuma_xds::ResourceType;
+use prost::Message as _;
+use serde_json::json;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Code, Request, Status};
+
+use crate::envoy::channel;
+use crate::record::{Operators, Record, Shared, ZONES};
+
+// Fixed keys, used nowhere else: key generation does not follow the seed.
+const TOKEN_KEY: &str = include_str!("../../testdata/token-key.pem");
+const CA: &str = include_str!("../../testdata/ca.pem");
+const CA_KEY: &str = include_str!("../../testdata/ca-key.pem");
+const KEY_NAME: &str = "simulation";
+
+const MESH: &str = "secure";
+const NAME: &str = "contested";
+const SERVICES: [&str; 2] = ["pay", "shop"];
+
+/// How long a proxy stays connected, and how long it then waits, in milliseconds.
+const CONNECTED_MS: std::ops::Range<u64> = 500..4000;
+const PAUSE_MS: std::ops::Range<u64> = 200..1200;
+
+/// What has been observed, by zone.
+#[derive(Default)]
+pub(crate) struct Identities {
+    certified: BTreeSet<&'static str>,
+    rejected: BTreeSet<&'static str>,
+    /// The contested Dataplane: its version, creation time and service.
+    owners: BTreeMap<&'static str, (u64, Timestamp, String)>,
+}
+
+impl Identities {
+    /// What must still happen for the run to have exercised the invariant.
+    pub(crate) fn pending(&self) -> Option<String> {
+        let done = |zone| self.certified.contains(zone) && self.rejected.contains(zone);
+        let zone = ZONES.into_iter().find(|zone| !done(*zone))?;
+        Some(format!("{zone} has not both issued a certificate and rejected a takeover"))
+    }
+}
+
+/// Checks that the contested name has not passed to another service without being deleted first.
+pub(crate) fn check(record: &mut Record) -> Result<(), String> {
+    let key = Key::new(Kind::Dataplane, MESH, NAME);
+    for zone in ZONES {
+        let stored = record.stores.get(zone).and_then(|state| state.borrow().get(&key).cloned());
+        let before = record.identities.owners.get(zone);
+        let changed = stored.filter(|now| before.is_none_or(|before| before.0 != now.version));
+        let Some(stored) = changed else { continue };
+        let dataplane = stored.decode::<Dataplane>().map_err(|why| why.to_string())?;
+        let service: String = dataplane.services().collect();
+        if let Some((_, created, owner)) = before
+            && *created == stored.created
+            && *owner != service
+        {
+            return Err(format!("{zone}: {service} took over a name registered by {owner}"));
+        }
+        record.identities.owners.insert(zone, (stored.version, stored.created, service));
+    }
+    Ok(())
+}
+
+/// Writes the public token key into `directory`, and returns the value of `--token-key`.
+pub(crate) fn token_key(directory: &Path) -> Result<String, PkiError> {
+    let file = directory.join("token-key.pem");
+    if !file.exists() {
+        write_certificate(&file, &higuma_tokens::public_part(TOKEN_KEY).unwrap_or_default())?;
+    }
+    Ok(format!("{KEY_NAME}={}", file.display()))
+}
+
+/// A request with a token that is bound to `service`.
+pub(crate) fn authenticated<T>(body: T, mesh: &str, service: &str) -> anyhow::Result<Request<T>> {
+    let claims = DataplaneClaims {
+        name: String::new(),
+        mesh: mesh.to_owned(),
+        tags: [(SERVICE_TAG.to_owned(), vec![service.to_owned()])].into(),
+        strict_tags: false,
+        kind: String::new(),
+        workload: String::new(),
+        term: Term { exp: i32::MAX.into(), nbf: 0, iat: 0, jti: service.to_owned() },
+    };
+    let token = higuma_tokens::sign(&claims, KEY_NAME, TOKEN_KEY.as_bytes())?;
+    let mut request = Request::new(body);
+    request.metadata_mut().insert("authorization", token.parse()?);
+    Ok(request)
+}
+
+/// Creates the mesh and the zones' CAs. The global gets no root key, so it generates no CAs itself.
+pub(crate) async fn create_mesh(store: &Store) {
+    let mesh =
+        json!({"mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}});
+    let mesh: Mesh = serde_json::from_value(mesh).expect("invariant: a valid mesh");
+    let mesh = Role::Global.draft("", MESH, &mesh).expect("invariant: a valid mesh");
+    let secret = |key, pem: &str| Draft {
+        key,
+        audience: Audience::AllZones,
+        labels: Labels::from([(labels::MESH.to_owned(), MESH.to_owned())]),
+        spec: Spec::Secret(SecretBytes::plain(pem.as_bytes())),
+        status: None,
+    };
+    let key = mesh.key.clone();
+    let mut drafts = vec![mesh, secret(ca_certificate_key(MESH, "ca"), CA)];
+    drafts.extend(ZONES.map(|zone| secret(zone_ca_key(MESH, "ca", zone), &[CA, CA_KEY].concat())));
+    while store.snapshot().get(&key).is_none() {
+        let transaction = Transaction {
+            id: store.snapshot().request_id(Timestamp(0), rand::random()),
+            at: Timestamp(0),
+            writer: Owner::Global,
+            demands: Vec::new(),
+            checks: vec![Check::Absent(key.clone())],
+            operations: drafts.iter().cloned().map(Operation::Put).collect(),
+            terms: Terms::default(),
+        };
+        if store.write(&transaction).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(PAUSE_MS.start)).await;
+        }
+    }
+}
+
+/// Runs a zone's hostile proxies forever. Once the operators stop, an accepted proxy stays connected.
+pub(crate) async fn run(zone: &'static str, control_plane: &str, shared: &Shared) {
+    let pause = |range| tokio::time::sleep(Duration::from_millis(rand::random_range(range)));
+    let proxy = async |service: &str, other: &str| loop {
+        pause(PAUSE_MS).await;
+        let claimed = if rand::random_bool(0.2) { other } else { service };
+        let disconnect = async {
+            pause(CONNECTED_MS).await;
+            if shared.borrow().operators == Operators::Rest {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            Err(error) = connect(zone, control_plane, [service, claimed], shared) => {
+                let code = error.downcast_ref::<Status>().map(Status::code);
+                let mut record = shared.borrow_mut();
+                record.tell(&format!("{zone}/{service}, claiming {claimed}: {code:?}"));
+                record.identities.rejected.extend((code == Some(Code::AlreadyExists)).then_some(zone));
+            }
+            () = disconnect => {}
+        }
+    };
+    let [one, other] = SERVICES;
+    futures::future::join_all([proxy(one, other), proxy(other, one)]).await;
+}
+
+/// One stream with a token for `service` and a document for `claimed`. Acknowledges everything.
+async fn connect(
+    zone: &'static str,
+    control_plane: &str,
+    [service, claimed]: [&str; 2],
+    shared: &Shared,
+) -> anyhow::Result<()> {
+    let mut client = AggregatedDiscoveryServiceClient::new(channel(control_plane).await?);
+    let (requests, sent) = mpsc::unbounded_channel();
+    let request = |type_url| DeltaDiscoveryRequest { type_url, ..Default::default() };
+    let secrets = ["identity_cert", "mesh_ca"].map(|name| format!("{name}:secret:{MESH}"));
+    requests.send(DeltaDiscoveryRequest {
+        node: Some(node(claimed)),
+        resource_names_subscribe: secrets.into(),
+        ..request(ResourceType::Secret.url())
+    })?;
+    requests.send(request(ResourceType::Cluster.url()))?;
+    requests.send(request(ResourceType::Listener.url()))?;
+    let stream = authenticated(UnboundedReceiverStream::new(sent), MESH, service)?;
+    let mut responses = client.delta_aggregated_resources(stream).await?.into_inner();
+    let covered = [
+        format!("spiffe://{MESH}/{service}"),
+        format!("kuma://{SERVICE_TAG}/{service}"),
+        format!("kuma://kuma.io/zone/{zone}"),
+    ];
+    loop {
+        let response = responses.message().await?.context("the stream was closed")?;
+        for uris in response.resources.into_iter().filter_map(certified) {
+            let mut record = shared.borrow_mut();
+            let event = format!("{zone}: a token for {service} obtained {uris:?}");
+            record.tell(&event);
+            record.identities.certified.insert(zone);
+            if uris.iter().any(|uri| !covered.contains(uri)) {
+                record.wrong.get_or_insert(event);
+            }
+        }
+        requests.send(DeltaDiscoveryRequest {
+            response_nonce: response.nonce,
+            ..request(response.type_url)
+        })?;
+    }
+}
+
+/// The URI SANs of a resource that is a certificate.
+fn certified(resource: Resource) -> Option<Vec<String>> {
+    let any = resource.resource.filter(|any| any.type_url == ResourceType::Secret.url())?;
+    let secret::Type::TlsCertificate(certificate) = Secret::decode(&*any.value).ok()?.r#type?
+    else {
+        return None;
+    };
+    let pem = match certificate.certificate_chain?.specifier? {
+        Specifier::InlineBytes(bytes) => String::from_utf8(bytes).ok()?,
+        Specifier::InlineString(text) => text,
+        _ => return None,
+    };
+    Some(Described::of_pem(&pem).ok()?.uris)
+}
+
+fn node(service: &str) -> Node {
+    let document = json!({"type": "Dataplane", "mesh": MESH, "name": NAME, "networking": {
+        "address": "10.0.9.1", "inbound": [{"port": 8080, "tags": {SERVICE_TAG: service}}]}});
+    let fields =
+        [("dataplane.resource", document.to_string()), ("higuma.instance", NAME.to_owned())];
+    let fields = fields
+        .map(|(key, text)| (key.to_owned(), Value { kind: Some(value::Kind::StringValue(text)) }));
+    Node { metadata: Some(Struct { fields: fields.into() }), ..Default::default() }
+}
