@@ -5,6 +5,7 @@ mod binary;
 mod calls;
 mod exec;
 mod log;
+mod tuning;
 
 use std::fmt;
 use std::fs::Permissions;
@@ -114,6 +115,7 @@ impl Envoy {
         command
             .arg("--config-path")
             .arg(&config)
+            .args(["--config-yaml", &tuning::overlay(tuning::kernel_caps_rto()).to_string()])
             // No shared memory and no socket: Envoys of one host do not meet.
             .arg("--disable-hot-restart")
             .args(["--concurrency", &start.concurrency.to_string()])

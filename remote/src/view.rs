@@ -26,7 +26,8 @@ impl View {
     /// The view of a later snapshot and of newer answers of DNS, if either is new, and whom the change
     /// concerns; its cost follows the change.
     fn follow(&self, snapshot: Arc<Snapshot>, hosts: Arc<Hosts>) -> Option<(Self, Touched)> {
-        let is_later = self.snapshot.version() != snapshot.version();
+        let is_later = self.snapshot.version() != snapshot.version()
+            || self.snapshot.cluster_version() != snapshot.cluster_version();
         let is_resolved = Arc::ptr_eq(self.world.hosts(), &hosts);
         if !is_later && is_resolved {
             return None;

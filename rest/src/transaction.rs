@@ -235,7 +235,10 @@ impl Plan {
         let is_put = |asked: &&Asked| matches!(asked.change, Change::Put { .. });
         let put: Vec<Key> =
             work.asked.iter().filter(is_put).map(|asked| asked.key.clone()).collect();
-        let advised = spawn_blocking(move || advice(&before, &self.after, &put));
+        let advised = spawn_blocking(move || {
+            [advice(&before, &self.after, &put), higuma_xds::disruptions(&before, &self.after)]
+                .concat()
+        });
         advised.await.unwrap_or_default()
     }
 }

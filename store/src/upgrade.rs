@@ -15,7 +15,7 @@ pub struct Supported {
 impl Supported {
     /// By this program. It goes on from what the release before it left. `oldest` may rise by one with
     /// each release; once it is above [`ClusterVersion::FIRST`], new clusters must begin there too.
-    pub const OWN: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(8) };
+    pub const OWN: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(9) };
 
     /// As members tell it. Programs that know of no cluster version tell 0 or nothing.
     pub(crate) fn told(oldest: u32, newest: u32) -> Self {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, anyhow};
 use envoy_types::pb::envoy::config::core::v3::Node;
 use envoy_types::pb::envoy::config::listener::v3::Listener;
+use envoy_types::pb::envoy::config::listener::v3::filter::ConfigType;
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::http_connection_manager::RouteSpecifier;
 use envoy_types::pb::envoy::service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
@@ -128,7 +129,7 @@ fn take(all: &mut Resources, response: &DeltaDiscoveryResponse) {
     }
 }
 
-/// What a response makes Envoy ask for by name: the endpoints of clusters and the routes of
+/// What a response makes Envoy ask for by name: the endpoints of clusters and the routes and filters of
 /// listeners.
 fn wanted(response: &DeltaDiscoveryResponse) -> anyhow::Result<Vec<(String, String)>> {
     let mut wanted = Vec::new();
@@ -142,13 +143,17 @@ fn wanted(response: &DeltaDiscoveryResponse) -> anyhow::Result<Vec<(String, Stri
             let listener = Listener::decode(body.value.as_slice())?;
             let routes = format!("{PREFIX}route.v3.RouteConfiguration");
             wanted.extend(routes_of(&listener)?.into_iter().map(|name| (routes.clone(), name)));
+            for filter in listener.filter_chains.into_iter().flat_map(|chain| chain.filters) {
+                if matches!(filter.config_type, Some(ConfigType::ConfigDiscovery(_))) {
+                    wanted.push((format!("{PREFIX}core.v3.TypedExtensionConfig"), filter.name));
+                }
+            }
         }
     }
     Ok(wanted)
 }
 
 fn routes_of(listener: &Listener) -> anyhow::Result<Vec<String>> {
-    use envoy_types::pb::envoy::config::listener::v3::filter::ConfigType;
     let mut names = Vec::new();
     for filter in listener.filter_chains.iter().flat_map(|chain| &chain.filters) {
         let Some(ConfigType::TypedConfig(config)) = &filter.config_type else { continue };

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use envoy_types::pb::envoy::config::cluster::v3::Cluster;
+use envoy_types::pb::envoy::config::core::v3::TypedExtensionConfig;
 use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use envoy_types::pb::envoy::config::listener::v3::Listener;
 use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
@@ -13,6 +14,7 @@ use envoy_types::pb::google::protobuf::Any;
 use prost::{Message, Name};
 use sha2::{Digest, Sha256};
 
+use crate::envoy::chains::Variants;
 use crate::envoy::pack;
 
 /// Bytes of a content hash that make a version: collisions stay out of reach at 128 bits.
@@ -26,12 +28,14 @@ pub enum ResourceType {
     Endpoints,
     Listener,
     Route,
+    /// The configuration of a network filter (ECDS).
+    Filter,
 }
 
 impl ResourceType {
     /// In the order in which changes are sent: what is named before what names it.
-    pub const ALL: [Self; 5] =
-        [Self::Secret, Self::Cluster, Self::Endpoints, Self::Listener, Self::Route];
+    pub const ALL: [Self; 6] =
+        [Self::Secret, Self::Cluster, Self::Endpoints, Self::Listener, Self::Route, Self::Filter];
 
     pub fn url(self) -> String {
         match self {
@@ -40,6 +44,7 @@ impl ResourceType {
             Self::Endpoints => ClusterLoadAssignment::type_url(),
             Self::Listener => Listener::type_url(),
             Self::Route => RouteConfiguration::type_url(),
+            Self::Filter => TypedExtensionConfig::type_url(),
         }
     }
 
@@ -56,6 +61,7 @@ pub struct Encoded {
     any: Any,
     version: String,
     uses: Uses,
+    variants: Variants,
 }
 
 /// What a listener or a route names, and so needs to be there.
@@ -63,9 +69,19 @@ pub struct Encoded {
 pub(crate) struct Uses {
     pub(crate) clusters: Vec<Arc<str>>,
     pub(crate) routes: Vec<Arc<str>>,
+    pub(crate) filters: Vec<Arc<str>>,
     /// It leads to a service that nobody has. A client that has another listener of this name goes
     /// on with that.
     pub(crate) vacant: bool,
+    /// If `vacant`: the route or filter that such a client's listener may subscribe to.
+    pub(crate) standby: Vec<(ResourceType, Named)>,
+}
+
+/// A resource with its name.
+pub(crate) type Named = (Arc<str>, Arc<Encoded>);
+
+pub(crate) fn digest(bytes: &[u8]) -> String {
+    hex::encode(&Sha256::digest(bytes)[..VERSION_BYTES])
 }
 
 impl Uses {
@@ -83,15 +99,29 @@ impl Uses {
 impl Encoded {
     pub(crate) fn new<M: Message + Name>(message: M, uses: Uses) -> Arc<Self> {
         let any = pack(message);
-        let version = hex::encode(&Sha256::digest(&any.value)[..VERSION_BYTES]);
-        Arc::new(Self { any, version, uses })
+        let version = digest(&any.value);
+        Self::versioned(any, version, uses, Variants::default())
+    }
+
+    pub(crate) fn versioned(
+        any: Any,
+        version: String,
+        uses: Uses,
+        variants: Variants,
+    ) -> Arc<Self> {
+        Arc::new(Self { any, version, uses, variants })
+    }
+
+    pub(crate) fn variants(&self) -> &Variants {
+        &self.variants
     }
 
     pub fn any(&self) -> &Any {
         &self.any
     }
 
-    /// A hash of the content: equal on every control plane that generates the same bytes.
+    /// A hash of the content: equal on every control plane that generates the same bytes. For a
+    /// sidecar's listener it is followed by `;` and the listener's history at that proxy.
     pub fn version(&self) -> &str {
         &self.version
     }
@@ -127,6 +157,7 @@ pub struct Config {
     pub endpoints: Resources,
     pub listeners: Resources,
     pub routes: Resources,
+    pub filters: Resources,
 }
 
 impl Config {
@@ -137,6 +168,18 @@ impl Config {
             ResourceType::Endpoints => &self.endpoints,
             ResourceType::Listener => &self.listeners,
             ResourceType::Route => &self.routes,
+            ResourceType::Filter => &self.filters,
+        }
+    }
+
+    pub(crate) fn of_mut(&mut self, kind: ResourceType) -> &mut Resources {
+        match kind {
+            ResourceType::Secret => &mut self.secrets,
+            ResourceType::Cluster => &mut self.clusters,
+            ResourceType::Endpoints => &mut self.endpoints,
+            ResourceType::Listener => &mut self.listeners,
+            ResourceType::Route => &mut self.routes,
+            ResourceType::Filter => &mut self.filters,
         }
     }
 

@@ -35,7 +35,9 @@ impl Depends {
             matches!(kind, Kind::Dataplane | Kind::ZoneIngress) && problem.key != proxy.key
         };
         let mut depends = Self::default();
-        depends.endpoints.unsettled = problems.iter().any(of_others);
+        // The endpoints of the service that lost an SNI must not replace those of its holder.
+        let has_conflict = matches!(plan, ProxyPlan::Ingress(plan) if plan.has_conflict);
+        depends.endpoints.unsettled = has_conflict || problems.iter().any(of_others);
         let ProxyPlan::Sidecar(plan) = plan else { return depends };
         for subset in plan.outbounds.iter().flat_map(|plan| plan.shares.iter().map(|one| &one.to)) {
             depends.services.insert((subset.terms.mesh.clone(), subset.service.clone()));

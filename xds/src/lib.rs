@@ -10,6 +10,7 @@
 
 mod config;
 mod depends;
+mod disruption;
 mod envoy;
 mod names;
 mod plan;
@@ -19,6 +20,7 @@ mod world;
 
 pub use config::{Config, Encoded, ResourceType, Resources};
 pub use depends::{Depends, Endpoints};
+pub use disruption::disruptions;
 pub use envoy::{BootstrapRequest, bootstrap};
 pub use proxy::{Identity, Problem, Proxy, ProxyKind};
 pub use session::{MAX_NAMES, MAX_RESPONSE_BYTES, Nack, RequestError, Session};

@@ -7,7 +7,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::get::{display_name, list};
-use super::{Session, at_version, changes, shown, zone};
+use super::{Session, advice, at_version, changes, shown, zone};
 use crate::args::DeleteArgs;
 use crate::client::{CallError, Refused, Request};
 use crate::failure::Failure;
@@ -28,6 +28,10 @@ pub(crate) async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
         Kind::Zone => zone::takes_along(&session.client, key.name()).await?,
         _ => None,
     };
+    if key.kind().scope() == Scope::Mesh {
+        let named = json!({"type": key.kind().name(), "mesh": mesh, "name": key.name()});
+        advice::warn_before(&session, &[json!({"delete": named})]).await;
+    }
     let is_asked = !args.yes && (takes_others(key.kind()) || stdin().is_terminal());
     if args.dry_run || is_asked {
         let goes = match &owned {

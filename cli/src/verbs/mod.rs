@@ -1,6 +1,7 @@
 //! What an operator does: each verb is a few calls of the REST API.
 
 mod adopt;
+mod advice;
 mod apply;
 mod backup;
 mod batch;

@@ -48,6 +48,9 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
     if batches.len() > 1 && !args.batch {
         return Err(Failure::refused(too_large(operations.len(), batches.len())));
     }
+    for batch in &batches {
+        super::advice::warn_before(&session, batch).await;
+    }
     let agreed = || {
         let otherwise =
             "Look at the difference above or with --dry-run; then give the same command with --yes";
@@ -59,10 +62,7 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
             format => print(output::value(&result, format)?),
         };
     }
-    let reason = match &args.why.reason {
-        Some(reason) => reason.clone(),
-        None => format!("rollback to version {to}"),
-    };
+    let reason = args.why.reason.clone().unwrap_or_else(|| format!("rollback to version {to}"));
     // Without --yes somebody has read what it turns off, and agreed.
     let disable_mtls = (args.disable_mtls || !args.yes) && !losses.is_empty();
     let ready = |request: Request| {

@@ -41,13 +41,15 @@ pub(super) fn describe(line: &str) -> Option<String> {
         ));
     }
     let why = call.why()?;
+    let outcome =
+        if call.flags.contains("UF") { "did not reach the application" } else { "failed" };
     Some(match (call.is_ours, service(call.peer)) {
         (true, _) => format!("a call to {} failed: {why}", call.service()),
         (false, Some(peer)) => {
-            format!("a call by {peer} to {} did not reach the application: {why}", call.listener)
+            format!("a call by {peer} to {} {outcome}: {why}", call.listener)
         }
         (false, None) => {
-            format!("a call to {} did not reach the application: {why}", call.listener)
+            format!("a call to {} {outcome}: {why}", call.listener)
         }
     })
 }
@@ -65,6 +67,10 @@ impl<'a> Call<'a> {
 
     /// What was called, without the hash of the tags that were asked for.
     fn service(&self) -> &str {
+        // A request that cannot be parsed is never routed.
+        if self.cluster == "-" {
+            return self.listener;
+        }
         self.cluster.split('|').next().unwrap_or(self.cluster)
     }
 
@@ -81,6 +87,18 @@ impl<'a> Call<'a> {
         } else if has("UF") {
             let reason = if *transport == "-" { details } else { transport };
             format!("no connection to {host}: {}", reason.replace('_', " "))
+        } else if has("UC") {
+            format!("the connection to {host} was lost before the response was complete")
+        } else if has("UO") {
+            "a circuit breaker's limit on connections or requests was reached".to_owned()
+        } else if ["UT", "SI", "UMSDR", "DT"].into_iter().any(has) {
+            format!("a MeshTimeout limit was reached ({})", details.trim_end_matches('-'))
+        } else if has("DPE") || has("UPE") {
+            let message = if has("DPE") { "request" } else { "response" };
+            format!(
+                "the {message} is malformed or exceeds a limit ({})",
+                details.trim_end_matches('-')
+            )
         } else if has("URX") {
             format!("{host} could not deliver it, and neither could others")
         } else if *flags == "-" {
@@ -202,6 +220,18 @@ mod tests {
             assert_eq!(describe(&line).unwrap_or_default(), expected, "{line}");
         }
         assert_eq!(describe("[call][in] cut"), None);
+    }
+
+    #[test]
+    fn a_limit_that_is_reached_is_named() {
+        for (flags, details, expected) in [
+            ("UO", "overflow-", "a circuit breaker's limit"),
+            ("UT", "response_timeout-", "MeshTimeout limit was reached (response_timeout)"),
+            ("DPE", "http1.too_many_headers-", "exceeds a limit (http1.too_many_headers)"),
+        ] {
+            let line = format!("[call][out] {flags}\t503\t{details}\tapi\t-\t-\t-\t127.0.0.1:1");
+            assert!(describe(&line).unwrap().contains(expected), "{line}");
+        }
     }
 
     #[test]

@@ -115,6 +115,7 @@ fn labels(type_url: &str) -> Labels {
         Some(ResourceType::Endpoints) => "endpoints",
         Some(ResourceType::Listener) => "listener",
         Some(ResourceType::Route) => "route",
+        Some(ResourceType::Filter) => "filter",
         None => "unknown",
     };
     Labels { r#type }

@@ -194,7 +194,7 @@ impl Stream<'_> {
                 }
                 ResourceType::Listener => routes_of(&Listener::decode(&*value)?)?,
                 ResourceType::Route => clusters_of(RouteConfiguration::decode(&*value)?),
-                ResourceType::Endpoints | ResourceType::Secret => Vec::new(),
+                ResourceType::Endpoints | ResourceType::Secret | ResourceType::Filter => Vec::new(),
             };
             self.put(kind, resource.name, Has { version: resource.version, names });
         }

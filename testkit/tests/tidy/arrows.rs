@@ -18,7 +18,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("dns", &["model"]),
     ("serve", &["files"]),
     ("tokens", &["model"]),
-    ("rest", &["model", "store", "files", "serve", "tokens"]),
+    ("rest", &["model", "store", "xds", "files", "serve", "tokens"]),
     ("global", &["model", "store", "rest", "kds", "serve"]),
     ("remote", &["model", "store", "rest", "kds", "xds", "dns", "files", "serve", "tokens"]),
     ("dp", &["model", "dns", "files", "serve"]),

@@ -25,8 +25,9 @@ use crate::names;
 use crate::plan::InboundPlan;
 use crate::world::{Endpoint, Localities, Subset};
 
-/// To instances behind the zone's ingress.
-const CONNECT_SECONDS: i64 = 5;
+/// To instances behind the zone's ingress. Shorter than the caller's 5 s, so that the ingress tries another instance
+/// before the caller gives up.
+const CONNECT_SECONDS: i64 = 2;
 /// Connections between proxies are made anew after so many requests, or so long. An ingress picks
 /// an instance for each connection, not for each request: over one that stays, an instance that
 /// joins behind it would get nothing. A handshake of half a millisecond is little for each.
@@ -40,10 +41,6 @@ const FAILURES: u32 = 3;
 const JUDGED_MS: i32 = 500;
 const OUT_SECONDS: i64 = 5;
 const OUT_AT_MOST_SECONDS: i64 = 30;
-/// Retries in flight: as many as requests (Envoy's default). Its own default, 3, fails the fourth
-/// of the callers that meet an endpoint whose Envoy is not listening yet, or no longer. Each
-/// request is bounded by itself (`http::RETRIES`), and what is retried has reached nobody.
-const RETRIES_AT_ONCE: u32 = 1_024;
 /// Traffic goes to endpoints that are out only where none is left.
 const PANIC_PERCENT: f64 = 1.0;
 /// A bound that keeps the sum of weights, which Envoy wants in 32 bits, far from overflow.
@@ -99,8 +96,13 @@ fn subset_cluster(subset: &Subset, times: ClusterTimes) -> pb::Cluster {
     cluster
 }
 
+/// The cluster that an ingress selects by `sni`.
+pub(super) fn of_ingress(sni: &str, stat_name: &str) -> pb::Cluster {
+    pb::Cluster { alt_stat_name: names::stat(stat_name), ..eds_cluster(sni) }
+}
+
 /// A cluster whose endpoints come by EDS under its own name.
-pub(super) fn eds_cluster(name: &str) -> pb::Cluster {
+fn eds_cluster(name: &str) -> pb::Cluster {
     pb::Cluster {
         name: name.to_owned(),
         alt_stat_name: alt_stat_name(name),
@@ -113,14 +115,8 @@ pub(super) fn eds_cluster(name: &str) -> pb::Cluster {
             ..Default::default()
         }),
         outlier_detection: Some(outliers()),
-        upstream_connection_options: keepalive(),
-        circuit_breakers: Some(pb::CircuitBreakers {
-            thresholds: vec![pb::circuit_breakers::Thresholds {
-                max_retries: number(RETRIES_AT_ONCE),
-                ..Default::default()
-            }],
-            ..Default::default()
-        }),
+        upstream_connection_options: keepalive(protocol::proxy_keepalive()),
+        circuit_breakers: Some(no_circuit_breakers()),
         common_lb_config: Some(pb::cluster::CommonLbConfig {
             healthy_panic_threshold: Some(Percent { value: PANIC_PERCENT }),
             ..Default::default()
@@ -137,7 +133,8 @@ pub(super) fn of_application(plan: &InboundPlan) -> pb::Cluster {
     let name = names::application(host, port, protocol);
     pb::Cluster {
         alt_stat_name: format!("localhost_{port}"),
-        upstream_connection_options: keepalive(),
+        upstream_connection_options: keepalive(protocol::keepalive()),
+        circuit_breakers: Some(no_circuit_breakers()),
         connect_timeout: duration(times.connect),
         cluster_discovery_type: Some(pb::cluster::ClusterDiscoveryType::Type(
             pb::cluster::DiscoveryType::Static.into(),
@@ -204,8 +201,20 @@ fn http_options(connections: core::HttpProtocolOptions, config: ProtocolConfig) 
     [(name, pack(options))].into()
 }
 
-fn keepalive() -> Option<pb::UpstreamConnectionOptions> {
-    let tcp_keepalive = protocol::keepalive();
+/// By default Envoy allows 1,024 connections, requests and pending requests per cluster, and 3 retries.
+fn no_circuit_breakers() -> pb::CircuitBreakers {
+    let unlimited = number(protocol::UNLIMITED);
+    let thresholds = pb::circuit_breakers::Thresholds {
+        max_connections: unlimited,
+        max_pending_requests: unlimited,
+        max_requests: unlimited,
+        max_retries: unlimited,
+        ..Default::default()
+    };
+    pb::CircuitBreakers { thresholds: vec![thresholds], ..Default::default() }
+}
+
+fn keepalive(tcp_keepalive: Option<core::TcpKeepalive>) -> Option<pb::UpstreamConnectionOptions> {
     Some(pb::UpstreamConnectionOptions { tcp_keepalive, ..Default::default() })
 }
 

@@ -14,14 +14,15 @@ use envoy_types::pb::envoy::extensions::access_loggers::stream::v3::stderr_acces
 
 use super::message::pack;
 
-/// Nobody to connect to, not connected, tries used up: Envoy's response flags.
-const UNDELIVERED: [&str; 3] = ["UH", "UF", "URX"];
+/// Envoy's response flags for a call that it failed: no endpoint, no connection, retries exhausted, connection lost,
+/// circuit breaker, four timeouts, and a request or response that is malformed or over a limit.
+const FAILED: [&str; 11] = ["UH", "UF", "URX", "UC", "UO", "UT", "SI", "UMSDR", "DT", "DPE", "UPE"];
 /// What Envoy answers in place of the application where a permission is missing.
 const FORBIDDEN: u32 = 403;
 
 /// Requests of the application.
 pub(super) fn of_requests_out() -> pb::AccessLog {
-    log("out", flags(&UNDELIVERED))
+    log("out", flags(&FAILED))
 }
 
 /// Requests to the application. Its own answers of 403 come with them; their details tell them apart.
@@ -35,13 +36,13 @@ pub(super) fn of_requests_in() -> pb::AccessLog {
             }),
         }),
     }));
-    let either = pb::OrFilter { filters: vec![flags(&UNDELIVERED), forbidden] };
+    let either = pb::OrFilter { filters: vec![flags(&FAILED), forbidden] };
     log("in", filter(FilterSpecifier::OrFilter(either)))
 }
 
 /// Connections of the application.
 pub(super) fn of_connections_out() -> pb::AccessLog {
-    log("out", flags(&UNDELIVERED))
+    log("out", flags(&FAILED))
 }
 
 /// Connections to the application. One that lacks a permission has no flag, only a reason.

@@ -5,43 +5,28 @@ use envoy_types::pb::envoy::config::core::v3::TypedExtensionConfig;
 use envoy_types::pb::envoy::config::core::v3::header_value_option::HeaderAppendAction;
 use envoy_types::pb::envoy::config::listener::v3::{Filter, filter};
 use envoy_types::pb::envoy::config::route::v3 as pb;
-use envoy_types::pb::envoy::config::route::v3::header_matcher::HeaderMatchSpecifier;
-use envoy_types::pb::envoy::config::route::v3::retry_policy as retry;
 use envoy_types::pb::envoy::config::route::v3::weighted_cluster::ClusterWeight;
 use envoy_types::pb::envoy::extensions::filters::http::lua::v3::Lua;
 use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::{Rbac, RbacPerRoute};
 use envoy_types::pb::envoy::extensions::filters::http::router::v3::Router;
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3 as hcm;
 use envoy_types::pb::envoy::extensions::http::original_ip_detection::custom_header::v3::CustomHeaderConfig;
-use envoy_types::pb::envoy::extensions::retry::host::previous_hosts::v3::PreviousHostsPredicate;
-use envoy_types::pb::envoy::extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig;
 use envoy_types::pb::google::protobuf::Any;
 use higuma_policy::{Limit, TrafficPlan};
 use std::sync::Arc;
 
-use super::message::{ads, limit, milliseconds, number, other_than, pack, seconds};
+use super::message::{ads, limit, number, other_than, pack, seconds};
 use super::rbac::Guard;
+use super::retries::{self, UNDELIVERED_HEADER};
 use super::shared::Outbound;
 use super::{failures, protocol, rbac};
 use crate::names;
 use crate::plan::{InboundPlan, MetricsPlan, ProbePlan, ProbesPlan};
 
 const NO_LIMIT: i64 = 0;
-/// Tries after the first, as in Kuma; what is retried never reached an application.
-const RETRIES: u32 = 5;
-const RETRY_ON: &str = "connect-failure,refused-stream,reset-before-request,retriable-headers";
-/// Set by an inbound on answers of its own to requests that its application never saw, so that the
-/// caller's Envoy may try another instance. Applications can't set it, and callers don't see it.
-const UNDELIVERED_HEADER: &str = "x-higuma-undelivered";
-/// All tries together take a second or so, longer than in Kuma (25 and 250 ms): while one endpoint
-/// is left out and the only other one is not listening yet, the next tries must come after Envoy
-/// has left that one out as well, and so takes any (seen under load after 0.3 s).
-const RETRY_BASE_MS: i32 = 50;
-const RETRY_MAX_MS: i32 = 1_000;
-/// Tries to pick a host that this request has not failed on.
-const OTHER_HOST_TRIES: i64 = 5;
-/// Failures in one priority before the next is tried.
-const PRIORITY_TRIES: i32 = 2;
+/// After this an mTLS connection accepts no new requests, while its open streams continue. Certificates are verified
+/// only in the handshake, so this bounds how long a revoked one can be used. Proxies reconnect sooner anyway.
+const MTLS_CONNECTION_SECONDS: i64 = 30;
 
 /// Tells the proxy's process which metrics are asked for; see `dp`.
 const ASKS_HEADER: &str = "x-higuma-metrics";
@@ -60,11 +45,13 @@ pub(super) type Weighted = (Arc<str>, u32);
 /// allow, so that permissions change with the route, on open connections too.
 pub(super) fn inbound(route: &str, plan: &InboundPlan, proven: bool) -> Filter {
     let stat_prefix = format!("localhost_{}", plan.application.1);
-    let mut manager = manager(route, &stat_prefix, &plan.service, &plan.traffic);
+    let mut manager = manager(route, &stat_prefix, &plan.service);
     manager.local_reply_config = Some(undelivered());
     manager.access_log = vec![failures::of_requests_in()];
     manager.http_filters.insert(0, ends_after_undelivered());
     if proven {
+        manager.common_http_protocol_options.get_or_insert_default().max_connection_duration =
+            seconds(MTLS_CONNECTION_SECONDS);
         let deny = Rbac { rules: Some(rbac::deny_all()), ..Default::default() };
         manager.http_filters.insert(0, http_filter(RBAC_FILTER, pack(deny)));
         let forward = hcm::http_connection_manager::ForwardClientCertDetails::SanitizeSet;
@@ -80,7 +67,7 @@ pub(super) fn inbound(route: &str, plan: &InboundPlan, proven: bool) -> Filter {
 
 /// Sends requests out.
 pub(super) fn outbound(plan: &Outbound) -> Filter {
-    let mut manager = manager(&plan.route_name(), &plan.service, &plan.service, &plan.traffic);
+    let mut manager = manager(&plan.route_name(), &plan.service, &plan.service);
     manager.access_log = vec![failures::of_requests_out()];
     filter_of(manager)
 }
@@ -94,15 +81,16 @@ pub(super) fn inbound_route(
 ) -> pb::RouteConfiguration {
     let action = pb::RouteAction {
         cluster_specifier: Some(pb::route_action::ClusterSpecifier::Cluster(cluster.to_owned())),
+        retry_policy: Some(retries::inbound()),
         ..timed(&plan.traffic)
     };
-    let mut route = route_to(action);
+    let mut configuration = configuration(name, &plan.service, route_to(action));
     if let Some(Guard { rules, shadow }) = guard {
         let allowed = Rbac { rules: Some(rules), shadow_rules: shadow, ..Default::default() };
         let allowed = RbacPerRoute { rbac: Some(allowed) };
-        route.typed_per_filter_config = [(RBAC_FILTER.to_owned(), pack(allowed))].into();
+        configuration.virtual_hosts[0].typed_per_filter_config =
+            [(RBAC_FILTER.to_owned(), pack(allowed))].into();
     }
-    let mut configuration = configuration(name, &plan.service, route);
     // Kuma's proxies tell their tags in it, for policies of the inbound only.
     configuration.request_headers_to_remove = vec!["x-kuma-tags".to_owned()];
     configuration.response_headers_to_remove = vec![UNDELIVERED_HEADER.to_owned()];
@@ -119,7 +107,7 @@ pub(super) fn metrics_route(
     let mut configuration = inbound_route(name, &plan.inbound, cluster, guard);
     let routes = configuration.virtual_hosts.iter_mut().flat_map(|host| &mut host.routes);
     for route in routes {
-        route.r#match = Some(exactly(&plan.path));
+        route.r#match.get_or_insert_default().path_specifier = exactly(&plan.path).path_specifier;
         route.request_headers_to_add = vec![header(ASKS_HEADER, &plan.asks)];
         if let Some(pb::route::Action::Route(action)) = &mut route.action {
             action.prefix_rewrite = "/metrics".to_owned();
@@ -162,7 +150,7 @@ pub(super) fn probes_route(
 
 /// Takes probes in.
 pub(super) fn probes(route: &str) -> Filter {
-    filter_of(manager(route, PROBES, PROBES, &TrafficPlan::inbound(true)))
+    filter_of(manager(route, PROBES, PROBES))
 }
 
 fn exactly(path: &str) -> pb::RouteMatch {
@@ -197,7 +185,7 @@ pub(super) fn outbound_route(plan: &Outbound) -> pb::RouteConfiguration {
         }),
     };
     let action = pb::RouteAction {
-        retry_policy: Some(retries()),
+        retry_policy: Some(retries::outbound()),
         cluster_specifier: Some(specifier),
         ..timed(&plan.traffic)
     };
@@ -235,7 +223,7 @@ fn configuration(name: &str, service: &str, route: pb::Route) -> pb::RouteConfig
     let host = pb::VirtualHost {
         name: service.to_owned(),
         domains: vec!["*".to_owned()],
-        routes: vec![route],
+        routes: vec![retries::for_safe_methods(&route), route],
         ..Default::default()
     };
     pb::RouteConfiguration {
@@ -272,45 +260,8 @@ fn ends_after_undelivered() -> hcm::HttpFilter {
     http_filter("envoy.filters.http.lua", pack(lua))
 }
 
-/// Another host, then another priority, for requests that never reached an application.
-fn retries() -> pb::RetryPolicy {
-    let other_host = retry::RetryHostPredicate {
-        name: "envoy.retry_host_predicates.previous_hosts".to_owned(),
-        config_type: Some(retry::retry_host_predicate::ConfigType::TypedConfig(pack(
-            PreviousHostsPredicate {},
-        ))),
-    };
-    let other_priority = retry::RetryPriority {
-        name: "envoy.retry_priorities.previous_priorities".to_owned(),
-        config_type: Some(retry::retry_priority::ConfigType::TypedConfig(pack(
-            PreviousPrioritiesConfig { update_frequency: PRIORITY_TRIES },
-        ))),
-    };
-    pb::RetryPolicy {
-        retry_on: RETRY_ON.to_owned(),
-        num_retries: number(RETRIES),
-        retry_back_off: Some(retry::RetryBackOff {
-            base_interval: milliseconds(RETRY_BASE_MS),
-            max_interval: milliseconds(RETRY_MAX_MS),
-        }),
-        retry_host_predicate: vec![other_host],
-        host_selection_retry_max_attempts: OTHER_HOST_TRIES,
-        retry_priority: Some(other_priority),
-        retriable_headers: vec![pb::HeaderMatcher {
-            name: UNDELIVERED_HEADER.to_owned(),
-            header_match_specifier: Some(HeaderMatchSpecifier::PresentMatch(true)),
-            ..Default::default()
-        }],
-        ..Default::default()
-    }
-}
-
-fn manager(
-    route: &str,
-    stat_prefix: &str,
-    service: &str,
-    plan: &TrafficPlan,
-) -> hcm::HttpConnectionManager {
+/// The timeouts that a policy sets here are added by `chains`.
+fn manager(route: &str, stat_prefix: &str, service: &str) -> hcm::HttpConnectionManager {
     use hcm::http_connection_manager::{
         CodecType, RouteSpecifier, ServerHeaderTransformation, UpgradeConfig,
     };
@@ -322,10 +273,9 @@ fn manager(
         stat_prefix: names::stat(stat_prefix),
         http_filters: vec![http_filter("envoy.filters.http.router", pack(router))],
         http_protocol_options: Some(protocol::http1(service)),
-        http2_protocol_options: Some(protocol::http2()),
+        http2_protocol_options: Some(protocol::http2_server()),
         max_request_headers_kb: number(protocol::MAX_HEADERS_KIB),
-        common_http_protocol_options: Some(protocol::common(limit(*plan.timeouts.idle))),
-        request_headers_timeout: other_than(*plan.timeouts.request_headers, Limit::Never),
+        common_http_protocol_options: Some(protocol::common()),
         stream_idle_timeout: seconds(NO_LIMIT),
         upgrade_configs: protocol::UPGRADES.map(upgrade).into(),
         server_header_transformation: ServerHeaderTransformation::PassThrough.into(),

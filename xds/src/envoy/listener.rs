@@ -1,21 +1,28 @@
 //! Listeners and the filters of plain connections.
 
 use envoy_types::pb::envoy::config::accesslog::v3::AccessLog;
-use envoy_types::pb::envoy::config::core::v3::TrafficDirection;
+use envoy_types::pb::envoy::config::core::v3::{
+    ConfigSource, ExtensionConfigSource, TrafficDirection, TypedExtensionConfig,
+};
 use envoy_types::pb::envoy::config::listener::v3 as pb;
 use envoy_types::pb::envoy::extensions::filters::listener::tls_inspector::v3::TlsInspector;
 use envoy_types::pb::envoy::extensions::filters::network::direct_response::v3::Config as DirectResponse;
 use envoy_types::pb::envoy::extensions::filters::network::rbac::v3::Rbac;
+use envoy_types::pb::envoy::extensions::filters::network::sni_cluster::v3::SniCluster;
 use envoy_types::pb::envoy::extensions::filters::network::tcp_proxy::v3 as tcp;
 use envoy_types::pb::google::protobuf::Any;
 use higuma_policy::Limit;
 
 use super::http::Weighted;
-use super::message::{address, limit, number, pack, seconds};
+use super::message::{address, ads, limit, number, pack, seconds};
 use super::rbac::Guard;
-use super::{protocol, tls};
+use super::{matcher, protocol};
+use crate::config::{Encoded, Named, Uses};
 use crate::names;
 use crate::plan::Address;
+
+pub(super) const TCP_PROXY: &str = "envoy.filters.network.tcp_proxy";
+pub(super) const RBAC: &str = "envoy.filters.network.rbac";
 
 /// Endpoints tried for one connection, as in Kuma.
 const CONNECT_ATTEMPTS: u32 = 5;
@@ -48,24 +55,14 @@ pub(super) fn plain(
     }
 }
 
-/// A listener that tells proxies of the mesh, which come by mTLS, from all others. An application's own TLS is of
-/// the others. Who waits for the server to speak first says nothing that tells, and gets there after a second.
-pub(super) fn permissive(
-    here: Address,
-    proxies: pb::FilterChain,
-    others: pb::FilterChain,
-) -> pb::Listener {
-    let of_proxies = pb::FilterChainMatch {
-        transport_protocol: "tls".to_owned(),
-        application_protocols: vec![tls::CLIENT_ALPN.to_owned()],
-        ..Default::default()
-    };
-    let proxies = pb::FilterChain { filter_chain_match: Some(of_proxies), ..proxies };
+/// An inbound that accepts mTLS. It inspects the handshake in STRICT mode too, because changing a listener filter
+/// closes all connections. A plaintext client that waits for the server to speak first is connected after a second.
+pub(super) fn with_mtls(here: Address, filter_chains: Vec<pb::FilterChain>) -> pb::Listener {
     pb::Listener {
         listener_filters: vec![tls_inspector()],
         listener_filters_timeout: seconds(SILENT_SECONDS),
         continue_on_listener_filters_timeout: true,
-        filter_chains: vec![proxies, others],
+        filter_chains,
         ..plain(TrafficDirection::Inbound, here, pb::FilterChain::default())
     }
 }
@@ -85,27 +82,40 @@ pub(super) fn closed(direction: TrafficDirection, here: Address) -> pb::Listener
     plain(direction, here, closing())
 }
 
-/// A listener that looks at the SNI of each connection to find its chain.
-pub(super) fn by_sni(here: Address, chains: Vec<pb::FilterChain>) -> pb::Listener {
-    let mut listener = plain(TrafficDirection::Inbound, here, pb::FilterChain::default());
-    listener.listener_filters = vec![tls_inspector()];
-    // Envoy refuses a listener without chains; this one is there, and closes what connects.
-    listener.filter_chains = if chains.is_empty() { vec![closing()] } else { chains };
-    listener
+/// Forwards TLS to the cluster that is named after its SNI. The listener is the same whichever services exist.
+pub(super) fn by_sni(here: Address) -> pb::Listener {
+    let name = "ingress".to_owned();
+    let proxy = connection(&name, &[("unknown-sni".into(), 1)], None, Limit::Never);
+    let filters = vec![
+        filter("envoy.filters.network.sni_cluster", pack(SniCluster {})),
+        filter(TCP_PROXY, proxy),
+    ];
+    let chain = pb::FilterChain { name: name.clone(), filters, ..Default::default() };
+    pb::Listener {
+        listener_filters: vec![tls_inspector()],
+        filter_chain_matcher: Some(matcher::ingress(name)),
+        ..plain(TrafficDirection::Inbound, here, chain)
+    }
 }
 
-/// TLS that asks for `sni` goes to `cluster` as it is.
-pub(super) fn pass_through(sni: &str, cluster: &str) -> pb::FilterChain {
-    pb::FilterChain {
-        filter_chain_match: Some(pb::FilterChainMatch {
-            server_names: vec![sni.to_owned()],
-            transport_protocol: "tls".to_owned(),
-            ..Default::default()
-        }),
-        filters: vec![connection(cluster, &[(cluster.into(), 1)], None, Limit::Never)],
-        name: sni.to_owned(),
+/// A filter whose configuration arrives by ECDS. Open connections keep the one that they started with.
+pub(super) fn discovered(name: &str, config: &Any) -> pb::Filter {
+    let source = ExtensionConfigSource {
+        // The listener is not ready without it, however long that takes.
+        config_source: Some(ConfigSource { initial_fetch_timeout: seconds(0), ..ads() }),
+        type_urls: vec![config.type_url.clone()],
         ..Default::default()
+    };
+    pb::Filter {
+        name: name.to_owned(),
+        config_type: Some(pb::filter::ConfigType::ConfigDiscovery(source)),
     }
+}
+
+/// The ECDS resource for a [`discovered`] filter.
+pub(super) fn filter_resource(name: &str, config: Any, uses: Uses) -> Named {
+    let resource = TypedExtensionConfig { name: name.to_owned(), typed_config: Some(config) };
+    (name.into(), Encoded::new(resource, uses))
 }
 
 /// Connections go to the clusters by weight; there is at least one, and weights are above 0. Without a limit
@@ -115,7 +125,7 @@ pub(super) fn connection(
     clusters: &[Weighted],
     failures: Option<AccessLog>,
     idle: Limit,
-) -> pb::Filter {
+) -> Any {
     use tcp::tcp_proxy::ClusterSpecifier;
     use tcp::tcp_proxy::weighted_cluster::ClusterWeight;
     let weight = |(name, weight): &Weighted| ClusterWeight {
@@ -129,26 +139,20 @@ pub(super) fn connection(
             clusters: several.iter().map(weight).collect(),
         }),
     };
-    filter(
-        "envoy.filters.network.tcp_proxy",
-        pack(tcp::TcpProxy {
-            stat_prefix: names::stat(stat_prefix),
-            idle_timeout: limit(idle),
-            access_log: failures.into_iter().collect(),
-            max_connect_attempts: number(CONNECT_ATTEMPTS),
-            cluster_specifier: Some(specifier),
-            ..Default::default()
-        }),
-    )
+    pack(tcp::TcpProxy {
+        stat_prefix: names::stat(stat_prefix),
+        idle_timeout: limit(idle),
+        access_log: failures.into_iter().collect(),
+        max_connect_attempts: number(CONNECT_ATTEMPTS),
+        cluster_specifier: Some(specifier),
+        ..Default::default()
+    })
 }
 
 /// Lets in only the connections that the rules allow.
-pub(super) fn rbac(listener: &str, Guard { rules, shadow }: Guard) -> pb::Filter {
+pub(super) fn rbac(listener: &str, Guard { rules, shadow }: Guard) -> Any {
     let stat_prefix = format!("{}.", names::stat(listener));
-    filter(
-        "envoy.filters.network.rbac",
-        pack(Rbac { rules: Some(rules), shadow_rules: shadow, stat_prefix, ..Default::default() }),
-    )
+    pack(Rbac { rules: Some(rules), shadow_rules: shadow, stat_prefix, ..Default::default() })
 }
 
 fn closing() -> pb::FilterChain {
@@ -156,7 +160,7 @@ fn closing() -> pb::FilterChain {
     pb::FilterChain { filters: vec![close], ..Default::default() }
 }
 
-fn filter(name: &str, config: Any) -> pb::Filter {
+pub(super) fn filter(name: &str, config: Any) -> pb::Filter {
     pb::Filter {
         name: name.to_owned(),
         config_type: Some(pb::filter::ConfigType::TypedConfig(config)),

@@ -2,18 +2,22 @@
 //!
 //! What is equal for many proxies is encoded once.
 //!
-//! What is to bind requests on open connections stands in routes and endpoints; what stands in listeners drains
-//! connections when it changes.
+//! Changing a filter chain closes its connections, so whatever a policy sets travels by RDS, CDS, EDS, SDS or ECDS.
+//! `chains` handles the exceptions.
 
 mod bootstrap;
+pub(crate) mod chains;
 mod cluster;
 mod failures;
 mod http;
 mod ingress;
 mod listener;
+mod matcher;
 mod message;
+mod permitted;
 mod protocol;
 mod rbac;
+mod retries;
 mod shared;
 mod sidecar;
 mod tls;
@@ -23,6 +27,7 @@ pub use bootstrap::{BootstrapRequest, bootstrap};
 pub(crate) use ingress::DoorMessages;
 pub(crate) use message::pack;
 pub(crate) use shared::Shared;
+pub(crate) use sidecar::services_by_listener;
 
 use std::sync::Arc;
 
@@ -46,6 +51,7 @@ pub(crate) fn config(plan: &ProxyPlan, identity: &Identity, shared: &Shared) -> 
         endpoints: packed(config.endpoints),
         listeners: packed(config.listeners),
         routes: packed(config.routes),
+        filters: packed(config.filters),
     }
 }
 
@@ -56,5 +62,5 @@ pub(crate) fn endpoints(subset: &Subset) -> (Arc<str>, Arc<Encoded>) {
 
 /// The endpoints behind a door, by the name of its cluster.
 pub(crate) fn endpoints_of_door(door: &Door) -> (Arc<str>, Arc<Encoded>) {
-    (door.name.clone(), ingress::messages(door).endpoints.clone())
+    (door.sni.clone(), ingress::messages(door).endpoints.clone())
 }

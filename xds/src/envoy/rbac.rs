@@ -10,6 +10,9 @@ use higuma_policy::{Access, Client, Clients, Value};
 use super::message::{exact, prefix, regex};
 use crate::names;
 
+/// Matches any value of a tag.
+pub(super) const ANY_VALUE: &str = "[^/]+";
+
 /// Rules that allow nobody.
 pub(super) fn deny_all() -> pb::Rbac {
     pb::Rbac { action: pb::rbac::Action::Allow.into(), ..Default::default() }
@@ -127,5 +130,5 @@ fn any_value(key: &str) -> StringMatcher {
         format!("{escape}{c}")
     };
     let key: String = key.chars().map(literal).collect();
-    regex(format!("kuma://{key}/[^/]+"))
+    regex(format!("kuma://{key}/{ANY_VALUE}"))
 }

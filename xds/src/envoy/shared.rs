@@ -22,6 +22,7 @@ pub(super) enum Part {
     Cluster(Box<SubsetCluster>),
     Listener(Address, KnownOutbound),
     Route(KnownOutbound),
+    Filter(KnownOutbound),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -41,6 +42,7 @@ pub(super) struct Outbound {
     pub(super) protocol: Option<Protocol>,
     pub(super) traffic: TrafficPlan,
     pub(super) clusters: Arc<[Weighted]>,
+    pub(super) ecds: bool,
 }
 
 /// An outbound that `Shared` gave out: two that are equal are one in memory, so that the address tells them apart.
@@ -153,6 +155,7 @@ mod tests {
                 protocol: None,
                 traffic: TrafficPlan::outbound(true),
                 clusters: Arc::new([]),
+                ecds: true,
             });
             let make = || (name, Encoded::new(Cluster::default(), Uses::default()));
             shared.get(Part::Route(route), make).1

@@ -20,12 +20,14 @@ pub(super) fn plan(
         Problem::new(&proxy.key, message)
     })?;
     let here = own_address(world, ingress)?;
-    Ok(IngressPlan { here, doors: open_doors(world, problems) })
+    let (doors, has_conflict) = open_doors(world, problems);
+    Ok(IngressPlan { here, doors, has_conflict })
 }
 
 /// All doors of the zone by SNI. Of services whose names differ only in case, the one that holds the
-/// host name has it, so that one that joins takes nothing from one that is there.
-fn open_doors(world: &World, problems: &mut Vec<Problem>) -> Vec<Arc<Door>> {
+/// host name has it, so that one that joins takes nothing from one that is there. Also returns whether that happened.
+fn open_doors(world: &World, problems: &mut Vec<Problem>) -> (Vec<Arc<Door>>, bool) {
+    let mut has_conflict = false;
     let mut open = BTreeMap::<&str, &Arc<Door>>::new();
     for (mesh, mesh_index) in world.meshes() {
         let mut services: Vec<_> = mesh_index.services().collect();
@@ -47,12 +49,13 @@ fn open_doors(world: &World, problems: &mut Vec<Problem>) -> Vec<Arc<Door>> {
                     door.name, other.name
                 );
                 problems.push(Problem::new(&Key::mesh_resource(mesh), message));
+                has_conflict = true;
                 continue;
             }
             open.insert(&door.sni, door);
         }
     }
-    open.into_values().cloned().collect()
+    (open.into_values().cloned().collect(), has_conflict)
 }
 
 fn own_address(world: &World, ingress: &Ingress) -> Result<Address, Problem> {

@@ -41,6 +41,8 @@ pub(crate) struct SidecarPlan {
     pub(crate) mesh: Arc<str>,
     /// Proxies prove to each other who they are.
     pub(crate) mtls: bool,
+    /// Every replica of the zone serves ECDS. Otherwise TCP filters are part of their listeners.
+    pub(crate) ecds: bool,
     pub(crate) inbounds: Vec<InboundPlan>,
     pub(crate) outbounds: Vec<OutboundPlan>,
     pub(crate) metrics: Option<Box<MetricsPlan>>,
@@ -118,6 +120,8 @@ pub(crate) struct IngressPlan {
     pub(crate) here: Address,
     /// By SNI, of which each has one.
     pub(crate) doors: Vec<Arc<Door>>,
+    /// Two services claim the same SNI.
+    pub(crate) has_conflict: bool,
 }
 
 impl SidecarPlan {
@@ -190,7 +194,15 @@ fn sidecar(
     let metrics = sidecar.metrics(proxy.metrics, ruled.inbounds.len());
     let probes = sidecar.probes(&inbounds);
     let mtls = mesh.mtls.takes_tls || mesh.mtls.sends_tls;
-    Ok(SidecarPlan { mesh: mesh_name.into(), mtls, inbounds, outbounds, metrics, probes })
+    Ok(SidecarPlan {
+        mesh: mesh_name.into(),
+        mtls,
+        ecds: world.serves_ecds(),
+        inbounds,
+        outbounds,
+        metrics,
+        probes,
+    })
 }
 
 /// Why an inbound or outbound has no listener.

@@ -1,5 +1,6 @@
 //! Traffic from the application to services.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -31,14 +32,18 @@ impl Sidecar<'_> {
     /// `http://<service>.mesh/`. An outbound of the document that has the place already keeps it.
     pub(super) fn named_outbounds(&mut self) -> Vec<OutboundPlan> {
         let mut planned = Vec::new();
-        for service in self.mesh.services() {
-            for (name, held) in self.world.addresses(self.key.mesh(), &service.name) {
+        // A service without endpoints holds its name for a while, and may still have open connections.
+        let holders = self.world.vips().filter_map(|(_, vip)| vip.services.get(self.key.mesh()));
+        let present = self.mesh.services().map(|service| &*service.name);
+        let services: BTreeSet<&str> = present.chain(holders.map(String::as_str)).collect();
+        for service in services {
+            for (name, held) in self.world.addresses(self.key.mesh(), service) {
                 let address = match held {
                     Held::At(address) => address,
+                    Held::By(_) if self.mesh.service(service).is_none() => continue,
                     Held::By(holder) => {
                         self.problem(format!(
-                            "{name} leads to service {holder:?}, not to {:?}: rename one of them",
-                            service.name
+                            "{name} leads to service {holder:?}, not to {service:?}: rename one of them"
                         ));
                         continue;
                     }
@@ -49,7 +54,7 @@ impl Sidecar<'_> {
                 let outbound = Outbound {
                     port: NAMED_PORT,
                     address: address.to_string(),
-                    tags: [(SERVICE_TAG.to_owned(), service.name.to_string())].into(),
+                    tags: [(SERVICE_TAG.to_owned(), service.to_owned())].into(),
                 };
                 match self.outbound(&outbound) {
                     Ok(plan) => planned.push(plan),

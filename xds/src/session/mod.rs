@@ -1,7 +1,7 @@
 //! The incremental (delta) variant of the aggregated discovery service, without IO: what one stream
 //! has asked for, what it has acknowledged, and what to send it next (Envoy, `xds_protocol`, "Incremental xDS").
 //!
-//! - **Order.** A listener or route is sent only once the client has every cluster that it names, endpoints included;
+//! - **Order.** A listener, route or filter is sent only once the client has every cluster that it names, endpoints included;
 //!   a cluster is removed only once nothing that the client has names it. So a change drops no request.
 //! - **Refusals.** Of a response that is refused, the guilty resource is found by halving, and not sent again until
 //!   its bytes change. What the client had stays in force, with the clusters that it names.
@@ -9,6 +9,7 @@
 //!
 //! Not here: the stream, authentication, and time.
 
+mod continuity;
 mod had;
 mod order;
 mod subscription;
@@ -21,9 +22,9 @@ use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse, Resource,
 };
 
-use crate::config::{Config, Encoded, ResourceType, Resources};
+use crate::config::{Config, Encoded, Named, ResourceType, Resources};
 use crate::world::Versions;
-use subscription::{Answer, Flight, Named, Subscription};
+use subscription::{Answer, Flight, Subscription};
 
 pub use subscription::MAX_NAMES;
 use subscription::MAX_NAMES_BYTES;
@@ -36,7 +37,7 @@ pub const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     #[error(
-        "resources of type {0:?} are not served; a proxy of this mesh asks for clusters, endpoints, listeners, routes and secrets"
+        "resources of type {0:?} are not served; a proxy of this mesh asks for clusters, endpoints, listeners, routes, filters and secrets"
     )]
     UnknownType(String),
     #[error(
@@ -70,6 +71,8 @@ pub struct Session {
 struct Target {
     config: Config,
     versions: Versions,
+    /// The desired listeners whose service has no endpoints.
+    vacant: Vec<Arc<Encoded>>,
 }
 
 impl Session {
@@ -87,10 +90,19 @@ impl Session {
         };
         let answer = self.of_mut(kind).answered(request);
         self.learn(kind, &answer);
-        let target = self.target.take();
+        let is_first = !self.of(kind).is_asked();
+        let mut target = self.target.take();
         let nothing = Resources::new();
         let resources = target.as_ref().map_or(&nothing, |target| target.config.of(kind));
         let taken = self.of_mut(kind).subscribe(kind, request, resources);
+        if let Some(target) = &mut target {
+            if is_first && kind == ResourceType::Listener {
+                self.continue_listeners(&mut target.config.listeners, &nothing);
+            }
+            if !request.resource_names_subscribe.is_empty() {
+                self.add_standby(target);
+            }
+        }
         self.target = target;
         if !taken {
             return Err(RequestError::TooManyNames(kind.url()));
@@ -100,15 +112,18 @@ impl Session {
 
     /// Sets what the client is to run, and gives what is to be sent next.
     pub fn on_config(&mut self, config: Config, versions: Versions) -> Vec<DeltaDiscoveryResponse> {
-        let config = self.without_vacancies(config);
         let before = self.target.take().map(|target| target.config).unwrap_or_default();
+        let vacant = config.listeners.values().filter(|one| one.uses().vacant).cloned().collect();
+        let mut target = Target { config, versions, vacant };
+        self.continue_listeners(&mut target.config.listeners, &before.listeners);
+        self.add_standby(&mut target);
         for kind in ResourceType::ALL {
-            let (old, new) = (before.of(kind), config.of(kind));
+            let (old, new) = (before.of(kind), target.config.of(kind));
             let subscription = self.of_mut(kind);
             subscription.forgive(new);
             subscription.differs(differences(old, new));
         }
-        self.target = Some(Target { config, versions });
+        self.target = Some(target);
         self.next()
     }
 
@@ -156,28 +171,6 @@ impl Session {
             })
         };
         ResourceType::ALL.into_iter().flat_map(refused).collect()
-    }
-
-    /// The configuration with what the client has in place of listeners whose service is gone: a
-    /// listener that is replaced cuts its connections, and its service may be back in a moment.
-    fn without_vacancies(&self, mut config: Config) -> Config {
-        let vacant = config.listeners.iter().filter(|(_, listener)| listener.uses().vacant);
-        let names: Vec<Arc<str>> = vacant.map(|(name, _)| name.clone()).collect();
-        for name in names {
-            let Some(held) = self.of(ResourceType::Listener).held(&name) else { continue };
-            let route = |name: &Arc<str>| {
-                Some((name.clone(), self.of(ResourceType::Route).held(name)?.clone()))
-            };
-            let Some(routes) = held.uses().routes.iter().map(route).collect::<Option<Vec<_>>>()
-            else {
-                continue;
-            };
-            config.listeners.insert(name, held.clone());
-            for (name, route) in routes {
-                config.routes.entry(name).or_insert(route);
-            }
-        }
-        config
     }
 
     fn of(&self, kind: ResourceType) -> &Subscription {
@@ -229,7 +222,7 @@ impl Session {
     }
 
     fn next_of(&mut self, kind: ResourceType, target: &Target) -> Option<DeltaDiscoveryResponse> {
-        let Target { config, versions } = target;
+        let Target { config, versions, .. } = target;
         if !self.of(kind).may_send() {
             return None;
         }

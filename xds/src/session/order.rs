@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::subscription::Named;
 use super::{MAX_RESPONSE_BYTES, Session};
-use crate::config::{Config, Encoded, ResourceType};
+use crate::config::{Config, Encoded, Named, ResourceType};
+use crate::envoy::chains;
 
 /// The next response of a type.
 pub(super) enum Due {
@@ -33,7 +33,12 @@ pub(super) fn due(session: &mut Session, config: &Config, kind: ResourceType) ->
     }
     let subscription = session.of(kind);
     let lacking: Vec<Named> = subscription.lacks(target).collect();
-    let when = |(_, encoded): &Named| when(session, config, encoded);
+    let when = |named: &Named| match when(session, config, &named.1) {
+        When::Now if kind == ResourceType::Listener && awaits_rules(session, config, named) => {
+            When::Later
+        }
+        when => when,
+    };
     let waiting = lacking.iter().any(|named| when(named) == When::Later);
     let awaits_first = subscription.awaits_first();
     if waiting && awaits_first {
@@ -64,9 +69,26 @@ pub(super) fn runs(session: &Session, config: &Config) -> bool {
     both_asked && ResourceType::ALL.into_iter().all(has_all)
 }
 
+/// A listener that disconnects callers follows the rules that deny them. Otherwise they could reconnect in between.
+fn awaits_rules(session: &Session, config: &Config, (name, listener): &Named) -> bool {
+    let is_outdated = |kind: ResourceType, name: &Arc<str>| {
+        let client = session.of(kind);
+        config.of(kind).get(name).is_some_and(|rules| {
+            let is_settled = client.has_version(name, rules.version()) && !client.awaits_answer();
+            !is_settled
+                && !client.has_refused(name, rules.version())
+                && when(session, config, rules) != When::Never
+        })
+    };
+    let (had, uses) = (session.of(ResourceType::Listener).version(name), listener.uses());
+    had.is_some_and(|had| chains::revokes_access(had, listener.version()))
+        && (uses.routes.iter().any(|name| is_outdated(ResourceType::Route, name))
+            || uses.filters.iter().any(|name| is_outdated(ResourceType::Filter, name)))
+}
+
 fn when(session: &Session, config: &Config, encoded: &Encoded) -> When {
     let uses = encoded.uses();
-    if uses.clusters.is_empty() && uses.routes.is_empty() {
+    if uses.clusters.is_empty() && uses.routes.is_empty() && uses.filters.is_empty() {
         return When::Now;
     }
     let clusters = session.of(ResourceType::Cluster);
@@ -110,24 +132,27 @@ fn stale(session: &Session, config: &Config, kind: ResourceType) -> Vec<Arc<str>
     stale
 }
 
-/// The clusters that listeners and routes of the client name; `None` while some of those are not known.
+/// The clusters that listeners, routes and filters of the client name; `None` while some of those are not known.
 fn used_clusters(session: &Session, config: &Config) -> Option<BTreeSet<Arc<str>>> {
     let (listeners, routes) = (session.of(ResourceType::Listener), session.of(ResourceType::Route));
+    let filters = session.of(ResourceType::Filter);
     if !listeners.is_asked() {
         return None;
     }
     let mut used = BTreeSet::new();
     for (_, encoded) in listeners.all(&config.listeners) {
         let uses = encoded?.uses();
-        if uses.routes.iter().any(|route| !routes.has(route)) {
+        if uses.routes.iter().any(|route| !routes.has(route))
+            || uses.filters.iter().any(|filter| !filters.has(filter))
+        {
             return None;
         }
         used.extend(uses.clusters.iter().cloned());
     }
-    for (_, encoded) in routes.all(&config.routes) {
+    for (_, encoded) in routes.all(&config.routes).chain(filters.all(&config.filters)) {
         used.extend(encoded?.uses().clusters.iter().cloned());
     }
-    for (_, encoded) in listeners.in_flight().chain(routes.in_flight()) {
+    for (_, encoded) in listeners.in_flight().chain(routes.in_flight()).chain(filters.in_flight()) {
         used.extend(encoded.uses().clusters.iter().cloned());
     }
     Some(used)

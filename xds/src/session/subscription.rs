@@ -6,7 +6,7 @@ use std::sync::Arc;
 use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 
 use super::had::Had;
-use crate::config::{Encoded, ResourceType, Resources};
+use crate::config::{Encoded, Named, ResourceType, Resources};
 
 /// Names that one stream may ask for, of each type: far more than a proxy has services.
 pub const MAX_NAMES: usize = 65_536;
@@ -20,9 +20,6 @@ pub(super) const MAX_REFUSED: usize = 1024;
 
 /// Bytes kept of what a client says about a refusal.
 const MAX_ERROR_BYTES: usize = 4096;
-
-/// A name and its bytes.
-pub(super) type Named = (Arc<str>, Arc<Encoded>);
 
 #[derive(Debug, Default)]
 pub(super) struct Subscription {
@@ -205,14 +202,13 @@ impl Subscription {
         self.has.contains_key(name) && !self.is_leaving(name)
     }
 
-    /// What the client has of a name; none: nothing, or from an earlier stream.
-    pub(super) fn held(&self, name: &str) -> Option<&Arc<Encoded>> {
-        self.has.get(name)?.encoded()
+    /// The version that the client has, and will keep.
+    pub(super) fn version(&self, name: &str) -> Option<&str> {
+        self.has.get(name).filter(|_| !self.is_leaving(name)).map(Had::version)
     }
 
     pub(super) fn has_version(&self, name: &str, version: &str) -> bool {
-        let same = self.has.get(name).is_some_and(|had| had.version() == version);
-        same && !self.is_leaving(name)
+        self.version(name) == Some(version)
     }
 
     fn is_leaving(&self, name: &str) -> bool {
@@ -246,8 +242,8 @@ impl Subscription {
         target: &'a Resources,
     ) -> impl Iterator<Item = (&'a Arc<str>, Option<&'a Arc<Encoded>>)> {
         self.has.iter().map(|(name, had)| {
-            let same = || target.get(name).filter(|encoded| encoded.version() == had.version());
-            (name, had.encoded().or_else(same))
+            let same = target.get(name).filter(|encoded| encoded.version() == had.version());
+            (name, same.or_else(|| had.encoded()))
         })
     }
 

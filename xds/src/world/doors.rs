@@ -19,9 +19,9 @@ use crate::proxy::Problem;
 /// One SNI and where it leads.
 #[derive(Debug)]
 pub(crate) struct Door {
-    /// In lower case: Envoy compares it so.
-    pub(crate) sni: String,
-    /// Names the cluster.
+    /// In lower case: Envoy compares it so. Also the name of the cluster.
+    pub(crate) sni: Arc<str>,
+    /// Its name in statistics and messages.
     pub(crate) name: Arc<str>,
     pub(crate) endpoints: Localities,
     pub(crate) problems: Vec<Problem>,
@@ -29,7 +29,7 @@ pub(crate) struct Door {
 }
 
 /// The doors of a service, by SNI. Tag sets whose SNIs differ only in case share one, since Envoy
-/// refuses two chains for it.
+/// cannot tell them apart.
 pub(super) fn doors<'a>(
     service: &Service,
     named: impl Iterator<Item = &'a Tags>,
@@ -76,7 +76,7 @@ fn door(service: &Service, sni: String, sets: &[Tags]) -> Door {
     Door {
         name: format!("{mesh}:{}", names::cluster(&service.name, &sets[0])).into(),
         endpoints: Localities::from([((0, service.terms.zone.clone()), endpoints)]),
-        sni,
+        sni: sni.into(),
         problems,
         messages: OnceLock::new(),
     }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use higuma_model::spec::Vip;
 use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Prometheus, Tags};
 use higuma_model::spec::{TrafficPermission, TrafficRoute, ZoneIngress, ZoneStatus};
-use higuma_model::{Delta, Key, Kind, Loopback, Resource, Snapshot, vip};
+use higuma_model::{ClusterVersion, Delta, Key, Kind, Loopback, Resource, Snapshot, vip};
 use higuma_policy::legacy::Legacy;
 use higuma_policy::{Inbound, Labels, Policies, Proxy};
 use imbl::{OrdMap, OrdSet};
@@ -42,6 +42,10 @@ pub(crate) use touch::tags;
 use crate::envoy::Shared;
 use crate::proxy::Problem;
 use service::{Members, Service};
+
+/// The only cluster version at which a zone can have replicas that reject ECDS subscriptions: earlier
+/// zones have a single control plane.
+const REPLICAS_WITHOUT_ECDS: ClusterVersion = ClusterVersion(8);
 
 /// Where a configuration stands: the owner's version (the global's, as far as this zone has
 /// followed it) and the local one.
@@ -64,6 +68,7 @@ pub struct World {
     zone: Arc<str>,
     loopback: Loopback,
     versions: Versions,
+    ecds: bool,
     meshes: OrdMap<Arc<str>, MeshWorld>,
     ingresses: OrdMap<Key, Arc<Ingress>>,
     /// How zones are to be treated of which something is said.
@@ -129,6 +134,7 @@ impl World {
             zone: zone.into(),
             loopback,
             versions: Versions::default(),
+            ecds: snapshot.cluster_version() != REPLICAS_WITHOUT_ECDS,
             meshes: OrdMap::new(),
             ingresses: OrdMap::new(),
             statuses: OrdMap::new(),
@@ -147,7 +153,11 @@ impl World {
     /// Follows `delta` to `snapshot`, and says whose configuration that may alter. The cost follows the delta;
     /// a change of a Mesh concerns all services of the mesh.
     pub fn update(&mut self, snapshot: &Snapshot, delta: &Delta) -> Touched {
-        let touched = self.apply(delta);
+        let mut touched = self.apply(delta);
+        let ecds = snapshot.cluster_version() != REPLICAS_WITHOUT_ECDS;
+        if std::mem::replace(&mut self.ecds, ecds) != ecds {
+            touched.meshes.extend(self.meshes.keys().cloned());
+        }
         self.versions = Versions::of(snapshot);
         touched
     }
@@ -182,6 +192,10 @@ impl World {
             };
             Some((name, step))
         })
+    }
+
+    pub(crate) fn serves_ecds(&self) -> bool {
+        self.ecds
     }
 
     pub(crate) fn shared(&self) -> &Shared {

@@ -9,6 +9,12 @@ problems:
 clusters:
   "application|10.0.0.1:8081|tcp":
     altStatName: localhost_8081
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 10s
     loadAssignment:
       clusterName: application|10.0.0.1:8081|tcp
@@ -28,6 +34,12 @@ clusters:
         keepaliveTime: 300
   "application|127.0.0.1:8081|http":
     altStatName: localhost_8081
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 10s
     loadAssignment:
       clusterName: application|127.0.0.1:8081|http
@@ -57,6 +69,12 @@ clusters:
         keepaliveTime: 300
   "application|[::1]:8081|http":
     altStatName: localhost_8081
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 10s
     loadAssignment:
       clusterName: application|[::1]:8081|http
@@ -87,7 +105,10 @@ clusters:
   nobody:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -147,13 +168,17 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
 endpoints:
   nobody:
     clusterName: nobody
@@ -163,6 +188,14 @@ listeners:
       socketAddress:
         address: "10.0.0.1"
         portValue: 8081
+    continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: mtls-0-idle-7200000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -178,6 +211,14 @@ listeners:
                     - UH
                     - UF
                     - URX
+                    - UC
+                    - UO
+                    - UT
+                    - SI
+                    - UMSDR
+                    - DT
+                    - DPE
+                    - UPE
                 - statusCodeFilter:
                     comparison:
                       value:
@@ -192,10 +233,18 @@ listeners:
                     [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
           commonHttpProtocolOptions:
             idleTimeout: 7200s
+            maxConnectionDuration: 30s
             maxHeadersCount: 1000
           forwardClientCertDetails: SANITIZE_SET
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.rbac
             typedConfig:
@@ -217,6 +266,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: web
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -246,6 +296,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: inbound:10.0.0.1:8081
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           setCurrentClientCertDetails:
             uri: true
@@ -255,6 +306,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: mtls-0-idle-7200000ms-headers-0ms
       transportSocket:
         name: envoy.transport_sockets.tls
         typedConfig:
@@ -278,6 +330,12 @@ listeners:
                 ads: {}
                 resourceApiVersion: V3
           requireClientCertificate: true
+    listenerFilters:
+    - name: envoy.filters.listener.tls_inspector
+      typedConfig:
+        "@type": >-
+          type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
+    listenerFiltersTimeout: 1s
     name: inbound:10.0.0.1:8081
     tcpKeepalive:
       keepaliveInterval: 30
@@ -307,26 +365,33 @@ listeners:
       socketAddress:
         address: "10.0.0.1"
         portValue: 8082
+    continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: mtls-0
     filterChains:
     - filters:
-      - name: envoy.filters.network.rbac
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
-          rules:
-            policies:
-              allow-all:
-                permissions:
-                - any: true
-                principals:
-                - any: true
-          statPrefix: inbound_10_0_0_1_8082.
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: application|10.0.0.1:8081|tcp
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: application_10_0_0_1_8081_tcp
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+        name: inbound:10.0.0.1:8082|envoy.filters.network.rbac
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: inbound:10.0.0.1:8082|envoy.filters.network.tcp_proxy
+      name: mtls-0
       transportSocket:
         name: envoy.transport_sockets.tls
         typedConfig:
@@ -350,6 +415,12 @@ listeners:
                 ads: {}
                 resourceApiVersion: V3
           requireClientCertificate: true
+    listenerFilters:
+    - name: envoy.filters.listener.tls_inspector
+      typedConfig:
+        "@type": >-
+          type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
+    listenerFiltersTimeout: 1s
     name: inbound:10.0.0.1:8082
     tcpKeepalive:
       keepaliveInterval: 30
@@ -361,6 +432,14 @@ listeners:
       socketAddress:
         address: fd00::1
         portValue: 8083
+    continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: mtls-0-idle-7200000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -376,6 +455,14 @@ listeners:
                     - UH
                     - UF
                     - URX
+                    - UC
+                    - UO
+                    - UT
+                    - SI
+                    - UMSDR
+                    - DT
+                    - DPE
+                    - UPE
                 - statusCodeFilter:
                     comparison:
                       value:
@@ -390,10 +477,18 @@ listeners:
                     [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
           commonHttpProtocolOptions:
             idleTimeout: 7200s
+            maxConnectionDuration: 30s
             maxHeadersCount: 1000
           forwardClientCertDetails: SANITIZE_SET
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.rbac
             typedConfig:
@@ -415,6 +510,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: web
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -444,6 +540,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: inbound:fd00::1:8083
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           setCurrentClientCertDetails:
             uri: true
@@ -453,6 +550,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: mtls-0-idle-7200000ms-headers-0ms
       transportSocket:
         name: envoy.transport_sockets.tls
         typedConfig:
@@ -476,6 +574,12 @@ listeners:
                 ads: {}
                 resourceApiVersion: V3
           requireClientCertificate: true
+    listenerFilters:
+    - name: envoy.filters.listener.tls_inspector
+      typedConfig:
+        "@type": >-
+          type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
+    listenerFiltersTimeout: 1s
     name: inbound:fd00::1:8083
     tcpKeepalive:
       keepaliveInterval: 30
@@ -507,21 +611,41 @@ routes:
       name: web
       routes:
       - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
         route:
           cluster: application|127.0.0.1:8081|http
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request,reset
           timeout: 0s
-        typedPerFilterConfig:
-          envoy.filters.http.rbac:
-            "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute
-            rbac:
-              rules:
-                policies:
-                  allow-all:
-                    permissions:
-                    - any: true
-                    principals:
-                    - any: true
+      - match:
+          prefix: /
+        route:
+          cluster: application|127.0.0.1:8081|http
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request
+          timeout: 0s
+      typedPerFilterConfig:
+        envoy.filters.http.rbac:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute
+          rbac:
+            rules:
+              policies:
+                allow-all:
+                  permissions:
+                  - any: true
+                  principals:
+                  - any: true
   "inbound:fd00::1:8083":
     name: inbound:fd00::1:8083
     requestHeadersToRemove:
@@ -534,21 +658,62 @@ routes:
       name: web
       routes:
       - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
         route:
           cluster: application|[::1]:8081|http
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request,reset
           timeout: 0s
-        typedPerFilterConfig:
-          envoy.filters.http.rbac:
-            "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute
-            rbac:
-              rules:
-                policies:
-                  allow-all:
-                    permissions:
-                    - any: true
-                    principals:
-                    - any: true
+      - match:
+          prefix: /
+        route:
+          cluster: application|[::1]:8081|http
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request
+          timeout: 0s
+      typedPerFilterConfig:
+        envoy.filters.http.rbac:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute
+          rbac:
+            rules:
+              policies:
+                allow-all:
+                  permissions:
+                  - any: true
+                  principals:
+                  - any: true
+filters:
+  "inbound:10.0.0.1:8082|envoy.filters.network.rbac":
+    name: inbound:10.0.0.1:8082|envoy.filters.network.rbac
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+      rules:
+        policies:
+          allow-all:
+            permissions:
+            - any: true
+            principals:
+            - any: true
+      statPrefix: inbound_10_0_0_1_8082.
+  "inbound:10.0.0.1:8082|envoy.filters.network.tcp_proxy":
+    name: inbound:10.0.0.1:8082|envoy.filters.network.tcp_proxy
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      cluster: application|10.0.0.1:8081|tcp
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: application_10_0_0_1_8081_tcp
 secrets:
 - identity_cert:secret:default
 - mesh_ca:secret:default

@@ -2,7 +2,10 @@ clusters:
   Api:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -62,15 +65,25 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
   "application|10.0.0.3:5433|tcp":
     altStatName: localhost_5433
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 10s
     loadAssignment:
       clusterName: application|10.0.0.3:5433|tcp
@@ -91,7 +104,10 @@ clusters:
   db:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -151,17 +167,24 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
   far:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -221,17 +244,24 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
   web:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -291,13 +321,17 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
 endpoints:
   Api:
     clusterName: Api
@@ -371,20 +405,33 @@ listeners:
       socketAddress:
         address: "10.0.0.3"
         portValue: 5432
+    continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: mtls-0
     filterChains:
     - filters:
-      - name: envoy.filters.network.rbac
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
-          rules: {}
-          statPrefix: inbound_10_0_0_3_5432.
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: application|10.0.0.3:5433|tcp
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: application_10_0_0_3_5433_tcp
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+        name: inbound:10.0.0.3:5432|envoy.filters.network.rbac
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: inbound:10.0.0.3:5432|envoy.filters.network.tcp_proxy
+      name: mtls-0
       transportSocket:
         name: envoy.transport_sockets.tls
         typedConfig:
@@ -408,6 +455,12 @@ listeners:
                 ads: {}
                 resourceApiVersion: V3
           requireClientCertificate: true
+    listenerFilters:
+    - name: envoy.filters.listener.tls_inspector
+      typedConfig:
+        "@type": >-
+          type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
+    listenerFiltersTimeout: 1s
     name: inbound:10.0.0.3:5432
     tcpKeepalive:
       keepaliveInterval: 30
@@ -419,6 +472,13 @@ listeners:
       socketAddress:
         address: "240.1.0.1"
         portValue: 80
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-3600000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -432,6 +492,14 @@ listeners:
                 - UH
                 - UF
                 - URX
+                - UC
+                - UO
+                - UT
+                - SI
+                - UMSDR
+                - DT
+                - DPE
+                - UPE
             name: envoy.access_loggers.stderr
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
@@ -444,6 +512,13 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.router
             typedConfig:
@@ -451,6 +526,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: Api
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -469,6 +545,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: outbound:Api
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: Api
           streamIdleTimeout: 0s
@@ -476,6 +553,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:240.1.0.1:80
     trafficDirection: OUTBOUND
   "outbound:240.1.0.2:80":
@@ -483,29 +561,24 @@ listeners:
       socketAddress:
         address: "240.1.0.2"
         portValue: 80
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext
     filterChains:
     - filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          accessLog:
-          - filter:
-              responseFlagFilter:
-                flags:
-                - UH
-                - UF
-                - URX
-            name: envoy.access_loggers.stderr
-            typedConfig:
-              "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
-              logFormat:
-                textFormatSource:
-                  inlineString: |
-                    [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
-          cluster: db
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: db
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: outbound:db
+      name: plaintext
     name: outbound:240.1.0.2:80
     trafficDirection: OUTBOUND
   "outbound:240.1.0.5:80":
@@ -513,6 +586,13 @@ listeners:
       socketAddress:
         address: "240.1.0.5"
         portValue: 80
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-3600000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -526,6 +606,14 @@ listeners:
                 - UH
                 - UF
                 - URX
+                - UC
+                - UO
+                - UT
+                - SI
+                - UMSDR
+                - DT
+                - DPE
+                - UPE
             name: envoy.access_loggers.stderr
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
@@ -538,6 +626,13 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.router
             typedConfig:
@@ -545,6 +640,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: web
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -563,6 +659,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: outbound:web
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: web
           streamIdleTimeout: 0s
@@ -570,6 +667,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:240.1.0.5:80
     trafficDirection: OUTBOUND
   "outbound:255.254.0.3:80":
@@ -577,6 +675,13 @@ listeners:
       socketAddress:
         address: "255.254.0.3"
         portValue: 80
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-3600000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -590,6 +695,14 @@ listeners:
                 - UH
                 - UF
                 - URX
+                - UC
+                - UO
+                - UT
+                - SI
+                - UMSDR
+                - DT
+                - DPE
+                - UPE
             name: envoy.access_loggers.stderr
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
@@ -602,6 +715,13 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.router
             typedConfig:
@@ -609,6 +729,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: far
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -627,6 +748,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: outbound:far
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: far
           streamIdleTimeout: 0s
@@ -634,6 +756,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:255.254.0.3:80
     trafficDirection: OUTBOUND
 routes:
@@ -646,6 +769,37 @@ routes:
       - "*"
       name: Api
       routes:
+      - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
+          prefix: /
+        route:
+          cluster: Api
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers,reset
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
       - match:
           prefix: /
         route:
@@ -682,6 +836,37 @@ routes:
       name: far
       routes:
       - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
+          prefix: /
+        route:
+          cluster: far
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers,reset
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
+      - match:
           prefix: /
         route:
           cluster: far
@@ -717,6 +902,37 @@ routes:
       name: web
       routes:
       - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
+          prefix: /
+        route:
+          cluster: web
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers,reset
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
+      - match:
           prefix: /
         route:
           cluster: web
@@ -742,6 +958,51 @@ routes:
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
                 updateFrequency: 2
           timeout: 0s
+filters:
+  "inbound:10.0.0.3:5432|envoy.filters.network.rbac":
+    name: inbound:10.0.0.3:5432|envoy.filters.network.rbac
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+      rules: {}
+      statPrefix: inbound_10_0_0_3_5432.
+  "inbound:10.0.0.3:5432|envoy.filters.network.tcp_proxy":
+    name: inbound:10.0.0.3:5432|envoy.filters.network.tcp_proxy
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      cluster: application|10.0.0.3:5433|tcp
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: application_10_0_0_3_5433_tcp
+  "outbound:db":
+    name: outbound:db
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      accessLog:
+      - filter:
+          responseFlagFilter:
+            flags:
+            - UH
+            - UF
+            - URX
+            - UC
+            - UO
+            - UT
+            - SI
+            - UMSDR
+            - DT
+            - DPE
+            - UPE
+        name: envoy.access_loggers.stderr
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+          logFormat:
+            textFormatSource:
+              inlineString: |
+                [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+      cluster: db
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: db
 secrets:
 - identity_cert:secret:default
 - mesh_ca:secret:default

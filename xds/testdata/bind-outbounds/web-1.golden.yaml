@@ -2,7 +2,10 @@ clusters:
   Api:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -62,17 +65,24 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
   api:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -132,18 +142,25 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
   api|63acdb7eb64af305282f9beb816b942a:
     altStatName: api_63acdb7eb64af305282f9beb816b942a
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -203,15 +220,25 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
   "application|10.0.0.1:8081|http":
     altStatName: localhost_8081
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 10s
     loadAssignment:
       clusterName: application|10.0.0.1:8081|http
@@ -242,7 +269,10 @@ clusters:
   far:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -302,17 +332,24 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
   web:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -372,13 +409,17 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
 endpoints:
   Api:
     clusterName: Api
@@ -446,6 +487,14 @@ listeners:
       socketAddress:
         address: "10.0.0.1"
         portValue: 8080
+    continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: mtls-0-idle-7200000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -461,6 +510,14 @@ listeners:
                     - UH
                     - UF
                     - URX
+                    - UC
+                    - UO
+                    - UT
+                    - SI
+                    - UMSDR
+                    - DT
+                    - DPE
+                    - UPE
                 - statusCodeFilter:
                     comparison:
                       value:
@@ -475,10 +532,18 @@ listeners:
                     [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
           commonHttpProtocolOptions:
             idleTimeout: 7200s
+            maxConnectionDuration: 30s
             maxHeadersCount: 1000
           forwardClientCertDetails: SANITIZE_SET
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.rbac
             typedConfig:
@@ -500,6 +565,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: web
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -529,6 +595,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: inbound:10.0.0.1:8080
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           setCurrentClientCertDetails:
             uri: true
@@ -538,6 +605,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: mtls-0-idle-7200000ms-headers-0ms
       transportSocket:
         name: envoy.transport_sockets.tls
         typedConfig:
@@ -561,6 +629,12 @@ listeners:
                 ads: {}
                 resourceApiVersion: V3
           requireClientCertificate: true
+    listenerFilters:
+    - name: envoy.filters.listener.tls_inspector
+      typedConfig:
+        "@type": >-
+          type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
+    listenerFiltersTimeout: 1s
     name: inbound:10.0.0.1:8080
     tcpKeepalive:
       keepaliveInterval: 30
@@ -572,6 +646,13 @@ listeners:
       socketAddress:
         address: "127.0.0.1"
         portValue: 9001
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-3600000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -585,6 +666,14 @@ listeners:
                 - UH
                 - UF
                 - URX
+                - UC
+                - UO
+                - UT
+                - SI
+                - UMSDR
+                - DT
+                - DPE
+                - UPE
             name: envoy.access_loggers.stderr
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
@@ -597,6 +686,13 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.router
             typedConfig:
@@ -604,6 +700,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: api
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -622,6 +719,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: outbound:api
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: api
           streamIdleTimeout: 0s
@@ -629,6 +727,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:127.0.0.1:9001
     trafficDirection: OUTBOUND
   "outbound:240.1.0.1:80":
@@ -636,6 +735,13 @@ listeners:
       socketAddress:
         address: "240.1.0.1"
         portValue: 80
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-3600000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -649,6 +755,14 @@ listeners:
                 - UH
                 - UF
                 - URX
+                - UC
+                - UO
+                - UT
+                - SI
+                - UMSDR
+                - DT
+                - DPE
+                - UPE
             name: envoy.access_loggers.stderr
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
@@ -661,6 +775,13 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.router
             typedConfig:
@@ -668,6 +789,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: Api
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -686,6 +808,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: outbound:Api
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: Api
           streamIdleTimeout: 0s
@@ -693,6 +816,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:240.1.0.1:80
     trafficDirection: OUTBOUND
   "outbound:240.1.0.2:80":
@@ -700,6 +824,13 @@ listeners:
       socketAddress:
         address: "240.1.0.2"
         portValue: 80
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-3600000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -713,6 +844,14 @@ listeners:
                 - UH
                 - UF
                 - URX
+                - UC
+                - UO
+                - UT
+                - SI
+                - UMSDR
+                - DT
+                - DPE
+                - UPE
             name: envoy.access_loggers.stderr
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
@@ -725,6 +864,13 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.router
             typedConfig:
@@ -732,6 +878,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: api
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -750,6 +897,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: outbound:api|63acdb7eb64af305282f9beb816b942a
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: api
           streamIdleTimeout: 0s
@@ -757,6 +905,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:240.1.0.2:80
     trafficDirection: OUTBOUND
   "outbound:240.1.0.5:80":
@@ -764,6 +913,13 @@ listeners:
       socketAddress:
         address: "240.1.0.5"
         portValue: 80
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-3600000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -777,6 +933,14 @@ listeners:
                 - UH
                 - UF
                 - URX
+                - UC
+                - UO
+                - UT
+                - SI
+                - UMSDR
+                - DT
+                - DPE
+                - UPE
             name: envoy.access_loggers.stderr
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
@@ -789,6 +953,13 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.router
             typedConfig:
@@ -796,6 +967,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: web
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -814,6 +986,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: outbound:web
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: web
           streamIdleTimeout: 0s
@@ -821,6 +994,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:240.1.0.5:80
     trafficDirection: OUTBOUND
   "outbound:255.254.0.3:80":
@@ -828,6 +1002,13 @@ listeners:
       socketAddress:
         address: "255.254.0.3"
         portValue: 80
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-3600000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -841,6 +1022,14 @@ listeners:
                 - UH
                 - UF
                 - URX
+                - UC
+                - UO
+                - UT
+                - SI
+                - UMSDR
+                - DT
+                - DPE
+                - UPE
             name: envoy.access_loggers.stderr
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
@@ -853,6 +1042,13 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.router
             typedConfig:
@@ -860,6 +1056,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: far
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -878,6 +1075,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: outbound:far
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: far
           streamIdleTimeout: 0s
@@ -885,6 +1083,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:255.254.0.3:80
     trafficDirection: OUTBOUND
 routes:
@@ -900,15 +1099,35 @@ routes:
       name: web
       routes:
       - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
         route:
           cluster: application|10.0.0.1:8081|http
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request,reset
           timeout: 0s
-        typedPerFilterConfig:
-          envoy.filters.http.rbac:
-            "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute
-            rbac:
-              rules: {}
+      - match:
+          prefix: /
+        route:
+          cluster: application|10.0.0.1:8081|http
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request
+          timeout: 0s
+      typedPerFilterConfig:
+        envoy.filters.http.rbac:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute
+          rbac:
+            rules: {}
   "outbound:Api":
     name: outbound:Api
     responseHeadersToRemove:
@@ -918,6 +1137,37 @@ routes:
       - "*"
       name: Api
       routes:
+      - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
+          prefix: /
+        route:
+          cluster: Api
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers,reset
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
       - match:
           prefix: /
         route:
@@ -954,6 +1204,37 @@ routes:
       name: api
       routes:
       - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
+          prefix: /
+        route:
+          cluster: api
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers,reset
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
+      - match:
           prefix: /
         route:
           cluster: api
@@ -988,6 +1269,37 @@ routes:
       - "*"
       name: api
       routes:
+      - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
+          prefix: /
+        route:
+          cluster: api|63acdb7eb64af305282f9beb816b942a
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers,reset
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
       - match:
           prefix: /
         route:
@@ -1024,6 +1336,37 @@ routes:
       name: far
       routes:
       - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
+          prefix: /
+        route:
+          cluster: far
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers,reset
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
+      - match:
           prefix: /
         route:
           cluster: far
@@ -1058,6 +1401,37 @@ routes:
       - "*"
       name: web
       routes:
+      - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
+          prefix: /
+        route:
+          cluster: web
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers,reset
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
       - match:
           prefix: /
         route:

@@ -3,7 +3,10 @@ clusters:
     altStatName: api_63acdb7eb64af305282f9beb816b942a
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -63,13 +66,17 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
 endpoints:
   api|63acdb7eb64af305282f9beb816b942a:
     clusterName: api|63acdb7eb64af305282f9beb816b942a
@@ -89,6 +96,13 @@ listeners:
       socketAddress:
         address: "127.0.0.1"
         portValue: 9001
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-3600000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -102,6 +116,14 @@ listeners:
                 - UH
                 - UF
                 - URX
+                - UC
+                - UO
+                - UT
+                - SI
+                - UMSDR
+                - DT
+                - DPE
+                - UPE
             name: envoy.access_loggers.stderr
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
@@ -114,6 +136,13 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.router
             typedConfig:
@@ -121,6 +150,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: api
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -139,6 +169,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: outbound:api
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: api
           streamIdleTimeout: 0s
@@ -146,6 +177,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:127.0.0.1:9001
     trafficDirection: OUTBOUND
 routes:
@@ -158,6 +190,37 @@ routes:
       - "*"
       name: api
       routes:
+      - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
+          prefix: /
+        route:
+          cluster: api|63acdb7eb64af305282f9beb816b942a
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers,reset
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
       - match:
           prefix: /
         route:

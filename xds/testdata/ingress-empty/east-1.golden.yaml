@@ -6,11 +6,37 @@ listeners:
       socketAddress:
         address: "10.9.0.1"
         portValue: 10001
+    filterChainMatcher:
+      matcherList:
+        matchers:
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: ingress
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+              valueMatch:
+                suffix: "}"
     filterChains:
     - filters:
-      - name: envoy.filters.network.direct_response
+      - name: envoy.filters.network.sni_cluster
         typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.direct_response.v3.Config
+          "@type": type.googleapis.com/envoy.extensions.filters.network.sni_cluster.v3.SniCluster
+      - name: envoy.filters.network.tcp_proxy
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+          cluster: unknown-sni
+          idleTimeout: 0s
+          maxConnectAttempts: 5
+          statPrefix: ingress
+      name: ingress
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector
       typedConfig:

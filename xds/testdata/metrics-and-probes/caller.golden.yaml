@@ -2,7 +2,10 @@ clusters:
   api:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -62,15 +65,25 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
   "application|127.0.0.1:9990|http":
     altStatName: localhost_9990
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 10s
     loadAssignment:
       clusterName: application|127.0.0.1:9990|http
@@ -117,6 +130,13 @@ listeners:
       socketAddress:
         address: "10.0.0.2"
         portValue: 1234
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-7200000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -132,6 +152,14 @@ listeners:
                     - UH
                     - UF
                     - URX
+                    - UC
+                    - UO
+                    - UT
+                    - SI
+                    - UMSDR
+                    - DT
+                    - DPE
+                    - UPE
                 - statusCodeFilter:
                     comparison:
                       value:
@@ -149,6 +177,13 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.lua
             typedConfig:
@@ -166,6 +201,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: dataplane-metrics
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -195,6 +231,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: inbound:10.0.0.2:1234
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: localhost_9990
           streamIdleTimeout: 0s
@@ -202,6 +239,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: plaintext-idle-7200000ms-headers-0ms
     name: inbound:10.0.0.2:1234
     tcpKeepalive:
       keepaliveInterval: 30
@@ -213,6 +251,13 @@ listeners:
       socketAddress:
         address: "127.0.0.1"
         portValue: 9000
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-3600000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -226,6 +271,14 @@ listeners:
                 - UH
                 - UF
                 - URX
+                - UC
+                - UO
+                - UT
+                - SI
+                - UMSDR
+                - DT
+                - DPE
+                - UPE
             name: envoy.access_loggers.stderr
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
@@ -238,6 +291,13 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.router
             typedConfig:
@@ -245,6 +305,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: api
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -263,6 +324,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: outbound:api
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: api
           streamIdleTimeout: 0s
@@ -270,6 +332,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: plaintext-idle-3600000ms-headers-0ms
     name: outbound:127.0.0.1:9000
     trafficDirection: OUTBOUND
 routes:
@@ -285,6 +348,11 @@ routes:
       name: dataplane-metrics
       routes:
       - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
           path: /stats
         requestHeadersToAdd:
         - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
@@ -295,6 +363,28 @@ routes:
         route:
           cluster: application|127.0.0.1:9990|http
           prefixRewrite: /metrics
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request,reset
+          timeout: 0s
+      - match:
+          path: /stats
+        requestHeadersToAdd:
+        - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+          header:
+            key: x-higuma-metrics
+            value: >-
+              7b2266696c7465725265676578223a22687474705c5c2e222c22757365644f6e6c79223a747275652c226170706c69636174696f6e73223a5b7b226e616d65223a22617070222c2261646472657373223a223132372e302e302e31222c22706f7274223a383038302c2270617468223a222f6d657472696373227d5d7d
+        route:
+          cluster: application|127.0.0.1:9990|http
+          prefixRewrite: /metrics
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request
           timeout: 0s
   "outbound:api":
     name: outbound:api
@@ -305,6 +395,37 @@ routes:
       - "*"
       name: api
       routes:
+      - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
+          prefix: /
+        route:
+          cluster: api
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers,reset
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
       - match:
           prefix: /
         route:

@@ -1,6 +1,12 @@
 clusters:
   "application|10.0.0.1:15432|tcp":
     altStatName: localhost_15432
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 10s
     loadAssignment:
       clusterName: application|10.0.0.1:15432|tcp
@@ -20,6 +26,12 @@ clusters:
         keepaliveTime: 300
   "application|10.0.0.1:8080|http":
     altStatName: localhost_8080
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 10s
     loadAssignment:
       clusterName: application|10.0.0.1:8080|http
@@ -50,7 +62,10 @@ clusters:
   db:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -110,13 +125,17 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
 endpoints:
   db:
     clusterName: db
@@ -155,30 +174,49 @@ listeners:
         address: "10.0.0.1"
         portValue: 5432
     continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      matcherList:
+        matchers:
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: mtls-0
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ApplicationProtocolInput
+              valueMatch:
+                contains: "'kuma'"
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext
     filterChains:
-    - filterChainMatch:
-        applicationProtocols:
-        - kuma
-        transportProtocol: tls
-      filters:
-      - name: envoy.filters.network.rbac
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
-          rules:
-            policies:
-              all:
-                permissions:
-                - any: true
-                principals:
-                - any: true
-          statPrefix: inbound_10_0_0_1_5432.
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: application|10.0.0.1:15432|tcp
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: application_10_0_0_1_15432_tcp
+    - filters:
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+        name: inbound:10.0.0.1:5432|envoy.filters.network.rbac
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: inbound:10.0.0.1:5432|envoy.filters.network.tcp_proxy
+      name: mtls-0
       transportSocket:
         name: envoy.transport_sockets.tls
         typedConfig:
@@ -203,13 +241,15 @@ listeners:
                 resourceApiVersion: V3
           requireClientCertificate: true
     - filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: application|10.0.0.1:15432|tcp
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: application_10_0_0_1_15432_tcp
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: inbound:10.0.0.1:5432|envoy.filters.network.tcp_proxy
+      name: plaintext
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector
       typedConfig:
@@ -228,12 +268,32 @@ listeners:
         address: "10.0.0.1"
         portValue: 80
     continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      matcherList:
+        matchers:
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: mtls-0-idle-7200000ms-headers-0ms
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ApplicationProtocolInput
+              valueMatch:
+                contains: "'kuma'"
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-7200000ms-headers-0ms
     filterChains:
-    - filterChainMatch:
-        applicationProtocols:
-        - kuma
-        transportProtocol: tls
-      filters:
+    - filters:
       - name: envoy.filters.network.http_connection_manager
         typedConfig:
           "@type": >-
@@ -247,6 +307,14 @@ listeners:
                     - UH
                     - UF
                     - URX
+                    - UC
+                    - UO
+                    - UT
+                    - SI
+                    - UMSDR
+                    - DT
+                    - DPE
+                    - UPE
                 - statusCodeFilter:
                     comparison:
                       value:
@@ -261,10 +329,18 @@ listeners:
                     [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
           commonHttpProtocolOptions:
             idleTimeout: 7200s
+            maxConnectionDuration: 30s
             maxHeadersCount: 1000
           forwardClientCertDetails: SANITIZE_SET
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.rbac
             typedConfig:
@@ -286,6 +362,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: api
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -315,6 +392,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: inbound:10.0.0.1:80
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           setCurrentClientCertDetails:
             uri: true
@@ -324,6 +402,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: mtls-0-idle-7200000ms-headers-0ms
       transportSocket:
         name: envoy.transport_sockets.tls
         typedConfig:
@@ -361,6 +440,14 @@ listeners:
                     - UH
                     - UF
                     - URX
+                    - UC
+                    - UO
+                    - UT
+                    - SI
+                    - UMSDR
+                    - DT
+                    - DPE
+                    - UPE
                 - statusCodeFilter:
                     comparison:
                       value:
@@ -378,6 +465,13 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.lua
             typedConfig:
@@ -395,6 +489,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: api
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -424,6 +519,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: inbound:10.0.0.1:80
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: localhost_8080
           streamIdleTimeout: 0s
@@ -431,6 +527,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: plaintext-idle-7200000ms-headers-0ms
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector
       typedConfig:
@@ -448,29 +545,24 @@ listeners:
       socketAddress:
         address: "127.0.0.1"
         portValue: 9000
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext
     filterChains:
     - filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          accessLog:
-          - filter:
-              responseFlagFilter:
-                flags:
-                - UH
-                - UF
-                - URX
-            name: envoy.access_loggers.stderr
-            typedConfig:
-              "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
-              logFormat:
-                textFormatSource:
-                  inlineString: |
-                    [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
-          cluster: db
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: db
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: outbound:db
+      name: plaintext
     name: outbound:127.0.0.1:9000
     trafficDirection: OUTBOUND
 routes:
@@ -486,21 +578,92 @@ routes:
       name: api
       routes:
       - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
         route:
           cluster: application|10.0.0.1:8080|http
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request,reset
           timeout: 0s
-        typedPerFilterConfig:
-          envoy.filters.http.rbac:
-            "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute
-            rbac:
-              rules:
-                policies:
-                  all:
-                    permissions:
-                    - any: true
-                    principals:
-                    - any: true
+      - match:
+          prefix: /
+        route:
+          cluster: application|10.0.0.1:8080|http
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request
+          timeout: 0s
+      typedPerFilterConfig:
+        envoy.filters.http.rbac:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute
+          rbac:
+            rules:
+              policies:
+                all:
+                  permissions:
+                  - any: true
+                  principals:
+                  - any: true
+filters:
+  "inbound:10.0.0.1:5432|envoy.filters.network.rbac":
+    name: inbound:10.0.0.1:5432|envoy.filters.network.rbac
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+      rules:
+        policies:
+          all:
+            permissions:
+            - any: true
+            principals:
+            - any: true
+      statPrefix: inbound_10_0_0_1_5432.
+  "inbound:10.0.0.1:5432|envoy.filters.network.tcp_proxy":
+    name: inbound:10.0.0.1:5432|envoy.filters.network.tcp_proxy
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      cluster: application|10.0.0.1:15432|tcp
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: application_10_0_0_1_15432_tcp
+  "outbound:db":
+    name: outbound:db
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      accessLog:
+      - filter:
+          responseFlagFilter:
+            flags:
+            - UH
+            - UF
+            - URX
+            - UC
+            - UO
+            - UT
+            - SI
+            - UMSDR
+            - DT
+            - DPE
+            - UPE
+        name: envoy.access_loggers.stderr
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+          logFormat:
+            textFormatSource:
+              inlineString: |
+                [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+      cluster: db
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: db
 secrets:
 - identity_cert:secret:default
 - mesh_ca:secret:default

@@ -1,152 +1,23 @@
 problems:
 - "Dataplane api-2 of mesh default: its address 10.0.0.2:8080 for service \"api\" is that of Dataplane api-1 of mesh default too; one of them gets no traffic"
 clusters:
-  "default:api":
-    altStatName: default_api
-    circuitBreakers:
-      thresholds:
-      - maxRetries: 1024
-    commonLbConfig:
-      healthyPanicThreshold:
-        value: 1.0
-    connectTimeout: 5s
-    edsClusterConfig:
-      edsConfig:
-        ads: {}
-        resourceApiVersion: V3
-    name: default:api
-    outlierDetection:
-      alwaysEjectOneHost: true
-      baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
-      enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
-      enforcingLocalOriginSuccessRate: 0
-      enforcingSuccessRate: 0
-      interval: 0.500s
-      maxEjectionPercent: 100
-      maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
-    type: EDS
-    upstreamConnectionOptions:
-      tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
-  "default:api|1f0afdb26e84988781a38d1ad741a50e":
-    altStatName: default_api_1f0afdb26e84988781a38d1ad741a50e
-    circuitBreakers:
-      thresholds:
-      - maxRetries: 1024
-    commonLbConfig:
-      healthyPanicThreshold:
-        value: 1.0
-    connectTimeout: 5s
-    edsClusterConfig:
-      edsConfig:
-        ads: {}
-        resourceApiVersion: V3
-    name: default:api|1f0afdb26e84988781a38d1ad741a50e
-    outlierDetection:
-      alwaysEjectOneHost: true
-      baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
-      enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
-      enforcingLocalOriginSuccessRate: 0
-      enforcingSuccessRate: 0
-      interval: 0.500s
-      maxEjectionPercent: 100
-      maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
-    type: EDS
-    upstreamConnectionOptions:
-      tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
-  "default:api|9fd4ea5572dca227041b10e25ce16472":
-    altStatName: default_api_9fd4ea5572dca227041b10e25ce16472
-    circuitBreakers:
-      thresholds:
-      - maxRetries: 1024
-    commonLbConfig:
-      healthyPanicThreshold:
-        value: 1.0
-    connectTimeout: 5s
-    edsClusterConfig:
-      edsConfig:
-        ads: {}
-        resourceApiVersion: V3
-    name: default:api|9fd4ea5572dca227041b10e25ce16472
-    outlierDetection:
-      alwaysEjectOneHost: true
-      baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
-      enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
-      enforcingLocalOriginSuccessRate: 0
-      enforcingSuccessRate: 0
-      interval: 0.500s
-      maxEjectionPercent: 100
-      maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
-    type: EDS
-    upstreamConnectionOptions:
-      tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
-  "default:api|ee4984f4b622f78e0fd9b32028eef272":
-    altStatName: default_api_ee4984f4b622f78e0fd9b32028eef272
-    circuitBreakers:
-      thresholds:
-      - maxRetries: 1024
-    commonLbConfig:
-      healthyPanicThreshold:
-        value: 1.0
-    connectTimeout: 5s
-    edsClusterConfig:
-      edsConfig:
-        ads: {}
-        resourceApiVersion: V3
-    name: default:api|ee4984f4b622f78e0fd9b32028eef272
-    outlierDetection:
-      alwaysEjectOneHost: true
-      baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
-      enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
-      enforcingLocalOriginSuccessRate: 0
-      enforcingSuccessRate: 0
-      interval: 0.500s
-      maxEjectionPercent: 100
-      maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
-    type: EDS
-    upstreamConnectionOptions:
-      tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
-  "default:api|f2f65c898dfa49a97d55ea50f9950b71":
+  "api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}":
     altStatName: default_api_f2f65c898dfa49a97d55ea50f9950b71
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 5s
+    connectTimeout: 2s
     edsClusterConfig:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
-    name: default:api|f2f65c898dfa49a97d55ea50f9950b71
+    name: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
@@ -163,23 +34,62 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
-  "default:api|f4c4383285eb46ad6021403ac29e6862":
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
+  "api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}":
+    altStatName: default_api_9fd4ea5572dca227041b10e25ce16472
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    commonLbConfig:
+      healthyPanicThreshold:
+        value: 1.0
+    connectTimeout: 2s
+    edsClusterConfig:
+      edsConfig:
+        ads: {}
+        resourceApiVersion: V3
+    name: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}
+    outlierDetection:
+      alwaysEjectOneHost: true
+      baseEjectionTime: 5s
+      consecutiveLocalOriginFailure: 3
+      enforcingConsecutive5xx: 0
+      enforcingConsecutiveGatewayFailure: 0
+      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingLocalOriginSuccessRate: 0
+      enforcingSuccessRate: 0
+      interval: 0.500s
+      maxEjectionPercent: 100
+      maxEjectionTime: 30s
+      splitExternalLocalOriginErrors: true
+    type: EDS
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
+  "api{kuma.io/protocol=http,mesh=default}":
     altStatName: default_api_f4c4383285eb46ad6021403ac29e6862
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 5s
+    connectTimeout: 2s
     edsClusterConfig:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
-    name: default:api|f4c4383285eb46ad6021403ac29e6862
+    name: api{kuma.io/protocol=http,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
@@ -196,23 +106,26 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
-  "default:web":
-    altStatName: default_web
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
+  "api{kuma.io/zone=east,mesh=default}":
+    altStatName: default_api_ee4984f4b622f78e0fd9b32028eef272
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 5s
+    connectTimeout: 2s
     edsClusterConfig:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
-    name: default:web
+    name: api{kuma.io/zone=east,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
@@ -229,23 +142,98 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
-  "default:web|9fd4ea5572dca227041b10e25ce16472":
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
+  "api{mesh=default,version=v2}":
+    altStatName: default_api_1f0afdb26e84988781a38d1ad741a50e
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    commonLbConfig:
+      healthyPanicThreshold:
+        value: 1.0
+    connectTimeout: 2s
+    edsClusterConfig:
+      edsConfig:
+        ads: {}
+        resourceApiVersion: V3
+    name: api{mesh=default,version=v2}
+    outlierDetection:
+      alwaysEjectOneHost: true
+      baseEjectionTime: 5s
+      consecutiveLocalOriginFailure: 3
+      enforcingConsecutive5xx: 0
+      enforcingConsecutiveGatewayFailure: 0
+      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingLocalOriginSuccessRate: 0
+      enforcingSuccessRate: 0
+      interval: 0.500s
+      maxEjectionPercent: 100
+      maxEjectionTime: 30s
+      splitExternalLocalOriginErrors: true
+    type: EDS
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
+  "api{mesh=default}":
+    altStatName: default_api
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    commonLbConfig:
+      healthyPanicThreshold:
+        value: 1.0
+    connectTimeout: 2s
+    edsClusterConfig:
+      edsConfig:
+        ads: {}
+        resourceApiVersion: V3
+    name: api{mesh=default}
+    outlierDetection:
+      alwaysEjectOneHost: true
+      baseEjectionTime: 5s
+      consecutiveLocalOriginFailure: 3
+      enforcingConsecutive5xx: 0
+      enforcingConsecutiveGatewayFailure: 0
+      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingLocalOriginSuccessRate: 0
+      enforcingSuccessRate: 0
+      interval: 0.500s
+      maxEjectionPercent: 100
+      maxEjectionTime: 30s
+      splitExternalLocalOriginErrors: true
+    type: EDS
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
+  "web{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}":
     altStatName: default_web_9fd4ea5572dca227041b10e25ce16472
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 5s
+    connectTimeout: 2s
     edsClusterConfig:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
-    name: default:web|9fd4ea5572dca227041b10e25ce16472
+    name: web{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
@@ -262,56 +250,26 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
-  "default:web|ee4984f4b622f78e0fd9b32028eef272":
-    altStatName: default_web_ee4984f4b622f78e0fd9b32028eef272
-    circuitBreakers:
-      thresholds:
-      - maxRetries: 1024
-    commonLbConfig:
-      healthyPanicThreshold:
-        value: 1.0
-    connectTimeout: 5s
-    edsClusterConfig:
-      edsConfig:
-        ads: {}
-        resourceApiVersion: V3
-    name: default:web|ee4984f4b622f78e0fd9b32028eef272
-    outlierDetection:
-      alwaysEjectOneHost: true
-      baseEjectionTime: 5s
-      consecutiveLocalOriginFailure: 3
-      enforcingConsecutive5xx: 0
-      enforcingConsecutiveGatewayFailure: 0
-      enforcingConsecutiveLocalOriginFailure: 100
-      enforcingLocalOriginSuccessRate: 0
-      enforcingSuccessRate: 0
-      interval: 0.500s
-      maxEjectionPercent: 100
-      maxEjectionTime: 30s
-      splitExternalLocalOriginErrors: true
-    type: EDS
-    upstreamConnectionOptions:
-      tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
-  "default:web|f4c4383285eb46ad6021403ac29e6862":
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
+  "web{kuma.io/protocol=http,mesh=default}":
     altStatName: default_web_f4c4383285eb46ad6021403ac29e6862
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
-    connectTimeout: 5s
+    connectTimeout: 2s
     edsClusterConfig:
       edsConfig:
         ads: {}
         resourceApiVersion: V3
-    name: default:web|f4c4383285eb46ad6021403ac29e6862
+    name: web{kuma.io/protocol=http,mesh=default}
     outlierDetection:
       alwaysEjectOneHost: true
       baseEjectionTime: 5s
@@ -328,12 +286,84 @@ clusters:
     type: EDS
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
+  "web{kuma.io/zone=east,mesh=default}":
+    altStatName: default_web_ee4984f4b622f78e0fd9b32028eef272
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    commonLbConfig:
+      healthyPanicThreshold:
+        value: 1.0
+    connectTimeout: 2s
+    edsClusterConfig:
+      edsConfig:
+        ads: {}
+        resourceApiVersion: V3
+    name: web{kuma.io/zone=east,mesh=default}
+    outlierDetection:
+      alwaysEjectOneHost: true
+      baseEjectionTime: 5s
+      consecutiveLocalOriginFailure: 3
+      enforcingConsecutive5xx: 0
+      enforcingConsecutiveGatewayFailure: 0
+      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingLocalOriginSuccessRate: 0
+      enforcingSuccessRate: 0
+      interval: 0.500s
+      maxEjectionPercent: 100
+      maxEjectionTime: 30s
+      splitExternalLocalOriginErrors: true
+    type: EDS
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
+  "web{mesh=default}":
+    altStatName: default_web
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    commonLbConfig:
+      healthyPanicThreshold:
+        value: 1.0
+    connectTimeout: 2s
+    edsClusterConfig:
+      edsConfig:
+        ads: {}
+        resourceApiVersion: V3
+    name: web{mesh=default}
+    outlierDetection:
+      alwaysEjectOneHost: true
+      baseEjectionTime: 5s
+      consecutiveLocalOriginFailure: 3
+      enforcingConsecutive5xx: 0
+      enforcingConsecutiveGatewayFailure: 0
+      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingLocalOriginSuccessRate: 0
+      enforcingSuccessRate: 0
+      interval: 0.500s
+      maxEjectionPercent: 100
+      maxEjectionTime: 30s
+      splitExternalLocalOriginErrors: true
+    type: EDS
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
 endpoints:
-  "default:api":
-    clusterName: default:api
+  "api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}":
+    clusterName: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}
     endpoints:
     - lbEndpoints:
       - endpoint:
@@ -343,8 +373,8 @@ endpoints:
               portValue: 8080
       locality:
         zone: east
-  "default:api|1f0afdb26e84988781a38d1ad741a50e":
-    clusterName: default:api|1f0afdb26e84988781a38d1ad741a50e
+  "api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}":
+    clusterName: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}
     endpoints:
     - lbEndpoints:
       - endpoint:
@@ -354,8 +384,8 @@ endpoints:
               portValue: 8080
       locality:
         zone: east
-  "default:api|9fd4ea5572dca227041b10e25ce16472":
-    clusterName: default:api|9fd4ea5572dca227041b10e25ce16472
+  "api{kuma.io/protocol=http,mesh=default}":
+    clusterName: api{kuma.io/protocol=http,mesh=default}
     endpoints:
     - lbEndpoints:
       - endpoint:
@@ -365,8 +395,8 @@ endpoints:
               portValue: 8080
       locality:
         zone: east
-  "default:api|ee4984f4b622f78e0fd9b32028eef272":
-    clusterName: default:api|ee4984f4b622f78e0fd9b32028eef272
+  "api{kuma.io/zone=east,mesh=default}":
+    clusterName: api{kuma.io/zone=east,mesh=default}
     endpoints:
     - lbEndpoints:
       - endpoint:
@@ -376,8 +406,8 @@ endpoints:
               portValue: 8080
       locality:
         zone: east
-  "default:api|f2f65c898dfa49a97d55ea50f9950b71":
-    clusterName: default:api|f2f65c898dfa49a97d55ea50f9950b71
+  "api{mesh=default,version=v2}":
+    clusterName: api{mesh=default,version=v2}
     endpoints:
     - lbEndpoints:
       - endpoint:
@@ -387,8 +417,8 @@ endpoints:
               portValue: 8080
       locality:
         zone: east
-  "default:api|f4c4383285eb46ad6021403ac29e6862":
-    clusterName: default:api|f4c4383285eb46ad6021403ac29e6862
+  "api{mesh=default}":
+    clusterName: api{mesh=default}
     endpoints:
     - lbEndpoints:
       - endpoint:
@@ -398,8 +428,8 @@ endpoints:
               portValue: 8080
       locality:
         zone: east
-  "default:web":
-    clusterName: default:web
+  "web{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}":
+    clusterName: web{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}
     endpoints:
     - lbEndpoints:
       - endpoint:
@@ -409,8 +439,8 @@ endpoints:
               portValue: 8080
       locality:
         zone: east
-  "default:web|9fd4ea5572dca227041b10e25ce16472":
-    clusterName: default:web|9fd4ea5572dca227041b10e25ce16472
+  "web{kuma.io/protocol=http,mesh=default}":
+    clusterName: web{kuma.io/protocol=http,mesh=default}
     endpoints:
     - lbEndpoints:
       - endpoint:
@@ -420,8 +450,8 @@ endpoints:
               portValue: 8080
       locality:
         zone: east
-  "default:web|ee4984f4b622f78e0fd9b32028eef272":
-    clusterName: default:web|ee4984f4b622f78e0fd9b32028eef272
+  "web{kuma.io/zone=east,mesh=default}":
+    clusterName: web{kuma.io/zone=east,mesh=default}
     endpoints:
     - lbEndpoints:
       - endpoint:
@@ -431,8 +461,8 @@ endpoints:
               portValue: 8080
       locality:
         zone: east
-  "default:web|f4c4383285eb46ad6021403ac29e6862":
-    clusterName: default:web|f4c4383285eb46ad6021403ac29e6862
+  "web{mesh=default}":
+    clusterName: web{mesh=default}
     endpoints:
     - lbEndpoints:
       - endpoint:
@@ -448,137 +478,37 @@ listeners:
       socketAddress:
         address: "10.9.0.1"
         portValue: 10001
+    filterChainMatcher:
+      matcherList:
+        matchers:
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: ingress
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+              valueMatch:
+                suffix: "}"
     filterChains:
-    - filterChainMatch:
-        serverNames:
-        - api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}
-        transportProtocol: tls
-      filters:
+    - filters:
+      - name: envoy.filters.network.sni_cluster
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.sni_cluster.v3.SniCluster
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: default:api|f2f65c898dfa49a97d55ea50f9950b71
+          cluster: unknown-sni
           idleTimeout: 0s
           maxConnectAttempts: 5
-          statPrefix: default_api_f2f65c898dfa49a97d55ea50f9950b71
-      name: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}
-    - filterChainMatch:
-        serverNames:
-        - api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}
-        transportProtocol: tls
-      filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: default:api|9fd4ea5572dca227041b10e25ce16472
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: default_api_9fd4ea5572dca227041b10e25ce16472
-      name: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}
-    - filterChainMatch:
-        serverNames:
-        - api{kuma.io/protocol=http,mesh=default}
-        transportProtocol: tls
-      filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: default:api|f4c4383285eb46ad6021403ac29e6862
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: default_api_f4c4383285eb46ad6021403ac29e6862
-      name: api{kuma.io/protocol=http,mesh=default}
-    - filterChainMatch:
-        serverNames:
-        - api{kuma.io/zone=east,mesh=default}
-        transportProtocol: tls
-      filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: default:api|ee4984f4b622f78e0fd9b32028eef272
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: default_api_ee4984f4b622f78e0fd9b32028eef272
-      name: api{kuma.io/zone=east,mesh=default}
-    - filterChainMatch:
-        serverNames:
-        - api{mesh=default,version=v2}
-        transportProtocol: tls
-      filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: default:api|1f0afdb26e84988781a38d1ad741a50e
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: default_api_1f0afdb26e84988781a38d1ad741a50e
-      name: api{mesh=default,version=v2}
-    - filterChainMatch:
-        serverNames:
-        - api{mesh=default}
-        transportProtocol: tls
-      filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: default:api
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: default_api
-      name: api{mesh=default}
-    - filterChainMatch:
-        serverNames:
-        - web{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}
-        transportProtocol: tls
-      filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: default:web|9fd4ea5572dca227041b10e25ce16472
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: default_web_9fd4ea5572dca227041b10e25ce16472
-      name: web{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}
-    - filterChainMatch:
-        serverNames:
-        - web{kuma.io/protocol=http,mesh=default}
-        transportProtocol: tls
-      filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: default:web|f4c4383285eb46ad6021403ac29e6862
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: default_web_f4c4383285eb46ad6021403ac29e6862
-      name: web{kuma.io/protocol=http,mesh=default}
-    - filterChainMatch:
-        serverNames:
-        - web{kuma.io/zone=east,mesh=default}
-        transportProtocol: tls
-      filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: default:web|ee4984f4b622f78e0fd9b32028eef272
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: default_web_ee4984f4b622f78e0fd9b32028eef272
-      name: web{kuma.io/zone=east,mesh=default}
-    - filterChainMatch:
-        serverNames:
-        - web{mesh=default}
-        transportProtocol: tls
-      filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: default:web
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: default_web
-      name: web{mesh=default}
+          statPrefix: ingress
+      name: ingress
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector
       typedConfig:

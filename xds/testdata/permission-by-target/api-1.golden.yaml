@@ -1,6 +1,12 @@
 clusters:
   "application|10.0.0.2:8081|http":
     altStatName: localhost_8081
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 10s
     loadAssignment:
       clusterName: application|10.0.0.2:8081|http
@@ -34,6 +40,14 @@ listeners:
       socketAddress:
         address: "10.0.0.2"
         portValue: 8080
+    continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: mtls-0-idle-7200000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -49,6 +63,14 @@ listeners:
                     - UH
                     - UF
                     - URX
+                    - UC
+                    - UO
+                    - UT
+                    - SI
+                    - UMSDR
+                    - DT
+                    - DPE
+                    - UPE
                 - statusCodeFilter:
                     comparison:
                       value:
@@ -63,10 +85,18 @@ listeners:
                     [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
           commonHttpProtocolOptions:
             idleTimeout: 7200s
+            maxConnectionDuration: 30s
             maxHeadersCount: 1000
           forwardClientCertDetails: SANITIZE_SET
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.rbac
             typedConfig:
@@ -88,6 +118,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: api
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -117,6 +148,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: inbound:10.0.0.2:8080
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           setCurrentClientCertDetails:
             uri: true
@@ -126,6 +158,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: mtls-0-idle-7200000ms-headers-0ms
       transportSocket:
         name: envoy.transport_sockets.tls
         typedConfig:
@@ -149,6 +182,12 @@ listeners:
                 ads: {}
                 resourceApiVersion: V3
           requireClientCertificate: true
+    listenerFilters:
+    - name: envoy.filters.listener.tls_inspector
+      typedConfig:
+        "@type": >-
+          type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
+    listenerFiltersTimeout: 1s
     name: inbound:10.0.0.2:8080
     tcpKeepalive:
       keepaliveInterval: 30
@@ -168,45 +207,65 @@ routes:
       name: api
       routes:
       - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
         route:
           cluster: application|10.0.0.2:8081|http
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request,reset
           timeout: 0s
-        typedPerFilterConfig:
-          envoy.filters.http.rbac:
-            "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute
-            rbac:
-              rules:
-                policies:
-                  MeshTrafficPermission:
-                    permissions:
-                    - any: true
-                    principals:
-                    - andIds:
-                        ids:
-                        - andIds:
+      - match:
+          prefix: /
+        route:
+          cluster: application|10.0.0.2:8081|http
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request
+          timeout: 0s
+      typedPerFilterConfig:
+        envoy.filters.http.rbac:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute
+          rbac:
+            rules:
+              policies:
+                MeshTrafficPermission:
+                  permissions:
+                  - any: true
+                  principals:
+                  - andIds:
+                      ids:
+                      - andIds:
+                          ids:
+                          - authenticated:
+                              principalName:
+                                exact: spiffe://default/web
+                          - notId:
+                              andIds:
+                                ids:
+                                - authenticated:
+                                    principalName:
+                                      exact: spiffe://default/web
+                                - authenticated:
+                                    principalName:
+                                      exact: kuma://version/v2
+                      - notId:
+                          andIds:
                             ids:
                             - authenticated:
                                 principalName:
                                   exact: spiffe://default/web
-                            - notId:
-                                andIds:
-                                  ids:
-                                  - authenticated:
-                                      principalName:
-                                        exact: spiffe://default/web
-                                  - authenticated:
-                                      principalName:
-                                        exact: kuma://version/v2
-                        - notId:
-                            andIds:
-                              ids:
-                              - authenticated:
-                                  principalName:
-                                    exact: spiffe://default/web
-                              - authenticated:
-                                  principalName:
-                                    exact: kuma://version/v2
+                            - authenticated:
+                                principalName:
+                                  exact: kuma://version/v2
 secrets:
 - identity_cert:secret:default
 - mesh_ca:secret:default

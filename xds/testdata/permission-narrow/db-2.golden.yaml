@@ -1,6 +1,12 @@
 clusters:
   "application|10.0.0.4:5433|tcp":
     altStatName: localhost_5433
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 10s
     loadAssignment:
       clusterName: application|10.0.0.4:5433|tcp
@@ -42,34 +48,33 @@ listeners:
       socketAddress:
         address: "10.0.0.4"
         portValue: 5432
+    continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: mtls-0
     filterChains:
     - filters:
-      - name: envoy.filters.network.rbac
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
-          rules:
-            policies:
-              only-v2:
-                permissions:
-                - any: true
-                principals:
-                - andIds:
-                    ids:
-                    - authenticated:
-                        principalName:
-                          safeRegex:
-                            regex: kuma://team\.a/[^/]+
-                    - authenticated:
-                        principalName:
-                          exact: kuma://version/v1
-          statPrefix: inbound_10_0_0_4_5432.
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: application|10.0.0.4:5433|tcp
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: application_10_0_0_4_5433_tcp
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+        name: inbound:10.0.0.4:5432|envoy.filters.network.rbac
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: inbound:10.0.0.4:5432|envoy.filters.network.tcp_proxy
+      name: mtls-0
       transportSocket:
         name: envoy.transport_sockets.tls
         typedConfig:
@@ -93,12 +98,47 @@ listeners:
                 ads: {}
                 resourceApiVersion: V3
           requireClientCertificate: true
+    listenerFilters:
+    - name: envoy.filters.listener.tls_inspector
+      typedConfig:
+        "@type": >-
+          type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
+    listenerFiltersTimeout: 1s
     name: inbound:10.0.0.4:5432
     tcpKeepalive:
       keepaliveInterval: 30
       keepaliveProbes: 4
       keepaliveTime: 300
     trafficDirection: INBOUND
+filters:
+  "inbound:10.0.0.4:5432|envoy.filters.network.rbac":
+    name: inbound:10.0.0.4:5432|envoy.filters.network.rbac
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+      rules:
+        policies:
+          only-v2:
+            permissions:
+            - any: true
+            principals:
+            - andIds:
+                ids:
+                - authenticated:
+                    principalName:
+                      safeRegex:
+                        regex: kuma://team\.a/[^/]+
+                - authenticated:
+                    principalName:
+                      exact: kuma://version/v1
+      statPrefix: inbound_10_0_0_4_5432.
+  "inbound:10.0.0.4:5432|envoy.filters.network.tcp_proxy":
+    name: inbound:10.0.0.4:5432|envoy.filters.network.tcp_proxy
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      cluster: application|10.0.0.4:5433|tcp
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: application_10_0_0_4_5433_tcp
 secrets:
 - identity_cert:secret:default
 - mesh_ca:secret:default

@@ -1,6 +1,12 @@
 clusters:
   "application|10.0.0.3:5433|tcp":
     altStatName: localhost_5433
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 10s
     loadAssignment:
       clusterName: application|10.0.0.3:5433|tcp
@@ -42,18 +48,36 @@ listeners:
       socketAddress:
         address: "10.0.0.3"
         portValue: 5432
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext
     filterChains:
     - filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: application|10.0.0.3:5433|tcp
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: application_10_0_0_3_5433_tcp
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: inbound:10.0.0.3:5432|envoy.filters.network.tcp_proxy
+      name: plaintext
     name: inbound:10.0.0.3:5432
     tcpKeepalive:
       keepaliveInterval: 30
       keepaliveProbes: 4
       keepaliveTime: 300
     trafficDirection: INBOUND
+filters:
+  "inbound:10.0.0.3:5432|envoy.filters.network.tcp_proxy":
+    name: inbound:10.0.0.3:5432|envoy.filters.network.tcp_proxy
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      cluster: application|10.0.0.3:5433|tcp
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: application_10_0_0_3_5433_tcp

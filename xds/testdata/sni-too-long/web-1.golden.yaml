@@ -4,7 +4,10 @@ clusters:
   api:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -64,18 +67,25 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
   api|55664a5a4200f9ef8b49e29bc4dafa0c:
     altStatName: api_55664a5a4200f9ef8b49e29bc4dafa0c
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -134,15 +144,25 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
   "application|10.0.0.1:8081|http":
     altStatName: localhost_8081
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 10s
     loadAssignment:
       clusterName: application|10.0.0.1:8081|http
@@ -210,6 +230,14 @@ listeners:
       socketAddress:
         address: "10.0.0.1"
         portValue: 8080
+    continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: mtls-0-idle-7200000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -225,6 +253,14 @@ listeners:
                     - UH
                     - UF
                     - URX
+                    - UC
+                    - UO
+                    - UT
+                    - SI
+                    - UMSDR
+                    - DT
+                    - DPE
+                    - UPE
                 - statusCodeFilter:
                     comparison:
                       value:
@@ -239,10 +275,18 @@ listeners:
                     [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
           commonHttpProtocolOptions:
             idleTimeout: 7200s
+            maxConnectionDuration: 30s
             maxHeadersCount: 1000
           forwardClientCertDetails: SANITIZE_SET
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.rbac
             typedConfig:
@@ -264,6 +308,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: web
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -293,6 +338,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: inbound:10.0.0.1:8080
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           setCurrentClientCertDetails:
             uri: true
@@ -302,6 +348,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: mtls-0-idle-7200000ms-headers-0ms
       transportSocket:
         name: envoy.transport_sockets.tls
         typedConfig:
@@ -325,6 +372,12 @@ listeners:
                 ads: {}
                 resourceApiVersion: V3
           requireClientCertificate: true
+    listenerFilters:
+    - name: envoy.filters.listener.tls_inspector
+      typedConfig:
+        "@type": >-
+          type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
+    listenerFiltersTimeout: 1s
     name: inbound:10.0.0.1:8080
     tcpKeepalive:
       keepaliveInterval: 30
@@ -336,29 +389,24 @@ listeners:
       socketAddress:
         address: "127.0.0.1"
         portValue: 9001
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext
     filterChains:
     - filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          accessLog:
-          - filter:
-              responseFlagFilter:
-                flags:
-                - UH
-                - UF
-                - URX
-            name: envoy.access_loggers.stderr
-            typedConfig:
-              "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
-              logFormat:
-                textFormatSource:
-                  inlineString: |
-                    [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
-          cluster: api
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: api
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: outbound:api
+      name: plaintext
     name: outbound:127.0.0.1:9001
     trafficDirection: OUTBOUND
   "outbound:127.0.0.1:9002":
@@ -366,29 +414,24 @@ listeners:
       socketAddress:
         address: "127.0.0.1"
         portValue: 9002
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext
     filterChains:
     - filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          accessLog:
-          - filter:
-              responseFlagFilter:
-                flags:
-                - UH
-                - UF
-                - URX
-            name: envoy.access_loggers.stderr
-            typedConfig:
-              "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
-              logFormat:
-                textFormatSource:
-                  inlineString: |
-                    [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
-          cluster: api|55664a5a4200f9ef8b49e29bc4dafa0c
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: api
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: outbound:api|55664a5a4200f9ef8b49e29bc4dafa0c
+      name: plaintext
     name: outbound:127.0.0.1:9002
     trafficDirection: OUTBOUND
 routes:
@@ -404,21 +447,102 @@ routes:
       name: web
       routes:
       - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
         route:
           cluster: application|10.0.0.1:8081|http
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request,reset
           timeout: 0s
-        typedPerFilterConfig:
-          envoy.filters.http.rbac:
-            "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute
-            rbac:
-              rules:
-                policies:
-                  allow-all:
-                    permissions:
-                    - any: true
-                    principals:
-                    - any: true
+      - match:
+          prefix: /
+        route:
+          cluster: application|10.0.0.1:8081|http
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request
+          timeout: 0s
+      typedPerFilterConfig:
+        envoy.filters.http.rbac:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute
+          rbac:
+            rules:
+              policies:
+                allow-all:
+                  permissions:
+                  - any: true
+                  principals:
+                  - any: true
+filters:
+  "outbound:api":
+    name: outbound:api
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      accessLog:
+      - filter:
+          responseFlagFilter:
+            flags:
+            - UH
+            - UF
+            - URX
+            - UC
+            - UO
+            - UT
+            - SI
+            - UMSDR
+            - DT
+            - DPE
+            - UPE
+        name: envoy.access_loggers.stderr
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+          logFormat:
+            textFormatSource:
+              inlineString: |
+                [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+      cluster: api
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: api
+  "outbound:api|55664a5a4200f9ef8b49e29bc4dafa0c":
+    name: outbound:api|55664a5a4200f9ef8b49e29bc4dafa0c
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      accessLog:
+      - filter:
+          responseFlagFilter:
+            flags:
+            - UH
+            - UF
+            - URX
+            - UC
+            - UO
+            - UT
+            - SI
+            - UMSDR
+            - DT
+            - DPE
+            - UPE
+        name: envoy.access_loggers.stderr
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+          logFormat:
+            textFormatSource:
+              inlineString: |
+                [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+      cluster: api|55664a5a4200f9ef8b49e29bc4dafa0c
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: api
 secrets:
 - identity_cert:secret:default
 - mesh_ca:secret:default

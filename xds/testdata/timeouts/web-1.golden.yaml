@@ -2,7 +2,10 @@ clusters:
   api:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -39,15 +42,25 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
   "application|10.0.0.1:8081|http":
     altStatName: localhost_8081
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 1s
     loadAssignment:
       clusterName: application|10.0.0.1:8081|http
@@ -79,7 +92,10 @@ clusters:
   db:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -116,13 +132,17 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
 endpoints:
   api:
     clusterName: api
@@ -154,6 +174,13 @@ listeners:
       socketAddress:
         address: "10.0.0.1"
         portValue: 8080
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-30000ms-headers-500ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -169,6 +196,14 @@ listeners:
                     - UH
                     - UF
                     - URX
+                    - UC
+                    - UO
+                    - UT
+                    - SI
+                    - UMSDR
+                    - DT
+                    - DPE
+                    - UPE
                 - statusCodeFilter:
                     comparison:
                       value:
@@ -186,6 +221,13 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.lua
             typedConfig:
@@ -203,6 +245,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: web
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -240,6 +283,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: plaintext-idle-30000ms-headers-500ms
     name: inbound:10.0.0.1:8080
     tcpKeepalive:
       keepaliveInterval: 30
@@ -251,6 +295,13 @@ listeners:
       socketAddress:
         address: "127.0.0.1"
         portValue: 9001
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-1200000ms-headers-0ms
     filterChains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -264,6 +315,14 @@ listeners:
                 - UH
                 - UF
                 - URX
+                - UC
+                - UO
+                - UT
+                - SI
+                - UMSDR
+                - DT
+                - DPE
+                - UPE
             name: envoy.access_loggers.stderr
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
@@ -276,6 +335,13 @@ listeners:
             maxHeadersCount: 1000
           http2ProtocolOptions:
             allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
           httpFilters:
           - name: envoy.filters.http.router
             typedConfig:
@@ -283,6 +349,7 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
+            allowCustomMethods: true
             defaultHostForHttp10: api
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -301,6 +368,7 @@ listeners:
               ads: {}
               resourceApiVersion: V3
             routeConfigName: outbound:api
+          requestHeadersTimeout: 0s
           serverHeaderTransformation: PASS_THROUGH
           statPrefix: api
           streamIdleTimeout: 0s
@@ -308,6 +376,7 @@ listeners:
           - upgradeType: websocket
           - upgradeType: tcp
           - upgradeType: SPDY/3.1
+      name: plaintext-idle-1200000ms-headers-0ms
     name: outbound:127.0.0.1:9001
     trafficDirection: OUTBOUND
   "outbound:127.0.0.1:9002":
@@ -315,29 +384,24 @@ listeners:
       socketAddress:
         address: "127.0.0.1"
         portValue: 9002
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext
     filterChains:
     - filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          accessLog:
-          - filter:
-              responseFlagFilter:
-                flags:
-                - UH
-                - UF
-                - URX
-            name: envoy.access_loggers.stderr
-            typedConfig:
-              "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
-              logFormat:
-                textFormatSource:
-                  inlineString: |
-                    [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
-          cluster: db
-          idleTimeout: 1200s
-          maxConnectAttempts: 5
-          statPrefix: db
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: outbound:db
+      name: plaintext
     name: outbound:127.0.0.1:9002
     trafficDirection: OUTBOUND
 routes:
@@ -353,9 +417,29 @@ routes:
       name: web
       routes:
       - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
         route:
           cluster: application|10.0.0.1:8081|http
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request,reset
+          timeout: 0s
+      - match:
+          prefix: /
+        route:
+          cluster: application|10.0.0.1:8081|http
+          retryPolicy:
+            numRetries: 2
+            retryBackOff:
+              baseInterval: 0.005s
+            retryOn: refused-stream,reset-before-request
           timeout: 0s
   "outbound:api":
     name: outbound:api
@@ -366,6 +450,40 @@ routes:
       - "*"
       name: api
       routes:
+      - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
+          prefix: /
+        route:
+          cluster: api
+          idleTimeout: 300s
+          maxStreamDuration:
+            maxStreamDuration: 3600s
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers,reset
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
       - match:
           prefix: /
         route:
@@ -395,3 +513,34 @@ routes:
                   type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
                 updateFrequency: 2
           timeout: 0s
+filters:
+  "outbound:db":
+    name: outbound:db
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      accessLog:
+      - filter:
+          responseFlagFilter:
+            flags:
+            - UH
+            - UF
+            - URX
+            - UC
+            - UO
+            - UT
+            - SI
+            - UMSDR
+            - DT
+            - DPE
+            - UPE
+        name: envoy.access_loggers.stderr
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+          logFormat:
+            textFormatSource:
+              inlineString: |
+                [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+      cluster: db
+      idleTimeout: 1200s
+      maxConnectAttempts: 5
+      statPrefix: db

@@ -1,6 +1,12 @@
 clusters:
   "application|127.0.0.1:8080|tcp":
     altStatName: localhost_8080
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 10s
     loadAssignment:
       clusterName: application|127.0.0.1:8080|tcp
@@ -42,20 +48,33 @@ listeners:
       socketAddress:
         address: "10.0.0.2"
         portValue: 8080
+    continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: mtls-0
     filterChains:
     - filters:
-      - name: envoy.filters.network.rbac
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
-          rules: {}
-          statPrefix: inbound_10_0_0_2_8080.
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: application|127.0.0.1:8080|tcp
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: application_127_0_0_1_8080_tcp
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+        name: inbound:10.0.0.2:8080|envoy.filters.network.rbac
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: inbound:10.0.0.2:8080|envoy.filters.network.tcp_proxy
+      name: mtls-0
       transportSocket:
         name: envoy.transport_sockets.tls
         typedConfig:
@@ -79,12 +98,33 @@ listeners:
                 ads: {}
                 resourceApiVersion: V3
           requireClientCertificate: true
+    listenerFilters:
+    - name: envoy.filters.listener.tls_inspector
+      typedConfig:
+        "@type": >-
+          type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
+    listenerFiltersTimeout: 1s
     name: inbound:10.0.0.2:8080
     tcpKeepalive:
       keepaliveInterval: 30
       keepaliveProbes: 4
       keepaliveTime: 300
     trafficDirection: INBOUND
+filters:
+  "inbound:10.0.0.2:8080|envoy.filters.network.rbac":
+    name: inbound:10.0.0.2:8080|envoy.filters.network.rbac
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+      rules: {}
+      statPrefix: inbound_10_0_0_2_8080.
+  "inbound:10.0.0.2:8080|envoy.filters.network.tcp_proxy":
+    name: inbound:10.0.0.2:8080|envoy.filters.network.tcp_proxy
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      cluster: application|127.0.0.1:8080|tcp
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: application_127_0_0_1_8080_tcp
 secrets:
 - identity_cert:secret:default
 - mesh_ca:secret:default

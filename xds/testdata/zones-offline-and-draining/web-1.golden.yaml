@@ -2,7 +2,10 @@ clusters:
   api:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -62,15 +65,25 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
   "application|127.0.0.1:8080|tcp":
     altStatName: localhost_8080
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     connectTimeout: 10s
     loadAssignment:
       clusterName: application|127.0.0.1:8080|tcp
@@ -91,7 +104,10 @@ clusters:
   db:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -151,17 +167,24 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
   log:
     circuitBreakers:
       thresholds:
-      - maxRetries: 1024
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
     commonLbConfig:
       healthyPanicThreshold:
         value: 1.0
@@ -221,13 +244,17 @@ clusters:
           http2ProtocolOptions:
             allowConnect: true
             connectionKeepalive:
-              interval: 30s
-              timeout: 15s
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
     upstreamConnectionOptions:
       tcpKeepalive:
-        keepaliveInterval: 30
-        keepaliveProbes: 4
-        keepaliveTime: 300
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
 endpoints:
   api:
     clusterName: api
@@ -311,20 +338,33 @@ listeners:
       socketAddress:
         address: "10.0.0.1"
         portValue: 8080
+    continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: mtls-0
     filterChains:
     - filters:
-      - name: envoy.filters.network.rbac
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
-          rules: {}
-          statPrefix: inbound_10_0_0_1_8080.
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          cluster: application|127.0.0.1:8080|tcp
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: application_127_0_0_1_8080_tcp
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+        name: inbound:10.0.0.1:8080|envoy.filters.network.rbac
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy
+      name: mtls-0
       transportSocket:
         name: envoy.transport_sockets.tls
         typedConfig:
@@ -348,6 +388,12 @@ listeners:
                 ads: {}
                 resourceApiVersion: V3
           requireClientCertificate: true
+    listenerFilters:
+    - name: envoy.filters.listener.tls_inspector
+      typedConfig:
+        "@type": >-
+          type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
+    listenerFiltersTimeout: 1s
     name: inbound:10.0.0.1:8080
     tcpKeepalive:
       keepaliveInterval: 30
@@ -359,29 +405,24 @@ listeners:
       socketAddress:
         address: "127.0.0.1"
         portValue: 9001
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext
     filterChains:
     - filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          accessLog:
-          - filter:
-              responseFlagFilter:
-                flags:
-                - UH
-                - UF
-                - URX
-            name: envoy.access_loggers.stderr
-            typedConfig:
-              "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
-              logFormat:
-                textFormatSource:
-                  inlineString: |
-                    [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
-          cluster: api
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: api
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: outbound:api
+      name: plaintext
     name: outbound:127.0.0.1:9001
     trafficDirection: OUTBOUND
   "outbound:127.0.0.1:9002":
@@ -389,29 +430,24 @@ listeners:
       socketAddress:
         address: "127.0.0.1"
         portValue: 9002
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext
     filterChains:
     - filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          accessLog:
-          - filter:
-              responseFlagFilter:
-                flags:
-                - UH
-                - UF
-                - URX
-            name: envoy.access_loggers.stderr
-            typedConfig:
-              "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
-              logFormat:
-                textFormatSource:
-                  inlineString: |
-                    [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
-          cluster: db
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: db
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: outbound:db
+      name: plaintext
     name: outbound:127.0.0.1:9002
     trafficDirection: OUTBOUND
   "outbound:127.0.0.1:9003":
@@ -419,31 +455,131 @@ listeners:
       socketAddress:
         address: "127.0.0.1"
         portValue: 9003
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext
     filterChains:
     - filters:
-      - name: envoy.filters.network.tcp_proxy
-        typedConfig:
-          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
-          accessLog:
-          - filter:
-              responseFlagFilter:
-                flags:
-                - UH
-                - UF
-                - URX
-            name: envoy.access_loggers.stderr
-            typedConfig:
-              "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
-              logFormat:
-                textFormatSource:
-                  inlineString: |
-                    [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
-          cluster: log
-          idleTimeout: 0s
-          maxConnectAttempts: 5
-          statPrefix: log
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: outbound:log
+      name: plaintext
     name: outbound:127.0.0.1:9003
     trafficDirection: OUTBOUND
+filters:
+  "inbound:10.0.0.1:8080|envoy.filters.network.rbac":
+    name: inbound:10.0.0.1:8080|envoy.filters.network.rbac
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+      rules: {}
+      statPrefix: inbound_10_0_0_1_8080.
+  "inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy":
+    name: inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      cluster: application|127.0.0.1:8080|tcp
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: application_127_0_0_1_8080_tcp
+  "outbound:api":
+    name: outbound:api
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      accessLog:
+      - filter:
+          responseFlagFilter:
+            flags:
+            - UH
+            - UF
+            - URX
+            - UC
+            - UO
+            - UT
+            - SI
+            - UMSDR
+            - DT
+            - DPE
+            - UPE
+        name: envoy.access_loggers.stderr
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+          logFormat:
+            textFormatSource:
+              inlineString: |
+                [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+      cluster: api
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: api
+  "outbound:db":
+    name: outbound:db
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      accessLog:
+      - filter:
+          responseFlagFilter:
+            flags:
+            - UH
+            - UF
+            - URX
+            - UC
+            - UO
+            - UT
+            - SI
+            - UMSDR
+            - DT
+            - DPE
+            - UPE
+        name: envoy.access_loggers.stderr
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+          logFormat:
+            textFormatSource:
+              inlineString: |
+                [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+      cluster: db
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: db
+  "outbound:log":
+    name: outbound:log
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      accessLog:
+      - filter:
+          responseFlagFilter:
+            flags:
+            - UH
+            - UF
+            - URX
+            - UC
+            - UO
+            - UT
+            - SI
+            - UMSDR
+            - DT
+            - DPE
+            - UPE
+        name: envoy.access_loggers.stderr
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+          logFormat:
+            textFormatSource:
+              inlineString: |
+                [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+      cluster: log
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: log
 secrets:
 - identity_cert:secret:default
 - mesh_ca:secret:default

@@ -35,6 +35,7 @@ pub(crate) struct ControlPlane {
 struct State {
     snapshot: Snapshot,
     world: World,
+    restarts: u32,
 }
 
 /// Certificates of this test: the control plane's, and those of the mesh.
@@ -130,7 +131,7 @@ impl ControlPlane {
         let own = authority.identity(vec![rcgen::SanType::IpAddress([127, 0, 0, 1].into())]);
         let own = tonic::transport::Identity::from_pem(own.cert_chain_pem, own.key_pem);
         let world = World::new(zone, Loopback::Allowed, &snapshot);
-        let (state, seen) = watch::channel(State { snapshot, world });
+        let (state, seen) = watch::channel(State { snapshot, world, restarts: 0 });
         let (told, progress) = watch::channel(Progress::new());
         let (routes, may_send) = watch::channel(true);
         let service = Streams {
@@ -158,6 +159,14 @@ impl ControlPlane {
         self.state.send_modify(|state| {
             state.world.update(&snapshot, &snapshot.since(&state.snapshot));
             state.snapshot = snapshot;
+        });
+    }
+
+    /// Ends all streams and starts over from a snapshot. Proxies get new certificates when they reconnect.
+    pub(crate) fn restart(&self, snapshot: Snapshot) {
+        self.state.send_modify(|state| {
+            let world = World::new(state.world.zone(), Loopback::Allowed, &snapshot);
+            *state = State { snapshot, world, restarts: state.restarts + 1 };
         });
     }
 
@@ -228,6 +237,7 @@ impl Stream {
         let Ok(Some(first)) = self.requests.message().await else { return };
         let node = first.node.as_ref().expect("the first request names its node").id.clone();
         let (proxy, identity) = self.who(&node);
+        let restarts = self.state.borrow().restarts;
         let mut session = Session::new();
         let generate = |State { world, .. }: &State| {
             (higuma_xds::configure(world, &proxy, &identity).config, world.versions())
@@ -253,7 +263,7 @@ impl Stream {
                     _ => return,
                 },
                 changed = self.state.changed() => {
-                    if changed.is_err() {
+                    if changed.is_err() || self.state.borrow().restarts != restarts {
                         return;
                     }
                     let (config, versions) = generate(&self.state.borrow_and_update());

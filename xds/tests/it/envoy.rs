@@ -11,6 +11,7 @@ use crate::reflect;
 
 const HCM: &str = "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.\
                    HttpConnectionManager";
+const ECHO: &str = "type.googleapis.com/envoy.extensions.filters.network.echo.v3.Echo";
 const ROUTER: &str = "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router";
 
 /// Envoy 1.40.0, where the set-up script puts it or `HIGUMA_ENVOY` says.
@@ -36,7 +37,7 @@ fn validate(what: &str, bootstrap: &Json) {
     assert!(output.status.success(), "Envoy refuses {what}:\n{said}");
 }
 
-/// A golden file as a static bootstrap. What comes by EDS and RDS stands beside it as a static
+/// A golden file as a static bootstrap. What comes by EDS, RDS and ECDS stands beside it as a static
 /// cluster and a listener, so that Envoy reads it too.
 fn bootstrap(golden: &Json, secrets: Vec<Json>) -> Json {
     let part = |name: &str| golden[name].as_object().cloned().unwrap_or_default();
@@ -52,11 +53,20 @@ fn bootstrap(golden: &Json, secrets: Vec<Json>) -> Json {
             "filterChains": [{"filters": [
                 {"name": "envoy.filters.network.http_connection_manager", "typedConfig": manager}]}]})
     });
+    let filters = part("filters").into_iter().enumerate().map(|(at, (name, filter))| {
+        let mut filters = vec![filter];
+        // A chain must end in a terminal filter.
+        if name.ends_with("rbac") {
+            filters.push(json!({"name": "echo", "typedConfig": {"@type": ECHO}}));
+        }
+        json!({"name": format!("{name} by ECDS"), "filterChains": [{"filters": filters}],
+            "address": {"socketAddress": {"address": "127.0.0.1", "portValue": 41_000 + at}}})
+    });
     let values = |map: Map<String, Json>| map.into_iter().map(|(_, value)| value);
     let ads = json!({"name": "ads", "type": "STATIC", "connectTimeout": "1s"});
     let clusters: Vec<Json> =
         values(part("clusters")).chain(endpoints).chain(std::iter::once(ads)).collect();
-    let listeners: Vec<Json> = values(part("listeners")).chain(routes).collect();
+    let listeners: Vec<Json> = values(part("listeners")).chain(routes).chain(filters).collect();
     json!({
         "node": {"id": "default.test", "cluster": "test"},
         "dynamicResources": {"adsConfig": {"apiType": "DELTA_GRPC", "transportApiVersion": "V3",

@@ -31,6 +31,7 @@ pub(crate) fn document(config: &Config, problems: &[Problem]) -> Json {
         ("endpoints", &config.endpoints),
         ("listeners", &config.listeners),
         ("routes", &config.routes),
+        ("filters", &config.filters),
     ] {
         if !resources.is_empty() {
             document.insert(name.to_owned(), decoded(resources));

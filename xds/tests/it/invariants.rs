@@ -121,8 +121,13 @@ fn a_service_that_joins_takes_no_traffic_of_another_zone_from_one_that_is_there(
         let proxy = Proxy { key, kind, zone, bind_outbounds: false, metrics: None };
         let configured = higuma_xds::configure(&world, &proxy, &Default::default());
         let (config, problems) = (configured.config, configured.problems);
-        assert!(config.clusters.contains_key(&*format!("default:{holder}")), "{holder} has it");
-        assert!(!config.clusters.contains_key(&*format!("default:{other}")), "{other} has it too");
+        let endpoints = config.endpoints["api{mesh=default}"].any();
+        let endpoints = crate::reflect::json(&endpoints.type_url, &endpoints.value).to_string();
+        let reached = ["10.0.0.1", "10.0.0.2"].map(|address| endpoints.contains(address));
+        assert_eq!(reached, [holder == "api", holder == "API"]);
+        let changed = ("default".into(), other.into());
+        let shortcut = world.endpoints(&proxy, &configured.depends.endpoints, &changed);
+        assert_eq!(shortcut, None, "the endpoints of {other} replace those of {holder}");
         let told = problems.iter().any(|problem| problem.to_string().contains(other));
         assert!(told, "nobody is told: {problems:?}");
     }

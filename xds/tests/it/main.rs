@@ -9,6 +9,8 @@ mod cases;
 #[cfg(test)]
 mod certificates;
 #[cfg(test)]
+mod connections;
+#[cfg(test)]
 mod envoy;
 #[cfg(test)]
 mod goldens;

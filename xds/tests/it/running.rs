@@ -23,6 +23,17 @@ impl Envoy {
         control_plane: &ControlPlane,
         ca: &str,
     ) -> Self {
+        Self::start_with((mesh, name), host, control_plane, ca, &[])
+    }
+
+    /// With further command line arguments.
+    pub(crate) fn start_with(
+        (mesh, name): (&str, &str),
+        host: &str,
+        control_plane: &ControlPlane,
+        ca: &str,
+        arguments: &[&str],
+    ) -> Self {
         let bootstrap = higuma_xds::bootstrap(&BootstrapRequest {
             kind: if mesh.is_empty() { ProxyKind::Ingress } else { ProxyKind::Sidecar },
             mesh: mesh.to_owned(),
@@ -43,6 +54,7 @@ impl Envoy {
         let process = Command::new(envoy::envoy())
             .args(["--disable-hot-restart", "--concurrency", "1", "-l", "warning", "-c"])
             .arg(&path)
+            .args(arguments)
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()

@@ -12,7 +12,7 @@ use crate::client::{CallError, Request};
 use crate::failure::{Exit, Failure};
 use crate::manifest::Loaded;
 use crate::output::{self, Format, print};
-use crate::verbs::Session;
+use crate::verbs::{Session, advice};
 
 /// Returns the newest version at which one was applied.
 pub(super) async fn apply(
@@ -31,6 +31,7 @@ pub(super) async fn apply(
             refused.push(format!("{}: not sent, since its mesh was refused", document.shown()));
             continue;
         }
+        advice::warn_before(session, &[json!({"put": document.body})]).await;
         let request = put(document, args).reason(args.why.reason.clone()).once()?;
         match send(session, document, &request).await {
             Ok((result, version)) => {

@@ -167,7 +167,7 @@ impl Client {
                 used.iter().for_each(|cluster| self.assert_serves(cluster, &route.name));
                 self.routes.insert(name.to_owned(), (version, used));
             }
-            ResourceType::Secret => {}
+            ResourceType::Secret | ResourceType::Filter => {}
         }
     }
 

@@ -48,7 +48,7 @@ const FAILS: &str = "HTTP/1.1 500 Oh\ncontent-length: 4\n\nfail";
 pub(super) const LARGE: usize = 64 << 20;
 /// As many headers, and as many bytes of them, as common servers take and Envoy by itself doesn't.
 const MANY: usize = 110;
-const WIDE: usize = 70 << 10;
+const WIDE: usize = 200 << 10;
 
 pub(super) fn all() -> Vec<Case> {
     [requests(), origins(), upgrades(), slow(), connections()].into_iter().flatten().collect()
@@ -71,6 +71,7 @@ fn requests() -> Vec<Case> {
             "GET //a/../b%2Fc%7e/./;d?e=%zz HTTP/1.1\nhost: a\n\n",
             FINE,
         ),
+        exchange("a custom method", "REFRESH / HTTP/1.1\nhost: api\ncontent-length: 1\n\nx", FINE),
         exchange("HTTP/1.0", "GET / HTTP/1.0\nhost: api\n\n", "HTTP/1.1 200 OK\n\nuntil the end"),
         exchange("many headers", &with(GET, &many), &with(FINE, &many)),
         exchange("large headers", &with(GET, &wide), &with(FINE, &wide)),

@@ -1,0 +1,43 @@
+//! Bootstrap settings that depend on this host, or that xDS cannot carry (`docs/envoy-defaults.md`).
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+const IPPROTO_TCP: u32 = 6;
+/// Caps the retransmission timeout (Linux 6.15). At its minimum of one second, a connection whose data is
+/// not acknowledged fails after 15 s rather than 15 minutes. `TCP_USER_TIMEOUT` is no substitute: it also
+/// aborts connections to a live application that pauses reading.
+const TCP_RTO_MAX_MS: u32 = 44;
+const RTO_MAX_MS: u32 = 1_000;
+
+/// Whether the kernel has `TCP_RTO_MAX_MS`. Envoy cannot connect at all if a socket option is unknown.
+pub(super) fn kernel_caps_rto() -> bool {
+    Path::new("/proc/sys/net/ipv4/tcp_rto_max_ms").exists()
+}
+
+/// The settings as a partial bootstrap, which Envoy merges into the main one.
+pub(super) fn overlay(caps_rto: bool) -> Value {
+    // By default Envoy closes a connection, with all its streams, once half of 500 requests were cancelled early.
+    let runtime = json!({"overload.premature_reset_total_stream_count": i32::MAX});
+    let layers =
+        json!([{"name": "higuma", "staticLayer": runtime}, {"name": "admin", "adminLayer": {}}]);
+    let mut overlay = json!({"layeredRuntime": {"layers": layers}});
+    if caps_rto {
+        let option = json!({"level": IPPROTO_TCP, "name": TCP_RTO_MAX_MS, "intValue": RTO_MAX_MS});
+        overlay["clusterManager"] = json!({"upstreamBindConfig": {"socketOptions": [option]}});
+    }
+    overlay
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_socket_option_is_set_only_if_the_kernel_has_it() {
+        for caps_rto in [false, true] {
+            assert_eq!(overlay(caps_rto).to_string().contains("socketOptions"), caps_rto);
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Predicts which connections a change closes, by comparing the listeners that proxies would be sent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use higuma_model::{ClusterId, Key, Kind, Loopback, Owner, Snapshot};
+
+use crate::envoy::chains::{self, Closure};
+use crate::plan::{self, ProxyPlan};
+use crate::{Identity, Proxy, ProxyKind, Touched, World, envoy};
+
+/// Listeners compared per change, which takes about a second.
+const MAX_LISTENERS: usize = 50_000;
+/// Services named in one warning.
+const MAX_SERVICES: usize = 50;
+/// Stands in for the address of a DNS name, which only the zone can resolve (RFC 5737).
+const UNRESOLVED: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+
+/// Services by mesh and cause.
+type Affected = BTreeMap<(Arc<str>, Closure), BTreeSet<String>>;
+
+/// Warnings about connections that are closed, although they may still be permitted, when a global's
+/// or a zone's state changes from `before` to `after`. Returns one line per mesh and cause.
+pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
+    let zones = after.of_kind(Kind::Dataplane).filter_map(|proxy| match &proxy.owner {
+        Owner::Zone(zone) => Some(zone),
+        Owner::Global => None,
+    });
+    let (mut affected, mut compared, mut skipped) = (Affected::new(), 0, 0);
+    for zone in zones.collect::<BTreeSet<_>>() {
+        let (before, after) = (visible(before, zone), visible(after, zone));
+        let delta = after.since(&before);
+        if delta.keys().next().is_none() {
+            continue;
+        }
+        let mut old = World::new(zone, Loopback::Allowed, &before);
+        resolve(&mut old, &before);
+        let mut new = old.clone();
+        let touched = new.update(&after, &delta);
+        resolve(&mut new, &after);
+        for proxy in after.of_kind(Kind::Dataplane).filter(|one| concerns(&touched, &one.key)) {
+            if compared < MAX_LISTENERS {
+                compared += compare(&old, &new, &proxy.key, &mut affected);
+            } else {
+                skipped += 1;
+            }
+        }
+    }
+    let incomplete = (skipped > 0).then(|| {
+        format!(
+            "this change affects too many proxies to check them all: whether it closes open \
+             connections at the other {skipped} is unknown"
+        )
+    });
+    let lines = affected.iter().map(|((mesh, cause), services)| warning(mesh, *cause, services));
+    lines.chain(incomplete).collect()
+}
+
+/// The resources that a zone has, with every mesh at the end of its mTLS transition.
+fn visible(state: &Snapshot, zone: &str) -> Snapshot {
+    let (mut visible, owner) = (Snapshot::new(ClusterId(0)), Owner::zone(zone));
+    for resource in state.iter() {
+        let is_visible = match resource.key.kind() {
+            Kind::MtlsProgress | Kind::Secret => false,
+            Kind::ZoneIngress => true,
+            _ => resource.owner == owner || resource.owner == Owner::Global,
+        };
+        if is_visible {
+            visible.put(resource.clone());
+        }
+    }
+    while visible.cluster_version() < state.cluster_version() {
+        visible.upgrade(visible.cluster_version().next());
+    }
+    visible
+}
+
+fn resolve(world: &mut World, state: &Snapshot) {
+    let hosts = world.wanted_hosts().into_iter().map(|name| (name, vec![UNRESOLVED]));
+    world.resolve(Arc::new(hosts.collect()), state);
+}
+
+fn concerns(touched: &Touched, proxy: &Key) -> bool {
+    touched.proxies.contains(proxy)
+        || touched.meshes.contains(proxy.mesh())
+        || touched.services.iter().any(|(mesh, _)| **mesh == *proxy.mesh())
+}
+
+/// Records the services whose connections one proxy closes. Returns the number of its listeners.
+fn compare(old: &World, new: &World, key: &Key, affected: &mut Affected) -> usize {
+    let (key, kind, zone) = (key.clone(), ProxyKind::Sidecar, old.zone().into());
+    let proxy = Proxy { key, kind, zone, bind_outbounds: false, metrics: None };
+    let [(plan, before), (_, after)] = [old, new].map(|world| {
+        let (plan, _) = plan::plan(world, &proxy);
+        let listeners = envoy::config(&plan, &Identity::default(), world.shared()).listeners;
+        (plan, listeners)
+    });
+    let ProxyPlan::Sidecar(plan) = plan else { return 0 };
+    for (name, service) in envoy::services_by_listener(&plan) {
+        let cause = match (before.get(&*name), after.get(&*name)) {
+            (Some(before), Some(after)) => chains::closure(before, after),
+            _ => Some(Closure::ListenerReplaced),
+        };
+        if let Some(cause) = cause {
+            affected.entry((plan.mesh.clone(), cause)).or_default().insert(service.to_owned());
+        }
+    }
+    before.len()
+}
+
+fn warning(mesh: &str, cause: Closure, services: &BTreeSet<String>) -> String {
+    let mut names: Vec<String> = services.iter().take(MAX_SERVICES).cloned().collect();
+    if services.len() > MAX_SERVICES {
+        names.push(format!("and {} more services", services.len() - MAX_SERVICES));
+    }
+    let cause = match cause {
+        Closure::AccessRevoked => {
+            "it permits fewer callers, and Envoy can only disconnect all callers together"
+        }
+        Closure::MtlsToggled => "it turns mTLS on or off",
+        Closure::ListenerReplaced => "it replaces a listener, as a new protocol or port does",
+    };
+    format!(
+        "this change closes open connections to {} in mesh {mesh}: {cause}. TCP connections, \
+         WebSockets and streams that outlast the drain time must reconnect",
+        names.join(", ")
+    )
+}

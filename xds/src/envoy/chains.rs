@@ -1,0 +1,216 @@
+//! Decides which filter chains of a sidecar's listener survive an update (ADR 0089).
+//!
+//! Envoy closes a connection when its filter chain changes or is removed, and only then. So a chain
+//! with outdated HTTP timeouts is retained, and the mTLS chains are renamed when a caller loses access.
+//!
+//! Both depend on what the proxy ran before. That [`History`] is part of the listener's resource
+//! version, which Envoy reports to whichever control plane it connects to next.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use envoy_types::pb::envoy::config::listener::v3::{FilterChain, Listener, filter::ConfigType};
+use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
+use higuma_policy::{Limit, TrafficPlan};
+use prost::{Message as _, Name as _};
+use serde::{Deserialize, Serialize};
+
+use super::matcher;
+use super::message::{duration, pack};
+use super::permitted::{self, Permitted};
+use crate::config::{Encoded, Uses};
+
+/// Separates the hash of the desired listener from the history in a resource version.
+const SEPARATOR: char = ';';
+/// Distinct timeout settings whose chains a listener retains. Each costs Envoy one more chain.
+const MAX_TIMEOUTS: usize = 16;
+/// A longer history was not written by a control plane.
+const MAX_HISTORY_BYTES: usize = permitted::MAX_BYTES + 1024;
+
+/// What the open connections of a listener were accepted with.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct History {
+    /// How often a caller has lost access. Part of the names of the mTLS chains.
+    #[serde(rename = "g")]
+    generation: u32,
+    /// The current setting first. Empty for TCP.
+    #[serde(rename = "t")]
+    timeouts: Vec<Timeouts>,
+    #[serde(rename = "p", skip_serializing_if = "Option::is_none")]
+    permitted: Option<Permitted>,
+}
+
+/// The idle and request header timeouts in milliseconds (0: none), which routes cannot carry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Timeouts(u64, u64);
+
+impl History {
+    pub(super) fn tcp(permitted: Option<Permitted>) -> Self {
+        Self { permitted, ..Self::default() }
+    }
+
+    pub(super) fn http(plan: &TrafficPlan, permitted: Option<Permitted>) -> Self {
+        let millis = |limit| match limit {
+            Limit::After(time) => u64::try_from(time.as_millis().max(1)).unwrap_or(u64::MAX),
+            Limit::Never => 0,
+        };
+        let timeouts =
+            Timeouts(millis(*plan.timeouts.idle), millis(*plan.timeouts.request_headers));
+        Self { generation: 0, timeouts: vec![timeouts], permitted }
+    }
+
+    fn parse(version: &str) -> Option<Self> {
+        let (_, json) = version.split_once(SEPARATOR)?;
+        (json.len() <= MAX_HISTORY_BYTES).then(|| serde_json::from_str(json).ok())?
+    }
+
+    /// The histories of two versions, if both are of the same protocol.
+    fn parse_both(earlier: &str, later: &str) -> Option<(Self, Self)> {
+        let (earlier, later) = (Self::parse(earlier)?, Self::parse(later)?);
+        (earlier.timeouts.is_empty() == later.timeouts.is_empty()).then_some((earlier, later))
+    }
+
+    fn version(&self, hash: &str) -> String {
+        let json = serde_json::to_string(self).expect("invariant: it has no maps");
+        format!("{hash}{SEPARATOR}{json}")
+    }
+
+    fn after(mut self, earlier: &Self) -> Self {
+        if let (Some(now), Some(before)) = (&self.permitted, &earlier.permitted) {
+            self.generation = earlier.generation.wrapping_add(u32::from(!now.includes(before)));
+        }
+        for timeouts in &earlier.timeouts {
+            if self.timeouts.len() < MAX_TIMEOUTS && !self.timeouts.contains(timeouts) {
+                self.timeouts.push(*timeouts);
+            }
+        }
+        self
+    }
+
+    /// Expands a listener that has at most one mTLS and one plaintext chain.
+    fn apply(&self, mut listener: Listener) -> Listener {
+        let (mut mtls, mut plaintext) = (None, None);
+        for chain in std::mem::take(&mut listener.filter_chains) {
+            let (name, current) = match chain.transport_socket {
+                Some(_) => (format!("mtls-{}", self.generation), &mut mtls),
+                None => ("plaintext".to_owned(), &mut plaintext),
+            };
+            let chain = FilterChain { name, ..chain };
+            let chains = match &*self.timeouts {
+                [] => vec![chain],
+                all => all.iter().map(|timeouts| timeouts.apply(chain.clone())).collect(),
+            };
+            *current = Some(chains[0].name.clone());
+            listener.filter_chains.extend(chains);
+        }
+        listener.filter_chain_matcher = Some(matcher::sidecar(mtls, plaintext));
+        listener
+    }
+}
+
+impl Timeouts {
+    fn apply(self, mut chain: FilterChain) -> FilterChain {
+        let Self(idle, headers) = self;
+        chain.name = format!("{}-idle-{idle}ms-headers-{headers}ms", chain.name);
+        for filter in &mut chain.filters {
+            if let Some(ConfigType::TypedConfig(config)) = &mut filter.config_type
+                && config.type_url == HttpConnectionManager::type_url()
+            {
+                let mut manager = HttpConnectionManager::decode(&*config.value)
+                    .expect("invariant: this crate encoded it");
+                manager.common_http_protocol_options.get_or_insert_default().idle_timeout =
+                    duration(Duration::from_millis(idle));
+                manager.request_headers_timeout = duration(Duration::from_millis(headers));
+                *config = pack(manager);
+            }
+        }
+        chain
+    }
+}
+
+/// Links a desired listener and its variants, so that proxies with equal histories share one encoding.
+#[derive(Default)]
+pub(crate) struct Variants {
+    by_version: Mutex<BTreeMap<String, Weak<Encoded>>>,
+    /// Keeps the desired listener in the shared cache while a variant is in use.
+    _desired: Option<Arc<Encoded>>,
+}
+
+/// Encodes a listener for a proxy that has no earlier version of it.
+pub(super) fn encode(listener: Listener, history: &History, uses: Uses) -> Arc<Encoded> {
+    let any = pack(history.apply(listener));
+    let version = history.version(&crate::config::digest(&any.value));
+    Encoded::versioned(any, version, uses, Variants::default())
+}
+
+/// The variant of the `desired` listener for a proxy that runs version `earlier`, which is untrusted.
+pub(crate) fn succeed(desired: &Arc<Encoded>, earlier: &str) -> Arc<Encoded> {
+    let differs = desired.version() != earlier;
+    let both = differs.then(|| History::parse_both(earlier, desired.version())).flatten();
+    let Some((earlier, initial)) = both else { return desired.clone() };
+    let history = initial.after(&earlier);
+    let version = history.version(desired.version().split(SEPARATOR).next().unwrap_or_default());
+    if version == desired.version() {
+        return desired.clone();
+    }
+    let mut known = desired.variants().by_version.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(variant) = known.get(&version).and_then(Weak::upgrade) {
+        return variant;
+    }
+    let any = pack(history.apply(decode(desired)));
+    let link = Variants { _desired: Some(desired.clone()), ..Variants::default() };
+    let variant = Encoded::versioned(any, version.clone(), desired.uses().clone(), link);
+    known.retain(|_, variant| variant.strong_count() > 0);
+    known.insert(version, Arc::downgrade(&variant));
+    variant
+}
+
+/// Whether a listener with this resource version proxies traffic.
+pub(crate) fn has_history(version: &str) -> bool {
+    version.contains(SEPARATOR)
+}
+
+/// Whether the update between two listener versions disconnects callers that have lost access.
+pub(crate) fn revokes_access(earlier: &str, later: &str) -> bool {
+    History::parse_both(earlier, later).is_some_and(|(earlier, later)| {
+        let are_guarded = earlier.permitted.is_some() && later.permitted.is_some();
+        are_guarded && earlier.generation != later.generation
+    })
+}
+
+/// Why an update closes connections that may still be permitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Closure {
+    AccessRevoked,
+    MtlsToggled,
+    ListenerReplaced,
+}
+
+/// Whether Envoy closes such connections when it goes from listener `earlier` to `desired`.
+pub(crate) fn closure(earlier: &Encoded, desired: &Arc<Encoded>) -> Option<Closure> {
+    if *earlier == **desired || earlier.uses().vacant || desired.uses().vacant {
+        return None;
+    }
+    let later = succeed(desired, earlier.version());
+    if revokes_access(earlier.version(), later.version()) {
+        return Some(Closure::AccessRevoked);
+    }
+    let [(old_chains, old), (new_chains, new)] = [earlier, &*later].map(|listener| {
+        let mut rest = Listener { filter_chain_matcher: None, ..decode(listener) };
+        (std::mem::take(&mut rest.filter_chains), rest)
+    });
+    let is_mtls = |chain: &FilterChain| chain.transport_socket.is_some();
+    if old_chains.iter().any(is_mtls) != new_chains.iter().any(is_mtls) {
+        return Some(Closure::MtlsToggled);
+    }
+    // STRICT mode is meant to close plaintext connections.
+    let is_strict = new_chains.iter().all(is_mtls);
+    let mut permitted = old_chains.iter().filter(|chain| is_mtls(chain) || !is_strict);
+    let survives = old == new && permitted.all(|chain| new_chains.contains(chain));
+    (!survives).then_some(Closure::ListenerReplaced)
+}
+
+fn decode(listener: &Encoded) -> Listener {
+    Listener::decode(&*listener.any().value).expect("invariant: this crate encoded it")
+}

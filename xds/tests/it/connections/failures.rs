@@ -1,0 +1,76 @@
+//! Connections that break underneath a request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::streams::read_head;
+use crate::ads::{Authority, ControlPlane};
+use crate::cases::state;
+use crate::running::Envoy;
+use crate::traffic::{ALLOW, Client, MESH, api, host, serve, web};
+
+/// Runs `web` on the first host and an instance of `api` on each other one.
+async fn start(hosts: &[String]) -> (ControlPlane, Vec<Envoy>) {
+    let names = ["web-1", "api-1", "api-2"];
+    let mut documents = vec![MESH.to_owned(), ALLOW.to_owned(), web(&hosts[0])];
+    documents.extend(names.iter().zip(hosts).skip(1).map(|(name, host)| api(name, host)));
+    let authority = Arc::new(Authority::new());
+    let state = state(1, "east", &[&documents.join("---\n")]);
+    let plane = ControlPlane::start("east", state, &authority).await;
+    let mut envoys = Vec::new();
+    for (name, host) in names.iter().zip(hosts) {
+        envoys.push(Envoy::start("default", name, host, &plane, &authority.pem));
+        plane.converged(&[&format!("default.{name}")]).await;
+    }
+    (plane, envoys)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_get_is_retried_when_the_application_closes_a_reused_connection_and_a_post_is_not() {
+    let hosts = [host(), host()];
+    let listener = TcpListener::bind((hosts[1].as_str(), 18080)).await.unwrap();
+    let (received, mut requests) = mpsc::unbounded_channel();
+    let mut application = JoinSet::new();
+    // It closes each connection at the moment its second request arrives.
+    application.spawn(async move {
+        while let Ok((mut socket, _)) = listener.accept().await {
+            received.send(read_head(&mut socket).await).unwrap();
+            socket.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+            let _ = received.send(read_head(&mut socket).await);
+        }
+    });
+    let _mesh = start(&hosts).await;
+    let mut client = Client::connect(&hosts[0], 9001).await;
+    for _ in 0..5 {
+        assert_eq!(client.get().await, (200, String::new()));
+    }
+    let mut socket = TcpStream::connect((hosts[0].as_str(), 9001)).await.unwrap();
+    socket.write_all(b"POST / HTTP/1.1\r\nhost: api\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+    assert!(read_head(&mut socket).await.unwrap().starts_with("HTTP/1.1 503"));
+    let heads = std::iter::from_fn(|| requests.try_recv().ok()).flatten();
+    assert_eq!(heads.filter(|head| head.starts_with("POST")).count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_get_to_an_unresponsive_instance_is_retried_on_another() {
+    let (hosts, mut applications) = ([host(), host(), host()], JoinSet::new());
+    for (host, name) in hosts[1..].iter().zip(["one", "two"]) {
+        serve(&mut applications, TcpListener::bind((host.as_str(), 18080)).await.unwrap(), name);
+    }
+    let (_plane, envoys) = start(&hosts).await;
+    let mut client = Client::connect(&hosts[0], 9001).await;
+    let connected = async { while client.get().await.1 != "two" {} };
+    tokio::time::timeout(super::PATIENCE, connected).await.unwrap();
+    kill_process(Pid::from_child(&envoys[2].process), Signal::STOP).unwrap();
+    // Round robin sends one of them over the open connection. Detection takes 10 s.
+    for _ in 0..2 {
+        let response = tokio::time::timeout(Duration::from_secs(20), client.get()).await;
+        assert_eq!(response, Ok((200, "one".to_owned())));
+    }
+}

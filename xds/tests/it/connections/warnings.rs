@@ -1,0 +1,93 @@
+//! Which changes are reported as closing connections.
+
+use higuma_model::{ClusterVersion, Key, Kind, Loopback};
+use higuma_xds::{Config, Identity, Proxy, ProxyKind, World, configure, disruptions};
+
+use super::zones::allow;
+use crate::cases::state;
+use crate::traffic::{MESH, api, web};
+
+fn warnings(before: &[&str], after: &[&str]) -> String {
+    let api = api("api-1", "api.example.com");
+    let state =
+        |version, documents: &[&str]| state(version, "east", &[documents, &[&api]].concat());
+    disruptions(&state(1, before), &state(2, after)).join("\n")
+}
+
+fn permission(spec: &str) -> String {
+    format!("type: MeshTrafficPermission\nname: callers\nmesh: default\nspec: {spec}\n")
+}
+
+/// Rules in order, each `(action, tags)`. Without tags it is the whole mesh.
+fn from(rules: &[(&str, &str)]) -> String {
+    let rule = |(action, tags): &(&str, &str)| {
+        let kind = if tags.is_empty() {
+            "Mesh".to_owned()
+        } else {
+            format!("MeshSubset, tags: {{{tags}}}")
+        };
+        format!("{{targetRef: {{kind: {kind}}}, default: {{action: {action}}}}}")
+    };
+    permission(&format!("{{from: [{}]}}", rules.iter().map(rule).collect::<Vec<_>>().join(", ")))
+}
+
+#[test]
+fn only_narrowing_a_permission_closes_connections() {
+    let (all, not_a) = (("Allow", ""), ("Deny", "a: p"));
+    let any_a = allow(&["*"]).replacen("'*'", "'*', a: '*'", 1);
+    let many: Vec<String> = (0..300).map(|at| format!("service-{at}")).collect();
+    let many: Vec<&str> = many.iter().map(String::as_str).collect();
+    for (narrow, wide) in [
+        (allow(&["web"]), allow(&["batch", "web"])),
+        (allow(&many[1..]), allow(&many)),
+        (allow(&["web"]), from(&[all])),
+        (from(&[("Deny", "")]), allow(&["web"])),
+        (from(&[("Allow", "a: p, b: q")]), from(&[("Allow", "a: p")])),
+        (from(&[("Allow", "a: p")]), any_a),
+        (from(&[all, not_a]), from(&[all])),
+        (from(&[all, not_a]), from(&[all, not_a, ("Allow", "b: q")])),
+        (from(&[("Allow", "b: q"), not_a]), from(&[not_a, ("Allow", "b: q")])),
+    ] {
+        assert_eq!(warnings(&[MESH, &narrow], &[MESH, &wide]), "", "{narrow}{wide}");
+        let text = warnings(&[MESH, &wide], &[MESH, &narrow]);
+        assert!(text.contains("closes open connections to api in mesh default"), "{wide}{narrow}");
+    }
+    let mesh = "{spiffeID: {type: Prefix, value: 'spiffe://default'}}";
+    let migrated = permission(&format!("{{rules: [{{default: {{allow: [{mesh}]}}}}]}}"));
+    assert_eq!(warnings(&[MESH, &allow(&["*"])], &[MESH, &migrated]), "");
+}
+
+#[test]
+fn toggling_mtls_and_changing_the_protocol_are_reported() {
+    let plain = "type: Mesh\nname: default\n";
+    assert!(warnings(&[plain], &[&super::permissive()]).contains("turns mTLS on or off"));
+    assert!(warnings(&[MESH], &[plain]).contains("turns mTLS on or off"));
+    let (web, to_tcp) = (web("10.0.0.1"), super::route("{destination: {kuma.io/service: web}}"));
+    let text = warnings(&[MESH, &web], &[MESH, &web, &to_tcp]);
+    assert!(text.contains("to api in mesh default: it replaces a listener"), "{text}");
+}
+
+fn config_of_web(world: &World) -> Config {
+    let (key, kind) = (Key::new(Kind::Dataplane, "default", "web-1"), ProxyKind::Sidecar);
+    let proxy = Proxy { key, kind, zone: "east".into(), bind_outbounds: true, metrics: None };
+    configure(world, &proxy, &Identity::default()).config
+}
+
+#[test]
+fn ecds_is_used_only_once_every_replica_serves_it() {
+    let mut state = state(1, "east", &[MESH, &web("10.0.0.1")]);
+    (2..=8).for_each(|version| state.upgrade(ClusterVersion(version)));
+    let mut world = World::new("east", Loopback::Allowed, &state);
+    assert!(config_of_web(&world).filters.is_empty());
+    state.upgrade(ClusterVersion(9));
+    assert!(world.update(&state, &state.since(&state)).meshes.contains("default"));
+    assert_eq!(config_of_web(&world).filters.len(), 2);
+}
+
+#[test]
+fn a_mesh_host_name_keeps_its_listener_while_its_service_has_no_endpoints() {
+    let vip = "type: Vip\nname: db.mesh\naddress: 240.1.0.1\nservices: {default: db}\n";
+    let state = state(1, "east", &[MESH, vip, &web("10.0.0.1")]);
+    let config = config_of_web(&World::new("east", Loopback::Allowed, &state));
+    assert!(config.listeners.contains_key("outbound:240.1.0.1:80"));
+}
