@@ -47,7 +47,6 @@ pub(super) fn http1(service: &str) -> pb::Http1ProtocolOptions {
         accept_http_10: true,
         default_host_for_http_10: service.to_owned(),
         enable_trailers: true,
-        allow_custom_methods: true,
         ignore_http_11_upgrade: vec![regex(IGNORED_UPGRADES.to_owned())],
         ..Default::default()
     }

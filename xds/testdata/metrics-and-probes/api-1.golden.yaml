@@ -153,7 +153,6 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
-            allowCustomMethods: true
             defaultHostForHttp10: dataplane-metrics
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -312,7 +311,6 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
-            allowCustomMethods: true
             defaultHostForHttp10: api
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -417,7 +415,6 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
-            allowCustomMethods: true
             defaultHostForHttp10: probes
             enableTrailers: true
             ignoreHttp11Upgrade:

@@ -201,7 +201,6 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
-            allowCustomMethods: true
             defaultHostForHttp10: dataplane-metrics
             enableTrailers: true
             ignoreHttp11Upgrade:
@@ -305,7 +304,6 @@ listeners:
               suppressEnvoyHeaders: true
           httpProtocolOptions:
             acceptHttp10: true
-            allowCustomMethods: true
             defaultHostForHttp10: api
             enableTrailers: true
             ignoreHttp11Upgrade:

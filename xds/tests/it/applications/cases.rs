@@ -71,7 +71,6 @@ fn requests() -> Vec<Case> {
             "GET //a/../b%2Fc%7e/./;d?e=%zz HTTP/1.1\nhost: a\n\n",
             FINE,
         ),
-        exchange("a custom method", "REFRESH / HTTP/1.1\nhost: api\ncontent-length: 1\n\nx", FINE),
         exchange("HTTP/1.0", "GET / HTTP/1.0\nhost: api\n\n", "HTTP/1.1 200 OK\n\nuntil the end"),
         exchange("many headers", &with(GET, &many), &with(FINE, &many)),
         exchange("large headers", &with(GET, &wide), &with(FINE, &wide)),
