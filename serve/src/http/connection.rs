@@ -26,9 +26,9 @@ use super::answer::{Answer, Waiting};
 use super::{HEADER_TIMEOUT, Limits, Peer};
 use crate::slots::Slot;
 
-/// A host that is gone without a word is found out within half a minute.
-const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(15);
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Detects an unresponsive host within 11 s, so that its proxy stops being an endpoint.
+const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEP_ALIVE_PROBES: u32 = 3;
 
 pub(super) struct Connection {
