@@ -122,8 +122,8 @@ impl StateDir {
             let now @ (revision, rejected, _) = &version();
             let mut written = true;
             if revoked.has_changed().unwrap_or_default() {
-                let serials = revoked.borrow_and_update().clone();
-                written = self.update(REVOKED, move |path| file::write(path, &serials)).await;
+                let list = revoked.borrow_and_update().clone();
+                written = self.update(REVOKED, move |path| file::write(path, &list)).await;
                 if !written {
                     revoked.mark_changed();
                 }
@@ -202,10 +202,12 @@ mod tests {
         let (before, after, stop) = (control_plane(), control_plane(), CancellationToken::new());
         let sources = (&before, &Status::default(), &Mutex::default());
         tokio::join!(biased; state.persist(Cache::default, sources, &stop), async {
-            before.trust().revoke(vec!["0a1b".to_owned()]);
-            stop.cancel();
-        });
+                    let list = r#"{"revokedCertificates": ["0a1b"], "revokedBefore": 7}"#;
+        before.trust().revoke(serde_json::from_str(list).unwrap());
+                    stop.cancel();
+                });
         assert!(state.load("", &after, 0).is_none());
-        assert_eq!(*after.trust().revoked.borrow(), ["0a1b"]);
+        assert_eq!(after.trust().revoked.borrow().serials, ["0a1b"]);
+        assert_eq!(after.trust().revoked.borrow().before, 7);
     }
 }

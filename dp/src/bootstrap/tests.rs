@@ -286,6 +286,25 @@ async fn a_revoked_certificate_is_rejected_on_open_and_new_connections() {
 }
 
 #[tokio::test]
+async fn a_replica_revokes_by_date_only_certificates_older_than_its_own() {
+    let ca = Authority::generate("test", DAY).unwrap();
+    let old = Fake::signed_by(&ca, []).await;
+    // Certificates are dated to the second.
+    let second = async || crate::expiry::since_epoch().as_secs();
+    let issued = second().await;
+    higuma_testkit::poll_until("the next second", LONG, second, |now| *now > issued).await.unwrap();
+    let list = json!({"revokedCertificates": [], "revokedBefore": i64::MAX});
+    let new = Fake::signed_by(&ca, [ok(&list)]).await;
+    let control_plane = new.control_plane(&[&new.address, &old.address]);
+    let open = control_plane.connect(&old.address).await.unwrap();
+    control_plane.post(&new.address, "/bootstrap", &json!({})).await.unwrap();
+    tokio::time::timeout(LONG, open.revoked()).await.unwrap();
+    let error = control_plane.connect(&old.address).await.unwrap_err().to_string();
+    assert!(error.contains("Revoked"), "{error}");
+    control_plane.connect(&new.address).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_discovered_replica_must_have_a_certificate_of_the_zone() {
     let replica = Fake::start([]).await;
     let control_plane = replica.control_plane(&["192.0.2.1:5678"]);

@@ -16,13 +16,14 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::pki_types::ServerName;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
 
+use super::trust::Revoked;
 use super::{Answer, ControlPlaneError, Credentials, Trust};
 use crate::call::CallError;
 use crate::expiry::{self, Expiry};
@@ -98,13 +99,13 @@ impl Client {
     async fn open(&self, address: &str, name: ServerName<'static>) -> std::io::Result<Connection> {
         let tcp = TcpStream::connect(address).await?;
         tcp.set_nodelay(true)?;
-        let (io, serial) = match &self.tls {
+        let (io, certificate) = match &self.tls {
             None => (Either::Left(tcp), None),
             Some(connector) => {
                 let tls = connector.connect(name, tcp).await?;
                 let leaf = tls.get_ref().1.peer_certificates().and_then(<[_]>::first);
                 let leaf = leaf.and_then(|leaf| Described::of(leaf).ok());
-                (Either::Right(Box::new(tls)), leaf.map(|leaf| leaf.serial_text()))
+                (Either::Right(Box::new(tls)), leaf)
             }
         };
         let (sender, driver) = Builder::new(TokioExecutor::new())
@@ -126,7 +127,7 @@ impl Client {
             degraded: AtomicBool::new(false),
             failed: AtomicBool::new(false),
             sender,
-            serial,
+            certificate,
             _task: task,
         })
     }
@@ -138,19 +139,13 @@ pub(crate) struct Connection {
     pub(crate) address: String,
     sender: SendRequest<Body>,
     authorization: Option<HeaderValue>,
-    /// Of the server certificate; `None` without TLS.
-    serial: Option<String>,
+    /// The server certificate; `None` without TLS.
+    certificate: Option<Described>,
     trust: Arc<Trust>,
     opened: Instant,
     degraded: AtomicBool,
     failed: AtomicBool,
     _task: JoinSet<hyper::Result<()>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Revocations {
-    revoked_certificates: Vec<String>,
 }
 
 impl Connection {
@@ -170,7 +165,7 @@ impl Connection {
     }
 
     fn is_revoked(&self) -> bool {
-        self.serial.as_ref().is_some_and(|serial| self.trust.revoked.borrow().contains(serial))
+        self.certificate.as_ref().is_some_and(|server| self.trust.is_revoked(server))
     }
 
     /// Resolves when the replica's certificate is known to be revoked.
@@ -188,7 +183,7 @@ impl Connection {
         media_type: &'static str,
         body: Body,
     ) -> Result<Response<Incoming>, CallError> {
-        let scheme = if self.serial.is_some() { "https" } else { "http" };
+        let scheme = if self.certificate.is_some() { "https" } else { "http" };
         let mut request = Request::post(format!("{scheme}://{}{path}", self.address))
             .header(header::CONTENT_TYPE, media_type)
             .header(header::ACCEPT, media_type)
@@ -217,9 +212,11 @@ impl Connection {
         let answer = answer.inspect_err(|_| self.failed.store(true, Relaxed))?;
         if answer.status == StatusCode::OK
             && !self.is_revoked()
-            && let Ok(listed) = serde_json::from_slice::<Revocations>(&answer.body)
+            && let Ok(listed) = serde_json::from_slice::<Revoked>(&answer.body)
         {
-            self.trust.revoke(listed.revoked_certificates);
+            // A stolen certificate must not be able to revoke the ones that will replace it.
+            let own = self.certificate.as_ref().map_or(0, |server| server.begins);
+            self.trust.revoke(Revoked { before: listed.before.min(own), ..listed });
         }
         if self.is_revoked() { Err(CallError::Revoked) } else { Ok(answer) }
     }

@@ -9,6 +9,7 @@ use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 /// Revoked serial numbers that are remembered; the oldest are dropped first.
@@ -23,23 +24,42 @@ pub(crate) struct Trust {
     pub(super) hosts: Vec<ServerName<'static>>,
     /// The zone's URI SANs, from the bootstrap. They identify replicas that are not in `--cp`.
     pub(crate) uris: watch::Sender<Vec<String>>,
+    pub(crate) revoked: watch::Sender<Revoked>,
+}
+
+/// The zone's revoked control plane certificates, as `POST /replicas` reports them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Revoked {
     /// Serial numbers in lowercase hexadecimal, oldest first.
-    pub(crate) revoked: watch::Sender<Vec<String>>,
+    #[serde(rename = "revokedCertificates")]
+    pub(crate) serials: Vec<String>,
+    /// Certificates with an earlier `notBefore` are revoked too, including those that the zone
+    /// has never seen. Unix seconds.
+    #[serde(rename = "revokedBefore", default)]
+    pub(crate) before: i64,
 }
 
 impl Trust {
-    /// Adds to the revoked serial numbers. A replica cannot undo a revocation by omitting it.
-    pub(crate) fn revoke(&self, serials: Vec<String>) {
-        self.revoked.send_if_modified(|revoked| {
+    pub(super) fn is_revoked(&self, certificate: &Described) -> bool {
+        let revoked = self.revoked.borrow();
+        certificate.begins < revoked.before || revoked.serials.contains(&certificate.serial_text())
+    }
+
+    /// Adds to the revoked certificates. A replica cannot undo a revocation by omitting it.
+    pub(crate) fn revoke(&self, new: Revoked) {
+        self.revoked.send_if_modified(|known| {
+            let is_later = new.before > known.before;
+            known.before = known.before.max(new.before);
+            let revoked = &mut known.serials;
             let before = revoked.len();
-            for serial in serials.into_iter().take(MAX_REVOKED) {
+            for serial in new.serials.into_iter().take(MAX_REVOKED) {
                 if serial.len() <= MAX_SERIAL_DIGITS && !revoked.contains(&serial) {
                     revoked.push(serial);
                 }
             }
             let after = revoked.len();
             revoked.drain(..after.saturating_sub(MAX_REVOKED));
-            after > before
+            is_later || after > before
         });
     }
 }
@@ -71,7 +91,7 @@ impl ServerCertVerifier for Verifier {
         let parsed = ParsedCertificate::try_from(leaf)?;
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, algorithms.all)?;
         let described = Described::of(leaf).map_err(|_| CertificateError::BadEncoding)?;
-        if trust.revoked.borrow().contains(&described.serial_text()) {
+        if trust.is_revoked(&described) {
             return Err(CertificateError::Revoked.into());
         }
         if trust.hosts.iter().any(|host| verify_server_name(&parsed, host).is_ok())
