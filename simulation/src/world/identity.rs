@@ -8,7 +8,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use envoy_types::pb::envoy::config::core::v3::{Node, data_source::Specifier};
+use envoy_types::pb::envoy::config::core::v3::{
+    Node, TypedExtensionConfig, data_source::Specifier,
+};
+use envoy_types::pb::envoy::config::listener::v3::{Listener, filter::ConfigType};
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::{Secret, secret};
 use envoy_types::pb::envoy::service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
 use envoy_types::pb::envoy::service::discovery::v3::{DeltaDiscoveryRequest, Resource};
@@ -22,7 +25,7 @@ use higuma_serve::pki::{Described, PkiError, write_certificate};
 use higuma_store::Store;
 use higuma_tokens::{DataplaneClaims, Term};
 use higuma_xds::ResourceType;
-use prost::Message as _;
+use prost::{Message as _, Name as _};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -196,6 +199,13 @@ async fn connect(
     ];
     loop {
         let response = responses.message().await?.context("the stream was closed")?;
+        // Without its filters the proxy would never be up to date, and no change would be reported as delivered.
+        for names in response.resources.iter().filter_map(discovered_filters) {
+            requests.send(DeltaDiscoveryRequest {
+                resource_names_subscribe: names,
+                ..request(TypedExtensionConfig::type_url())
+            })?;
+        }
         for uris in response.resources.into_iter().filter_map(certified) {
             let mut record = shared.borrow_mut();
             let event = format!("{zone}: a token for {service} obtained {uris:?}");
@@ -210,6 +220,19 @@ async fn connect(
             ..request(response.type_url)
         })?;
     }
+}
+
+/// The filters that a listener loads by ECDS, if any.
+fn discovered_filters(resource: &Resource) -> Option<Vec<String>> {
+    let any = resource.resource.as_ref().filter(|any| any.type_url == Listener::type_url())?;
+    let chains = Listener::decode(&*any.value).ok()?.filter_chains;
+    let names: Vec<_> = chains
+        .into_iter()
+        .flat_map(|chain| chain.filters)
+        .filter(|filter| matches!(filter.config_type, Some(ConfigType::ConfigDiscovery(_))))
+        .map(|filter| filter.name)
+        .collect();
+    (!names.is_empty()).then_some(names)
 }
 
 /// The URI SANs of a resource that is a certificate.
