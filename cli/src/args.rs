@@ -46,7 +46,8 @@ Examples:
   higuma inspect cluster
 
 Exit codes: 0 done, 1 refused, invalid or not found, 2 wrong command line, 3 no server could do \
-it, 4 it is not known whether a write was done, 5 it was done and has not arrived everywhere yet.";
+it, 4 it is not known whether a write was done, 5 it was done and has not arrived everywhere yet, \
+6 a proxy, replica or zone is silent, so the result is unknown there.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

@@ -16,6 +16,8 @@ pub(crate) enum Exit {
     FateUnknown = 4,
     /// A write was done, and has not arrived everywhere.
     Late = 5,
+    /// A proxy, replica or zone is silent, so the result is unknown there.
+    Unconfirmed = 6,
 }
 
 /// A failed command.

@@ -175,6 +175,11 @@ impl Resource {
         self.labels.get(labels::DISPLAY_NAME).map_or_else(|| self.key.name(), String::as_str)
     }
 
+    /// Whether this proxy has the [`labels::SILENT`] label.
+    pub fn is_silent(&self) -> bool {
+        self.labels.contains_key(labels::SILENT)
+    }
+
     /// What it costs to keep and to send, in bytes: key, labels, spec and status.
     pub fn size(&self) -> usize {
         let labels: usize = self.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
@@ -187,12 +192,15 @@ impl Resource {
     }
 }
 
-/// Kuma's well-known label keys.
+/// Well-known label keys.
 pub mod labels {
     pub const DISPLAY_NAME: &str = "kuma.io/display-name";
     pub const ENV: &str = "kuma.io/env";
     pub const MESH: &str = "kuma.io/mesh";
     pub const ORIGIN: &str = "kuma.io/origin";
     pub const PROXY_TYPE: &str = "kuma.io/proxy-type";
+    /// Set by a zone on a Dataplane or ZoneIngress that disconnected without leaving. Its endpoints are
+    /// tried last.
+    pub const SILENT: &str = "higuma.io/silent";
     pub const ZONE: &str = "kuma.io/zone";
 }

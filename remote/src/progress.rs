@@ -1,5 +1,7 @@
 //! What people and the global are told of how far the zone's proxies are.
 
+mod delivery;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +16,18 @@ use tokio::sync::watch;
 
 use crate::leader::global::Following;
 use crate::replica::acks::{Acknowledged, Proxies};
-use crate::replica::others::{Heard, Others, Replicas};
+use crate::replica::others::{Others, Replicas};
 use crate::zone::Zone;
+pub(crate) use delivery::Delivery;
 
 /// Proxies that a report names; the rest are counted.
 const MAX_LAGGARDS: usize = 16;
 
 /// Between two reports: each proxy's acknowledgement would make one.
 const REPORT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The store has no watch for membership changes.
+const MEMBERS_POLL: Duration = Duration::from_secs(1);
 
 /// What the zone's own REST shows of its proxies.
 pub(crate) struct OwnProgress {
@@ -34,7 +40,13 @@ impl rest::Progress for OwnProgress {
         if *self.zone.name != *zone {
             return None;
         }
-        let report = whole(&self.zone);
+        let Delivery { report, local_version, .. } = Delivery::of(&self.zone);
+        let replicas = report.replicas.iter().map(|replica| rest::ReplicaProgress {
+            id: replica.id,
+            silent: replica.silent,
+            received: replica.received,
+            in_sync: replica.in_sync,
+        });
         let laggards = report.laggards.into_iter().map(|laggard| rest::Laggard {
             mesh: laggard.mesh,
             name: laggard.name,
@@ -44,6 +56,13 @@ impl rest::Progress for OwnProgress {
         Some(ZoneProgress {
             received: report.received,
             version: report.version,
+            connected_version: report.connected_version,
+            local_version: matches!(self.zone.role, Role::Zone(_))
+                .then_some(if report.pending.is_empty() { local_version } else { 0 }),
+            silent: report.silent,
+            removed: report.removed,
+            pending: Some(report.pending).filter(|pending| !pending.is_empty()),
+            replicas: replicas.collect(),
             proxies: report.proxies,
             behind: report.behind,
             laggards: laggards.collect(),
@@ -84,24 +103,23 @@ impl OwnProgress {
         let presence =
             self.zone.store.snapshot().get(&Presence::key(key))?.decode::<Presence>().ok()?;
         let others = self.zone.replicas.as_ref()?.standpoint().others;
-        let report = others.get(&presence.replica.into())?.told.report.as_ref()?;
+        let heard = others.get(&presence.replica.into())?;
+        if heard.left.is_some() || heard.told.instance != presence.control_plane {
+            return None;
+        }
+        let report = heard.told.report.as_ref()?;
         let is_it = |one: &&Laggard| one.mesh == key.mesh() && one.name == key.name();
         let laggard = report.laggards.iter().find(is_it);
-        let version = laggard.map_or(report.received, |one| one.version);
+        let names_all = report.behind as usize <= report.laggards.len();
+        let unnamed = if names_all { report.received } else { report.version };
+        let version = laggard.map_or(unnamed, |one| one.version);
         Some(ProxyProgress {
             version,
-            up_to_date: version >= report.received,
+            up_to_date: version
+                >= counted(&self.zone.role, Versions::of(&self.zone.store.snapshot())),
             reason: laggard.map(|one| one.reason.clone()).filter(|reason| !reason.is_empty()),
         })
     }
-}
-
-/// The report of all replicas, as far as this one knows.
-fn whole(zone: &Zone) -> ZoneReport {
-    let own = report(&zone.role, &zone.store.snapshot(), &zone.acks.proxies());
-    let Some(replicas) = &zone.replicas else { return own };
-    let others = replicas.standpoint().others;
-    together(own, others.values().filter_map(Heard::report))
 }
 
 /// One report of several. What a replica without proxies has concerns nobody.
@@ -127,7 +145,7 @@ fn counted(role: &Role, versions: Versions) -> u64 {
     }
 }
 
-/// The zone's report: how far it has followed the global, the proxies furthest behind, and those with
+/// One replica's report: how far it has followed the global, the proxies furthest behind, and those with
 /// faults.
 pub(crate) fn report(role: &Role, snapshot: &Snapshot, proxies: &Proxies) -> ZoneReport {
     let upstream = snapshot.upstream();
@@ -156,6 +174,7 @@ pub(crate) fn report(role: &Role, snapshot: &Snapshot, proxies: &Proxies) -> Zon
         proxies: u32::try_from(proxies.len()).unwrap_or(u32::MAX),
         laggards: laggards.collect(),
         behind: u32::try_from(behind.len()).unwrap_or(u32::MAX),
+        ..ZoneReport::default()
     }
 }
 
@@ -178,7 +197,7 @@ pub(crate) async fn follow(zone: &Zone, reports: watch::Sender<ZoneReport>) -> a
         acknowledged.mark_unchanged();
         snapshots.mark_unchanged();
         others.iter_mut().for_each(watch::Receiver::mark_unchanged);
-        let report = whole(zone);
+        let report = Delivery::of(zone).report;
         reports.send_if_modified(|last| {
             let differs = *last != report;
             *last = report;
@@ -192,6 +211,7 @@ pub(crate) async fn follow(zone: &Zone, reports: watch::Sender<ZoneReport>) -> a
             () = stop.cancelled() => return Ok(()),
             _ = acknowledged.changed() => {}
             () = news(&mut others) => {}
+            () = tokio::time::sleep(MEMBERS_POLL), if zone.replicas.is_some() => {}
             changed = snapshots.changed() => if changed.is_err() {
                 stop.cancelled().await;
                 return Ok(());

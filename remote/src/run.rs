@@ -257,15 +257,17 @@ fn with_others(
     let own = zone.replicas.as_ref()?.address(&zone.store);
     let own = own.map(|address| address.to_string()).unwrap_or_default();
     let (instance, role, acks) = (zone.instance.clone(), zone.role.clone(), zone.acks.clone());
-    let snapshots = zone.store.watch();
+    let views = zone.views.clone();
     Some(move |_: &[u8]| {
-        let snapshot = snapshots.borrow().clone();
+        let view = views.borrow().clone();
         let proxies = acks.proxies();
         let told = Told {
             instance: instance.to_string(),
             address: own.clone(),
             all_run: proxies.all_run_up_to(),
-            report: Some(progress::report(&role, &snapshot, &proxies)),
+            report: Some(progress::report(&role, &view.snapshot, &proxies)),
+            connected: proxies.connected.iter().copied().collect(),
+            received_digest: Some(view.roster.received_digest),
         };
         told.encode_to_vec().into()
     })

@@ -9,18 +9,22 @@ use tokio_util::sync::CancellationToken;
 
 use crate::replica::acks::Acks;
 use crate::replica::fanout::Fanout;
+use crate::replica::roster::Roster;
 
 /// A snapshot and its world.
 #[derive(Debug)]
 pub(crate) struct View {
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) world: World,
+    pub(crate) roster: Roster,
 }
 
 impl View {
     pub(crate) fn new(zone: &str, loopback: Loopback, snapshot: Arc<Snapshot>) -> Self {
         let world = World::new(zone, loopback, &snapshot);
-        Self { snapshot, world }
+        let (mut roster, empty) = (Roster::default(), Snapshot::new(snapshot.cluster()));
+        roster.update(zone, (&empty, &snapshot), snapshot.iter().map(|resource| &resource.key));
+        Self { snapshot, world, roster }
     }
 
     /// The view of a later snapshot and of newer answers of DNS, if either is new, and whom the change
@@ -33,13 +37,16 @@ impl View {
             return None;
         }
         let (mut world, mut touched) = (self.world.clone(), Touched::default());
+        let mut roster = self.roster.clone();
         if is_later {
-            touched.and(world.update(&snapshot, &snapshot.since(&self.snapshot)));
+            let delta = snapshot.since(&self.snapshot);
+            touched.and(world.update(&snapshot, &delta));
+            roster.update(world.zone(), (&self.snapshot, &snapshot), delta.keys());
         }
         if !is_resolved {
             touched.and(world.resolve(hosts, &snapshot));
         }
-        Some((Self { snapshot, world }, touched))
+        Some((Self { snapshot, world, roster }, touched))
     }
 }
 

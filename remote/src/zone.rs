@@ -102,12 +102,6 @@ impl Zone {
         }
     }
 
-    /// Whether all proxies of the zone run what concerns them up to a version of its store, as far as is known here.
-    pub(crate) fn have_all_run(&self, local: u64) -> bool {
-        self.acks.proxies().all_run_up_to() >= local
-            && self.replicas.as_ref().is_none_or(|replicas| replicas.all_run(local))
-    }
-
     /// Resolves when the zone's proxies, but for one, run what concerns them up to a version of its store.
     pub(crate) async fn all_run(&self, local: u64, but: &Key) {
         self.acks.all_run(local, but).await;

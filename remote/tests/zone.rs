@@ -26,6 +26,8 @@ use tonic::transport::{Certificate, ClientTlsConfig};
 const PATIENCE: Duration = Duration::from_secs(30);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
+#[path = "zone/delivery.rs"]
+mod delivery;
 #[path = "zone/identity.rs"]
 mod identity;
 #[path = "zone/replicas.rs"]

@@ -36,5 +36,5 @@ pub use authority::BuiltinAuthority;
 pub use error::{ApiError, Doing};
 pub use members::{BadMembers, MemberFlag, member_list, members_tls};
 pub use mutant::Mutant;
-pub use progress::{Laggard, NoProgress, Progress, ProxyProgress, ZoneProgress};
+pub use progress::{Laggard, NoProgress, Progress, ProxyProgress, ReplicaProgress, ZoneProgress};
 pub use roles::{BadRoles, Roles, WrongBinding, WrongRoles, roles};

@@ -224,6 +224,10 @@ fn proxy_state(
     if proxy.key.kind() == Kind::ZoneIngress && own.as_ref().is_some_and(|own| *own != zone) {
         return of_another_zone(api, proxy, &zone);
     }
+    if proxy.is_silent() {
+        let reason = "its proxy disconnected without leaving; its endpoints are tried last";
+        return State { reason: Some(reason.to_owned()), ..State::default() };
+    }
     let progress = api.progress.proxy(&proxy.key, &zone);
     // A zone knows its own; elsewhere what the zone wrote last counts as long as it is there.
     let holder = holder(snapshot, &zone);
@@ -286,11 +290,17 @@ fn elsewhere(node: &str) -> String {
 }
 
 fn behind(progress: &ZoneProgress) -> String {
+    if let Some(pending) = progress.pending.as_ref().filter(|_| progress.behind == 0) {
+        return pending.clone();
+    }
     let Some(Laggard { mesh, name, version, reason }) = progress.laggards.first() else {
         return format!("what was written after version {} is on its way", progress.received);
     };
     let why = if reason.is_empty() { "it has not confirmed yet" } else { reason };
     let mesh = if mesh.is_empty() { String::new() } else { format!(" of mesh {mesh}") };
+    if *version == 0 {
+        return format!("proxy {name}{mesh}: {why}");
+    }
     format!("the proxy furthest behind, {name}{mesh}, runs version {version}: {why}")
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use axum::extract::State;
 use futures::future::{self, BoxFuture, FutureExt as _};
-use higuma_model::{Key, Kind};
+use higuma_model::{Key, Kind, Snapshot};
 use http::StatusCode;
 use serde::Serialize;
 use serde_json::{Map, json};
@@ -43,8 +43,22 @@ pub trait Progress: Send + Sync {
 pub struct ZoneProgress {
     /// The zone's control plane has every change up to here.
     pub received: u64,
-    /// So has every proxy of the zone.
+    /// Every change up to here is in effect at every registered proxy. 0 while a proxy is silent or a
+    /// change is pending.
     pub version: u64,
+    /// Like `version`, over the connected proxies only.
+    pub connected_version: u64,
+    /// Like `connected_version`, in versions of the zone's own store. Set only by a zone that has a global.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub local_version: Option<u64>,
+    /// Registered proxies without a stream. Their configuration is unknown.
+    pub silent: u32,
+    /// The proxies most recently removed while silent, as `NAME of mesh MESH`, or `NAME` for an ingress.
+    pub removed: Vec<String>,
+    /// Describes a change that the zone has received but that is not in effect yet.
+    pub pending: Option<String>,
+    /// Empty if the zone runs an older release.
+    pub replicas: Vec<ReplicaProgress>,
     /// Proxies whose streams are open.
     pub proxies: u32,
     /// Those of them that do not run `received` yet.
@@ -57,6 +71,19 @@ pub struct ZoneProgress {
     pub up_to_date: bool,
     /// Why the zone does not follow the global; none: it does.
     pub fenced: Option<String>,
+}
+
+/// A replica of a zone's control plane.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ReplicaProgress {
+    pub id: u64,
+    /// It does not respond to the replica that reports.
+    pub silent: bool,
+    /// It has every change up to this version.
+    pub received: u64,
+    /// It has the same resources from the global as the replica that reports.
+    pub in_sync: bool,
 }
 
 /// A proxy that has not confirmed the newest version, or that something is wrong with.
@@ -106,10 +133,22 @@ pub(crate) async fn progress(State(api): Shared) -> Answer {
         if let Some(progress) = api.progress.zone(&zone) {
             zones.insert(zone, json!(progress));
         } else if let Some((online, reason)) = overview::unreported(&api, &snapshot, &zone) {
-            unreported.insert(zone, json!({"online": online, "reason": reason}));
+            let excluded = exclusion(&snapshot, &zone);
+            let reason = excluded.map_or(reason, str::to_owned);
+            let state = json!({"online": online, "excluded": excluded.is_some(), "reason": reason});
+            unreported.insert(zone, state);
         }
     }
     let version = snapshot.version();
     let body = json!({"version": version, "zones": zones, "unreported": unreported});
     Answer { status: StatusCode::OK, version, modified_at: None, body, replayed: false }
+}
+
+/// Why a zone is not expected to receive changes, if it is not.
+fn exclusion(snapshot: &Snapshot, zone: &str) -> Option<&'static str> {
+    if snapshot.is_disabled(zone) {
+        return Some("the zone is disabled");
+    }
+    let insight = snapshot.get(&Key::new(Kind::ZoneInsight, "", zone));
+    (insight.is_none() && snapshot.cursor(zone).is_none()).then_some("it has never connected")
 }

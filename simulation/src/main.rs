@@ -15,6 +15,7 @@ const TWICE_OF: u64 = 10;
 
 /// Defects that the simulation finds, and within how many seeds.
 const MUTANTS: &[(&str, &str, u64)] = &[
+    ("--delivery-mutant", "ignore-silent-proxies", 40),
     ("--store-mutant", "ack-before-sync", 10),
     ("--store-mutant", "skip-entries", 10),
     ("--kds-mutant", "empty-list-deletes", 20),

@@ -24,7 +24,9 @@ pub use disruption::disruptions;
 pub use envoy::{BootstrapRequest, bootstrap};
 pub use proxy::{Identity, Problem, Proxy, ProxyKind};
 pub use session::{MAX_NAMES, MAX_RESPONSE_BYTES, Nack, RequestError, Session};
-pub use world::{Hosts, Offered, ServiceKey, Touched, Versions, World, offered};
+pub use world::{
+    Hosts, Offered, ServiceKey, Touched, Undrained, Versions, World, offered, undrained,
+};
 
 use plan::ProxyPlan;
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::Connection;
+use super::{Connection, Waiting};
 use crate::output::Format;
 
 #[derive(Debug, Args)]
@@ -151,6 +151,8 @@ pub(crate) enum TokenCommand {
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
         #[command(flatten)]
+        waiting: Waiting,
+        #[command(flatten)]
         family: Family,
         #[command(flatten)]
         connection: Connection,
@@ -183,6 +185,8 @@ a new token.")]
     DeleteKey {
         /// The key's number
         key: String,
+        #[command(flatten)]
+        waiting: Waiting,
         #[command(flatten)]
         family: Family,
         #[command(flatten)]

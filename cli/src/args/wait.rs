@@ -10,21 +10,21 @@ use crate::output::Format;
 /// Who has to have a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Receivers {
-    /// The control plane of every zone that is online
+    /// Every control plane replica of every zone
     Zones,
-    /// Every proxy of those zones
+    /// Every registered proxy
     Proxies,
 }
 
 /// For verbs that change something.
 #[derive(Debug, Args)]
 pub(crate) struct Waiting {
-    /// Wait until every proxy of every zone that is online runs the change; or with =zones until their control
+    /// Wait until the change is in effect at every registered proxy; with =zones, until all zone control
     /// planes have it
     #[arg(long, value_name = "zones|proxies", value_enum, num_args = 0..=1, require_equals = true,
         default_missing_value = "proxies", hide_possible_values = true)]
     pub(crate) wait: Option<Receivers>,
-    /// How long to wait (500ms, 10s, 1m); then the exit code is 5: applied, and not everywhere yet
+    /// How long to wait (500ms, 10s, 1m); then the exit code is 5 (some are late) or 6 (some are silent)
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
     pub(crate) timeout: Duration,
 }
@@ -36,8 +36,9 @@ Examples:
   higuma wait --version 120 --for zones
   higuma wait --version 120 --timeout 5m -o json
 
-Any node of the global answers for all zones. A zone that is offline is not waited for: it gets the change \
-when it is back. When the time is over, the exit code is 5, and those that are late are named.")]
+Any node of the global answers for all zones. After the timeout, the exit code is 5 if a connected proxy or \
+zone is late, and 6 if only silent ones are missing. Both are named. Zones that are disabled, and zones and \
+Dataplanes that never connected, are not waited for.")]
 pub(crate) struct WaitArgs {
     /// The version that a change was applied at [default: the newest]
     #[arg(long, value_name = "V")]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::{Connection, duration};
+use super::{Connection, Waiting, duration};
 use crate::output::Format;
 
 #[derive(Debug, Subcommand)]
@@ -37,16 +37,16 @@ Examples:
   higuma zone drain west --wait
   higuma zone drain west --wait --timeout 2m
 
-Ask the global. No request fails: proxies of other zones leave the zone alone, but for services that no other zone has; \
+Ask the global. No request fails: proxies of other zones leave the zone alone, but for services and subsets that no other zone has; \
 those are named. Requests and TCP connections that are open go on to their end. Within the zone everything stays as it is, \
 so lead your users elsewhere by yourself. It lasts until `higuma zone undrain`, whatever is restarted.")]
 pub(crate) struct DrainArgs {
     /// The zone's name
     pub(crate) name: String,
-    /// Wait until no proxy of another zone that is online leads there any more
+    /// Wait until no proxy of another zone leads there any more
     #[arg(long)]
     pub(crate) wait: bool,
-    /// How long to wait (500ms, 10s, 1m); then the exit code is 5: it is draining, and some lead there still
+    /// How long to wait (500ms, 10s, 1m); then the exit code is 5 (some are late) or 6 (some are silent)
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
@@ -60,6 +60,8 @@ Example:
 pub(crate) struct UndrainArgs {
     /// The zone's name
     pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) waiting: Waiting,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
@@ -77,6 +79,8 @@ Connections between proxies that are open stay open.")]
 pub(crate) struct RevokeZoneArgs {
     /// The zone's name
     pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) waiting: Waiting,
     /// A certificate (PEM) that is less than an hour old, and of another issuer: its date alone does not tell
     #[arg(long, value_name = "FILE")]
     pub(crate) certificate: Option<std::path::PathBuf>,
@@ -94,6 +98,8 @@ by themselves; this is for who wants new keys.")]
 pub(crate) struct RotateCasArgs {
     /// The zone's name
     pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) waiting: Waiting,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }

@@ -62,7 +62,8 @@ pub(crate) async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
         }
         Err(CallError::Refused(why)) if why.status == StatusCode::NOT_FOUND && why.repeated => {
             // The attempt whose fate was unknown has done it, or it never was there.
-            print(format!("deleted {} (it is gone)", shown(&key)))
+            print(format!("deleted {} (it is gone)", shown(&key)))?;
+            args.waiting.until_current(&session.client).await
         }
         Err(error) => Err(failure(&key, error)),
     }

@@ -25,30 +25,40 @@ pub(crate) async fn drain(args: &DrainArgs) -> Result<(), Failure> {
         ));
     }
     let version = answer["version"].as_u64().unwrap_or_default();
-    let offline = wait::until_others_run(&client, zone, version, args.timeout).await?;
+    let excluded = wait::until_others_run(&client, zone, version, args.timeout).await?;
     let took = started.elapsed().as_secs_f64();
-    let but = if answer["total"] == 0 { "" } else { ", but for what it alone has" };
-    print(format!(
-        "zone {zone} is drained: no proxy elsewhere leads there any more{but} ({took:.1} s){offline}"
-    ))
+    let result = match answer["total"].as_u64().unwrap_or_default() {
+        0 => "drained: no proxy in another zone sends new calls there".to_owned(),
+        total => format!("partly drained: it still receives calls to {total} destination(s)"),
+    };
+    print(format!("zone {zone} is {result} ({took:.1} s){excluded}"))
 }
 
 pub(crate) async fn undrain(args: &UndrainArgs) -> Result<(), Failure> {
     let (client, zone) = (Session::open(&args.connection)?.client, &args.name);
     let answer = client.send(&Request::post(&["zones", zone, "_undrain"], json!({}))).await;
     let changed = at_global(answer)?.body["changed"] == true;
-    let how = if changed { "other zones call it again" } else { "it was not draining" };
-    print(format!("zone {zone}: {how}"))
+    let how = if changed { "no longer draining" } else { "it was not draining" };
+    print(format!("zone {zone}: {how}"))?;
+    args.waiting.confirm(&client, None).await
 }
 
-/// The services for which other zones go on needing this one.
+/// The services and subsets for which other zones go on needing this one.
 fn only_here(answer: &Value) -> Option<String> {
     let named = answer["onlyHere"].as_array().filter(|named| !named.is_empty())?;
     let text = |service: &Value, of: &str| service[of].as_str().unwrap_or("-").to_owned();
-    let each =
-        named.iter().map(|one| format!("  {} of mesh {}", text(one, "service"), text(one, "mesh")));
+    let each = named.iter().map(|one| {
+        let tags = one["tags"].as_object().into_iter().flatten();
+        let tags = tags.map(|(key, _)| format!(", {key}: {}", text(&one["tags"], key)));
+        format!(
+            "  {} of mesh {}{}",
+            text(one, "service"),
+            text(one, "mesh"),
+            tags.collect::<String>()
+        )
+    });
     let mut lines = vec![
-        "no other zone has these services, so that calls from elsewhere still come here:"
+        "no other zone can serve these destinations, so calls from elsewhere still come here:"
             .to_owned(),
     ];
     lines.extend(each);
@@ -65,9 +75,12 @@ mod tests {
 
     #[test]
     fn services_that_no_other_zone_has_are_named() {
-        let db = json!({"mesh": "shop", "service": "db"});
+        let db = json!({"mesh": "shop", "service": "db", "tags": {"version": "v2"}});
         let said = only_here(&json!({"onlyHere": [db], "total": 3})).unwrap();
-        assert!(said.ends_with("still come here:\n  db of mesh shop\n  and 2 more"), "{said}");
+        assert!(
+            said.ends_with("still come here:\n  db of mesh shop, version: v2\n  and 2 more"),
+            "{said}"
+        );
         assert_eq!(only_here(&json!({"onlyHere": [], "total": 0})), None);
     }
 }

@@ -11,7 +11,7 @@ use super::zone::at_global;
 use super::{Session, cluster};
 use crate::args::{InspectArgs, Inspected};
 use crate::client::{Client, Request};
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, print};
 
 pub(crate) async fn inspect(args: &InspectArgs) -> Result<(), Failure> {
@@ -64,17 +64,38 @@ async fn verify(client: &Client, args: &InspectArgs) -> Result<(), Failure> {
     };
     let request = Request::post(&["zones", zone, "_verify"], json!({}));
     let verified = at_global(client.send(&request).await)?.body;
-    if args.output != Format::Table {
-        return print(output::value(&verified, args.output)?);
-    }
+    let gaps = unverified_replicas(&verified);
+    let subject = if gaps.is_empty() { "zone" } else { "the leader of zone" };
     let (compared, differing) = (&verified["compared"], verified["differing"].as_u64());
     print(match (differing, verified["first"].as_str()) {
-        (Some(1..), Some(first)) => format!(
-            "zone {zone} differed in {} of {compared} resources, and is mended\nthe first of them: {first}",
-            differing.unwrap_or_default()
+        _ if args.output != Format::Table => output::value(&verified, args.output)?,
+        (Some(differing @ 1..), Some(first)) => format!(
+            "{subject} {zone} differed in {differing} of {compared} resources, which were sent again\nthe first of them: {first}"
         ),
-        _ => format!("zone {zone} has what the global would send it: {compared} resources"),
-    })
+        _ => format!("{subject} {zone} has what the global would send it: {compared} resources"),
+    })?;
+    if gaps.is_empty() {
+        return Ok(());
+    }
+    let text = format!(
+        "zone {zone} is not fully verified: {}. Run `higuma cluster status` against the zone",
+        gaps.join("; ")
+    );
+    Err(Failure::new(Exit::Unconfirmed, text))
+}
+
+/// Describes each replica that a verification does not cover.
+fn unverified_replicas(verified: &Value) -> Vec<String> {
+    let Some(replicas) = verified["replicas"].as_array().filter(|all| !all.is_empty()) else {
+        return vec![
+            "its replicas are not reported (older releases do not report them)".to_owned(),
+        ];
+    };
+    let describe = |replica: &Value| match replica["silent"] == true {
+        true => format!("replica {} does not respond", replica["id"]),
+        false => format!("replica {} has not confirmed the same resources", replica["id"]),
+    };
+    replicas.iter().filter(|replica| replica["inSync"] != true).map(describe).collect()
 }
 
 /// Zones of which it is not known that all of their proxies run the newest that concerns them.

@@ -27,9 +27,15 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
     if edits.is_empty() {
         let when = format!("neither now nor at version {to}");
         history::must_have_been(&session, &key, &to, &when).await?;
-        return match args.output {
-            Format::Table => print(format!("{what} is as it was at version {to}: nothing to do")),
-            format => print(output::value(&result, format)?),
+        match args.output {
+            Format::Table => print(format!("{what} is as it was at version {to}: nothing to do"))?,
+            format => print(output::value(&result, format)?)?,
+        }
+        // An earlier attempt may be stored but not delivered yet.
+        return if args.dry_run {
+            Ok(())
+        } else {
+            args.waiting.until_current(&session.client).await
         };
     }
     let operations = operations(&edits);
@@ -42,9 +48,7 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
             note(format!("to be deleted: {}{with_it}", changes::named(&edits[0])));
         }
     }
-    let lost = |edit: &Value| changes::loss_of_mtls(&edit["previous"], &edit["value"]);
-    let losses: Vec<_> = edits.iter().filter_map(lost).collect();
-    losses.iter().for_each(note);
+    let loses_mtls = warn_of_mtls_loss(&edits);
     if batches.len() > 1 && !args.batch {
         return Err(Failure::refused(too_large(operations.len(), batches.len())));
     }
@@ -64,7 +68,7 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
     }
     let reason = args.why.reason.clone().unwrap_or_else(|| format!("rollback to version {to}"));
     // Without --yes somebody has read what it turns off, and agreed.
-    let disable_mtls = (args.disable_mtls || !args.yes) && !losses.is_empty();
+    let disable_mtls = (args.disable_mtls || !args.yes) && loses_mtls;
     let ready = |request: Request| {
         let request = if disable_mtls { request.query("disable-mtls", "true") } else { request };
         request.reason(Some(reason.clone())).once()
@@ -81,6 +85,14 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
         format => print(output::value(&result, format)?)?,
     }
     args.waiting.until_arrived(&session, version).await
+}
+
+/// Warns of each edit that turns mTLS off, and returns whether there is one.
+fn warn_of_mtls_loss(edits: &[Value]) -> bool {
+    let lost = |edit: &Value| changes::loss_of_mtls(&edit["previous"], &edit["value"]);
+    let losses: Vec<_> = edits.iter().filter_map(lost).collect();
+    losses.iter().for_each(note);
+    !losses.is_empty()
 }
 
 /// What leads from now to then: its values are what is to be written.

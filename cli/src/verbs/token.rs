@@ -116,7 +116,7 @@ async fn generate(connection: &Connection, of: &str, body: Value) -> Result<(), 
 
 pub(crate) async fn token(args: &TokenArgs) -> Result<(), Failure> {
     match &args.command {
-        TokenCommand::Revoke { id, file, family, connection } => {
+        TokenCommand::Revoke { id, file, waiting, family, connection } => {
             let mut tokens: Vec<_> = id.iter().map(|id| (id.clone(), Of::flags(family))).collect();
             let given =
                 file.as_ref().map(|file| claims(&Token::read(file).map_err(Failure::usage)?));
@@ -125,12 +125,13 @@ pub(crate) async fn token(args: &TokenArgs) -> Result<(), Failure> {
                 tokens.push((self::id(claims)?, Of::claims(claims)));
             }
             let session = Session::open(connection)?;
+            let reaches_zones = tokens.iter().any(|(_, of)| !matches!(of, Of::Users));
             for (id, of) in tokens {
                 let path = of.path(&["revocations", &id]);
                 session.client.send(&Request::to(Method::PUT, &path)).await?;
                 print(format!("token {id} is revoked"))?;
             }
-            Ok(())
+            if reaches_zones { waiting.until_revoked(&session.client).await } else { Ok(()) }
         }
         TokenCommand::Keys { output, family, connection } => {
             let path = Of::flags(family).path(&[KEYS]);
@@ -150,11 +151,15 @@ pub(crate) async fn token(args: &TokenArgs) -> Result<(), Failure> {
                 "key {kid} signs from now on; tokens of older keys stay good until those are deleted"
             ))
         }
-        TokenCommand::DeleteKey { key, family, connection } => {
+        TokenCommand::DeleteKey { key, waiting, family, connection } => {
             let path = Of::flags(family).path(&[KEYS, key]);
             let session = Session::open(connection)?;
             session.client.send(&Request::to(Method::DELETE, &path)).await?;
-            print(format!("key {key} is deleted: the tokens that it signed are worth nothing"))
+            print(format!("key {key} is deleted, which revokes the tokens that it signed"))?;
+            match Of::flags(family) {
+                Of::Users => Ok(()),
+                Of::Ingresses | Of::Dataplanes(_) => waiting.until_revoked(&session.client).await,
+            }
         }
     }
 }

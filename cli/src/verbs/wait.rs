@@ -15,7 +15,7 @@ use crate::args::{Receivers, WaitArgs, Waiting};
 use crate::client::{CallError, Client, Request};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, note, print};
-use standing::{Progress, Standing};
+use standing::{Progress, Standing, State, Tracker};
 
 /// Between two looks at how far the zones are.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -28,8 +28,7 @@ const MAX_NAMED: usize = 20;
 
 pub(crate) async fn wait(args: &WaitArgs) -> Result<(), Failure> {
     let client = Session::open(&args.connection)?.client;
-    let newest = client.send(&Request::get(&["zones"]).query("size", "1")).await?.version;
-    let newest = newest.unwrap_or_default();
+    let newest = newest(&client).await?;
     let version = args.version.unwrap_or(newest);
     if version > newest {
         let text = format!("there is no version {version} yet: the newest is {newest}");
@@ -44,7 +43,44 @@ pub(crate) async fn wait(args: &WaitArgs) -> Result<(), Failure> {
     if args.output == Format::Table { print(told) } else { Ok(()) }
 }
 
+/// The current version of the server's store.
+async fn newest(client: &Client) -> Result<u64, Failure> {
+    let version = client.send(&Request::get(&["zones"]).query("size", "1")).await?.version;
+    version.ok_or_else(|| Failure::new(Exit::Unconfirmed, "the server did not report its version"))
+}
+
 impl Waiting {
+    /// With `--wait`, waits for everything that is stored so far.
+    pub(super) async fn until_current(&self, client: &Client) -> Result<(), Failure> {
+        if self.wait.is_some() { self.confirm(client, None).await } else { Ok(()) }
+    }
+
+    /// Waits until a revoked token is rejected. Every replica accepts tokens, even one that has no proxies.
+    pub(super) async fn until_revoked(&self, client: &Client) -> Result<(), Failure> {
+        Self { wait: self.wait.map(|_| Receivers::Zones), ..*self }.confirm(client, None).await
+    }
+
+    /// With `--wait`, waits for everything that is stored so far, in all zones but `except`. Otherwise says that
+    /// delivery is not confirmed.
+    pub(super) async fn confirm(
+        &self,
+        client: &Client,
+        except: Option<&str>,
+    ) -> Result<(), Failure> {
+        let Some(receivers) = self.wait else {
+            note(
+                "the change is stored and takes effect in each zone as it arrives; --wait confirms that",
+            );
+            return Ok(());
+        };
+        let version = newest(client).await.map_err(|why| {
+            let text = format!("the change is stored, but its delivery is unknown: {why}");
+            Failure::new(Exit::Unconfirmed, text)
+        })?;
+        note(arrive(client, (receivers, except), version, self.timeout).await?.told()?);
+        Ok(())
+    }
+
     /// After a change was applied at `version`; at once, where nobody asked to wait.
     pub(super) async fn until_arrived(
         &self,
@@ -58,20 +94,19 @@ impl Waiting {
     }
 }
 
-/// Until the proxies of all zones but one run `version`; then the zones that are offline, which get it later, as lines.
+/// Until the proxies of all zones but one run `version`; then the zones that were not waited for, as lines.
 ///
 /// # Errors
-/// [`Exit::Late`] with those that are late.
+/// See [`Waited::told`].
 pub(super) async fn until_others_run(
     client: &Client,
     zone: &str,
     version: u64,
     limit: Duration,
 ) -> Result<String, Failure> {
-    let mut waited = arrive(client, (Receivers::Proxies, Some(zone)), version, limit).await?;
+    let waited = arrive(client, (Receivers::Proxies, Some(zone)), version, limit).await?;
     waited.told()?;
-    waited.standings.retain(Standing::is_offline);
-    Ok(waited.standings.iter().map(|standing| format!("\n{standing}")).collect())
+    Ok(waited.remarks())
 }
 
 /// How far a change came, and how long that was waited for.
@@ -97,6 +132,7 @@ async fn arrive(
 ) -> Result<Waited, Failure> {
     let started = Instant::now();
     let (mut bars, mut seen, mut unanswered) = (Bars::new(), None, String::new());
+    let mut tracker = Tracker::default();
     while started.elapsed() < limit {
         match tokio::time::timeout_at(started + limit, look(client)).await {
             Ok(Ok(progress)) if !progress.is_whole() => {
@@ -105,8 +141,12 @@ async fn arrive(
                     "the server's program is older, and knows some zones alone",
                 ));
             }
+            // It may not know of all zones yet.
+            Ok(Ok(progress)) if progress.version < version => {
+                unanswered = format!("the server is still at version {}", progress.version);
+            }
             Ok(Ok(progress)) => {
-                let mut standings = standing::of(&progress, receivers, version);
+                let mut standings = tracker.standings(&progress, receivers, version);
                 standings.retain(|standing| Some(&*standing.zone) != except);
                 bars.show(&standings);
                 let arrived = standings.iter().all(Standing::is_settled);
@@ -127,52 +167,64 @@ async fn arrive(
 
 /// Nobody says how far a change is that was applied.
 fn unknown(version: u64, why: &str) -> Failure {
-    let text = format!("version {version} is applied; nobody says how far it has come: {why}");
-    Failure::new(Exit::Late, text)
+    let text = format!("version {version} is applied, but its delivery is unknown: {why}");
+    Failure::new(Exit::Unconfirmed, text)
 }
 
 impl Waited {
+    /// The result over all zones.
+    fn state(&self) -> State {
+        self.standings.iter().map(|standing| standing.state).fold(State::Confirmed, State::max)
+    }
+
     /// How it went, in words.
     ///
     /// # Errors
-    /// [`Exit::Late`] with those that are late.
+    /// [`Exit::Late`] if a connected proxy or zone is late, or else [`Exit::Unconfirmed`] if one is silent.
     fn told(&self) -> Result<String, Failure> {
         let Self { version, standings, took, .. } = self;
         let took = format!("{:.1} s", took.as_secs_f64());
-        let late: Vec<_> = standings.iter().filter(|standing| !standing.is_settled()).collect();
-        if !late.is_empty() {
-            let mut lines =
-                vec![format!("version {version} is applied, and not everywhere after {took}:")];
-            lines.extend(late.iter().take(MAX_NAMED).map(|standing| format!("  {standing}")));
-            if late.len() > MAX_NAMED {
-                lines.push(format!("  and {} more zones", late.len() - MAX_NAMED));
+        let open: Vec<_> = standings.iter().filter(|standing| !standing.is_settled()).collect();
+        if !open.is_empty() {
+            let mut lines = vec![format!(
+                "version {version} is applied, but not confirmed everywhere after {took}:"
+            )];
+            lines.extend(open.iter().take(MAX_NAMED).map(|standing| format!("  {standing}")));
+            if open.len() > MAX_NAMED {
+                lines.push(format!("  and {} more zones", open.len() - MAX_NAMED));
             }
-            lines.push(format!("`higuma wait --version {version}` goes on waiting."));
-            return Err(Failure::new(Exit::Late, lines.join("\n")));
+            let only = if self.receivers == Receivers::Zones { " --for zones" } else { "" };
+            lines.push(format!("Run `higuma wait --version {version}{only}` to keep waiting."));
+            let exit = if self.state() == State::Late { Exit::Late } else { Exit::Unconfirmed };
+            return Err(Failure::new(exit, lines.join("\n")));
         }
-        let here = standings.iter().filter(|standing| !standing.is_offline());
+        let confirmed = standings.iter().filter(|standing| standing.state == State::Confirmed);
         let (zones, proxies) =
-            here.fold((0, 0), |(zones, proxies), one| (zones + 1, proxies + one.of()));
+            confirmed.fold((0, 0), |(zones, proxies), one| (zones + 1, proxies + one.of));
         let what = match self.receivers {
-            _ if zones == 0 => format!("version {version} is applied; no zone is online"),
-            Receivers::Zones => {
-                format!("version {version} is at all zones that are online: {zones}")
+            _ if zones == 0 => {
+                format!("version {version} is applied; there is no zone to wait for")
             }
+            Receivers::Zones => format!("version {version} is at all zones: {zones}"),
             Receivers::Proxies => {
                 let zones = if zones == 1 { "1 zone" } else { &format!("{zones} zones") };
                 format!("version {version} runs at all proxies: {proxies} in {zones}")
             }
         };
-        let offline = standings.iter().filter(|standing| standing.is_offline());
-        let offline = offline.take(MAX_NAMED).map(|standing| format!("\n{standing}"));
-        Ok(format!("{what} ({took}){}", offline.collect::<String>()))
+        Ok(format!("{what} ({took}){}", self.remarks()))
+    }
+
+    /// What a success does not cover, each on a new line.
+    fn remarks(&self) -> String {
+        let remarks = self.standings.iter().filter(|standing| !standing.reasons.is_empty());
+        remarks.take(MAX_NAMED).map(|standing| format!("\n{standing}")).collect()
     }
 
     fn value(&self) -> Value {
-        let arrived = self.standings.iter().all(Standing::is_settled);
+        let state = self.state();
         let zones: Map<_, _> =
             self.standings.iter().map(|one| (one.zone.clone(), one.value())).collect();
-        json!({"version": self.version, "arrived": arrived, "zones": zones})
+        json!({"version": self.version, "arrived": state == State::Confirmed, "state": state, "zones": zones})
     }
 }
 
@@ -201,9 +253,9 @@ impl Bars {
                 self.of.insert(standing.zone.clone(), bar);
             }
             if let Some(bar) = self.of.get(&standing.zone) {
-                bar.set_length(standing.of());
-                bar.set_position(standing.done());
-                bar.set_message(printable_lines(standing.why()).into_owned());
+                bar.set_length(standing.of);
+                bar.set_position(standing.done);
+                bar.set_message(printable_lines(&standing.why()).into_owned());
             }
         }
     }

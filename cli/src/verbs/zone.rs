@@ -57,9 +57,7 @@ pub(crate) async fn revoke(args: &RevokeZoneArgs) -> Result<(), Failure> {
         print(format!("there is no Zone {name} now; nobody creates it with those certificates"))?;
     }
     if let Some(version) = answer["version"].as_u64() {
-        print(format!(
-            "the revocation lists are stored; `higuma wait --version {version}` shows which zones and proxies have them"
-        ))?;
+        print(format!("the revocation lists are stored (version {version})"))?;
     }
     for mesh in answer["exposedMeshes"].as_array().into_iter().flatten().filter_map(Value::as_str) {
         print(format!(
@@ -70,7 +68,8 @@ pub(crate) async fn revoke(args: &RevokeZoneArgs) -> Result<(), Failure> {
     print(format!(
         "next: install a new certificate on every replica (`higuma generate cluster-tls --renew --zones \
          {name}=ADDRESS …`). The zone's own replicas and proxies accept the old ones until then"
-    ))
+    ))?;
+    args.waiting.confirm(&client, Some(name)).await
 }
 
 /// The serial number of a certificate that must be the zone's.
@@ -93,7 +92,8 @@ pub(crate) async fn rotate_cas(args: &RotateCasArgs) -> Result<(), Failure> {
     let request = Request::post(&["zones", name, "_rotate-cas"], json!({}));
     let answer = at_global(client.send(&request).await)?;
     let meshes = answer.body["meshes"].as_array().map_or(0, Vec::len);
-    print(format!("zone {name} has new CAs in {meshes} meshes"))
+    print(format!("issued new CAs for zone {name} in {meshes} meshes"))?;
+    args.waiting.confirm(&client, None).await
 }
 
 /// An answer that only a global has: others do not know the question.

@@ -46,7 +46,7 @@ fn callers_elsewhere_leave_a_zone_that_drains_or_died_and_come_back() {
     let traffic = Traffic::to("backend", web.clone());
     let drained = lab.run(&["zone", "drain", "west", "--wait"]);
     let (out, err) = (text(&drained.stdout), text(&drained.stderr));
-    assert!(drained.status.success() && out.contains("zone west is drained"), "{out}{err}");
+    assert!(drained.status.success() && out.contains("zone west is partly drained"), "{out}{err}");
     assert!(err.contains("billing of mesh default") && !err.contains("backend"), "{err}");
     assert_eq!(lab.west_of_backend(), "");
     // What Envoy confirmed its threads do a moment later.
@@ -69,7 +69,8 @@ fn callers_elsewhere_leave_a_zone_that_drains_or_died_and_come_back() {
     lab.lab_ok(&[&["start"][..], &WEST].concat());
     lab.zone_is("west", "Draining");
     assert!(lab.only("v1"));
-    assert!(lab.ok(&["zone", "undrain", "west"]).contains("other zones call it again"));
+    assert!(lab.ok(&["zone", "undrain", "west", "--wait"]).contains("no longer draining"));
+    assert_ne!(lab.west_of_backend(), "");
     lab.both_answer();
     traffic.none_failed();
 

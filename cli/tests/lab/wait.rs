@@ -66,15 +66,23 @@ fn a_change_has_arrived_when_apply_says_so() {
     assert_eq!(late.status.code(), Some(5), "{said}");
     assert!(said.contains("zone west") && !said.contains("zone east"), "{said}");
     lab.lab_ok(&["kill", "remote-west", "--signal", "cont"]);
-    assert!(lab.ok(&["wait", "--for", "zones"]).contains("at all zones that are online: 2"));
+    assert!(lab.ok(&["wait", "--for", "zones"]).contains("at all zones: 2"));
 
-    // Of a zone that is gone it is said, and nobody waits. The node that held it is gone, too: others notice.
+    // A proxy that disconnects without leaving is unknown.
+    lab.lab_ok(&["kill", "billing-dp"]);
+    let wait = || lab.run(&["wait", "--timeout", "1s"]);
+    until("billing is named", PATIENCE, wait, |output| {
+        output.status.code() == Some(6) && text(&output.stderr).contains("billing")
+    });
+
+    // So is a zone that is offline. The node that held it is gone, too: others notice.
     let holder = format!("global-{}", lab.holder("west"));
     lab.lab_ok(&["kill", "remote-west", &holder]);
     let left = if holder == "global-2" { 1 } else { 2 };
-    let gone = || text(&lab.apply_at(left, true, &["--wait", "--timeout", "1s"]).stderr);
-    until("it is offline", PATIENCE, gone, |said| {
-        said.contains("zone west gets it when it is back")
+    let gone = || lab.apply_at(left, true, &["--wait", "--timeout", "1s"]);
+    until("it is offline", PATIENCE, gone, |output| {
+        let offline = "zone west is unknown: its control plane is not connected";
+        output.status.code() == Some(6) && text(&output.stderr).contains(offline)
     });
     lab.lab_ok(&["down"]);
 }

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use higuma_kds::inbox::ZoneReport;
 use higuma_kds::wire::Direction;
 use higuma_model::{Key, Kind, Snapshot};
-use higuma_rest::{Laggard, Progress, ProxyProgress, ZoneProgress};
+use higuma_rest::{Laggard, Progress, ProxyProgress, ReplicaProgress, ZoneProgress};
 use higuma_store::Store;
 use prost::bytes::Bytes;
 use tokio::sync::watch;
@@ -105,7 +105,21 @@ impl Progress for Reports {
             version: reported.holds(laggard.version),
             reason: laggard.reason.clone(),
         });
+        let report = &reported.report;
+        let replicas = report.replicas.iter().map(|replica| ReplicaProgress {
+            id: replica.id,
+            silent: replica.silent,
+            received: reported.holds(replica.received),
+            in_sync: replica.in_sync,
+        });
         Some(ZoneProgress {
+            // Older zones report only `version`.
+            connected_version: reported.holds(report.connected_version).max(lowest),
+            local_version: None,
+            silent: report.silent,
+            removed: report.removed.clone(),
+            pending: Some(report.pending.clone()).filter(|pending| !pending.is_empty()),
+            replicas: replicas.collect(),
             received: reported.reached,
             version: lowest,
             proxies: reported.report.proxies,
@@ -126,7 +140,10 @@ impl Progress for Reports {
         let named = laggards.iter().find(|l| l.mesh == key.mesh() && l.name == name);
         let version = match named {
             Some(laggard) => laggard.version,
-            None if names_all_that_lag(&reported.report) => reported.report.received,
+            None if names_all_that_lag(&reported.report) => {
+                let replicas = reported.report.replicas.iter().filter(|replica| !replica.silent);
+                replicas.map(|replica| replica.received).fold(reported.report.received, u64::min)
+            }
             None => reported.report.version,
         };
         let version = reported.holds(version);
@@ -143,7 +160,7 @@ impl Progress for Reports {
 
 fn names_all_that_lag(report: &ZoneReport) -> bool {
     let current = report.laggards.last().is_some_and(|last| last.version >= report.received);
-    current || report.laggards.len() < MAX_LAGGARDS
+    report.pending.is_empty() && (current || report.laggards.len() < MAX_LAGGARDS)
 }
 
 /// The state's version, if nothing after `version` concerns the zone; else `version`.

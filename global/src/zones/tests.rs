@@ -25,6 +25,7 @@ use tower::ServiceExt;
 
 use super::*;
 
+mod confirmation;
 mod drain;
 mod limits;
 mod lost;

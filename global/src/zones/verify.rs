@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use higuma_kds::inbox::{KnownZones, Verified, Verify};
 use higuma_model::{Key, Kind, Rejection};
-use higuma_rest::{ApiError, Doing};
+use higuma_rest::{ApiError, Doing, Progress as _, ReplicaProgress};
 use higuma_serve::axum::extract::{Json, Path, State};
 use higuma_serve::axum::http::StatusCode;
 use higuma_store::Consistency;
@@ -43,7 +43,8 @@ pub(super) async fn verify(
             return Err(conflict(verified.undone));
         }
         if verified.done {
-            return Ok(Json(answer(&zone, &verified)));
+            let replicas = replicas(&endpoint, &zone, snapshot.version(), end).await;
+            return Ok(Json(answer(&zone, &verified, &replicas)));
         }
         if Instant::now() > end {
             let why = format!("it has not answered for {} s: try again", LIMIT.as_secs());
@@ -65,12 +66,37 @@ async fn ask(endpoint: &Endpoint, zone: &str, question: &Bytes) -> Option<Verifi
     its.find_map(|known| known.verified)
 }
 
-fn answer(zone: &str, verified: &Verified) -> Value {
+/// The comparison covers the zone's leader, which in turn compares itself with the other replicas. Waits
+/// until `end` for those that respond to match it at `version` or later. Empty if the zone reports none.
+async fn replicas(
+    endpoint: &Endpoint,
+    zone: &str,
+    version: u64,
+    end: Instant,
+) -> Vec<ReplicaProgress> {
+    loop {
+        endpoint.reports.refresh().await;
+        let progress = endpoint.reports.zone(zone).unwrap_or_default();
+        let mut replicas = progress.replicas;
+        for replica in &mut replicas {
+            replica.in_sync &= replica.received >= version;
+        }
+        let settled = replicas.iter().all(|replica| replica.in_sync || replica.silent);
+        if (settled && progress.received >= version) || Instant::now() > end {
+            return replicas;
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+fn answer(zone: &str, verified: &Verified, replicas: &[ReplicaProgress]) -> Value {
     let first = Some(&verified.first).filter(|first| !first.is_empty());
     json!({
         "zone": zone,
         "compared": verified.compared,
         "differing": verified.differing,
         "first": first,
+        "replicas": replicas,
+        "complete": !replicas.is_empty() && replicas.iter().all(|replica| replica.in_sync),
     })
 }

@@ -21,6 +21,9 @@ const INTERVAL_SECONDS: u32 = 10;
 /// Laggards that one report names: enough to see a pattern, bounded for whoever keeps them.
 pub(crate) const MAX_LAGGARDS: usize = 16;
 
+/// Far more than a Raft group has.
+const MAX_REPLICAS: usize = 64;
+
 /// Bytes of resources in one message of what a zone owns. It becomes one transaction of the zone, and
 /// one batch when that sends it up again.
 const MAX_OWNED_BYTES: usize = 1 << 20;
@@ -95,6 +98,10 @@ impl Report for Reports {
         }
         report.laggards.truncate(MAX_LAGGARDS);
         report.laggards.shrink_to_fit();
+        report.removed.truncate(MAX_LAGGARDS);
+        report.replicas.truncate(MAX_REPLICAS);
+        report.removed.shrink_to_fit();
+        report.replicas.shrink_to_fit();
         self.zones.report(report);
         Ok(Response::new(ReportReceived { interval_ms: INTERVAL_SECONDS * 1000 }))
     }

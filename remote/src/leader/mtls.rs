@@ -5,6 +5,7 @@
 //! Mesh ──goal──► next step ──written to the store──► World ──► proxies ──acknowledge──► the step after
 //! ```
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use higuma_model::spec::MtlsProgress;
 use higuma_model::{Check, Key, Kind, Operation};
 use tokio::time::Instant;
 
+use crate::progress::Delivery;
 use crate::replica::credential::has_issuer;
 use crate::view::View;
 use crate::zone::Zone;
@@ -86,13 +88,14 @@ impl Made {
     /// Notes who has followed. `goes_on`: whether a mesh has steps before it.
     fn look(&mut self, zone: &Zone, view: &View, now: Instant, goes_on: impl Fn(&str) -> bool) {
         let mut seen = BTreeMap::new();
+        let delivery = LazyCell::new(|| Delivery::of(zone));
         for progress in view.snapshot.of_kind(Kind::MtlsProgress) {
             let (mesh, version) = (progress.key.mesh(), progress.modified_at);
             let before = self.0.remove(mesh);
             let until = before.as_ref().and_then(|before| before.until);
             let until = goes_on(mesh).then(|| until.unwrap_or(now + PATIENCE));
             let mut since = before.filter(|of| of.version == version).and_then(|of| of.since);
-            if since.is_none() && zone.have_all_run(version) {
+            if since.is_none() && delivery.is_confirmed(mesh, version) {
                 since = Some(now);
             }
             if since.is_none() && until.is_some_and(|until| now > until) {

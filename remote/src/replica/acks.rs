@@ -11,11 +11,13 @@ use higuma_model::Key;
 use higuma_xds::Versions;
 use tokio::sync::watch;
 
+use crate::replica::roster::fingerprint;
+
 /// What one proxy runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Acknowledged {
     pub(crate) stream: u64,
-    /// The last versions that it acknowledged in full; none: it has not got its first configuration.
+    /// The last versions that it is known to run in full; none: it has not got its first configuration.
     pub(crate) runs: Option<Versions>,
     /// The last versions that concern it.
     concerned: Versions,
@@ -29,6 +31,11 @@ impl Acknowledged {
     }
 }
 
+/// Compares local versions, because the global's can decrease when a zone adopts another global.
+fn later(a: Option<Versions>, b: Option<Versions>) -> Option<Versions> {
+    a.into_iter().chain(b).max_by_key(|versions| versions.local)
+}
+
 /// All connected proxies.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Proxies {
@@ -36,6 +43,8 @@ pub(crate) struct Proxies {
     /// Those that have yet to acknowledge something.
     behind: BTreeSet<Key>,
     faulty: BTreeSet<Key>,
+    /// The fingerprints of all keys.
+    pub(crate) connected: BTreeSet<u64>,
     /// Up to here each change was handed to those that it concerns.
     handed_out: Versions,
 }
@@ -74,7 +83,9 @@ impl Proxies {
         };
         put(&mut self.behind, proxy.is_behind());
         put(&mut self.faulty, !proxy.faults.is_empty());
-        self.by_key.insert(key.clone(), proxy);
+        if self.by_key.insert(key.clone(), proxy).is_none() {
+            self.connected.insert(fingerprint(key));
+        }
     }
 
     /// The local version up to which all of them run what concerns them.
@@ -121,6 +132,7 @@ impl Acks {
         let mut proxies = self.proxies();
         for key in concerned {
             if let Some(mut proxy) = proxies.by_key.get(key).cloned() {
+                proxy.runs = later(proxy.runs, proxies.runs(&proxy));
                 proxy.concerned = versions;
                 proxies.put(key, proxy);
             }
@@ -140,6 +152,8 @@ impl Acks {
     ) {
         let mut proxies = self.proxies();
         let before = proxies.by_key.get(key).filter(|before| before.stream == stream);
+        // The stream does not hear of the versions that did not concern it.
+        let runs = later(before.and_then(|before| before.runs), runs);
         if before.is_some_and(|before| before.runs == runs && before.faults == *faults) {
             return;
         }
@@ -157,6 +171,7 @@ impl Acks {
             return;
         }
         proxies.by_key.remove(key);
+        proxies.connected.remove(&fingerprint(key));
         proxies.behind.remove(key);
         proxies.faulty.remove(key);
         drop(proxies);

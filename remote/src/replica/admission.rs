@@ -98,7 +98,11 @@ impl Index {
                 }
             }
             for address in at(snapshot, key) {
-                self.holders.insert(address, key.clone());
+                // Another proxy may have taken over the address of a silent one.
+                let is_silent = snapshot.get(key).is_some_and(|proxy| proxy.is_silent());
+                if !is_silent || !self.holders.contains_key(&address) {
+                    self.holders.insert(address, key.clone());
+                }
             }
         }
         self.seen = Some(snapshot.clone());

@@ -23,5 +23,6 @@ pub(crate) mod proof;
 mod quota;
 pub(crate) mod registrar;
 pub(crate) mod revoked;
+pub(crate) mod roster;
 mod stream;
 pub(crate) mod verified;

@@ -21,7 +21,7 @@ const LOOK: Duration = Duration::from_millis(250);
 /// After this a replica does not run, or can't be reached: several looks.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
-/// How long proxies stay registered whose replica is silent. It may be paused, and Envoys find that out by pings, those of an
+/// How long until the proxies of a silent replica are demoted. It may be paused, and Envoys find that out by pings, those of an
 /// earlier release after 70 s; then the proxy has a stream to another replica.
 pub(crate) const LOST_AFTER: Duration = Duration::from_secs(90);
 
@@ -46,6 +46,12 @@ pub(crate) struct Told {
     /// Where proxies find it; empty: it does not say.
     #[prost(string, tag = "4")]
     pub(crate) address: String,
+    /// The sorted fingerprints of the proxies that `report` covers.
+    #[prost(fixed64, repeated, tag = "10")]
+    pub(crate) connected: Vec<u64>,
+    /// A hash of its resources from the global. Older releases send neither this nor `connected`.
+    #[prost(fixed64, optional, tag = "11")]
+    pub(crate) received_digest: Option<u64>,
 }
 
 /// Another replica as it was heard of last.
@@ -60,17 +66,6 @@ pub(crate) struct Heard {
 impl Heard {
     pub(crate) fn is_silent(&self, now: Instant) -> bool {
         now.saturating_duration_since(self.at) > SILENT_AFTER
-    }
-
-    /// How far its proxies are. Of one that is silent nobody knows whether they went on.
-    pub(crate) fn report(&self) -> Option<ZoneReport> {
-        let report = self.told.report.clone()?;
-        match self.left {
-            None => Some(report),
-            Some(left) => {
-                Some(ZoneReport { proxies: left, behind: report.behind.min(left), ..report })
-            }
-        }
     }
 
     fn all_run(&self, local: u64) -> bool {
@@ -333,16 +328,10 @@ mod tests {
 
     #[test]
     fn whom_a_silent_replica_left_behind_counts_where_it_is() {
-        let report = ZoneReport { version: 7, proxies: 3, behind: 2, ..ZoneReport::default() };
-        let told = Told { all_run: 7, report: Some(report), ..Told::default() };
+        let told = Told { all_run: 7, ..Told::default() };
         let heard = |left| Heard { told: told.clone(), at: Instant::now(), left };
-        for (left, proxies, behind, all_run) in
-            [(None, 3, 2, false), (Some(1), 1, 1, false), (Some(0), 0, 0, true)]
-        {
-            let heard = heard(left);
-            let report = heard.report().unwrap();
-            assert_eq!((report.proxies, report.behind), (proxies, behind), "{left:?}");
-            assert_eq!(heard.all_run(8), all_run, "{left:?}");
+        for (left, all_run) in [(None, false), (Some(1), false), (Some(0), true)] {
+            assert_eq!(heard(left).all_run(8), all_run, "{left:?}");
         }
     }
 }

@@ -5,7 +5,7 @@ use higuma_rest::MemberFlag;
 use super::*;
 
 /// Replicas 1 to 3 of a zone that is on its own, with a mesh.
-async fn three() -> Vec<Zone> {
+pub(super) async fn three() -> Vec<Zone> {
     three_with(DataplaneAuth::None, &json!({"type": "Mesh", "name": "default"})).await
 }
 

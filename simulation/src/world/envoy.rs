@@ -44,6 +44,8 @@ const REFUSED_OF: u8 = 8;
 #[derive(Debug, Default)]
 pub(crate) struct Has {
     pub(crate) version: String,
+    /// The global's version that it was generated from.
+    pub(crate) global_version: u64,
     /// The endpoints of a cluster, the routes of a listener, the clusters of a route.
     names: Vec<String>,
 }
@@ -185,6 +187,8 @@ impl Stream<'_> {
             let error_detail = Some(Status { message, ..Default::default() });
             return self.send(DeltaDiscoveryRequest { error_detail, ..answer });
         }
+        let versions = response.system_version_info.split_once('/');
+        let global_version = versions.context("malformed system version")?.0.parse()?;
         for resource in response.resources {
             let value = resource.resource.unwrap_or_default().value;
             let names = match kind {
@@ -196,7 +200,7 @@ impl Stream<'_> {
                 ResourceType::Route => clusters_of(RouteConfiguration::decode(&*value)?),
                 ResourceType::Endpoints | ResourceType::Secret | ResourceType::Filter => Vec::new(),
             };
-            self.put(kind, resource.name, Has { version: resource.version, names });
+            self.put(kind, resource.name, Has { version: resource.version, global_version, names });
         }
         for name in &response.removed_resources {
             self.remove(kind, name);

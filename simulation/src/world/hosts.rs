@@ -8,7 +8,7 @@ use higuma_store::{Options, Retention, SecretsKeys, Store, Timers};
 
 use crate::network::{ADS_PORT, KDS_PORT, RAFT_PORT, serve, serve_ads};
 use crate::record::{GLOBALS, Shared};
-use crate::{Mutants, envoy, identity, operator};
+use crate::{Mutants, delivery, envoy, identity, operator};
 
 /// So little that each run crosses snapshots, purges and files of the log.
 const RETENTION: Retention = Retention { entries: 60, keep: 10, ..Retention::LITTLE };
@@ -46,7 +46,7 @@ pub(crate) async fn global(node: u64, shared: Shared, mutants: Mutants) -> turmo
     };
     let store = Store::open_with(options, RETENTION).await?;
     let mut tasks = Tasks::default();
-    let routes = higuma_global::simulated::zones(&store, &mut tasks);
+    let (routes, progress) = higuma_global::simulated::zones(&store, &mut tasks);
     tasks.spawn("KDS", serve(KDS_PORT, routes, tasks.token()));
     let writes = {
         let mut record = shared.borrow_mut();
@@ -72,6 +72,7 @@ pub(crate) async fn global(node: u64, shared: Shared, mutants: Mutants) -> turmo
         biased;
         reason = store.failed() => Err(format!("{host} can't go on: {reason}").into()),
         reason = tasks.failed() => Err(format!("{host}: {reason:#}").into()),
+        () = delivery::watch(&store, &*progress, &shared, mutants.delivery) => Ok(()),
         () = orders => Ok(()),
         () = operator => Ok(()),
     }

@@ -2,6 +2,7 @@
 //! and disks. All that happens follows from the seed, since the process has no other random numbers and no
 //! other clock: for that it must be alone in its process.
 
+mod delivery;
 mod envoy;
 mod faults;
 mod hosts;
@@ -47,6 +48,9 @@ struct Arguments {
     /// The same of zones.
     #[arg(long, value_parser = kds_mutant)]
     kds_mutant: Option<higuma_kds::Mutant>,
+    /// A deliberate defect in how delivery is reported.
+    #[arg(long)]
+    delivery_mutant: Option<delivery::Mutant>,
     /// How long things go wrong, in simulated seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 8)]
     faults: u64,
@@ -61,6 +65,7 @@ struct Arguments {
 /// The defects of a run.
 #[derive(Debug, Clone, Copy)]
 struct Mutants {
+    delivery: Option<delivery::Mutant>,
     store: Option<higuma_store::Mutant>,
     kds: Option<higuma_kds::Mutant>,
 }
@@ -98,7 +103,11 @@ fn main() -> ExitCode {
 fn run(arguments: &Arguments, folder: &Path) -> ExitCode {
     let _clocks = mad_turmoil::time::SimClocksGuard::init();
     let shared = Rc::new(RefCell::new(Record::new(folder.to_owned(), arguments.trace)));
-    let mutants = Mutants { store: arguments.store_mutant, kds: arguments.kds_mutant };
+    let mutants = Mutants {
+        delivery: arguments.delivery_mutant,
+        store: arguments.store_mutant,
+        kds: arguments.kds_mutant,
+    };
     let mut steps = 0;
     match simulate(arguments, &shared, mutants, &mut steps) {
         Ok(()) => {

@@ -64,7 +64,8 @@ fn mesh() -> Value {
 }
 
 fn policy(node: u64, number: u64) -> Value {
-    let timeout = format!("{}s", 1 + number % 900);
+    // Unique, so that an outdated route never equals a later one.
+    let timeout = format!("{}s", 3 * number + node);
     json!({
         "type": "MeshTimeout",
         "name": format!("of-{node}"),

@@ -19,7 +19,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("serve", &["files"]),
     ("tokens", &["model"]),
     ("rest", &["model", "store", "xds", "files", "serve", "tokens"]),
-    ("global", &["model", "store", "rest", "kds", "serve"]),
+    ("global", &["model", "store", "rest", "kds", "xds", "serve"]),
     ("remote", &["model", "store", "rest", "kds", "xds", "dns", "files", "serve", "tokens"]),
     ("dp", &["model", "dns", "files", "serve"]),
     ("ingress", &["model", "dp"]),

@@ -4,14 +4,13 @@
 //! the tag sets that routes name: whatever a route of any zone may ask for.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use higuma_model::Key;
 use higuma_model::spec::Tags;
 
 use super::service::{Service, includes};
-use super::subset::{Endpoint, Localities, instances};
+use super::subset::{Localities, instances, local_endpoints, without_gap};
 use crate::envoy::DoorMessages;
 use crate::names;
 use crate::proxy::Problem;
@@ -70,12 +69,11 @@ fn door(service: &Service, sni: String, sets: &[Tags]) -> Door {
     }
     let wanted: Vec<&Tags> = sets.iter().collect();
     let addresses = instances(service, &wanted, &mut problems);
-    let endpoint =
-        |(address, port): (IpAddr, u16)| Endpoint { address, port, weight: 0, degraded: false };
-    let endpoints = addresses.into_keys().map(endpoint).collect();
+    let mut endpoints = without_gap(local_endpoints(service, &addresses, 0));
+    endpoints.entry((0, service.terms.zone.clone())).or_default();
     Door {
         name: format!("{mesh}:{}", names::cluster(&service.name, &sets[0])).into(),
-        endpoints: Localities::from([((0, service.terms.zone.clone()), endpoints)]),
+        endpoints,
         sni: sni.into(),
         problems,
         messages: OnceLock::new(),

@@ -93,7 +93,8 @@ impl World {
                 if zone == self.zone {
                     self.note_host(&key, &spec.networking.address);
                 }
-                let ingress = Arc::new(Ingress { zone, key: key.clone(), spec });
+                let silent = resource.is_silent();
+                let ingress = Arc::new(Ingress { zone, key: key.clone(), spec, silent });
                 self.offer(&ingress, stale);
                 self.ingresses.insert(key, ingress);
             }
@@ -140,7 +141,7 @@ impl World {
             *address = found[0].to_string();
         }
         let dataplane = Arc::new(dataplane);
-        self.join(&key, &dataplane, stale);
+        self.join(&key, &dataplane, resource.is_silent(), stale);
         let world = self.meshes.entry(mesh).or_default();
         for service in dataplane.services() {
             world.stand_for.insert((service.into(), key.clone()));
@@ -220,7 +221,7 @@ impl World {
     }
 
     /// Adds the inbounds of a Dataplane of this zone to their services.
-    fn join(&mut self, key: &Key, dataplane: &Dataplane, stale: &mut Stale) {
+    fn join(&mut self, key: &Key, dataplane: &Dataplane, silent: bool, stale: &mut Stale) {
         let mut problems = Vec::new();
         let mesh = Arc::<str>::from(key.mesh());
         for (at, inbound) in dataplane.networking.inbound.iter().enumerate() {
@@ -245,7 +246,7 @@ impl World {
             tags.entry(ZONE_TAG.to_owned()).or_insert_with(|| self.zone.to_string());
             let (dataplane, tags) = (key.clone(), Arc::new(tags));
             let (port, ready) = (inbound.port, inbound.is_ready());
-            let instance = Instance { dataplane, address, port, tags, ready };
+            let instance = Instance { dataplane, address, port, tags, ready, silent };
             let service = Arc::<str>::from(inbound.service());
             self.meshes.entry(mesh.clone()).or_default().change(&service, |members| {
                 members.join((key.clone(), at), instance);
@@ -268,7 +269,7 @@ impl World {
         for (mesh, service) in reached_through(ingress) {
             let of = |tags: &Tags| tags.get(SERVICE_TAG).is_some_and(|name| **name == *service);
             let sets = ingress.spec.available_services.iter();
-            let sets = sets.filter(|set| *set.mesh == *mesh && of(&set.tags) && set.instances > 0);
+            let sets = sets.filter(|set| *set.mesh == *mesh && of(&set.tags));
             let with_zone = |tags: &Tags| {
                 let mut tags = tags.clone();
                 tags.entry(ZONE_TAG.to_owned()).or_insert_with(|| zone.to_string());
@@ -280,6 +281,7 @@ impl World {
                 status: self.statuses.get(&zone).copied().unwrap_or_default(),
                 addresses: addresses.clone(),
                 port,
+                silent: ingress.silent,
                 sets: sets.map(|set| (with_zone(&set.tags), set.instances)).collect(),
             });
             self.meshes.entry(mesh.clone()).or_default().change(&service, |members| {

@@ -10,6 +10,7 @@
 
 mod address;
 mod doors;
+mod drain;
 mod follow;
 mod members;
 mod offers;
@@ -31,6 +32,7 @@ use higuma_policy::{Inbound, Labels, Policies, Proxy};
 use imbl::{OrdMap, OrdSet};
 
 pub use address::Hosts;
+pub use drain::{Undrained, undrained};
 pub use offers::{Offered, offered};
 pub use touch::{ServiceKey, Touched};
 
@@ -124,6 +126,7 @@ pub(crate) struct Ingress {
     pub(crate) key: Key,
     pub(crate) zone: Arc<str>,
     pub(crate) spec: ZoneIngress,
+    pub(crate) silent: bool,
 }
 
 impl World {

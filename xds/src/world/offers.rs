@@ -15,7 +15,8 @@ const MAX_OFFERED: usize = 16_384;
 const TAG_BYTES: usize = 6;
 const SET_BYTES: usize = 48;
 
-/// Ready instances by mesh and full tag set, in that order.
+/// Ready instances by mesh and full tag set, in that order. Silent instances are not counted: other zones try
+/// a set with a count of 0 last.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Offered {
     pub services: Vec<AvailableService>,
@@ -33,7 +34,8 @@ pub fn offered(world: &World) -> Offered {
     for (mesh, mesh_index) in world.meshes.iter().filter(|(_, mesh)| mesh.mtls.sends_tls) {
         for service in mesh_index.services.values() {
             for (tags, count) in service.members.sets.iter().filter(|(_, count)| count.ready > 0) {
-                *sets.entry((mesh.clone(), tags.clone())).or_default() += count.ready;
+                *sets.entry((mesh.clone(), tags.clone())).or_default() +=
+                    count.ready - count.silent;
             }
         }
     }
@@ -92,7 +94,7 @@ fn cut(sets: &mut Sets, told: &Told<'_>) -> usize {
 
 /// Meshes and services that an ingress has instances of.
 pub(super) fn reached_through(ingress: &Ingress) -> BTreeSet<(Arc<str>, Arc<str>)> {
-    let sets = ingress.spec.available_services.iter().filter(|set| set.instances > 0);
+    let sets = ingress.spec.available_services.iter();
     let named = sets.filter_map(|set| {
         Some((Arc::from(&*set.mesh), Arc::from(set.tags.get(SERVICE_TAG)?.as_str())))
     });

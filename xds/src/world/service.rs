@@ -33,6 +33,8 @@ pub(crate) struct Instance {
     pub(crate) tags: Arc<Tags>,
     /// The application answers, as far as its proxy knows.
     pub(crate) ready: bool,
+    /// Its proxy lost contact with the control plane, and may or may not be running.
+    pub(crate) silent: bool,
 }
 
 /// What another zone offers of a service through one ingress: full tag sets and their instances.
@@ -43,6 +45,9 @@ pub(crate) struct Offer {
     pub(crate) status: ZoneStatus,
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) port: u16,
+    /// The ingress lost contact with its control plane.
+    pub(crate) silent: bool,
+    /// A count of 0 means that all instances of the set are silent.
     pub(crate) sets: Vec<(Tags, u32)>,
 }
 
@@ -74,6 +79,8 @@ pub(crate) type InstanceId = (Key, usize);
 pub(crate) struct Count {
     pub(crate) all: u32,
     pub(crate) ready: u32,
+    /// The ready instances that are silent.
+    pub(crate) silent: u32,
 }
 
 impl Members {
@@ -89,6 +96,7 @@ impl Members {
         let count = self.sets.entry(instance.tags.clone()).or_default();
         count.all += 1;
         count.ready += u32::from(instance.ready);
+        count.silent += u32::from(instance.ready && instance.silent);
         self.instances.insert(id, Arc::new(instance));
     }
 
@@ -97,6 +105,7 @@ impl Members {
         let Some(count) = self.sets.get_mut(&instance.tags) else { return };
         count.all -= 1;
         count.ready -= u32::from(instance.ready);
+        count.silent -= u32::from(instance.ready && instance.silent);
         if count.all == 0 {
             self.sets.remove(&instance.tags);
         }

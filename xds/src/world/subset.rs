@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use higuma_model::Key;
 use higuma_model::spec::{Tags, ZoneStatus};
 
-use super::service::{Offer, Service, Terms, includes};
+use super::service::{Instance, Offer, Service, Terms, includes};
 use crate::config::Encoded;
 use crate::names;
 use crate::proxy::Problem;
@@ -21,6 +21,8 @@ pub(crate) struct Subset {
     /// Names the cluster: the service, and a hash of the tags where there are any.
     pub(crate) name: Arc<str>,
     pub(crate) service: Arc<str>,
+    /// The tags that select the instances, without the service tag.
+    pub(crate) tags: Tags,
     pub(crate) terms: Terms,
     /// What ingresses route by. None: it is too long, and other zones are not reached.
     pub(crate) sni: Option<String>,
@@ -70,6 +72,7 @@ impl Subset {
                 names::cluster(&service.name, tags).into()
             },
             service: service.name.clone(),
+            tags: tags.clone(),
             terms: terms.clone(),
             endpoints: endpoints(service, tags, sni.is_some(), &mut problems),
             sni,
@@ -84,20 +87,24 @@ impl Subset {
     }
 }
 
+/// Local instances by address and port.
+type Instances = BTreeMap<(IpAddr, u16), Arc<Instance>>;
+
 /// The addresses of local instances with the tags, in order; a second instance of an address is a
-/// problem, since Envoy would drop one of them.
+/// problem, since Envoy would drop one of them. A silent instance yields its address.
 pub(super) fn instances(
     service: &Service,
     wanted: &[&Tags],
     problems: &mut Vec<Problem>,
-) -> BTreeMap<(IpAddr, u16), Key> {
-    let mut found = BTreeMap::<(IpAddr, u16), Key>::new();
+) -> Instances {
+    let mut found = Instances::new();
     for instance in service.members.instances.values() {
         if !instance.ready || !wanted.iter().any(|tags| includes(&instance.tags, tags)) {
             continue;
         }
         let at = (instance.address, instance.port);
-        match found.get(&at) {
+        match found.get(&at).filter(|other| !other.silent).map(|other| &other.dataplane) {
+            Some(_) if instance.silent => {}
             Some(other) if *other != instance.dataplane => problems.push(Problem::new(
                 &instance.dataplane,
                 format!(
@@ -106,34 +113,50 @@ pub(super) fn instances(
                 ),
             )),
             _ => {
-                found.insert(at, instance.dataplane.clone());
+                found.insert(at, instance.clone());
             }
         }
     }
     found
 }
 
+/// Local instances by priority: silent ones are degraded and come last.
+pub(super) fn local_endpoints(service: &Service, local: &Instances, weight: u64) -> Localities {
+    let mut localities = Localities::new();
+    for (&(address, port), instance) in local {
+        let degraded = instance.silent;
+        let locality = (if degraded { LAST } else { HERE }, service.terms.zone.clone());
+        localities.entry(locality).or_default().push(Endpoint { address, port, weight, degraded });
+    }
+    localities
+}
+
 /// What another zone has: its ingresses, each with the instances that it stands for.
 struct Elsewhere {
     status: ZoneStatus,
+    /// A count of 0 means that the ingress, or every instance behind it, is silent.
     ingresses: BTreeMap<(IpAddr, u16), u64>,
+}
+
+impl Elsewhere {
+    /// The number of ingresses that are known to lead to an instance.
+    fn confirmed(&self) -> u64 {
+        self.ingresses.values().filter(|instances| **instances > 0).count() as u64
+    }
 }
 
 /// Where other zones have instances with the tags. A place that is somebody else's already is a problem.
 fn elsewhere(
     service: &Service,
     tags: &Tags,
-    local: &BTreeMap<(IpAddr, u16), Key>,
+    local: &Instances,
     problems: &mut Vec<Problem>,
 ) -> BTreeMap<Arc<str>, Elsewhere> {
     let mut zones = BTreeMap::<Arc<str>, Elsewhere>::new();
     let mut taken: BTreeMap<(IpAddr, u16), Arc<str>> =
         local.keys().map(|at| (*at, service.terms.zone.clone())).collect();
     for offer in service.offers() {
-        let instances = offered(offer, tags);
-        if instances == 0 {
-            continue;
-        }
+        let Some(instances) = offered(offer, tags) else { continue };
         for at in offer.addresses.iter().map(|address| (*address, offer.port)) {
             let holder = taken.entry(at).or_insert_with(|| offer.zone.clone());
             if *holder != offer.zone {
@@ -153,8 +176,8 @@ fn elsewhere(
 /// Local instances, and the ingresses of other zones that have instances with the tags. An
 /// ingress weighs as many instances as it stands for; ingresses of one zone share them.
 ///
-/// A zone that drains is left out while this one or a usual one has an instance. One that is offline comes after
-/// all others: its ingress may answer, or not.
+/// A zone that drains is left out while this one or a usual one has an instance that is not silent. Offline
+/// zones and silent proxies come after all others: they may or may not respond.
 fn endpoints(
     service: &Service,
     tags: &Tags,
@@ -166,38 +189,28 @@ fn endpoints(
         true => elsewhere(service, tags, &local, problems),
         false => BTreeMap::new(),
     };
-    if !local.is_empty() || zones.values().any(|zone| zone.status.is_usual()) {
+    if local.values().any(|instance| !instance.silent)
+        || zones.values().any(|zone| zone.status.is_usual() && zone.confirmed() > 0)
+    {
         zones.retain(|_, zone| !zone.status.draining);
     }
-    let shared_by = zones.values().map(|zone| zone.ingresses.len() as u64);
+    let shared_by = zones.values().map(|zone| zone.confirmed().max(1));
     let scale = shared_by.fold(1, least_common_multiple);
     let scale = if scale > MAX_SCALE { 1 } else { scale };
-    let mut localities = Localities::new();
-    if !local.is_empty() {
-        let endpoint = |(address, port): &(IpAddr, u16)| Endpoint {
-            address: *address,
-            port: *port,
-            weight: scale,
-            degraded: false,
-        };
-        let here = (HERE, service.terms.zone.clone());
-        localities.insert(here, local.keys().map(endpoint).collect());
-    }
+    let mut localities = local_endpoints(service, &local, scale);
     for (name, zone) in zones {
-        let degraded = zone.status.offline;
-        let priority = match (degraded, service.terms.local_first) {
-            (true, _) => LAST,
-            (false, true) => THERE,
-            (false, false) => HERE,
-        };
-        let shared_by = zone.ingresses.len() as u64;
-        let endpoint = |((address, port), instances): ((IpAddr, u16), u64)| Endpoint {
-            address,
-            port,
-            weight: (instances.saturating_mul(scale) / shared_by).max(1),
-            degraded,
-        };
-        localities.insert((priority, name), zone.ingresses.into_iter().map(endpoint).collect());
+        let shared_by = zone.confirmed().max(1);
+        for ((address, port), instances) in zone.ingresses {
+            let degraded = zone.status.offline || instances == 0;
+            let priority = match (degraded, service.terms.local_first) {
+                (true, _) => LAST,
+                (false, true) => THERE,
+                (false, false) => HERE,
+            };
+            let weight = (instances.saturating_mul(scale) / shared_by).max(1);
+            let endpoint = Endpoint { address, port, weight, degraded };
+            localities.entry((priority, name.clone())).or_default().push(endpoint);
+        }
     }
     without_gap(localities)
 }
@@ -208,16 +221,18 @@ const THERE: u32 = 1;
 const LAST: u32 = 2;
 
 /// Envoy wants priorities from 0 on, and none between them that is empty.
-fn without_gap(localities: Localities) -> Localities {
+pub(super) fn without_gap(localities: Localities) -> Localities {
     let used: BTreeSet<u32> = localities.keys().map(|(priority, _)| *priority).collect();
     let ranks: BTreeMap<u32, u32> = used.into_iter().zip(0..).collect();
     let ranked = localities.into_iter();
     ranked.map(|((priority, zone), endpoints)| ((ranks[&priority], zone), endpoints)).collect()
 }
 
-fn offered(offer: &Offer, tags: &Tags) -> u64 {
+/// The confirmed instances with the tags behind an ingress, or `None` if it offers no such tag set.
+fn offered(offer: &Offer, tags: &Tags) -> Option<u64> {
     let sets = offer.sets.iter().filter(|(set, _)| includes(set, tags));
-    sets.map(|(_, instances)| u64::from(*instances)).sum()
+    let instances = sets.map(|(_, instances)| u64::from(*instances)).reduce(u64::saturating_add)?;
+    Some(if offer.silent { 0 } else { instances })
 }
 
 fn least_common_multiple(a: u64, b: u64) -> u64 {

@@ -15,7 +15,6 @@ availableServices:
 - {mesh: default, instances: 2, tags: {kuma.io/service: api, kuma.io/protocol: http, kuma.io/zone: west, version: v1}}
 - {mesh: default, instances: 3, tags: {kuma.io/service: api, kuma.io/protocol: http, kuma.io/zone: west, version: v2}}
 - {mesh: default, instances: 1, tags: {kuma.io/service: db, kuma.io/zone: west}}
-- {mesh: default, instances: 0, tags: {kuma.io/service: gone, kuma.io/zone: west}}
 ---
 type: ZoneIngress
 name: west-2
@@ -25,7 +24,6 @@ availableServices:
 - {mesh: default, instances: 2, tags: {kuma.io/service: api, kuma.io/protocol: http, kuma.io/zone: west, version: v1}}
 - {mesh: default, instances: 3, tags: {kuma.io/service: api, kuma.io/protocol: http, kuma.io/zone: west, version: v2}}
 - {mesh: default, instances: 1, tags: {kuma.io/service: db, kuma.io/zone: west}}
-- {mesh: default, instances: 0, tags: {kuma.io/service: gone, kuma.io/zone: west}}
 ---
 type: ZoneIngress
 name: north-1

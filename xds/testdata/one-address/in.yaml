@@ -21,7 +21,6 @@ availableServices:
 - {mesh: default, instances: 2, tags: {kuma.io/service: api, kuma.io/protocol: http, kuma.io/zone: west, version: v1}}
 - {mesh: default, instances: 3, tags: {kuma.io/service: api, kuma.io/protocol: http, kuma.io/zone: west, version: v2}}
 - {mesh: default, instances: 1, tags: {kuma.io/service: db, kuma.io/zone: west}}
-- {mesh: default, instances: 0, tags: {kuma.io/service: gone, kuma.io/zone: west}}
 ---
 type: ZoneIngress
 name: west-1
@@ -31,7 +30,6 @@ availableServices:
 - {mesh: default, instances: 2, tags: {kuma.io/service: api, kuma.io/protocol: http, kuma.io/zone: west, version: v1}}
 - {mesh: default, instances: 3, tags: {kuma.io/service: api, kuma.io/protocol: http, kuma.io/zone: west, version: v2}}
 - {mesh: default, instances: 1, tags: {kuma.io/service: db, kuma.io/zone: west}}
-- {mesh: default, instances: 0, tags: {kuma.io/service: gone, kuma.io/zone: west}}
 ---
 type: Dataplane
 name: web-1

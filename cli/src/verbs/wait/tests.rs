@@ -16,7 +16,7 @@ fn progress() -> Progress {
 }
 
 fn waited(progress: &Progress, receivers: Receivers, version: u64) -> Waited {
-    let standings = standing::of(progress, receivers, version);
+    let standings = Tracker::default().standings(progress, receivers, version);
     Waited { receivers, version, standings, took: Duration::from_millis(420) }
 }
 
@@ -26,36 +26,71 @@ fn those_that_are_late_are_named_with_the_reason() {
     assert_eq!(late.exit, Exit::Late);
     assert_eq!(
         late.message,
-        "version 12 is applied, and not everywhere after 0.4 s:\n  \
+        "version 12 is applied, but not confirmed everywhere after 0.4 s:\n  \
+         zone gone is unknown: its control plane is not connected\n  \
          zone lost: it does not follow this global: it followed another\n  \
-         zone new: it has not reported yet\n  \
+         zone new is unknown: it has not reported yet\n  \
          zone slow, 0 of 40 proxies: its control plane has version 9\n  \
          zone some, 3 of 5 proxies: web-1 of mesh shop runs version 11: it refused a cluster\n\
-         `higuma wait --version 12` goes on waiting."
+         Run `higuma wait --version 12` to keep waiting."
     );
     let late = waited(&progress(), Receivers::Zones, 12).told().unwrap_err().message;
     assert!(!late.contains("some") && late.contains("zone slow: its control plane has"), "{late}");
 }
 
+/// A zone whose two proxies run version 12, with some fields replaced.
+fn east(fields: Value) -> Progress {
+    let mut zone = json!({"received": 12, "version": 12, "proxies": 2});
+    zone.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    serde_json::from_value(json!({"zones": {"east": zone}})).unwrap()
+}
+
 #[test]
-fn a_change_that_arrived_says_where_and_names_zones_that_are_offline() {
-    let mut body = json!({"version": 14, "zones": {
-        "east": {"received": 14, "version": 14, "proxies": 3},
-        "west": {"received": 12, "version": 12, "proxies": 4},
-    }, "unreported": {"gone": {"online": false, "reason": "not connected"}}});
-    let read = |body: &Value| serde_json::from_value::<Progress>(body.clone()).unwrap();
-    let arrived = waited(&read(&body), Receivers::Proxies, 12);
-    assert_eq!(
-        arrived.told().unwrap(),
-        "version 12 runs at all proxies: 7 in 2 zones (0.4 s)\n\
-         zone gone gets it when it is back: not connected"
-    );
-    let value = arrived.value();
-    assert_eq!((&value["arrived"], &value["zones"]["west"]["done"]), (&json!(true), &json!(4)));
-    assert_eq!(value["zones"]["gone"]["arrived"], false);
-    let zones = waited(&read(&body), Receivers::Zones, 12).told().unwrap();
-    assert!(zones.starts_with("version 12 is at all zones that are online: 2 (0.4 s)"), "{zones}");
-    body["zones"] = json!({});
-    let none = waited(&read(&body), Receivers::Proxies, 12).told().unwrap();
-    assert!(none.starts_with("version 12 is applied; no zone is online"), "{none}");
+fn only_confirmed_delivery_is_success() {
+    use Receivers::{Proxies, Zones};
+    let silent = |connected: u64| {
+        east(
+            json!({"version": 0, "connectedVersion": connected, "silent": 1, "laggards": [{"name": "web-1"}]}),
+        )
+    };
+    let replica = |silent: bool| east(json!({"replicas": [{"id": 3, "silent": silent}]}));
+    let offline = |excluded: bool| {
+        serde_json::from_value(json!({"unreported": {"west": {"excluded": excluded}}})).unwrap()
+    };
+    let (confirmed, late, unknown) =
+        ((None, "confirmed"), (Some(Exit::Late), "late"), (Some(Exit::Unconfirmed), "unknown"));
+    for (progress, receivers, (exit, state), text) in [
+        (east(json!({})), Proxies, confirmed, "runs at all proxies: 2 in 1 zone"),
+        (silent(12), Proxies, unknown, "2 of 3 proxies: 1 silent\n    web-1"),
+        (silent(11), Proxies, late, "web-1"),
+        (silent(12), Zones, confirmed, "is at all zones: 1"),
+        (replica(true), Proxies, confirmed, "replica 3 does not respond"),
+        (replica(true), Zones, unknown, "replica 3 does not respond"),
+        (replica(false), Zones, late, "replica 3 has version 0"),
+        (offline(false), Proxies, unknown, "zone west is unknown"),
+        (offline(true), Proxies, confirmed, "zone west was not waited for"),
+        (east(json!({"version": 0, "pending": "mTLS"})), Proxies, late, "0 of 2 proxies: mTLS"),
+        (east(json!({"localVersion": 11})), Proxies, late, "not all proxies"),
+        (east(json!({"localVersion": 12, "received": 3})), Proxies, confirmed, "all proxies"),
+    ] {
+        let waited = waited(&progress, receivers, 12);
+        let result = waited.told();
+        assert_eq!(result.as_ref().err().map(|failure| failure.exit), exit, "{progress:?}");
+        let output = result.unwrap_or_else(|failure| failure.message);
+        assert!(output.contains(text), "{output}");
+        let value = waited.value();
+        assert!(value["state"] == state && value["arrived"] == exit.is_none(), "{value}");
+    }
+}
+
+#[test]
+fn a_proxy_removed_during_the_wait_is_named() {
+    let mut tracker = Tracker::default();
+    let mut poll = |removed: Value| {
+        tracker.standings(&east(json!({"removed": removed})), Receivers::Proxies, 12).remove(0)
+    };
+    assert_eq!(poll(json!(["earlier"])).state, State::Confirmed);
+    let standing = poll(json!(["earlier", "web-1"]));
+    assert_eq!(standing.state, State::Unknown);
+    assert_eq!(standing.why(), "web-1 was removed without confirming");
 }

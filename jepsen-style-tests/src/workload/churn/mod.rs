@@ -264,7 +264,8 @@ async fn record(
     Ok(())
 }
 
-/// The Dataplanes that a control plane has, by the names that their zones gave them.
+/// The Dataplanes that a control plane has, by the names that their zones gave them. Excludes those
+/// labelled silent: a proxy that could not reach its zone to leave is kept as a last resort for some minutes.
 async fn list(client: &mut Client) -> Result<BTreeSet<String>, String> {
     let path = format!("/meshes/{}/dataplanes?size=1000&consistency=stale", requests::MESH);
     let answer = client.call(client::Call::get(path)).await.map_err(|why| why.to_string())?;
@@ -272,7 +273,8 @@ async fn list(client: &mut Client) -> Result<BTreeSet<String>, String> {
         return Err(answer.detail());
     }
     let items = answer.body["items"].as_array().ok_or("a list without items")?;
-    let names = items.iter().map(|item| {
+    let active = items.iter().filter(|item| item["labels"]["higuma.io/silent"].is_null());
+    let names = active.map(|item| {
         let shown =
             item["labels"]["kuma.io/display-name"].as_str().or_else(|| item["name"].as_str());
         shown.map(str::to_owned).ok_or_else(|| "a Dataplane without a name".to_owned())

@@ -89,3 +89,42 @@ fn a_status_touches_the_endpoints_of_what_the_zone_offers_and_nothing_else() {
         assert_eq!(shown(&world), seen, "{version}");
     }
 }
+
+fn silent(mut proxy: Resource) -> Resource {
+    proxy.labels.insert(higuma_model::resource::labels::SILENT.to_owned(), "true".to_owned());
+    proxy
+}
+
+#[test]
+fn silent_proxies_are_tried_last() {
+    let other = |address| {
+        let api = dataplane("api-2").address(address).tag("kuma.io/service", "api");
+        api.inbound(80).resource(Owner::zone("east"), 1)
+    };
+    let west = zone_ingress("west").zone("west").advertised("10.9.0.1", 10_001);
+    let all_silent = west.available("default", API, 0).resource(Owner::zone("west"), 1);
+    let draining = zone_status("west", DRAINING, 2);
+    for (resources, expected) in [
+        (vec![silent(instance())], "0 east?"),
+        (vec![silent(instance()), other("10.0.0.2")], "0 east, 1 east?"),
+        (vec![silent(instance()), other("10.0.0.1")], "0 east"),
+        (vec![instance(), silent(other("10.0.0.1"))], "0 east"),
+        (vec![silent(instance()), offers("west", 1), draining], "0 west, 1 east?"),
+        (vec![instance(), silent(offers("west", 1))], "0 east, 1 west?"),
+        (vec![instance(), all_silent.clone()], "0 east, 1 west?"),
+        (vec![all_silent], "0 west?"),
+    ] {
+        let state = snapshot([of_mesh(false)].into_iter().chain(resources));
+        assert_eq!(shown(&World::new("east", Loopback::Refused, &state)), expected);
+    }
+}
+
+#[test]
+fn a_silent_instance_stays_reachable_through_the_ingress() {
+    let state = snapshot([of_mesh(false), silent(instance())]);
+    let world = World::new("east", Loopback::Refused, &state);
+    let offered = crate::offered(&world).services;
+    assert_eq!(offered.iter().map(|set| set.instances).collect::<Vec<_>>(), [0]);
+    let door = &world.mesh("default").unwrap().service("api").unwrap().doors()[0];
+    assert!(door.endpoints[&(0, "east".into())][0].degraded);
+}

@@ -85,6 +85,10 @@ impl World {
         names
     }
 
+    fn silent(&self, key: &Key) -> Option<bool> {
+        self.resources.iter().find(|resource| resource.key == *key).map(Resource::is_silent)
+    }
+
     fn online(&self, key: &Key) -> Option<bool> {
         let key = insight_key(key);
         let insight = self.resources.iter().find(|resource| resource.key == key)?;
@@ -121,7 +125,12 @@ fn a_proxy_whose_stream_ends_is_offline_at_once_and_deleted_later() {
     world.step(50, "cp");
     world.step(59, "cp");
     assert_eq!(world.online(&key), Some(false));
-    world.step(60, "cp");
+    assert_eq!(world.silent(&key), Some(false), "a reconnect moves no traffic");
+    let plan = world.step(60, "cp");
+    assert_eq!(world.silent(&key), Some(true));
+    assert_eq!(plan.wake_at, Some(world.start + Duration::from_secs(360)));
+    assert_eq!(world.step(359, "cp").operations, []);
+    world.step(360, "cp");
     assert_eq!(world.names(), ["default", "web.mesh"], "the mesh is left, and the address");
 }
 
@@ -139,7 +148,10 @@ fn after_a_start_nobody_is_called_gone_before_the_grace_is_over() {
     world.step(29, "after");
     assert_eq!(world.online(&key), Some(true));
     world.step(30, "after");
-    assert_eq!(world.online(&key), None, "it did not come back");
+    assert_eq!((world.online(&key), world.silent(&key)), (Some(false), Some(true)));
+    world.connect(2);
+    world.step(100, "after");
+    assert_eq!((world.online(&key), world.silent(&key)), (Some(true), Some(false)));
 }
 
 #[test]
@@ -175,8 +187,7 @@ fn a_leaving_proxy_is_taken_out_at_once_and_an_operators_stays() {
     world.step(41, "cp");
     let left = ["by-hand", "db.mesh", "default", "web.mesh"];
     assert_eq!(world.names(), left);
-    world.step(100, "cp");
-    assert_eq!(world.names(), left);
+    assert_eq!(world.step(1000, "cp").operations, [], "it is neither demoted nor removed");
 }
 
 #[test]
@@ -211,18 +222,18 @@ fn a_service_gets_its_address_with_its_first_proxy_and_keeps_it() {
     assert_eq!(first.iter().map(|(key, _)| key.name()).collect::<Vec<_>>(), ["web.mesh"]);
     world.live = LiveProxies::default();
     world.step(41, "cp");
-    world.step(60, "cp");
+    world.step(400, "cp");
     assert_eq!(vips(&world), first, "the service is gone, its address stays its own");
 
     let elsewhere = zone_ingress("west-1")
         .available("default", &[("kuma.io/service", "billing")], 1)
         .available("default", &[("kuma.io/service", "web")], 1);
     world.resources.push(elsewhere.resource(Owner::zone("west"), 5));
-    let plan = world.step(61, "cp");
+    let plan = world.step(401, "cp");
     assert_eq!(plan.checks, [Check::Absent(vip::key("billing.mesh"))]);
     assert_eq!(plan.operations.len(), 1, "{:?}", plan.operations);
     assert_eq!(vips(&world).len(), 2);
-    assert_eq!(world.step(62, "cp"), Plan::default());
+    assert_eq!(world.step(402, "cp"), Plan::default());
 }
 
 #[test]
