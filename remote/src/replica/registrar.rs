@@ -2,6 +2,7 @@
 //! leave it. The only writer of Dataplanes and ingresses that come with a stream, and of their
 //! insights; one transaction a flush, not one a proxy. Each replica writes what it holds.
 
+mod departed;
 pub(crate) mod plan;
 mod presence;
 
@@ -11,11 +12,14 @@ use std::time::Duration;
 
 use higuma_model::{Check, Draft, Key, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Operation, Spec};
 use higuma_store::WriteError;
+use higuma_tokens::BadToken;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::replica::live::LiveProxy;
 use crate::replica::others::{Replicas, Running};
 use crate::zone::{Zone, now};
+use departed::Departed;
 use plan::{Memory, Moment, plan};
 
 /// After a start, proxies get this long to come back before one is called gone. Longer than
@@ -33,7 +37,7 @@ pub(crate) async fn run(zone: Arc<Zone>) -> anyhow::Result<()> {
     }
     let (mut live, mut views) = (zone.live.watch(), zone.views.clone());
     let mut standing = Standing::of(&zone);
-    let mut memory = Memory::default();
+    let (mut memory, mut departed) = (Memory::default(), Departed::default());
     loop {
         if standing.has_changed() {
             memory.forget();
@@ -41,7 +45,13 @@ pub(crate) async fn run(zone: Arc<Zone>) -> anyhow::Result<()> {
         let (now_live, view) =
             (live.borrow_and_update().clone(), views.borrow_and_update().clone());
         let moment = standing.moment(&zone);
-        let plan = plan(&zone.role, &view, &now_live, &mut memory, &moment);
+        let mut plan = plan(&zone.role, &view, &now_live, &mut memory, &moment);
+        let is_revoked = |proxy: &LiveProxy| {
+            let proof = proxy.verified.principal().proof();
+            let result = proof.map(|proof| proof.is_good(zone.trust(&view.snapshot), moment.time));
+            matches!(result, Some(Err(BadToken::Revoked | BadToken::UnknownKey(_))))
+        };
+        departed.evict(&now_live, &view.snapshot, is_revoked, &mut plan);
         let failed = match write(&zone, &plan.checks, plan.operations).await {
             Ok(Some(version)) => {
                 memory.written(plan.claims);
