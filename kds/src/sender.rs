@@ -315,7 +315,8 @@ impl Sender {
             }
         };
         let state = self.snapshot.clone();
-        if !difference.is_empty() {
+        let changes_scope = changes.upserts.iter().any(|one| self.direction.changes_scope(one));
+        if changes_scope || !difference.is_empty() {
             return self.batch(Unsent { from: at, difference, state, listed: 0 });
         }
         let mark = Commit::at(position_of(&state), Step::Mark);

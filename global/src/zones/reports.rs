@@ -170,7 +170,9 @@ fn names_all_that_lag(report: &ZoneReport) -> bool {
 fn reached(snapshot: &Snapshot, zone: &str, version: u64) -> u64 {
     let direction = Direction::ToZone(zone.into());
     let Ok(changes) = snapshot.changes_since(version) else { return version };
-    let concerned = changes.upserts.iter().any(|resource| direction.sends(resource, snapshot))
-        || changes.removed.iter().any(|(key, gone)| direction.concerns(key.kind(), &gone.owner));
+    let concerned =
+        changes.upserts.iter().any(|resource| {
+            direction.sends(resource, snapshot) || direction.changes_scope(resource)
+        }) || changes.removed.iter().any(|(key, gone)| direction.concerns(key.kind(), &gone.owner));
     if concerned { version } else { version.max(snapshot.version()) }
 }

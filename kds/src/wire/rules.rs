@@ -67,6 +67,14 @@ impl Direction {
             }
     }
 
+    /// Whether an upsert can change which other resources the receiver gets: an edit of a Zone. It is always followed
+    /// by a batch, even an empty one, so that each zone confirms it in its progress report.
+    pub fn changes_scope(&self, resource: &Resource) -> bool {
+        matches!(self, Self::ToZone(_))
+            && resource.key.kind() == Kind::Zone
+            && resource.modified != resource.created
+    }
+
     /// Whether what this owner owns may come from the sender's end.
     pub fn may_write(&self, owner: &Owner) -> bool {
         match (self, owner) {

@@ -41,3 +41,27 @@ async fn a_disconnected_zone_is_still_expected_to_confirm() {
     assert_eq!(answer["unreported"]["east"]["excluded"], false, "{answer}");
     assert_eq!(answer["unreported"]["planned"]["excluded"], true, "{answer}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edit_of_a_zone_must_be_confirmed_by_the_other_zones() {
+    let global = Global::start().await;
+    put(&global.store, Role::Global, "default", &higuma_model::spec::Mesh::default()).await;
+    put(&global.store, Role::Global, "west", &Zone::default()).await;
+    let site = Site::start(&global).await;
+    let state = global.until("the Dataplane", |state| state.get(&web_key()).is_some()).await;
+    let (received, cluster_id) = (state.version(), state.cluster().to_string());
+    site.reports.send_replace(ZoneReport {
+        cluster_id,
+        received,
+        version: received,
+        ..Default::default()
+    });
+    global.until_answer("/_progress", |answer| answer["zones"]["east"]["upToDate"] == true).await;
+
+    let disabled = Zone { enabled: Some(false), ..Zone::default() };
+    put(&global.store, Role::Global, "west", &disabled).await;
+    assert_eq!(global.call("GET", "/_progress").await["zones"]["east"]["upToDate"], false);
+    let edit = global.store.snapshot().get(&Key::new(Kind::Zone, "", "west")).unwrap().version;
+    let stored = |state: &Arc<Snapshot>| state.upstream().is_some_and(|at| at.version >= edit);
+    wait_for(&mut site.store.watch(), "a batch to confirm", PATIENCE, stored).await.unwrap();
+}
