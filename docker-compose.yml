@@ -97,7 +97,7 @@ x-dp: &dp
 
 x-east-proxy: &east-proxy
   <<: *environment
-  # For Prometheus. It shows figures, and nothing of what the mesh holds.
+  # For Prometheus. It shows names and numbers, but no configuration or secret.
   HIGUMA_DIAGNOSTICS: 0.0.0.0:5680
   HIGUMA_CP: ${HIGUMA_NET:-172.30}.11.10:5678
   HIGUMA_TLS_CA: /etc/higuma/pki/ca.pem
@@ -646,7 +646,7 @@ services:
     command: [--config.file=/etc/prometheus/prometheus.yml, --storage.tsdb.path=/prometheus, --storage.tsdb.retention.time=2d]
     healthcheck: {<<: *health, test: [CMD, promtool, query, instant, "http://127.0.0.1:9090", "vector(1)"]}
     configs: [{source: prometheus, target: /etc/prometheus/prometheus.yml}]
-    volumes: ["prometheus:/prometheus"]
+    volumes: ["prometheus:/prometheus", "./deploy/prometheus/alerts.yml:/etc/prometheus/alerts.yml:ro"]
     ports: ["127.0.0.1:${HIGUMA_PROMETHEUS_PORT:-9090}:9090"]
     networks: [monitoring, raft, zone-east, zone-west]
 
@@ -713,6 +713,7 @@ configs:
   prometheus:
     content: |
       global: {scrape_interval: 5s}
+      rule_files: [/etc/prometheus/alerts.yml]
       scrape_configs:
       - job_name: global
         static_configs:

@@ -61,7 +61,7 @@ impl Drop for Share {
 }
 
 /// Who has an IPv6 address has 2^64 of them.
-fn network(client: IpAddr) -> IpAddr {
+pub(crate) fn network(client: IpAddr) -> IpAddr {
     match client.to_canonical() {
         IpAddr::V6(client) => Ipv6Addr::from_bits(client.to_bits() >> 64 << 64).into(),
         client => client,

@@ -3,8 +3,9 @@
 //! The library's own listener bounds neither connections nor how long a client may take to read,
 //! hence this one.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,13 +15,14 @@ use hickory_server::net::xfer::Protocol;
 use hickory_server::server::Request;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
 use crate::server::{NameServer, Response};
-use crate::shares::Shares;
+use crate::shares::network;
 
-/// Connections at one time, of which one client gets a quarter; more are closed at once. Only answers that do
+/// Connections at one time, of which one client gets a quarter; when all are taken, the client
+/// with the most loses its oldest. Only answers that do
 /// not fit a datagram need one, and each costs at most a query and an answer: 128 KiB.
 pub const MAX_CONNECTIONS: usize = 256;
 
@@ -33,7 +35,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Accepts connections for as long as it is polled; dropping it cuts them.
 pub(crate) async fn serve(listener: TcpListener, name_server: Arc<NameServer>) -> Infallible {
-    let shares = Shares::new(MAX_CONNECTIONS);
+    let mut by_client = BTreeMap::<IpAddr, VecDeque<AbortHandle>>::new();
     let mut connections = JoinSet::new();
     loop {
         let (stream, from) = match listener.accept().await {
@@ -45,13 +47,26 @@ pub(crate) async fn serve(listener: TcpListener, name_server: Arc<NameServer>) -
             }
         };
         while connections.try_join_next().is_some() {}
-        let Some(share) = shares.take(from.ip()) else { continue };
+        by_client.retain(|_, open| {
+            open.retain(|task| !task.is_finished());
+            !open.is_empty()
+        });
+        let client = network(from.ip());
+        if by_client.get(&client).is_some_and(|open| open.len() >= MAX_CONNECTIONS / 4) {
+            continue;
+        }
+        if by_client.values().map(VecDeque::len).sum::<usize>() >= MAX_CONNECTIONS
+            && let Some(busiest) = by_client.values_mut().max_by_key(|open| open.len())
+            && let Some(oldest) = busiest.pop_front()
+        {
+            oldest.abort();
+        }
         let name_server = name_server.clone();
-        connections.spawn(async move {
+        let task = connections.spawn(async move {
             let ended = connection(stream, from, &name_server).await;
             tracing::trace!(%from, ?ended, "a DNS connection ended");
-            drop(share);
         });
+        by_client.entry(client).or_default().push_back(task);
     }
 }
 

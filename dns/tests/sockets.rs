@@ -456,3 +456,15 @@ async fn a_client_with_many_silent_connections_holds_up_nobody_and_they_end() {
     assert!(received(&mut silent[0]).await.is_none());
     assert_eq!(addresses(&world.ask_over_tcp(&query(2, "web.mesh.", RecordType::A)).await), [WEB]);
 }
+
+#[tokio::test]
+async fn a_few_addresses_cannot_hold_all_connections() {
+    let world = World::new(None).await;
+    let mut held = Vec::new();
+    for at in 0..MAX_CONNECTIONS {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(format!("127.0.0.{}:0", 2 + at % 4).parse().unwrap()).unwrap();
+        held.push(socket.connect(world.client.peer_addr().unwrap()).await.unwrap());
+    }
+    assert_eq!(addresses(&world.ask_over_tcp(&query(1, "web.mesh.", RecordType::A)).await), [WEB]);
+}

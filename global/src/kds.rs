@@ -75,6 +75,7 @@ pub(crate) async fn serve(
     let limit = middleware::from_fn_with_state(Arc::<Calls>::default(), limit_calls);
     let routes = gate::before(routes.prepare().into_axum_router().layer(limit), gate);
     let server = HttpServer::new(listener, routes)
+        .authenticated_by_transport()
         .max_streams(MAX_STREAMS)
         .pings(KEEPALIVE, KEEPALIVE_TIMEOUT);
     let server = match tls {

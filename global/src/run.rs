@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::{Loopback, Role};
+use higuma_rest::expiry::{self, Credentials};
 use higuma_rest::{Api, BuiltinAuthority, Slots, members_tls, roles};
 use higuma_serve::mutant::keeps_little;
 use higuma_serve::{
@@ -47,6 +48,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     let port = listen::bind(args.diagnostics_address(), "diagnostics", DIAGNOSTICS_FLAGS).await?;
     tasks.spawn("diagnostics", diagnostics::run(port, readiness, metrics.clone(), tasks.token()));
     let files = transport.clone().into_iter().chain(https.as_ref().map(|h| h.transport.clone()));
+    let credentials = Credentials::new(files.clone());
     transport::follow(files, &metrics, &mut tasks);
     let roles = roles(args.rest.roles.as_deref(), &mut tasks)?;
     let rest = RestListeners::bind(args.rest_address(), https)?;
@@ -78,7 +80,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     tasks.spawn("readiness", follow_leader(store.clone(), ready, tasks.token()));
     tasks.spawn("contents", contents::compare(store.clone(), metrics.clone(), tasks.token()));
     let endpoint = serve_zones(&store, &args, &metrics, (kds, transport), &mut tasks);
-    let api = Api {
+    let api = Arc::new(Api {
         store: store.clone(),
         role: Role::Global,
         authority: Arc::new(BuiltinAuthority),
@@ -90,8 +92,10 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         version: env!("CARGO_PKG_VERSION"),
         mutant: mutant.and_then(Mutant::of_rest),
         slots: Slots::default(),
-    };
-    let rest = rest.run(zones::router(Arc::new(api), endpoint), tasks.token());
+        credentials,
+    });
+    expiry::monitor(&api, &metrics, &mut tasks);
+    let rest = rest.run(zones::router(api, endpoint), tasks.token());
     tasks.spawn("REST and store", keep(store, rest, tasks.token()));
     tasks.run_until_signal(DRAIN).await
 }

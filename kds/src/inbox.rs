@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use crate::batch::{Batch, Verdict};
 use crate::hello::Hello;
 pub use crate::proto::higuma::kds::v1::{
-    KnownZone, KnownZones, Laggard, Replica, Verified, Verify, ZoneReport,
+    CredentialNotice, KnownZone, KnownZones, Laggard, Replica, Verified, Verify, ZoneReport,
 };
 use crate::{Compared, StreamState};
 

@@ -15,6 +15,7 @@ mod cluster_version;
 mod content;
 mod delta;
 mod document;
+mod fair;
 mod json;
 mod key;
 mod kind;
@@ -47,6 +48,7 @@ pub use delta::Delta;
 pub use document::{
     DEFAULT_MESH, Document, Expected, parse_rfc3339, render, render_secret, rfc3339,
 };
+pub use fair::fair_order;
 pub use json::UniqueKeys;
 pub use key::Key;
 pub use kind::{Author, Kind, KindInfo, Reach, Scope, UnknownKind, Wire};

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use crate::names::fnv1a;
-use crate::resource::Resource;
+use crate::resource::{Owner, Resource};
 use crate::spec::{Dataplane, SERVICE_TAG, Vip, ZoneIngress};
 use crate::{Key, Kind, Snapshot};
 
@@ -79,10 +79,11 @@ fn liked(service: &str) -> impl Iterator<Item = (String, Likeness)> {
 pub struct Services(BTreeMap<(String, String), Providers>);
 
 /// How many stand for a service.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Providers {
     proxies: usize,
-    ingresses: usize,
+    /// By the zone that owns them.
+    ingresses: BTreeMap<Owner, usize>,
 }
 
 impl Services {
@@ -104,10 +105,14 @@ impl Services {
             for service in services(resource) {
                 let providers = self.0.entry(service.clone()).or_default();
                 let is_proxy = resource.key.kind() == Kind::Dataplane;
-                let count =
-                    if is_proxy { &mut providers.proxies } else { &mut providers.ingresses };
+                let count = if is_proxy {
+                    &mut providers.proxies
+                } else {
+                    providers.ingresses.entry(resource.owner.clone()).or_default()
+                };
                 *count = if comes { *count + 1 } else { count.saturating_sub(1) };
                 changed |= *count == usize::from(comes);
+                providers.ingresses.retain(|_, count| *count > 0);
                 if *providers == Providers::default() {
                     self.0.remove(&service);
                 }
@@ -134,6 +139,8 @@ struct Claim {
     services: BTreeMap<String, BTreeSet<(Likeness, String)>>,
     /// A proxy of the zone itself has one of them.
     here: bool,
+    /// The zones whose ingresses offer one of them.
+    zones: BTreeSet<Owner>,
 }
 
 impl Claims {
@@ -141,6 +148,14 @@ impl Claims {
         let mut claims = Self::default();
         for ((mesh, service), providers) in &services.0 {
             claims.add(mesh, service, providers.proxies > 0);
+            for name in names(service) {
+                claims
+                    .names
+                    .entry(name)
+                    .or_default()
+                    .zones
+                    .extend(providers.ingresses.keys().cloned());
+            }
         }
         claims
     }
@@ -214,10 +229,12 @@ pub fn changes<'a>(
         return changes;
     }
     new.sort_by_key(|(_, claim)| !claim.here);
+    let mut usage = Usage::default();
+    records.clone().for_each(|(name, vip)| usage.add(vip, claims.names.get(name)));
     let mut used: BTreeSet<Ipv4Addr> = records.map(|(_, vip)| vip.address).collect();
     for (name, claim) in new {
         let most = if claim.here { MAX_VIPS } else { MAX_VIPS - RESERVED_VIPS };
-        if used.len() >= most {
+        if !usage.allows(claim, most.saturating_sub(used.len())) {
             changes.without += 1;
             continue;
         }
@@ -225,9 +242,37 @@ pub fn changes<'a>(
         used.insert(address);
         let mut vip = Vip { address, services: BTreeMap::new() };
         claim.fill(&mut vip);
+        usage.add(&vip, Some(claim));
         changes.puts.push((name.clone(), vip));
     }
     changes
+}
+
+/// How many addresses each mesh and each other zone uses.
+#[derive(Default)]
+struct Usage {
+    by_mesh: BTreeMap<String, usize>,
+    by_zone: BTreeMap<Owner, usize>,
+}
+
+impl Usage {
+    fn add(&mut self, vip: &Vip, claim: Option<&Claim>) {
+        for mesh in vip.services.keys() {
+            *self.by_mesh.entry(mesh.clone()).or_default() += 1;
+        }
+        for zone in claim.iter().flat_map(|claim| &claim.zones) {
+            *self.by_zone.entry(zone.clone()).or_default() += 1;
+        }
+    }
+
+    /// A mesh may use seven eighths of what the others leave free. Another zone may use half, so
+    /// that it cannot use up the share of a mesh.
+    fn allows(&self, claim: &Claim, free: usize) -> bool {
+        let mesh_fits = |mesh| self.by_mesh.get(mesh).copied().unwrap_or(0) < 7 * free;
+        let zone_fits = |zone| self.by_zone.get(zone).copied().unwrap_or(0) < free;
+        claim.services.keys().any(mesh_fits)
+            && (claim.here || claim.zones.is_empty() || claim.zones.iter().any(zone_fits))
+    }
 }
 
 /// The first free address from where the name's hash points.

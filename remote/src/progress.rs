@@ -7,15 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_kds::ClientState;
-use higuma_kds::inbox::{Laggard, ZoneReport};
+use higuma_kds::inbox::{CredentialNotice, Laggard, ZoneReport};
 use higuma_model::spec::Presence;
 use higuma_model::{Key, Role, Snapshot};
+use higuma_rest::expiry::{Expiry, Notice};
 use higuma_rest::{self as rest, ProxyProgress, ZoneProgress};
 use higuma_xds::Versions;
 use tokio::sync::watch;
 
 use crate::leader::global::Following;
 use crate::replica::acks::{Acknowledged, Proxies};
+use crate::replica::expiries;
 use crate::replica::others::{Others, Replicas};
 use crate::zone::Zone;
 pub(crate) use delivery::Delivery;
@@ -89,6 +91,21 @@ impl rest::Progress for OwnProgress {
             up_to_date: runs.is_some_and(|runs| runs.local >= local),
             reason: proxy.faults.first().cloned(),
         })
+    }
+
+    fn credential_notices(&self, zone: &str) -> Vec<Notice> {
+        let convert = |CredentialNotice { mesh, proxy, message, rejected }| Notice {
+            zone: zone.to_owned(),
+            mesh,
+            proxy,
+            message,
+            rejected,
+        };
+        expiries::of_all_replicas(&self.zone).into_iter().map(convert).collect()
+    }
+
+    fn proxy_credentials(&self) -> Vec<Expiry> {
+        self.zone.expiries.credentials()
     }
 
     fn unused(&self, ingress: &Key) -> Option<String> {
@@ -193,11 +210,15 @@ pub(crate) async fn follow(zone: &Zone, reports: watch::Sender<ZoneReport>) -> a
     let (mut acknowledged, mut snapshots) = (zone.acks.watch(), zone.store.watch());
     let mut others = zone.replicas.as_ref().map(Replicas::others);
     let stop = &zone.stop;
+    let mut notices = zone.expiries.notices();
     loop {
         acknowledged.mark_unchanged();
         snapshots.mark_unchanged();
         others.iter_mut().for_each(watch::Receiver::mark_unchanged);
-        let report = Delivery::of(zone).report;
+        let report = ZoneReport {
+            credentials: expiries::of_all_replicas(zone),
+            ..Delivery::of(zone).report
+        };
         reports.send_if_modified(|last| {
             let differs = *last != report;
             *last = report;
@@ -210,6 +231,7 @@ pub(crate) async fn follow(zone: &Zone, reports: watch::Sender<ZoneReport>) -> a
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             _ = acknowledged.changed() => {}
+            _ = notices.changed() => {}
             () = news(&mut others) => {}
             () = tokio::time::sleep(MEMBERS_POLL), if zone.replicas.is_some() => {}
             changed = snapshots.changed() => if changed.is_err() {

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use higuma_dns::{HostResolver, Sockets};
 use higuma_model::Role;
 use higuma_model::spec::CaTerms;
+use higuma_rest::expiry::{self, Credentials};
 use higuma_rest::{
     Api, Authority, AuthorityError, BuiltinAuthority, CaPair, Roles, Slots, members_tls, roles,
     router,
@@ -35,7 +36,9 @@ use crate::mutant::Mutant;
 use crate::progress::{self, OwnProgress};
 use crate::replica::acks::Acks;
 use crate::replica::admission::Places;
+use crate::replica::expiries::{self, Expiries};
 use crate::replica::fanout::Fanout;
+use crate::replica::limits::Limits;
 use crate::replica::live::Live;
 use crate::replica::metrics::XdsMetrics;
 use crate::replica::others::{Replicas, Told};
@@ -83,6 +86,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     tasks.spawn("diagnostics", diagnostics::run(port, readiness, metrics.clone(), tasks.token()));
     let https = args.rest.https(args.bind, Some(&transport))?;
     let files = [transport.clone()].into_iter().chain(https.as_ref().map(|h| h.transport.clone()));
+    let credentials = Credentials::new(files.clone());
     transport::follow(files, &metrics, &mut tasks);
     let roles = roles(args.rest.roles.as_deref(), &mut tasks)?;
     let rest = RestListeners::bind(args.rest_address(), https)?;
@@ -111,10 +115,10 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     let routes = ads::router(zone.clone()).merge(bootstrap::router(zone.clone()));
     let server =
         HttpServer::new(proxies, routes).tls(transport.rustls_server(ClientAuth::Optional));
-    let server = server.most_connections().pings(PING_INTERVAL, PING_TIMEOUT);
+    let server = server.most_connections().small_buffers().pings(PING_INTERVAL, PING_TIMEOUT);
     tasks.spawn("ADS", server.run(tasks.token()));
     let (following_in, following) = watch::channel(None);
-    let api = api(&zone, following, &args, roles);
+    let api = api(&zone, following, &args, (roles, credentials), (&metrics, &mut tasks));
     tasks.spawn("REST", rest.run(api, tasks.token()));
     begin(&zone, &ready);
     tasks.spawn("certificates", revoked::record_certificates(zone.clone(), transport.clone()));
@@ -151,14 +155,16 @@ fn begin(zone: &Zone, ready: &watch::Sender<Readiness>) {
     }
 }
 
-/// The zone's REST.
+/// The zone's REST API. Also starts the tasks that announce expiry.
 fn api(
     zone: &Arc<Zone>,
     following: Following,
     args: &RunArgs,
-    roles: watch::Receiver<Arc<Roles>>,
+    (roles, credentials): (watch::Receiver<Arc<Roles>>, Credentials),
+    (metrics, tasks): (&Metrics, &mut Tasks),
 ) -> Router {
-    let api = Api {
+    tasks.spawn("credential notices", expiries::refresh(zone.clone(), credentials.clone()));
+    let api = Arc::new(Api {
         store: zone.store.clone(),
         role: zone.role.clone(),
         authority: authority(&zone.role),
@@ -170,13 +176,15 @@ fn api(
         version: env!("CARGO_PKG_VERSION"),
         mutant: None,
         slots: Slots::default(),
-    };
+        credentials,
+    });
+    expiry::monitor(&api, metrics, tasks);
     let kds_routes = match zone.role {
         Role::Standalone(_) => adopt::no_global(),
         _ => adopt::router(zone.clone(), following),
     };
     let gate = middleware::from_fn_with_state(zone.clone(), start::gate);
-    router(Arc::new(api), kds_routes).layer(gate)
+    router(api, kds_routes).layer(gate)
 }
 
 async fn dns_sockets(address: SocketAddr) -> Result<Sockets, listen::ListenError> {
@@ -258,10 +266,11 @@ fn with_others(
     let own = own.map(|address| address.to_string()).unwrap_or_default();
     let (instance, role, acks) = (zone.instance.clone(), zone.role.clone(), zone.acks.clone());
     let views = zone.views.clone();
+    let notices = zone.expiries.notices();
     Some(move |_: &[u8]| {
         let view = views.borrow().clone();
         let proxies = acks.proxies();
-        let told = Told {
+        let mut told = Told {
             instance: instance.to_string(),
             address: own.clone(),
             all_run: proxies.all_run_up_to(),
@@ -269,6 +278,7 @@ fn with_others(
             connected: proxies.connected.iter().copied().collect(),
             received_digest: Some(view.roster.received_digest),
         };
+        told.report.get_or_insert_default().credentials = notices.borrow().clone();
         told.encode_to_vec().into()
     })
 }
@@ -307,7 +317,9 @@ pub(crate) fn assemble(
         start: Start::new(&args.role(), &store.snapshot()),
         store: store.clone(),
         views,
-        live: Live::new(most_proxies()),
+        live: Live::new(http::most_authenticated_connections()),
+        limits: Limits::new(http::most_authenticated_connections()),
+        expiries: Expiries::default(),
         metrics: XdsMetrics::default(),
         fanout,
         acks,
@@ -321,12 +333,6 @@ pub(crate) fn assemble(
         instance,
         stop: tasks.token(),
     })
-}
-
-/// As many as there are connections for, less some for what their processes ask.
-fn most_proxies() -> usize {
-    let connections = http::most_connections();
-    connections - connections / 8
 }
 
 /// Ends with the store's failure, or stops it in order.

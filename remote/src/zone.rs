@@ -12,7 +12,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::replica::acks::Acks;
 use crate::replica::admission::Places;
+use crate::replica::expiries::Expiries;
 use crate::replica::fanout::Fanout;
+use crate::replica::limits::Limits;
 use crate::replica::live::Live;
 use crate::replica::metrics::XdsMetrics;
 use crate::replica::others::{Replicas, Standing};
@@ -35,6 +37,10 @@ pub(crate) struct Zone {
     pub(crate) offline_keys: OfflineKeys,
     /// What all resources may take, in bytes.
     pub(crate) quota: u64,
+    /// Each client's share of streams, memory and the quota.
+    pub(crate) limits: Limits,
+    /// When the proxies' credentials expire.
+    pub(crate) expiries: Expiries,
     pub(crate) store: Store,
     /// Nobody is served before.
     pub(crate) start: Start,

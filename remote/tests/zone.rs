@@ -28,8 +28,12 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[path = "zone/delivery.rs"]
 mod delivery;
+#[path = "zone/expiry.rs"]
+mod expiry;
 #[path = "zone/identity.rs"]
 mod identity;
+#[path = "zone/limits.rs"]
+mod limits;
 #[path = "zone/replicas.rs"]
 mod replicas;
 #[path = "zone/tokens.rs"]

@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use higuma_model::spec::CaTerms;
 use higuma_model::{Loopback, Role, Timestamp};
+use higuma_serve::Budget;
 use higuma_serve::pki::PkiError;
 use higuma_store::Store;
 use http::HeaderValue;
@@ -21,7 +22,7 @@ use crate::error::ApiError;
 use crate::mutant::Mutant;
 use crate::progress::{self, Progress};
 use crate::roles::Roles;
-use crate::{backup, cluster, guard, history, orders, path, tokens, transaction, watch};
+use crate::{backup, cluster, expiry, guard, history, orders, path, tokens, transaction, watch};
 
 /// What draws the keys that admission asks for; randomness is not the model's.
 pub trait Authority: Send + Sync {
@@ -74,20 +75,25 @@ pub struct Api {
     pub mutant: Option<Mutant>,
     /// What this server has under way of what takes long.
     pub slots: Slots,
+    /// The TLS files and user tokens whose expiry is announced.
+    pub credentials: expiry::Credentials,
 }
 
 /// Places for requests that hold a thread or a connection for long; of one server, not of the
 /// process.
 pub struct Slots {
     pub(crate) backups: Arc<Semaphore>,
-    pub(crate) watches: Arc<Semaphore>,
+    pub(crate) watches: Budget,
+    /// Bytes of requests in progress.
+    pub(crate) requests: Budget,
 }
 
 impl Default for Slots {
     fn default() -> Self {
         Self {
             backups: Arc::new(Semaphore::new(backup::MAX_BACKUPS)),
-            watches: Arc::new(Semaphore::new(watch::MAX_WATCHES)),
+            watches: Budget::new(watch::MAX_WATCHES),
+            requests: Budget::new(guard::REQUEST_BUDGET),
         }
     }
 }
@@ -106,6 +112,7 @@ pub fn router(api: Arc<Api>, own: Router) -> Router {
         .route("/_cluster/members", any(orders::members))
         .route("/_cluster/members/{id}", any(orders::member))
         .route("/_cluster/members/{id}/vote", any(orders::vote))
+        .route("/_credentials", get(expiry::list))
         .route("/_diff", get(history::diff))
         .route("/_watch", any(watch::watch))
         .route("/_progress", get(progress::progress))

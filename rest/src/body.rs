@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use crate::error::{ApiError, Doing};
 
 /// Of a resource too: its canonical form is what is bounded by 1 MiB, and a body may be indented.
-const MAX_BODY: usize = MAX_TRANSACTION_BYTES;
+pub(crate) const MAX_BODY: usize = MAX_TRANSACTION_BYTES;
 
 /// How long a body may take to arrive: a megabyte over a slow link.
 const BODY_LIMIT: Duration = Duration::from_secs(30);

@@ -1,8 +1,11 @@
 //! What every request passes first: who asks, and whether they may.
 
+use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use higuma_serve::Permit;
+use http::StatusCode;
 use http::request::Parts;
 use serde_json::json;
 
@@ -11,17 +14,50 @@ use crate::api::{Api, Shared, now};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::needs::Needs;
-use crate::{cluster, tokens};
+use crate::{body, cluster, tokens};
+
+/// Bytes of requests that users with tokens may have in progress, and the least that a request is
+/// charged. Together they match the store's limits of 64 MiB and 1,024 pending writes.
+pub(crate) const REQUEST_BUDGET: usize = 64 << 20;
+const MIN_CHARGE: usize = 64 << 10;
 
 pub(crate) async fn guard(State(api): Shared, request: Request, next: Next) -> Response {
     let (mut parts, body) = request.into_parts();
     match who(&api, &parts).and_then(|caller| may(&caller, &parts).map(|()| caller)) {
         Ok(caller) => {
+            let _permit = match charge(&api, &caller, &parts, &body) {
+                Ok(permit) => permit,
+                Err(error) => return error.into_response(),
+            };
             parts.extensions.insert(caller);
             next.run(Request::from_parts(parts, body)).await
         }
         Err(refused) => refused.into_response(),
     }
+}
+
+/// Counts the connection and the request against the caller's shares. The local administrator's
+/// requests are not limited, and no body is read for an anonymous caller.
+fn charge(
+    api: &Api,
+    caller: &Caller,
+    parts: &Parts,
+    body: &Body,
+) -> Result<Option<Permit>, ApiError> {
+    if !caller.is_anonymous() {
+        higuma_serve::http::authenticated(&parts.extensions, &caller.name);
+    }
+    if caller.token().is_none() {
+        return Ok(None);
+    }
+    api.credentials.record(caller);
+    let length = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
+    let bytes = length.unwrap_or(usize::MAX).clamp(MIN_CHARGE, body::MAX_BODY);
+    api.slots.requests.try_acquire(&caller.name, bytes).map(Some).ok_or_else(|| {
+        let detail =
+            format!("user {:?} has too many requests in progress; retry later", caller.name);
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Too many requests", detail)
+    })
 }
 
 /// A token counts wherever it comes from: a caller on this host who shows one is who it says.

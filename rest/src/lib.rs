@@ -12,6 +12,7 @@ mod body;
 mod caller;
 mod cluster;
 mod error;
+pub mod expiry;
 mod guard;
 mod history;
 mod idempotency;

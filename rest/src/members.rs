@@ -15,6 +15,7 @@ pub fn members_tls(transport: &Transport, names: Option<MemberNames>) -> Tls {
         let router = routes.prepare().into_axum_router().layer(map_request(show_certificate));
         let served = HttpServer::new(listener, router)
             .tls_with_revocation(server, revocation)
+            .authenticated_by_transport()
             .pings(PING_INTERVAL, PING_TIMEOUT)
             .run(stop);
         let served = async {

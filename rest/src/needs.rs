@@ -36,6 +36,7 @@ impl Needs {
             "/" | "/who-am-i" if reads => return Self::Nothing,
             // They tell of nodes and zones, which are in no mesh.
             "/_cluster" | "/_progress" if reads => return Self::read(Kind::Zone, Within::All),
+            "/_credentials" if reads => return Self::Something,
             "/_transactions" => return Self::Operations,
             "/tokens/dataplane" if *method == Method::POST => return Self::DataplaneTokens,
             "/_diff" | "/_watch" if reads => return Self::past(Filter::default(), uri),

@@ -14,6 +14,7 @@ use serde_json::{Map, json};
 
 use crate::answer::Answer;
 use crate::api::Shared;
+use crate::expiry::{Expiry, Notice};
 use crate::overview;
 
 /// What this node knows of progress. Its answers are immediate; those about zones that other nodes hold
@@ -30,6 +31,16 @@ pub trait Progress: Send + Sync {
     /// What a proxy of a zone runs, by the key under which it is stored here; none where that is
     /// not known here.
     fn proxy(&self, key: &Key, zone: &str) -> Option<ProxyProgress>;
+
+    /// The expiring and rejected credentials that a zone reported.
+    fn credential_notices(&self, _zone: &str) -> Vec<Notice> {
+        Vec::new()
+    }
+
+    /// The credentials that proxies use at this node.
+    fn proxy_credentials(&self) -> Vec<Expiry> {
+        Vec::new()
+    }
 
     /// Why this zone does not use an ingress of another.
     fn unused(&self, _ingress: &Key) -> Option<String> {

@@ -23,6 +23,7 @@ use crate::api::{Api, Shared, now};
 use crate::body;
 use crate::caller::Caller;
 use crate::error::{ApiError, Doing};
+use crate::expiry::mesh_warnings;
 use crate::idempotency::{Named, effect, modified_at};
 use crate::mutant::Mutant;
 use crate::needs::to_write;
@@ -97,7 +98,10 @@ async fn apply(api: &Api, work: &Work) -> Result<Answer, ApiError> {
         let plan = work.plan(api, &snapshot, now).await?;
         if work.query.dry_run {
             let mut answer = plan.shown(work, &snapshot)?;
-            answer.body["advice"] = json!(plan.advised(work, snapshot).await);
+            let expiring = work.asked.iter().flat_map(|one| mesh_warnings(&plan.after, &one.key));
+            let mut advice: Vec<_> = expiring.collect();
+            advice.extend(plan.advised(work, snapshot).await);
+            answer.body["advice"] = json!(advice);
             return Ok(answer);
         }
         if plan.transaction.operations.is_empty() && work.named.is_none() {

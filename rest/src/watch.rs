@@ -27,14 +27,15 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use futures::stream;
 use higuma_model::Violation;
+use higuma_serve::Permit;
 use higuma_store::{Change, HistoryError, Seen, Watcher};
 use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode, header};
 use serde_json::{Value, json};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use crate::api::{Api, Shared};
+use crate::caller::Caller;
 use crate::error::{ApiError, Doing};
 use crate::guard::Listener;
 use crate::history::{self, Asked};
@@ -57,7 +58,7 @@ struct Open {
     watcher: Watcher,
     /// A deliberate defect: some versions are left out.
     skips: bool,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 pub(crate) async fn watch(State(api): Shared, request: Request) -> Response {
@@ -90,8 +91,8 @@ fn open(api: Arc<Api>, request: &Parts) -> Result<Open, ApiError> {
         Some(last) => last,
         None => asked.begins_after()?.unwrap_or_else(|| api.store.snapshot().version()),
     };
-    let permit = api.slots.watches.clone().try_acquire_owned().map_err(|_| {
-        let detail = format!("{MAX_WATCHES} watches are open at this node; use another one");
+    let permit = api.slots.watches.try_acquire(&Caller::of(request).name, 1).ok_or_else(|| {
+        let detail = format!("this user's share of the node's {MAX_WATCHES} watches is in use; close some, or use another node");
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, Doing::History.title(), detail)
     })?;
     let watcher = api.store.history().watch(from, asked.filter)?;

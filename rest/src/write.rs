@@ -15,6 +15,7 @@ use crate::api::{Api, now};
 use crate::authority::provided_ca;
 use crate::body;
 use crate::error::{ApiError, Doing};
+use crate::expiry::mesh_warnings;
 use crate::idempotency::{Named, effect, modified_at};
 use crate::origin;
 use crate::query::Query;
@@ -105,6 +106,7 @@ async fn admitted(
             transaction.terms.idempotency = Some(named.with(&effects));
         }
         let Some(transaction) = &mut admitted.transaction else {
+            admitted.warnings.extend(mesh_warnings(&snapshot, key));
             let have = snapshot.get(key).map(|resource| resource.modified_at);
             return Ok(answer(admitted.created, &admitted.warnings, snapshot.version(), have));
         };
@@ -115,6 +117,7 @@ async fn admitted(
                 if let Some(answer) = wish.remembered(&have, id)? {
                     return Ok(answer);
                 }
+                admitted.warnings.extend(mesh_warnings(&have, key));
                 let have = have.get(key).map(|resource| tag(version, resource.modified_at));
                 return Ok(answer(admitted.created, &admitted.warnings, version, have));
             }
@@ -135,7 +138,8 @@ impl Wish<'_> {
         let Some(first) = named.first(self.doing, snapshot)? else { return Ok(None) };
         let Some(effect) = first.effects.first().copied() else { return Ok(None) };
         let have = modified_at(effect, first.version);
-        let answer = answer(effect == Effect::Created, &self.warnings, first.version, have);
+        let warnings = [self.warnings.clone(), mesh_warnings(snapshot, self.key)].concat();
+        let answer = answer(effect == Effect::Created, &warnings, first.version, have);
         Ok(Some(Answer { replayed: first.id != id, ..answer }))
     }
 }

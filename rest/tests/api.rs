@@ -104,6 +104,7 @@ impl Server {
             version: "0.0.0-test",
             mutant: None,
             slots: Slots::default(),
+            credentials: Default::default(),
         };
         Self { _folder: folder, store, router: router(Arc::new(api), axum::Router::new()) }
     }

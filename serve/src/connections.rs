@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::seldom::Seldom;
-use crate::slots::{Bounds, Slot, Slots};
+use crate::slots::{Slot, Slots};
 
 /// Connections that lost their slot and are not closed yet; they are within moments.
 const MAX_LEAVING: usize = 16;
@@ -20,18 +20,18 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// A listener with its open connections.
 pub struct Connections {
     listener: TcpListener,
-    bounds: Bounds,
+    max: usize,
     open: JoinSet<()>,
 }
 
 impl Connections {
-    /// At most `max`, half of them from one address.
+    /// Keeps at most `max` connections open.
     pub fn new(listener: TcpListener, max: usize) -> Self {
-        Self { listener, bounds: Bounds::new(max), open: JoinSet::new() }
+        Self { listener, max: max.max(1), open: JoinSet::new() }
     }
 
-    /// Does `serve` with each connection until `stop`. One that says nothing of a request
-    /// ([`Slot::request`]) is cut where another needs its slot.
+    /// Does `serve` with each connection until `stop`. A connection without an authenticated request
+    /// ([`crate::InRequest::protect`]) is closed when another needs its slot.
     pub async fn serve<F>(
         &mut self,
         stop: &CancellationToken,
@@ -39,7 +39,7 @@ impl Connections {
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
-        let slots = Slots::new(self.bounds);
+        let slots = Slots::new(self.max);
         let (refusals, failures) = (Seldom::default(), Seldom::default());
         loop {
             let accepted = tokio::select! {
@@ -49,7 +49,7 @@ impl Connections {
                     continue;
                 }
                 accepted = self.listener.accept(),
-                    if self.open.len() < self.bounds.all + MAX_LEAVING => accepted,
+                    if self.open.len() < self.max + MAX_LEAVING => accepted,
             };
             match accepted {
                 Ok((stream, peer)) => {
@@ -64,7 +64,7 @@ impl Connections {
                     self.open.spawn(async move {
                         tokio::select! {
                             () = &mut served => {}
-                            () = slot.dismissed() => {
+                            () = slot.evicted() => {
                                 tracing::debug!(%peer, "cut: another connection needs its slot");
                             }
                         }

@@ -1,5 +1,5 @@
 //! The diagnostics port: `/healthy`, `/ready` and `/metrics`. For probes and scrapers; it shows
-//! nothing of the mesh's content and takes no input.
+//! names and numbers but no configuration, and takes no input.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -98,6 +98,7 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     HttpServer::new(listener, router(readiness, metrics))
         .max_connections(MAX_CONNECTIONS)
+        .small_buffers()
         .run(stop)
         .await
 }

@@ -1,5 +1,6 @@
 //! One HTTP server for REST, diagnostics, bootstrap and gRPC: HTTP/1.1 and HTTP/2, plain or TLS, bounded,
-//! with an orderly stop. It adds a [`Peer`] to each request and nothing else.
+//! with an orderly stop. It adds a [`Peer`] to each request. A connection can be evicted until a handler
+//! calls [`authenticated`].
 
 mod answer;
 mod connection;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::http::Extensions;
 use rustls::ServerConfig;
 use rustls_pki_types::CertificateDer;
 use tokio::net::TcpListener;
@@ -20,9 +22,11 @@ pub use self::tls::RevocationCheck;
 use self::tls::Tls;
 use crate::connections::Connections;
 use crate::descriptors;
+use crate::pki::Described;
+use crate::slots::{InRequest, network, protected_slots};
 
 /// Connections of one listener; each costs a file and some 50 KiB with TLS and HTTP/2. A process that may open
-/// fewer than 131,072 files takes a sixteenth of those, and half of them may come from one address.
+/// fewer than 131,072 files takes a sixteenth of those.
 pub const MAX_CONNECTIONS: usize = 8_192;
 /// Connections of the listener that a process is there for, such as a zone's for its proxies. At most five
 /// eighths of the files that it may open.
@@ -54,6 +58,35 @@ pub struct Peer {
     pub certificate: Option<CertificateDer<'static>>,
 }
 
+impl Peer {
+    /// The name under which shared limits account for a client that has no credential.
+    pub fn network(&self) -> Arc<str> {
+        format!("address {}", network(self.addr.ip())).into()
+    }
+
+    /// Identifies the client by its certificate, or else by its address.
+    fn client(&self) -> Arc<str> {
+        match self.certificate.as_ref().and_then(|der| Described::of(der).ok()) {
+            Some(certificate) if certificate.uris.is_empty() => certificate.serial_text().into(),
+            Some(certificate) => certificate.uris.join(" ").into(),
+            None => self.network(),
+        }
+    }
+}
+
+/// Records that the request with these extensions comes from the verified `client`. Its connection
+/// is not evicted before the response ends, unless the client exceeds its share of connections.
+pub fn authenticated(request: &Extensions, client: &Arc<str>) {
+    if let Some(request) = request.get::<Arc<InRequest>>() {
+        request.protect(client);
+    }
+}
+
+/// How many of [`most_connections`] authenticated clients can keep.
+pub fn most_authenticated_connections() -> usize {
+    protected_slots(most_connections())
+}
+
 /// What a connection may do, and for how long.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
@@ -64,6 +97,8 @@ struct Limits {
     ping_interval: Duration,
     ping_timeout: Duration,
     streams: u32,
+    small_buffers: bool,
+    transport_authenticates: bool,
 }
 
 impl Default for Limits {
@@ -76,6 +111,8 @@ impl Default for Limits {
             ping_interval: PING_INTERVAL,
             ping_timeout: PING_TIMEOUT,
             streams: MAX_STREAMS,
+            small_buffers: false,
+            transport_authenticates: false,
         }
     }
 }
@@ -130,6 +167,22 @@ impl HttpServer {
     #[must_use]
     pub fn most_connections(self) -> Self {
         self.max_connections(most_connections())
+    }
+
+    /// Treats every request that is not rejected as [`authenticated`]. For listeners that require
+    /// a client certificate or are bound to loopback.
+    #[must_use]
+    pub fn authenticated_by_transport(mut self) -> Self {
+        self.limits.transport_authenticates = true;
+        self
+    }
+
+    /// Limits HTTP/1.1 request headers to 32 KiB and unread HTTP/2 data to 128 KiB per connection.
+    /// For listeners that unauthenticated clients can reach.
+    #[must_use]
+    pub fn small_buffers(mut self) -> Self {
+        self.limits.small_buffers = true;
+        self
     }
 
     /// Another bound than 256 for the streams of one HTTP/2 connection.

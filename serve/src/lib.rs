@@ -4,6 +4,7 @@
 //! It knows nothing of meshes, stores or protocols, and decides nothing: it is the edge that the
 //! binaries are wired with. REST and gRPC share nothing else.
 
+mod budget;
 mod connections;
 mod descriptors;
 pub mod diagnostics;
@@ -23,6 +24,7 @@ pub mod transport;
 
 pub use axum;
 
+pub use budget::{Budget, Permit};
 pub use connections::Connections;
 pub use diagnostics::{Metrics, Readiness};
 pub use follow::follow;

@@ -79,7 +79,9 @@ impl RestListeners {
         let plain = HttpServer::new(self.plain.open()?, router.clone());
         let plain = plain.unread_timeout(UNREAD_TIMEOUT).run(stop.clone());
         let Some((listener, transport)) = self.https else { return plain.await };
-        let https = HttpServer::new(listener.open()?, router).unread_timeout(UNREAD_TIMEOUT);
+        let https = HttpServer::new(listener.open()?, router)
+            .small_buffers()
+            .unread_timeout(UNREAD_TIMEOUT);
         let https = https.tls(transport.rustls_server(ClientAuth::None)).run(stop);
         tokio::try_join!(plain, https).map(drop)
     }

@@ -1,208 +1,207 @@
-//! Who holds the connections of one listener.
+//! The connection slots of one listener.
 //!
-//! A newcomer does not wait for others: where all slots are taken, a connection without a request gives
-//! way, the one that has been so for longest, of the address that has most of them. So those who say
-//! nothing push out each other, and whoever has something to say has a slot for as long as that takes.
+//! A connection is *protected* while it carries an authenticated request and its client is within
+//! its share. Every other connection is *evictable*, whatever it sends. When all slots are taken, a
+//! new connection evicts the oldest evictable one of the address that has the most.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-/// How many connections there may be.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Bounds {
-    pub(crate) all: usize,
-    /// From one address. An address may be that of many: a host with its proxies, or a network behind
-    /// one router.
-    pub(crate) of_one: usize,
-}
+use crate::budget::{Budget, Permit};
 
-impl Bounds {
-    /// One address never takes what the others need.
-    pub(crate) fn new(all: usize) -> Self {
-        let all = all.max(1);
-        Self { all, of_one: all.div_ceil(2) }
-    }
+/// How many of a listener's slots can be protected. The rest let new clients authenticate.
+pub(crate) fn protected_slots(capacity: usize) -> usize {
+    capacity - capacity / 16
 }
 
 #[derive(Debug)]
 pub(crate) struct Slots {
-    bounds: Bounds,
-    guests: Mutex<Guests>,
+    capacity: usize,
+    protected: Budget,
+    table: Mutex<Table>,
 }
 
 #[derive(Debug, Default)]
-struct Guests {
-    all: usize,
-    by_address: HashMap<IpAddr, Address>,
-    /// Grows with each connection that becomes idle.
-    turn: u64,
+struct Table {
+    used: usize,
+    /// By address, oldest first. No inner map is empty.
+    evictable: HashMap<IpAddr, BTreeMap<u64, CancellationToken>>,
+    last_position: u64,
 }
 
-#[derive(Debug, Default)]
-struct Address {
-    held: usize,
-    /// Those without a request, by their turns, and how each is told to go.
-    idle: BTreeMap<u64, CancellationToken>,
-}
-
-impl Guests {
-    /// Frees the slot of the address that has been idle for longest; false: all have requests.
-    fn dismiss(&mut self, address: IpAddr) -> bool {
-        let oldest = self.by_address.get_mut(&address).and_then(|of| of.idle.pop_first());
-        let Some((_, dismissed)) = oldest else { return false };
-        dismissed.cancel();
-        self.leave(address);
-        true
+impl Table {
+    /// Frees a slot, preferring the new connection's own address in a tie. Returns `None` if all
+    /// connections are protected.
+    fn evict(&mut self, new: IpAddr) -> Option<()> {
+        let queues = self.evictable.iter();
+        let (address, queue) = queues.max_by_key(|(at, queue)| (queue.len(), **at == new))?;
+        let (address, position) = (*address, *queue.keys().next()?);
+        self.dequeue(address, position)?.cancel();
+        self.used -= 1;
+        Some(())
     }
 
-    fn leave(&mut self, address: IpAddr) {
-        self.all -= 1;
-        let of = self.by_address.get_mut(&address);
-        let of = of.expect("invariant: an address is known while it holds a slot");
-        of.held -= 1;
-        if of.held == 0 {
-            self.by_address.remove(&address);
+    fn enqueue(&mut self, address: IpAddr, evicted: &CancellationToken) -> u64 {
+        self.last_position += 1;
+        self.evictable.entry(address).or_default().insert(self.last_position, evicted.clone());
+        self.last_position
+    }
+
+    /// Returns `None` if the connection was already evicted.
+    fn dequeue(&mut self, address: IpAddr, position: u64) -> Option<CancellationToken> {
+        let queue = self.evictable.get_mut(&address)?;
+        let removed = queue.remove(&position);
+        if queue.is_empty() {
+            self.evictable.remove(&address);
         }
-    }
-
-    /// The address with most connections that have no request; of several that of the newcomer.
-    fn idlest(&self, newcomer: IpAddr) -> Option<IpAddr> {
-        let order = |(address, of): &(&IpAddr, &Address)| (of.idle.len(), **address == newcomer);
-        self.by_address.iter().max_by_key(order).map(|(address, _)| *address)
-    }
-
-    fn rest(&mut self, address: IpAddr, dismissed: &CancellationToken) -> u64 {
-        self.turn += 1;
-        let turn = self.turn;
-        self.by_address.entry(address).or_default().idle.insert(turn, dismissed.clone());
-        turn
-    }
-
-    /// False: it was dismissed.
-    fn rise(&mut self, address: IpAddr, turn: u64) -> bool {
-        self.by_address.get_mut(&address).is_some_and(|of| of.idle.remove(&turn).is_some())
+        removed
     }
 }
 
 impl Slots {
-    pub(crate) fn new(bounds: Bounds) -> Arc<Self> {
-        Arc::new(Self { bounds, guests: Mutex::default() })
+    pub(crate) fn new(capacity: usize) -> Arc<Self> {
+        let protected = Budget::new(protected_slots(capacity));
+        Arc::new(Self { capacity, protected, table: Mutex::default() })
     }
 
-    /// A slot for a connection from `ip`; none where every one that could give way has a request.
+    /// A slot for a connection from `ip`, or `None` if all slots are protected.
     pub(crate) fn take(self: &Arc<Self>, ip: IpAddr) -> Option<Arc<Slot>> {
         let address = network(ip);
-        let mut guests = self.guests();
-        let held = guests.by_address.get(&address).map_or(0, |of| of.held);
-        let from = if held >= self.bounds.of_one {
-            Some(address)
-        } else if guests.all >= self.bounds.all {
-            Some(guests.idlest(address)?)
-        } else {
-            None
-        };
-        if from.is_some_and(|from| !guests.dismiss(from)) {
-            return None;
+        let mut table = self.table();
+        if table.used >= self.capacity {
+            table.evict(address)?;
         }
-        guests.all += 1;
-        guests.by_address.entry(address).or_default().held += 1;
-        let dismissed = CancellationToken::new();
-        let turn = guests.rest(address, &dismissed);
-        let doing = Doing { requests: 0, idle: Some((turn, Instant::now())) };
-        Some(Arc::new(Slot { slots: self.clone(), address, dismissed, doing: doing.into() }))
+        table.used += 1;
+        let evicted = CancellationToken::new();
+        let state = State {
+            requests: 0,
+            authenticated: 0,
+            last_active: Instant::now(),
+            position: table.enqueue(address, &evicted),
+            protection: None,
+        };
+        Some(Arc::new(Slot { slots: self.clone(), address, evicted, state: state.into() }))
     }
 
-    fn guests(&self) -> MutexGuard<'_, Guests> {
-        self.guests.lock().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Who has an IPv6 address has 2^64 of them.
-fn network(ip: IpAddr) -> IpAddr {
+/// An IPv6 client controls a whole /64, which counts as one address.
+pub(crate) fn network(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
         ip => ip,
     }
 }
 
-/// One connection's, until it is dropped.
+/// The slot of one connection. Dropping it frees the slot.
 #[derive(Debug)]
 pub struct Slot {
     slots: Arc<Slots>,
     address: IpAddr,
-    dismissed: CancellationToken,
-    doing: Mutex<Doing>,
+    evicted: CancellationToken,
+    state: Mutex<State>,
 }
 
 #[derive(Debug)]
-struct Doing {
+struct State {
     requests: usize,
-    /// Its turn and since when; none: it has a request, or was dismissed.
-    idle: Option<(u64, Instant)>,
+    /// How many of the requests are authenticated.
+    authenticated: usize,
+    last_active: Instant,
+    /// Its place in the eviction queue while it is not protected.
+    position: u64,
+    protection: Option<Permit>,
 }
 
 impl Slot {
-    /// Once another connection has got the slot.
-    pub(crate) async fn dismissed(&self) {
-        self.dismissed.cancelled().await;
+    /// Resolves when another connection has taken the slot.
+    pub(crate) async fn evicted(&self) {
+        self.evicted.cancelled().await;
     }
 
-    /// Once there has been no request for `limit`.
+    /// Resolves when there has been no request for `limit`.
     pub(crate) async fn idle_for(&self, limit: Duration) {
         loop {
-            let idle = self.doing().idle;
-            match idle {
-                Some((_, since)) if since.elapsed() >= limit => return,
-                Some((_, since)) => sleep_until(since + limit).await,
-                // What becomes idle meanwhile is seen before its time is over.
+            match self.idle_since() {
+                Some(since) if since.elapsed() >= limit => return,
+                Some(since) => sleep_until(since + limit).await,
+                // A connection that becomes idle meanwhile is seen before its limit passes.
                 None => sleep(limit).await,
             }
         }
     }
 
-    /// A request, until it is dropped.
-    pub fn request(self: &Arc<Self>) -> InRequest {
-        let mut doing = self.doing();
-        doing.requests += 1;
-        if let Some((turn, _)) = doing.idle.take() {
-            self.slots.guests().rise(self.address, turn);
-        }
-        InRequest(self.clone())
+    fn idle_since(&self) -> Option<Instant> {
+        let state = self.state();
+        (state.requests == 0).then_some(state.last_active)
     }
 
-    fn doing(&self) -> MutexGuard<'_, Doing> {
-        self.doing.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Starts a request, which lasts until the returned value is dropped.
+    pub fn request(self: &Arc<Self>) -> Arc<InRequest> {
+        self.state().requests += 1;
+        Arc::new(InRequest { slot: self.clone(), authenticated: AtomicBool::new(false) })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let idle = self.doing().idle;
-        let mut guests = self.slots.guests();
-        if idle.is_some_and(|(turn, _)| guests.rise(self.address, turn)) {
-            guests.leave(self.address);
+        let position = self.state().position;
+        let mut table = self.slots.table();
+        if table.dequeue(self.address, position).is_some() {
+            table.used -= 1;
         }
     }
 }
 
-/// The connection has something to do.
+/// A request in progress, including its response.
 #[derive(Debug)]
-pub struct InRequest(Arc<Slot>);
+pub struct InRequest {
+    slot: Arc<Slot>,
+    authenticated: AtomicBool,
+}
+
+impl InRequest {
+    /// Protects the connection from eviction during this request, if `client` is within its share.
+    pub fn protect(&self, client: &Arc<str>) {
+        let (slot, mut state) = (&self.slot, self.slot.state());
+        state.authenticated += usize::from(!self.authenticated.swap(true, Ordering::Relaxed));
+        if state.protection.is_none()
+            && let Some(permit) = slot.slots.protected.try_acquire(client, 1)
+            && slot.slots.table().dequeue(slot.address, state.position).is_some()
+        {
+            state.protection = Some(permit);
+        }
+    }
+
+    /// Undoes [`Self::protect`].
+    pub(crate) fn unprotect(&self) {
+        let (slot, mut state) = (&self.slot, self.slot.state());
+        state.authenticated -= usize::from(self.authenticated.swap(false, Ordering::Relaxed));
+        if state.authenticated == 0 && state.protection.take().is_some() {
+            state.position = slot.slots.table().enqueue(slot.address, &slot.evicted);
+        }
+    }
+}
 
 impl Drop for InRequest {
     fn drop(&mut self) {
-        let slot = &self.0;
-        let mut doing = slot.doing();
-        doing.requests -= 1;
-        if doing.requests == 0 && !slot.dismissed.is_cancelled() {
-            let turn = slot.slots.guests().rest(slot.address, &slot.dismissed);
-            doing.idle = Some((turn, Instant::now()));
-        }
+        self.unprotect();
+        let mut state = self.slot.state();
+        state.requests -= 1;
+        state.last_active = Instant::now();
     }
 }
 
@@ -213,44 +212,43 @@ mod tests {
     const ONE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
     const TWO: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
 
-    fn is_dismissed(slot: &Slot) -> bool {
-        slot.dismissed.is_cancelled()
+    fn is_evicted(slot: &Slot) -> bool {
+        slot.evicted.is_cancelled()
     }
 
     #[test]
-    fn the_longest_idle_of_the_address_with_most_gives_way() {
-        let slots = Slots::new(Bounds { all: 4, of_one: 3 });
+    fn the_oldest_unprotected_connection_of_the_busiest_address_is_evicted() {
+        let slots = Slots::new(4);
         let alone = slots.take(TWO).unwrap();
         let many = [(); 3].map(|()| slots.take(ONE).unwrap());
-        let busy = many[0].request();
-        let newcomer = slots.take(TWO).unwrap();
-        assert!(is_dismissed(&many[1]), "the first has a request");
-        assert!(!is_dismissed(&alone) && !is_dismissed(&many[2]));
-        drop(busy);
-        let _another = slots.take(ONE).unwrap();
-        assert!(is_dismissed(&many[2]), "the first has been idle for less long");
-        drop((many, newcomer, alone));
-        assert_eq!(slots.guests().all, 1);
+        let requests = many.each_ref().map(|slot| slot.request());
+        requests[0].protect(&"web".into());
+        let new = slots.take(TWO).unwrap();
+        assert_eq!(many.each_ref().map(|slot| is_evicted(slot)), [false, true, false]);
+        assert!(!is_evicted(&alone));
+        // Too late: it must not get its slot back.
+        requests[1].protect(&"api".into());
+        drop(requests);
+        let another = slots.take(ONE).unwrap();
+        assert!(is_evicted(&many[2]), "the first was protected until just now");
+        drop((many, new, alone, another));
+        let table = slots.table();
+        assert!(table.used == 0 && table.evictable.is_empty(), "{table:?}");
     }
 
     #[test]
-    fn an_address_has_its_own_bound_and_requests_are_not_cut() {
-        let slots = Slots::new(Bounds::new(4));
-        let busy = [(); 2].map(|()| {
-            let slot = slots.take(ONE).unwrap();
-            let request = slot.request();
-            (slot, request)
-        });
-        assert!(slots.take(ONE).is_none(), "half of the slots is all that one address gets");
-        let others = [(); 2].map(|()| slots.take(TWO).unwrap());
-        let held = others.each_ref().map(|slot| slot.request());
-        let third = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 3));
-        assert!(slots.take(third).is_none(), "all have requests");
-        drop(held);
-        assert!(slots.take(third).is_some());
-        drop((busy, others));
-        let guests = slots.guests();
-        assert!(guests.all == 0 && guests.by_address.is_empty(), "{guests:?}");
+    fn one_credential_cannot_lock_out_another_at_the_same_address() {
+        let slots = Slots::new(64);
+        let connect = |client: &str| {
+            let request = slots.take(ONE).unwrap().request();
+            request.protect(&client.into());
+            request
+        };
+        let mut greedy: Vec<_> = (0..100).map(|_| connect("greedy")).collect();
+        let other = connect("web");
+        greedy.extend((0..100).map(|_| connect("greedy")));
+        assert!(!is_evicted(&other.slot));
+        assert!(greedy[..52].iter().all(|request| !is_evicted(&request.slot)), "its own share");
     }
 
     #[test]

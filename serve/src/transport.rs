@@ -170,6 +170,17 @@ impl Transport {
         self.current.now().certified.cert[0].clone()
     }
 
+    /// The certificate file, and when it expires in Unix seconds.
+    pub fn certificate_expiry(&self) -> (PathBuf, i64) {
+        (self.current.paths.cert.clone(), self.current.now().cert_ends)
+    }
+
+    /// The CA file, and when the first CA in it expires in Unix seconds. `None` if there is no CA file.
+    pub fn ca_expiry(&self) -> Option<(PathBuf, i64)> {
+        let paths = &self.current.paths;
+        (!paths.is_server_only()).then(|| (paths.ca.clone(), self.current.now().ca_ends))
+    }
+
     /// The URIs that the own certificate carries.
     pub fn uris(&self) -> Vec<String> {
         self.current.now().uris.clone()

@@ -81,6 +81,11 @@ impl Proof {
         &self.jti
     }
 
+    /// When the credential expires, in Unix seconds.
+    pub fn expires_at(&self) -> i64 {
+        self.exp
+    }
+
     /// The key that signed the token.
     pub fn kid(&self) -> Option<&str> {
         self.kid.as_deref()
@@ -108,6 +113,17 @@ impl Proof {
 }
 
 impl Family {
+    /// The family that a proxy's token claims to belong to. Nothing is verified.
+    pub fn claimed_by_proxy(token: &str) -> Self {
+        #[derive(Deserialize)]
+        struct Claimed {
+            #[serde(rename = "Mesh")]
+            mesh: String,
+        }
+        let claimed = token.split('.').nth(1).and_then(key::read::<Claimed>);
+        claimed.map_or(Self::Zone, |claimed| Self::dataplane(&claimed.mesh))
+    }
+
     /// Reads a token that was signed for this family and is good now.
     ///
     /// # Errors
@@ -119,6 +135,24 @@ impl Family {
         now: Timestamp,
     ) -> Result<(C, Proof), BadToken> {
         let trust = trust.into();
+        let (claims, proof) = self.verify_signature::<C>(token, trust)?;
+        proof.is_good(trust, now)?;
+        if unix(now) < claims.term().nbf {
+            return Err(BadToken::NotYet(shown(claims.term().nbf)));
+        }
+        Ok((claims, proof))
+    }
+
+    /// Reads a token that was signed for this family, even if it is expired or revoked. Use it to
+    /// attribute a request, and [`Self::judge`] to grant access.
+    ///
+    /// # Errors
+    /// The token is malformed, or its signature cannot be verified.
+    pub fn verify_signature<C: Claims>(
+        &self,
+        token: &str,
+        trust: Trust<'_>,
+    ) -> Result<(C, Proof), BadToken> {
         if token.len() > MAX_TOKEN_BYTES {
             return Err(BadToken::TooLarge(token.len()));
         }
@@ -149,10 +183,6 @@ impl Family {
         let term = claims.term();
         let proof =
             Proof { family: self.clone(), kid: Some(kid), jti: term.jti.clone(), exp: term.exp };
-        proof.is_good(trust, now)?;
-        if unix(now) < term.nbf {
-            return Err(BadToken::NotYet(shown(term.nbf)));
-        }
         Ok((claims, proof))
     }
 }

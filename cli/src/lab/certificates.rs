@@ -18,6 +18,8 @@ use crate::output::print;
 
 /// A lab is for days.
 const VALIDITY: Duration = Duration::from_hours(24 * 30);
+/// Longer, so that a new lab does not warn that its CA expires within 30 days.
+const CA_VALIDITY: Duration = Duration::from_hours(24 * 90);
 /// More than a lab has processes.
 const MAX_HOLDERS: usize = 64;
 
@@ -184,7 +186,7 @@ pub(super) fn make(folder: &Path, subjects: &[Subject]) -> Result<bool, Failure>
         return Ok(false);
     }
     let failed = |error| Failure::refused(format!("cannot make the lab's certificates: {error}"));
-    let authority = Authority::generate("higuma lab", VALIDITY).map_err(failed)?;
+    let authority = Authority::generate("higuma lab", CA_VALIDITY).map_err(failed)?;
     let issued = issue(&authority, subjects, VALIDITY)?;
     write_certificate(&ca(folder), authority.certificate_pem()).map_err(failed)?;
     write(folder, subjects, &issued)?;

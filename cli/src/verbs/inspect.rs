@@ -1,5 +1,6 @@
 //! `higuma inspect`: how the cluster, its zones and their proxies are doing.
 
+mod credentials;
 mod overview;
 
 use higuma_model::Kind;
@@ -22,6 +23,8 @@ pub(crate) async fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     if args.verify {
         return verify(&session.client, args).await;
     }
+    let notices = credentials::fetch(&session.client, args.scope.mesh.as_deref()).await;
+    credentials::warnings(&notices).for_each(output::note);
     if args.what == Inspected::Cluster {
         return cluster::show(&session.client, args.output).await;
     }
@@ -32,6 +35,8 @@ pub(crate) async fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     };
     let request = Request::all(kind, args.scope.mesh.as_deref()).below("_overview");
     let mut items = list(&session.client, &request).await?;
+    ask_holders(&session.client, &request, &mut items).await;
+    credentials::annotate(kind, &mut items, &notices);
     if let Some(name) = &args.name {
         items.retain(|item| display_name(item) == *name || item["name"] == **name);
         if items.is_empty() {
@@ -41,7 +46,6 @@ pub(crate) async fn inspect(args: &InspectArgs) -> Result<(), Failure> {
             )));
         }
     }
-    ask_holders(&session.client, &request, &mut items).await;
     match args.output {
         Format::Table if items.is_empty() => {
             output::note(format!("there are no {}", kind.path()));

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use higuma_kds::inbox::ZoneReport;
+use higuma_kds::inbox::{CredentialNotice, ZoneReport};
 use higuma_kds::wire::Direction;
 use higuma_model::{Key, Kind, Snapshot};
+use higuma_rest::expiry::Notice;
 use higuma_rest::{Laggard, Progress, ProxyProgress, ReplicaProgress, ZoneProgress};
 use higuma_store::Store;
 use prost::bytes::Bytes;
@@ -129,6 +130,20 @@ impl Progress for Reports {
             up_to_date: lowest >= snapshot.version(),
             fenced: None,
         })
+    }
+
+    fn credential_notices(&self, zone: &str) -> Vec<Notice> {
+        let Some(Known::Reported(reported)) = self.now(zone, &self.store.snapshot()) else {
+            return Vec::new();
+        };
+        let convert = |CredentialNotice { mesh, proxy, message, rejected }| Notice {
+            zone: zone.to_owned(),
+            mesh,
+            proxy,
+            message,
+            rejected,
+        };
+        reported.report.credentials.into_iter().map(convert).collect()
     }
 
     fn proxy(&self, key: &Key, zone: &str) -> Option<ProxyProgress> {

@@ -95,6 +95,7 @@ impl Global {
             version: "0.0.0-test",
             mutant: None,
             slots: Slots::default(),
+            credentials: Default::default(),
         });
         let rest = router(api, endpoint.clone());
         Self { _folder: folder, store, endpoint, address, rest, _tasks: tasks }
@@ -301,6 +302,11 @@ async fn progress_is_what_the_zone_reports_and_what_did_not_change_since() {
     assert_eq!(east["received"], all["version"], "and concern no proxy: {all}");
     assert_eq!((&east["version"], &east["upToDate"]), (&all["version"], &json!(true)), "{all}");
     assert!(east["ageMs"].is_u64(), "{all}");
+
+    let notice = higuma_kds::inbox::CredentialNotice { rejected: true, ..Default::default() };
+    site.reports.send_replace(ZoneReport { credentials: vec![notice], ..fine.clone() });
+    let rejected = |answer: &Value| answer["items"][0]["rejected"] == true;
+    assert_eq!(global.until_answer("/_credentials", rejected).await["items"][0]["zone"], "east");
 
     let behind = Laggard {
         mesh: "default".to_owned(),

@@ -24,6 +24,10 @@ pub(crate) const MAX_LAGGARDS: usize = 16;
 /// Far more than a Raft group has.
 const MAX_REPLICAS: usize = 64;
 
+/// Limits on the credential notices that the global keeps in memory for each zone.
+const MAX_NOTICES: usize = 256;
+const MAX_NOTICE_BYTES: usize = 2 << 10;
+
 /// Bytes of resources in one message of what a zone owns. It becomes one transaction of the zone, and
 /// one batch when that sends it up again.
 const MAX_OWNED_BYTES: usize = 1 << 20;
@@ -102,6 +106,9 @@ impl Report for Reports {
         report.replicas.truncate(MAX_REPLICAS);
         report.removed.shrink_to_fit();
         report.replicas.shrink_to_fit();
+        report.credentials.retain(|notice| prost::Message::encoded_len(notice) <= MAX_NOTICE_BYTES);
+        report.credentials.truncate(MAX_NOTICES);
+        report.credentials.shrink_to_fit();
         self.zones.report(report);
         Ok(Response::new(ReportReceived { interval_ms: INTERVAL_SECONDS * 1000 }))
     }

@@ -203,6 +203,20 @@ fn other_zones_names_leave_room_for_the_zones_own() {
     assert_eq!((given, changes.without), (vec!["here.mesh"], 1));
 }
 
+#[test]
+fn one_mesh_or_zone_cannot_take_all_addresses() {
+    let local = Providers { proxies: 1, ..Providers::default() };
+    let remote = |zone| Providers { proxies: 0, ingresses: [(Owner::zone(zone), 1)].into() };
+    for (greedy, mesh, other) in
+        [(local.clone(), "n", local), (remote("west"), "m", remote("north"))]
+    {
+        let many = (0..MAX_VIPS).map(|at| (("m".to_owned(), format!("a{at}")), greedy.clone()));
+        let services = many.chain([((mesh.to_owned(), "web".to_owned()), other)]).collect();
+        let changes = changes(std::iter::empty(), &Claims::of(&Services(services)), |_, _| true);
+        assert!(changes.puts.iter().any(|(name, _)| name == "web.mesh"), "{greedy:?}");
+    }
+}
+
 /// Nine proxies of 8,000 services each took all there are.
 #[test]
 fn a_proxy_takes_a_small_share_of_the_names() {

@@ -3,9 +3,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use envoy_types::pb::envoy::service::discovery::v3::{
-    DeltaDiscoveryRequest, DeltaDiscoveryResponse,
-};
+use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryResponse;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use higuma_model::printable;
 use higuma_serve::Seldom;
@@ -19,12 +17,11 @@ use higuma_serve::axum::routing::post;
 use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message;
-use tonic::codec::BufferSettings;
 use tonic::metadata::GRPC_CONTENT_TYPE;
-use tonic::{Code, Status, Streaming};
-use tonic_prost::ProstDecoder;
+use tonic::{Code, Status};
 
 use crate::replica::degraded;
+use crate::replica::limits::Requests;
 use crate::replica::proof::Shown;
 use crate::replica::stream::ProxyStream;
 use crate::zone::Zone;
@@ -34,12 +31,8 @@ const DELTA: &str =
 const STATE_OF_THE_WORLD: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources";
 
-/// What a stream keeps for requests; a longer one gets more. tonic's own 8 KiB are much for thousands of proxies that
-/// say something now and then.
-const REQUEST_BYTES: usize = 512;
-
 /// gRPC's, before each message: whether it is compressed, and its length.
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// The routes of gRPC.
 pub(crate) fn router(zone: Arc<Zone>) -> Router {
@@ -51,8 +44,7 @@ pub(crate) fn router(zone: Arc<Zone>) -> Router {
         }
         let (request, body) = request.into_parts();
         let shown = Shown::of(&request);
-        let decoder = ProstDecoder::new(BufferSettings::new(REQUEST_BYTES, REQUEST_BYTES));
-        let inbound = Streaming::new_request(decoder, body, None, None);
+        let inbound = Requests::open(zone.clone(), &request, body).await;
         let frames = frames(responses(zone.clone(), refusals.clone(), inbound, shown));
         let mut response = Response::new(Body::new(StreamBody::new(frames)));
         response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
@@ -68,12 +60,13 @@ type Responses = BoxStream<'static, Result<DeltaDiscoveryResponse, Status>>;
 fn responses(
     zone: Arc<Zone>,
     refusals: Arc<Seldom>,
-    inbound: Streaming<DeltaDiscoveryRequest>,
+    inbound: Result<Requests, Status>,
     shown: Shown,
 ) -> Responses {
     let metrics = zone.metrics.clone();
     // The first request may come only after the response headers: it is read in the stream.
-    let opening = stream::once(ProxyStream::open(zone, inbound, shown));
+    let opening =
+        stream::once(Box::pin(async move { ProxyStream::open(zone, inbound?, shown).await }));
     let responses = opening.flat_map(move |opened| match opened {
         Ok(proxy) => stream::unfold(proxy, |mut proxy| async move {
             let response = proxy.next().await?;

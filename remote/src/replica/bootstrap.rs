@@ -11,7 +11,7 @@ use higuma_model::{Document, Key, MAX_RESOURCE_BYTES, Rejection, UniqueKeys, Vio
 use higuma_rest::{ApiError, Doing};
 use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::rejection::JsonRejection;
-use higuma_serve::axum::extract::{DefaultBodyLimit, Json, Request, State};
+use higuma_serve::axum::extract::{DefaultBodyLimit, Extension, Json, Request, State};
 use higuma_serve::axum::http::{HeaderMap, StatusCode};
 use higuma_serve::axum::middleware::{self, Next};
 use higuma_serve::axum::response::{IntoResponse, Response};
@@ -27,6 +27,7 @@ use crate::replica::introduction::{
     BIND_OUTBOUNDS_KEY, DOCUMENT_KEY, INSTANCE_KEY, Inadmissible, METRICS_KEY, admissible,
     proxy_key,
 };
+use crate::replica::limits::{self, Caller};
 use crate::replica::live::{Taken, check_instance};
 use crate::replica::proof::{Principal, Shown, Unproven};
 use crate::replica::revoked;
@@ -53,6 +54,7 @@ pub(crate) fn router(zone: Arc<Zone>) -> Router {
         .route("/replicas", post(replicas))
         .route("/health", post(health))
         .layer(DefaultBodyLimit::max(MAX_BODY))
+        .layer(middleware::from_fn_with_state(zone.clone(), limits::charge))
         .layer(middleware::from_fn(in_time))
         .layer(middleware::map_response_with_state(zone.clone(), degraded::mark))
         .with_state(zone)
@@ -93,6 +95,7 @@ async fn answer(
     State(zone): State<Arc<Zone>>,
     shown: Shown,
     headers: HeaderMap,
+    Extension(caller): Extension<Arc<Caller>>,
     asked: Result<Json<Asked>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
     let Json(asked) = asked.map_err(|why| ApiError::bad_request(why.body_text()))?;
@@ -113,6 +116,7 @@ async fn answer(
     };
     let text = value.to_string();
     let document = Document::parse(value).map_err(|wrong| ApiError::invalid(Doing::Put, wrong))?;
+    caller.record_rejection(&zone, &document);
     admit(&zone, &shown, &document, &asked.instance)?;
     let control_planes: Vec<(String, u16)> = asked
         .control_planes

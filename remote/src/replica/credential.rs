@@ -71,8 +71,14 @@ pub(crate) enum Unissued {
 /// Why a mesh's CA issues nothing.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UnusableCa {
-    #[error("it has ended: the zone gets another one when it reaches its global")]
+    #[error(
+        "this zone's CA has expired; connect the zone to the global control plane, which renews it"
+    )]
     Ended,
+    #[error(
+        "it has expired; replace the CA: add a new backend to mtls.backends of the Mesh, enable it, then remove the old one"
+    )]
+    RootExpired,
     #[error("it is no text: {0}")]
     NoText(std::str::Utf8Error),
     #[error(transparent)]
@@ -218,7 +224,11 @@ fn issue(
         }
     };
     // Nothing is good for longer than what vouches for it.
-    let ends = Described::of_pem(authority.certificate_pem())?.ends;
+    let root_ends = Described::of_pem(text(ca_pem)?)?.ends;
+    if root_ends <= now.0.div_euclid(1000) {
+        return Err(UnusableCa::RootExpired);
+    }
+    let ends = Described::of_pem(authority.certificate_pem())?.ends.min(root_ends);
     let left = u64::try_from(ends.saturating_sub(now.0.div_euclid(1000))).unwrap_or_default();
     if left == 0 {
         return Err(UnusableCa::Ended);

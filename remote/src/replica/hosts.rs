@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use higuma_dns::{HostAddresses, HostResolver, LookupError};
 use higuma_model::printable;
-use higuma_xds::Hosts;
+use higuma_xds::{Hosts, World};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -58,7 +58,7 @@ pub(crate) async fn follow(
     let mut names = Names::default();
     let mut lookups = FuturesUnordered::new();
     let resolver = &resolver;
-    names.want(&views.borrow_and_update().world.wanted_hosts(), Instant::now());
+    names.follow(&views.borrow_and_update().world);
     loop {
         while lookups.len() < MAX_LOOKUPS
             && let Some(host) = names.next_due(Instant::now())
@@ -75,7 +75,7 @@ pub(crate) async fn follow(
             () = stop.cancelled() => return Ok(()),
             changed = views.changed() => {
                 changed?;
-                names.want(&views.borrow_and_update().world.wanted_hosts(), Instant::now());
+                names.follow(&views.borrow_and_update().world);
             }
             Some((host, answer)) = lookups.next() => names.answered(&host, answer, pace),
             () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => continue,
@@ -108,6 +108,18 @@ struct Followed {
 }
 
 impl Names {
+    /// Follows the names in `world`. If there are too many, each service keeps its share.
+    fn follow(&mut self, world: &World) {
+        let (wanted, now) = (world.wanted_hosts(), Instant::now());
+        if wanted.len() > MAX_HOSTS {
+            let reported = self.left_out;
+            self.want(&world.wanted_hosts_within(MAX_HOSTS), now);
+            self.left_out = reported;
+        }
+        // Also reports the names that did not fit.
+        self.want(&wanted, now);
+    }
+
     /// Forgets what nobody has any more, and takes what is new, as long as there is room.
     fn want(&mut self, wanted: &BTreeSet<Arc<str>>, now: Instant) {
         self.by_name.retain(|name, _| wanted.contains(name));

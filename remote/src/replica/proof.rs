@@ -61,7 +61,7 @@ impl Unproven {
 pub(crate) struct Shown {
     pub(crate) token: Option<String>,
     /// None also where the certificate says nothing of a proxy.
-    certificate: Option<DataplaneClaims>,
+    pub(crate) certificate: Option<DataplaneClaims>,
     source: Option<IpAddr>,
     clock: Option<ProxyClock>,
 }

@@ -16,11 +16,12 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 use higuma_model::{Kind, Rejection};
 use higuma_xds::{Depends, Endpoints, Proxy, ProxyKind, Session, configure};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use crate::replica::credential::Credential;
 use crate::replica::fanout::{Mailbox, Sees, Work, sees};
 use crate::replica::introduction::{BIND_OUTBOUNDS_KEY, METRICS_KEY, admit, introduced, text};
+use crate::replica::limits::Requests;
 use crate::replica::live::{LiveProxy, Presence, Taken};
 use crate::replica::proof::{DataplaneAuth, Shown, Unproven};
 use crate::replica::verified::{Unverified, VerifiedProxy};
@@ -53,7 +54,7 @@ pub(crate) struct ProxyStream {
     zone: Arc<Zone>,
     presence: Presence,
     proxy: Proxy,
-    inbound: Streaming<DeltaDiscoveryRequest>,
+    inbound: Requests,
     mailbox: Arc<Mailbox>,
     session: Session,
     endpoints: Endpoints,
@@ -80,7 +81,7 @@ impl ProxyStream {
     /// while that waits.
     pub(crate) async fn open(
         zone: Arc<Zone>,
-        mut inbound: Streaming<DeltaDiscoveryRequest>,
+        mut inbound: Requests,
         shown: Shown,
     ) -> Result<Self, Status> {
         tokio::select! {
@@ -94,6 +95,7 @@ impl ProxyStream {
         let node = first.node.as_ref();
         let node = node.ok_or_else(|| Status::invalid_argument("the first request has no node"))?;
         let (document, instance) = introduced(node)?;
+        inbound.caller().record_rejection(&zone, &document);
         let bind_outbounds = text(node, BIND_OUTBOUNDS_KEY).is_some_and(|value| value == "true");
         // Envoy itself connects to it, so it is on the proxy's own host.
         let metrics = text(node, METRICS_KEY).and_then(|at| at.parse::<SocketAddr>().ok());
@@ -108,9 +110,11 @@ impl ProxyStream {
             })?;
         admit(&zone, &document)?;
         let addresses = zone.admit(&verified, &instance).map_err(refused)?;
+        inbound.charge_storage(&document)?;
         let proxy = LiveProxy::verified(random(), instance, verified.clone(), now());
         let presence = zone.live.enter(proxy, &addresses).map_err(refused)?;
         tracing::info!(proxy = %key, "proxy connected");
+        inbound.connected(&key);
         let kind = match key.kind() {
             Kind::ZoneIngress => ProxyKind::Ingress,
             _ => ProxyKind::Sidecar,
@@ -158,7 +162,8 @@ impl ProxyStream {
                             return Some(Err(status));
                         }
                     }
-                    Ok(None) | Err(_) => return None,
+                    Ok(None) => return None,
+                    Err(status) => return Some(Err(status)),
                 },
                 work = self.mailbox.next() => {
                     // A token that is revoked is a change of its mesh.
@@ -201,6 +206,7 @@ impl ProxyStream {
         }
         let sent = self.session.on_request(request);
         self.out.extend(sent.map_err(|error| Status::invalid_argument(error.to_string()))?);
+        self.inbound.charge_subscriptions(request, &self.session)?;
         self.note();
         Ok(())
     }

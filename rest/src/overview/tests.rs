@@ -76,6 +76,7 @@ async fn api(folder: &tempfile::TempDir, role: Role) -> Api {
         version: "0.0.0-test",
         mutant: None,
         slots: Slots::default(),
+        credentials: Default::default(),
     }
 }
 

@@ -49,6 +49,7 @@ async fn api(folder: &tempfile::TempDir) -> Api {
         version: "0.0.0-test",
         mutant: None,
         slots: Slots::default(),
+        credentials: Default::default(),
     }
 }
 

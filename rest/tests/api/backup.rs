@@ -83,6 +83,7 @@ async fn a_backup_is_refused_with_a_reason() {
         version: "0.0.0-test",
         mutant: None,
         slots: Slots::default(),
+        credentials: Default::default(),
     };
     let router = router(Arc::new(api), axum::Router::new());
     let zone = Server { _folder: None, store: server.store.clone(), router };

@@ -43,3 +43,27 @@ async fn a_watch_ends_with_its_users_token() {
     assert!(rest.contains("event: ended\ndata: {\"reason\":\"the token is revoked\"}"), "{rest}");
     assert!(rest.ends_with("(end)") && !rest.contains("after"), "{rest}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_user_cannot_take_all_watches_or_request_memory() {
+    let server = Server::start().await;
+    let ann = server.token("ann", &["mesh-system:admin"]).await;
+    let bob = server.token("bob", &["mesh-system:admin"]).await;
+    let watch = |token| server.router.clone().oneshot(from_afar("GET", "/_watch", Some(token), ""));
+    let mut watches = Vec::new();
+    for _ in 0..512 {
+        watches.push(watch(&ann).await.unwrap());
+    }
+    assert_eq!(watch(&ann).await.unwrap().status(), 503);
+    assert_eq!(watch(&bob).await.unwrap().status(), 200);
+
+    let unfinished = (0..50).map(|_| {
+        let body = Body::from_stream(futures::stream::pending::<std::io::Result<String>>());
+        let request = from_afar("PUT", "/meshes/a", Some(&ann), "").map(|_| body);
+        Box::pin(server.router.clone().oneshot(request))
+    });
+    let (first, _, _pending) = futures::future::select_all(unfinished).await;
+    assert_eq!(first.unwrap().status(), 503);
+    let put = from_afar("PUT", "/meshes/b", Some(&bob), r#"{"type":"Mesh","name":"b"}"#);
+    assert_eq!(server.head(put).await.0, 201);
+}

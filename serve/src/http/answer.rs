@@ -52,11 +52,11 @@ pub(super) struct Answer {
     rest: Bytes,
     number: u64,
     waiting: Arc<Waiting>,
-    _request: InRequest,
+    _request: Arc<InRequest>,
 }
 
 impl Answer {
-    pub(super) fn new(body: Body, waiting: Arc<Waiting>, request: InRequest) -> Self {
+    pub(super) fn new(body: Body, waiting: Arc<Waiting>, request: Arc<InRequest>) -> Self {
         let number = {
             let mut answers = waiting.answers();
             answers.next += 1;

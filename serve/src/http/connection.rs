@@ -31,6 +31,11 @@ const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEP_ALIVE_PROBES: u32 = 3;
 
+/// Bytes that a connection buffers before a handler reads them. hyper's defaults are 400 kB for
+/// HTTP/1.1 and 1 MiB for HTTP/2.
+const SMALL_READ_BUFFER: usize = 32 << 10;
+const SMALL_WINDOW: u32 = 128 << 10;
+
 pub(super) struct Connection {
     pub(super) router: Router,
     pub(super) tls: Option<super::Tls>,
@@ -83,19 +88,29 @@ impl Connection {
         let Self { router, slot, stop, limits, .. } = self;
         let waiting = Arc::<Waiting>::default();
         let answers = (slot.clone(), waiting.clone());
+        let client = limits.transport_authenticates.then(|| peer.client());
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             let (router, peer) = (router.clone(), peer.clone());
             let (in_request, waiting) = (answers.0.request(), answers.1.clone());
+            if let Some(client) = &client {
+                in_request.protect(client);
+            }
             async move {
                 let mut request = request.map(Body::new);
                 request.extensions_mut().insert(peer);
-                if request.headers().get_all(header::HOST).iter().nth(1).is_some() {
-                    let refusal = (StatusCode::BAD_REQUEST, "there is more than one Host header\n");
-                    let refusal = refusal.into_response();
-                    return Ok(refusal.map(|body| Answer::new(body, waiting, in_request)));
+                request.extensions_mut().insert(in_request.clone());
+                let response = if request.headers().get_all(header::HOST).iter().nth(1).is_some() {
+                    (StatusCode::BAD_REQUEST, "there is more than one Host header\n")
+                        .into_response()
+                } else {
+                    router.oneshot(request).await?
+                };
+                // A rejected client must not keep its slot by leaving the response unread.
+                if response.status().is_client_error()
+                    || response.headers().contains_key("grpc-status")
+                {
+                    in_request.unprotect();
                 }
-                let response = router.oneshot(request).await;
-                let response = response.map_err(|never: Infallible| match never {})?;
                 Ok::<_, Infallible>(response.map(|body| Answer::new(body, waiting, in_request)))
             }
         });
@@ -135,5 +150,9 @@ fn protocol(start: &[u8; 3], limits: &Limits) -> Builder<TokioExecutor> {
         .keep_alive_interval(limits.ping_interval)
         .keep_alive_timeout(limits.ping_timeout)
         .max_concurrent_streams(limits.streams);
+    if limits.small_buffers {
+        builder.http1().max_buf_size(SMALL_READ_BUFFER);
+        builder.http2().initial_connection_window_size(SMALL_WINDOW);
+    }
     builder
 }

@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 
 use super::*;
 use crate::pki::{Authority, Subject};
-use crate::slots::{Bounds, Slots};
+use crate::slots::Slots;
 use crate::{ClientAuth, Transport};
 
 const DAY: Duration = Duration::from_hours(24);
@@ -184,7 +184,7 @@ async fn those_who_say_nothing_hold_nobody_back() {
 
 #[tokio::test]
 async fn connections_are_bounded_and_requests_are_not_cut() {
-    let running = start(|server| server.max_connections(1)).await;
+    let running = start(|server| server.max_connections(1).authenticated_by_transport()).await;
     let mut first = TcpStream::connect(running.addr).await.expect("connect");
     first.write_all(b"GET /endless HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("write");
     assert_eq!(first.read_u8().await.expect("an answer"), b'H');
@@ -264,7 +264,7 @@ async fn a_silent_connection_is_cut() {
             router: Router::new(),
             tls: None,
             addr,
-            slot: Slots::new(Bounds::new(1)).take(addr.ip()).expect("room"),
+            slot: Slots::new(1).take(addr.ip()).expect("room"),
             stop: CancellationToken::new(),
             limits: Limits { first_bytes: Duration::from_millis(20), ..Limits::default() },
         };
@@ -284,4 +284,20 @@ async fn two_hosts_are_refused() {
     let mut answer = String::new();
     timeout(LONG, stream.read_to_string(&mut answer)).await.expect("in time").expect("text");
     assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
+}
+
+#[tokio::test]
+async fn unauthenticated_requests_do_not_lock_out_new_clients() {
+    let running = start(|server| server.max_connections(4)).await;
+    let mut held = Vec::new();
+    for source in ["127.0.0.2:0", "127.0.0.3:0"].repeat(2) {
+        let socket = tokio::net::TcpSocket::new_v4().expect("socket");
+        socket.bind(source.parse().expect("address")).expect("bind");
+        let mut stream = socket.connect(running.addr).await.expect("connect");
+        stream.write_all(b"GET /endless HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("write");
+        assert_eq!(stream.read_u8().await.expect("the request is in progress"), b'H');
+        held.push(stream);
+    }
+    let stream = TcpStream::connect(running.addr).await.expect("connect");
+    assert!(exchange(stream).await.expect("a response").starts_with("HTTP/1.1 200"));
 }

@@ -154,6 +154,14 @@ impl Session {
         self.acked
     }
 
+    /// Approximate bytes held for names and versions that the client sent and that are not part of
+    /// its configuration. Takes time linear in the number of names.
+    pub fn unmatched_bytes(&self) -> usize {
+        let nothing = Resources::new();
+        let target = |kind| self.target.as_ref().map_or(&nothing, |target| target.config.of(kind));
+        ResourceType::ALL.into_iter().map(|kind| self.of(kind).unmatched_bytes(target(kind))).sum()
+    }
+
     /// Whether the client runs in full what it was last given.
     pub fn is_current(&self) -> bool {
         self.target.as_ref().is_some_and(|target| self.acked == Some(target.versions))

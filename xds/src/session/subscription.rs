@@ -175,6 +175,20 @@ impl Subscription {
         self.open = self.has.keys().chain(target.keys()).cloned().collect();
     }
 
+    pub(super) fn unmatched_bytes(&self, target: &Resources) -> usize {
+        // The overhead of a map entry.
+        const ENTRY: usize = 64;
+        let removed = self.flight.iter().flat_map(|flight| &flight.removed);
+        let others = self.open.iter().chain(&self.again).chain(&self.told_missing).chain(removed);
+        let others = others.filter(|name| !self.has.contains_key(*name)).chain(self.has.keys());
+        let all = others.filter(|name| !self.names.contains(*name)).chain(&self.names);
+        let names = all.filter(|name| !target.contains_key(*name)).map(|name| name.len() + ENTRY);
+        let stale = self.has.iter().filter(|(name, had)| {
+            target.get(*name).is_none_or(|encoded| encoded.version() != had.version())
+        });
+        names.chain(stale.map(|(_, had)| had.version().len())).sum()
+    }
+
     fn drop_unwanted(&mut self) {
         if self.wildcard {
             return;

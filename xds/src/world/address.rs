@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use higuma_model::{Delta, Key, Snapshot, unannounceable};
+use higuma_model::{Delta, Key, Snapshot, fair_order, unannounceable};
 
 use super::{Ingress, Touched, World};
 use crate::proxy::Problem;
@@ -30,6 +30,25 @@ impl World {
     /// The DNS names that proxies of the zone and ingresses of any zone have for addresses.
     pub fn wanted_hosts(&self) -> BTreeSet<Arc<str>> {
         self.named_hosts.iter().map(|(_, name)| name.clone()).collect()
+    }
+
+    /// At most `limit` of [`Self::wanted_hosts`]. The services and zones with the most names are
+    /// cut first; within each, names that are already resolved stay.
+    pub fn wanted_hosts_within(&self, limit: usize) -> BTreeSet<Arc<str>> {
+        if self.named_hosts.len() <= limit {
+            return self.wanted_hosts();
+        }
+        let owner = |key: &Key| match self.ingresses.get(key) {
+            Some(ingress) => Some(&*ingress.zone),
+            None => self.meshes.get(key.mesh())?.dataplanes.get(key)?.services().next(),
+        };
+        let mut all: Vec<_> = self.named_hosts.iter().collect();
+        all.sort_by_key(|(_, name)| !self.hosts.contains_key(name));
+        let all = fair_order(all, 1, |&(key, _)| ((key.mesh(), owner(key)), 1));
+        let all = fair_order(all, 1, |&(key, _)| (key.mesh(), 1));
+        let mut seen = BTreeSet::new();
+        let names = all.into_iter().map(|(_, name)| name).filter(|name| seen.insert(*name));
+        names.take(limit).cloned().collect()
     }
 
     /// What DNS said of them, as far as it has.
@@ -109,5 +128,24 @@ impl World {
         let found = self.announced(text);
         let found = found.map_err(|why| unused(&format!("its advertisedAddress {why}")))?;
         Ok((found, port))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use higuma_model::testing::{dataplane, snapshot};
+    use higuma_model::{Loopback, Owner};
+
+    use super::*;
+
+    #[test]
+    fn one_service_cannot_take_all_resolved_host_names() {
+        let proxies =
+            [("a1", "a"), ("a2", "a"), ("a3", "a"), ("web", "web")].map(|(name, service)| {
+                let proxy = dataplane(name).address(&format!("{name}.test"));
+                proxy.tag("kuma.io/service", service).inbound(80).resource(Owner::zone("east"), 1)
+            });
+        let world = World::new("east", Loopback::Refused, &snapshot(proxies));
+        assert_eq!(world.wanted_hosts_within(2), ["a1.test".into(), "web.test".into()].into());
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use higuma_model::MAX_OFFERED_BYTES;
 use higuma_model::spec::{AvailableService, SERVICE_TAG, Tags};
+use higuma_model::{MAX_OFFERED_BYTES, fair_order};
 
 use super::{Ingress, World};
 
@@ -14,6 +14,9 @@ const MAX_OFFERED: usize = 16_384;
 /// What names cost beside themselves, in JSON: of a tag, and of the rest of a set.
 const TAG_BYTES: usize = 6;
 const SET_BYTES: usize = 48;
+
+/// Services within this many bytes count as equally large. Among those, existing offers stay.
+const QUANTUM_BYTES: usize = 4 << 10;
 
 /// Ready instances by mesh and full tag set, in that order. Silent instances are not counted: other zones try
 /// a set with a count of 0 last.
@@ -27,7 +30,7 @@ pub struct Offered {
 type Sets = BTreeMap<(Arc<str>, Arc<Tags>), u32>;
 
 /// What the zone of the world offers to other zones. Written to the zone's ingresses. Where that is too
-/// much for a resource, what is offered already stays.
+/// much for a resource, the largest services of the largest meshes are cut first.
 pub fn offered(world: &World) -> Offered {
     let mut sets = Sets::new();
     // Others come by mTLS only. They have to be gone before it is taken no more.
@@ -74,17 +77,25 @@ fn steady(told: u32, now: u32) -> u32 {
 fn fit<'a>(sets: impl Iterator<Item = &'a (Arc<str>, Arc<Tags>)>) -> usize {
     let mut bytes = 0;
     let holds = |(mesh, tags): &&(Arc<str>, Arc<Tags>)| {
-        let tags = tags.iter().map(|(key, value)| key.len() + value.len() + TAG_BYTES);
-        bytes += mesh.len() + tags.sum::<usize>() + SET_BYTES;
+        bytes += size(mesh, tags);
         bytes <= MAX_OFFERED_BYTES
     };
     sets.take(MAX_OFFERED).take_while(holds).count()
+}
+
+fn size(mesh: &str, tags: &Tags) -> usize {
+    let tags = tags.iter().map(|(key, value)| key.len() + value.len() + TAG_BYTES);
+    mesh.len() + tags.sum::<usize>() + SET_BYTES
 }
 
 /// Leaves out what there is no room for, and says how much.
 fn cut(sets: &mut Sets, told: &Told<'_>) -> usize {
     let mut all: Vec<_> = sets.keys().cloned().collect();
     all.sort_by_key(|(mesh, tags)| !told.contains_key(&(&**mesh, &**tags)));
+    let all = fair_order(all, QUANTUM_BYTES, |(mesh, tags)| {
+        ((mesh.clone(), tags.get(SERVICE_TAG).cloned()), size(mesh, tags))
+    });
+    let mut all = fair_order(all, QUANTUM_BYTES, |(mesh, tags)| (mesh.clone(), size(mesh, tags)));
     let without = all.split_off(fit(all.iter()));
     without.iter().for_each(|set| {
         sets.remove(set);
@@ -152,5 +163,30 @@ mod tests {
         assert!(all.services.iter().all(|set| cut.services.contains(set)));
         let bytes = serde_json::to_string(&cut.services).unwrap().len();
         assert!(bytes <= MAX_OFFERED_BYTES && bytes > MAX_OFFERED_BYTES / 10 * 9, "{bytes}");
+    }
+
+    #[test]
+    fn a_large_service_or_mesh_does_not_displace_other_offers() {
+        for other_mesh in ["default", "other"] {
+            let meshes = ["default", "other"].map(|name| mesh(name).mtls("ca"));
+            let mut state = snapshot(meshes.map(|mesh| mesh.resource(Owner::Global, 1)));
+            for at in 0..250 {
+                let name = format!("aaa-{at}");
+                let service = if other_mesh == "default" { "aaa" } else { name.as_str() };
+                let mut large = dataplane(&name).tag(SERVICE_TAG, service);
+                for tag in 0..14 {
+                    large = large.tag(&format!("a{tag}"), &format!("{at:0245}"));
+                }
+                state.put(Arc::new(large.inbound(80).resource(Owner::zone("east"), 2)));
+            }
+            let web = dataplane("web").mesh(other_mesh).tag(SERVICE_TAG, "web").inbound(80);
+            state.put(Arc::new(web.resource(Owner::zone("east"), 3)));
+            let offered = offered(&World::new("east", Loopback::Refused, &state));
+            assert!(offered.left_out > 0);
+            assert!(
+                offered.services.iter().any(|set| set.tags.get(SERVICE_TAG).unwrap() == "web"),
+                "{other_mesh}"
+            );
+        }
     }
 }

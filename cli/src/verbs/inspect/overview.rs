@@ -23,7 +23,7 @@ pub(super) fn table(what: Inspected, items: &[Value], now: OffsetDateTime) -> St
     }
     let rows = items.iter().zip(reasons).map(|(item, reason)| {
         let mut row = row(item, now);
-        row.extend(shown.then(|| reason.unwrap_or_default().to_owned()));
+        row.extend(shown.then(|| reason.unwrap_or_default()));
         row
     });
     output::table(&heading, &rows.collect::<Vec<_>>())
@@ -86,8 +86,9 @@ fn current(item: &Value) -> String {
     current.map_or("-", |current| if current { "yes" } else { "no" }).to_owned()
 }
 
-fn reason(item: &Value) -> Option<&str> {
-    item.pointer("/higuma/reason")?.as_str()
+fn reason(item: &Value) -> Option<String> {
+    let parts = ["reason", "warning"].iter().filter_map(|part| item["higuma"][part].as_str());
+    Some(parts.collect::<Vec<_>>().join("; ")).filter(|text| !text.is_empty())
 }
 
 fn zone_row(item: &Value, now: OffsetDateTime) -> Vec<String> {

@@ -37,6 +37,8 @@ async fn zone(folder: &std::path::Path) -> Zone {
         loopback: Loopback::Allowed,
         auth: DataplaneAuth::None,
         offline_keys: OfflineKeys::default(),
+        limits: crate::replica::limits::Limits::new(1),
+        expiries: Default::default(),
         quota: higuma_model::DEFAULT_QUOTA_BYTES,
         start: Start::new(&Role::Standalone("east".into()), &store.snapshot()),
         store,

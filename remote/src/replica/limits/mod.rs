@@ -1,0 +1,89 @@
+//! Per-client shares of the proxy port's limits.
+//!
+//! A request is attributed to a client from its headers, before any of its body is read. That only
+//! decides which budget pays for it: `proof` decides what the client may do.
+
+mod caller;
+mod requests;
+mod storage;
+
+use std::sync::Arc;
+
+use higuma_model::MAX_RESOURCE_BYTES;
+use higuma_rest::ApiError;
+use higuma_serve::Budget;
+use higuma_serve::axum::body::HttpBody as _;
+use higuma_serve::axum::extract::{Request, State};
+use higuma_serve::axum::http::StatusCode;
+use higuma_serve::axum::middleware::Next;
+use higuma_serve::axum::response::Response;
+
+use crate::zone::Zone;
+
+pub(crate) use caller::{Caller, Presented};
+pub(crate) use requests::Requests;
+
+/// Unauthenticated requests that are read at one time. They are read only so that the error and
+/// `inspect` can name the proxy.
+const UNAUTHENTICATED_REQUESTS: usize = 64;
+
+/// The most that is read from an unauthenticated client, and what an ADS stream may hold without
+/// being charged. Envoy's first request lists its extensions, which takes about half of this.
+const SMALL_BYTES: usize = 128 << 10;
+
+/// Bytes of request bodies, large ADS messages and unmatched subscriptions, for all clients.
+const MEMORY_BYTES: usize = 64 << 20;
+
+/// The least that a request is charged, so that their number is limited too.
+const MIN_CHARGE: usize = 4 << 10;
+
+/// Charged for a body of unknown length. More than any handler reads.
+const MAX_CHARGE: usize = 3 * MAX_RESOURCE_BYTES;
+
+/// What the clients of one replica share.
+pub(crate) struct Limits {
+    unauthenticated: Budget,
+    streams: Budget,
+    memory: Budget,
+    storage: storage::Ledger,
+}
+
+impl Limits {
+    pub(crate) fn new(streams: usize) -> Self {
+        Self {
+            unauthenticated: Budget::new(UNAUTHENTICATED_REQUESTS),
+            streams: Budget::new(streams),
+            memory: Budget::new(MEMORY_BYTES),
+            storage: storage::Ledger::default(),
+        }
+    }
+}
+
+/// Middleware that charges a request's body to its client, and adds an `Arc<Caller>` extension.
+pub(crate) async fn charge(
+    State(zone): State<Arc<Zone>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let (mut parts, body) = request.into_parts();
+    let caller = Arc::new(Caller::identify(&zone, &parts).await?);
+    let length = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
+    let bytes = length.unwrap_or(usize::MAX).clamp(MIN_CHARGE, MAX_CHARGE);
+    let _permit = match caller.denial() {
+        Some(denial) if bytes > SMALL_BYTES => return Err(denial.into()),
+        Some(_) => None,
+        None => Some(zone.limits.memory.try_acquire(&caller.client, bytes).ok_or_else(|| {
+            ApiError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "Too many requests",
+                out_of_memory(&caller),
+            )
+        })?),
+    };
+    parts.extensions.insert(caller.clone());
+    Ok(next.run(Request::from_parts(parts, body)).await)
+}
+
+fn out_of_memory(caller: &Caller) -> String {
+    format!("{} has used its share of the memory for requests; retry later", caller.client)
+}

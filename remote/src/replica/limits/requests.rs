@@ -1,0 +1,280 @@
+//! Reads the requests of an ADS stream within its client's shares.
+//!
+//! tonic's decoder is not used: it keeps its largest buffer for the life of the stream, and it
+//! cannot charge for a message before buffering it.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use envoy_types::pb::envoy::config::core::v3::Node;
+use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryRequest;
+use envoy_types::pb::google::protobuf::value::Kind;
+use envoy_types::pb::google::protobuf::{Struct, Value};
+use envoy_types::pb::google::rpc;
+use higuma_model::{Document, Key, MAX_RESOURCE_BYTES};
+use higuma_serve::Permit;
+use higuma_serve::axum::body::{Body, Bytes};
+use higuma_serve::axum::http::request::Parts;
+use higuma_xds::Session;
+use http_body_util::BodyExt as _;
+use prost::Message;
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::{Caller, SMALL_BYTES, out_of_memory};
+use crate::replica::ads::PREFIX_BYTES;
+use crate::zone::Zone;
+
+/// gRPC's usual limit. A reconnecting proxy lists all its resources of a type in one message.
+const MAX_MESSAGE_BYTES: usize = 4 << 20;
+
+/// The largest document, and everything else that Envoy says about itself.
+const MAX_NODE_BYTES: usize = MAX_RESOURCE_BYTES + SMALL_BYTES;
+
+/// The memory that a name takes besides its text.
+const ENTRY_BYTES: usize = 64;
+
+/// The inbound half of an ADS stream.
+pub(crate) struct Requests {
+    zone: Arc<Zone>,
+    caller: Caller,
+    body: Body,
+    /// Received, but not yet part of `partial`.
+    unread: Bytes,
+    /// The message being received, with its prefix.
+    partial: Vec<u8>,
+    /// Set once the proxy is connected.
+    proxy: Option<Key>,
+    /// An upper estimate of [`Session::unmatched_bytes`], which is too slow to call for every request.
+    unmatched: usize,
+    message_permit: Option<Permit>,
+    subscription_permit: Option<Permit>,
+    _stream_permit: Option<Permit>,
+}
+
+impl Requests {
+    /// Accepts a stream if its client is within its share of streams.
+    pub(crate) async fn open(zone: Arc<Zone>, request: &Parts, body: Body) -> Result<Self, Status> {
+        let caller = Caller::identify(&zone, request).await?;
+        let acquire = || {
+            zone.limits.streams.try_acquire(&caller.client, 1).ok_or_else(|| {
+                Status::resource_exhausted(format!(
+                    "{} has used its share of this control plane's ADS streams; raise the control \
+                     plane's limit of open files (`LimitNOFILE`, `ulimit -Hn`)",
+                    caller.client
+                ))
+            })
+        };
+        Ok(Self {
+            _stream_permit: caller.denial().is_none().then(acquire).transpose()?,
+            zone,
+            caller,
+            body,
+            unread: Bytes::new(),
+            partial: Vec::new(),
+            proxy: None,
+            unmatched: 0,
+            message_permit: None,
+            subscription_permit: None,
+        })
+    }
+
+    /// The next request, or `None` once the client has closed or lost the stream. Cancel safe.
+    pub(crate) async fn message(&mut self) -> Result<Option<DeltaDiscoveryRequest>, Status> {
+        if self.partial.is_empty() {
+            self.message_permit = None;
+        }
+        if self.fill(PREFIX_BYTES).await.is_none() {
+            return Ok(None);
+        }
+        let [0, a, b, c, d, ..] = self.partial[..] else {
+            return Err(Status::unimplemented("compressed requests are not supported"));
+        };
+        let length = u32::from_be_bytes([a, b, c, d]) as usize;
+        check_size("the request", length, MAX_MESSAGE_BYTES)?;
+        if self.message_permit.is_none() {
+            self.message_permit = self.charge(length)?;
+        }
+        if self.fill(PREFIX_BYTES + length).await.is_none() {
+            return Ok(None);
+        }
+        decode(Bytes::from(std::mem::take(&mut self.partial)).slice(PREFIX_BYTES..)).map(Some)
+    }
+
+    /// Reads until `partial` has `length` bytes. Returns `None` if the stream ends first.
+    async fn fill(&mut self, length: usize) -> Option<()> {
+        self.partial.reserve_exact(length.saturating_sub(self.partial.len()));
+        while self.partial.len() < length {
+            if self.unread.is_empty() {
+                self.unread = self.body.frame().await?.ok()?.into_data().ok()?;
+            }
+            let take = self.unread.len().min(length - self.partial.len());
+            self.partial.extend_from_slice(&self.unread.split_to(take));
+        }
+        Some(())
+    }
+
+    fn charge(&self, bytes: usize) -> Result<Option<Permit>, Status> {
+        if bytes <= SMALL_BYTES {
+            return Ok(None);
+        }
+        if let Some(denial) = self.caller.denial() {
+            return Err(denial.into());
+        }
+        let permit = self.zone.limits.memory.try_acquire(&self.caller.client, bytes);
+        permit.map(Some).ok_or_else(|| Status::resource_exhausted(out_of_memory(&self.caller)))
+    }
+
+    /// Charges for the names that `session` holds after `request` and that match no resource.
+    pub(crate) fn charge_subscriptions(
+        &mut self,
+        request: &DeltaDiscoveryRequest,
+        session: &Session,
+    ) -> Result<(), Status> {
+        let versions =
+            request.initial_resource_versions.iter().flat_map(|(name, version)| [name, version]);
+        let texts = request.resource_names_subscribe.iter().chain(versions);
+        self.unmatched += texts.map(|text| text.len() + ENTRY_BYTES).sum::<usize>();
+        if self.unmatched > SMALL_BYTES {
+            self.unmatched = session.unmatched_bytes();
+            self.subscription_permit = None;
+            self.subscription_permit = self.charge(self.unmatched)?;
+        }
+        Ok(())
+    }
+
+    /// Charges for storing the `document` of an authenticated proxy.
+    pub(crate) fn charge_storage(&self, document: &Document) -> Result<(), Status> {
+        if let Some(denial) = self.caller.denial() {
+            // The credential became valid after the stream opened. A new stream gets its share.
+            return Err(Status::unavailable(denial.to_string()));
+        }
+        let (zone, client) = (&self.zone, &self.caller.client);
+        let state = (&*zone.store.snapshot(), zone.quota);
+        if zone.limits.storage.reserve(client, document, state, Instant::now()) {
+            return Ok(());
+        }
+        Err(Status::resource_exhausted(format!(
+            "{client} has used its share of the zone's storage; make its Dataplanes smaller, or raise --state-quota"
+        )))
+    }
+
+    pub(crate) fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    /// Tracks the expiry of the proxy's credential until the stream ends.
+    pub(crate) fn connected(&mut self, key: &Key) {
+        if let Some(credential) = &self.caller.credential {
+            self.zone.expiries.connect(key, credential);
+            self.proxy = Some(key.clone());
+        }
+    }
+}
+
+impl Drop for Requests {
+    fn drop(&mut self) {
+        if let (Some(key), Some(credential)) = (&self.proxy, &self.caller.credential) {
+            self.zone.expiries.disconnect(&self.zone, key, credential);
+        }
+    }
+}
+
+fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), Status> {
+    if bytes > limit {
+        return Err(Status::invalid_argument(format!(
+            "{what} has {bytes} bytes; the limit is {limit}"
+        )));
+    }
+    Ok(())
+}
+
+/// The fields of a `DeltaDiscoveryRequest` that the server uses. The others include lists of
+/// messages that can take a hundred times their encoded size once decoded.
+#[derive(Message)]
+struct WireRequest {
+    #[prost(bytes = "bytes", optional, tag = "1")]
+    node: Option<Bytes>,
+    #[prost(string, tag = "2")]
+    type_url: String,
+    #[prost(string, repeated, tag = "3")]
+    subscribe: Vec<String>,
+    #[prost(string, repeated, tag = "4")]
+    unsubscribe: Vec<String>,
+    #[prost(map = "string, string", tag = "5")]
+    versions: HashMap<String, String>,
+    #[prost(string, tag = "6")]
+    nonce: String,
+    #[prost(message, optional, tag = "7")]
+    error: Option<WireStatus>,
+}
+
+#[derive(Message)]
+struct WireStatus {
+    #[prost(string, tag = "2")]
+    message: String,
+}
+
+#[derive(Message)]
+struct WireNode {
+    #[prost(message, required, tag = "3")]
+    metadata: WireStruct,
+}
+
+#[derive(Message)]
+struct WireStruct {
+    #[prost(btree_map = "string, message", tag = "1")]
+    fields: BTreeMap<String, WireValue>,
+}
+
+#[derive(PartialEq, Message)]
+struct WireValue {
+    #[prost(string, optional, tag = "3")]
+    text: Option<String>,
+}
+
+fn decode(bytes: Bytes) -> Result<DeltaDiscoveryRequest, Status> {
+    let malformed = |error| Status::invalid_argument(format!("malformed request: {error}"));
+    let wire = WireRequest::decode(bytes).map_err(malformed)?;
+    check_size("the node", wire.node.as_ref().map_or(0, Bytes::len), MAX_NODE_BYTES)?;
+    let node = wire.node.map(WireNode::decode).transpose().map_err(malformed)?.map(|node| {
+        let fields = node.metadata.fields.into_iter();
+        let fields =
+            fields.map(|(key, value)| (key, Value { kind: value.text.map(Kind::StringValue) }));
+        Node { metadata: Some(Struct { fields: fields.collect() }), ..Node::default() }
+    });
+    Ok(DeltaDiscoveryRequest {
+        node,
+        type_url: wire.type_url,
+        resource_names_subscribe: wire.subscribe,
+        resource_names_unsubscribe: wire.unsubscribe,
+        initial_resource_versions: wire.versions,
+        response_nonce: wire.nonce,
+        error_detail: wire
+            .error
+            .map(|WireStatus { message }| rpc::Status { message, ..rpc::Status::default() }),
+        ..DeltaDiscoveryRequest::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_field_that_the_server_uses_is_decoded() {
+        let value = Value { kind: Some(Kind::StringValue("v".into())) };
+        let metadata = Some(Struct { fields: [("k".into(), value)].into() });
+        let request = DeltaDiscoveryRequest {
+            node: Some(Node { metadata, ..Node::default() }),
+            type_url: "type".into(),
+            resource_names_subscribe: vec!["a".into()],
+            resource_names_unsubscribe: vec!["b".into()],
+            initial_resource_versions: [("c".into(), "1".into())].into(),
+            response_nonce: "nonce".into(),
+            error_detail: Some(rpc::Status { message: "no".into(), ..rpc::Status::default() }),
+            ..DeltaDiscoveryRequest::default()
+        };
+        assert_eq!(decode(request.encode_to_vec().into()).unwrap(), request);
+    }
+}

@@ -1,0 +1,136 @@
+//! No client can exhaust what the clients of the proxy port share.
+
+use envoy_types::pb::envoy::config::core::v3::Node;
+use envoy_types::pb::envoy::service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
+use envoy_types::pb::envoy::service::discovery::v3::{
+    DeltaDiscoveryRequest, DeltaDiscoveryResponse,
+};
+use envoy_types::pb::google::protobuf::{self, Struct, value::Kind};
+use futures::{StreamExt as _, stream};
+use higuma_serve::axum::body::Bytes;
+use tonic::{Code, Status, Streaming};
+
+use super::*;
+
+/// A standalone zone with the mesh `default` that requires tokens.
+pub(super) async fn zone(quota: u64) -> Zone {
+    let zone = Zone::start_with(tempfile::tempdir().unwrap(), Vec::new(), |args| {
+        (args.dataplane_auth, args.state_quota) = (DataplaneAuth::Required, quota);
+    });
+    assert_eq!(
+        zone.put("/meshes/default", &json!({"type": "Mesh", "name": "default"})).await.0,
+        201
+    );
+    zone
+}
+
+pub(super) async fn issue(zone: &Zone, family: &str, claims: Value) -> String {
+    let url = format!("http://{}/tokens/{family}", zone.rest);
+    let response = reqwest::Client::new().post(url).json(&claims).send().await.unwrap();
+    response.error_for_status().unwrap().text().await.unwrap()
+}
+
+pub(super) async fn token(zone: &Zone, service: &str, valid_for: &str) -> String {
+    let tags = json!({"kuma.io/service": [service]});
+    issue(zone, "dataplane", json!({"mesh": "default", "tags": tags, "validFor": valid_for})).await
+}
+
+pub(super) fn proxy(service: &str, number: u16) -> Value {
+    json!({"type": "Dataplane", "mesh": "default", "name": format!("{service}-{number}"),
+        "networking": {"address": "127.0.0.1", "inbound": [
+            {"port": 20_000 + number, "servicePort": 8080, "tags": {"kuma.io/service": service}}]}})
+}
+
+/// Opens an ADS stream and waits for its first response. `padding` is the size of an extra entry
+/// of node metadata, and of an extra resource name.
+pub(super) async fn open(
+    zone: &Zone,
+    token: &str,
+    document: &Value,
+    padding: [usize; 2],
+) -> Result<Streaming<DeltaDiscoveryResponse>, Status> {
+    let fields = [
+        ("dataplane.resource", document.to_string()),
+        ("higuma.instance", "a".to_owned()),
+        ("padding", "x".repeat(padding[0])),
+    ];
+    let fields = fields.map(|(key, text)| {
+        (key.to_owned(), protobuf::Value { kind: Some(Kind::StringValue(text)) })
+    });
+    let first = DeltaDiscoveryRequest {
+        node: Some(Node { metadata: Some(Struct { fields: fields.into() }), ..Node::default() }),
+        type_url: "type.googleapis.com/envoy.config.cluster.v3.Cluster".to_owned(),
+        resource_names_subscribe: vec!["*".to_owned(), "x".repeat(padding[1])],
+        ..DeltaDiscoveryRequest::default()
+    };
+    let mut request = tonic::Request::new(stream::iter([first]).chain(stream::pending()));
+    request.metadata_mut().insert("authorization", token.parse().unwrap());
+    let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&zone.ca_pem));
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("https://{}", zone.address));
+    let channel = endpoint.unwrap().tls_config(tls).unwrap().connect().await.unwrap();
+    let mut client = AggregatedDiscoveryServiceClient::new(channel);
+    let mut responses = client.delta_aggregated_resources(request).await?.into_inner();
+    tokio::time::timeout(PATIENCE, responses.message()).await.unwrap()?.unwrap();
+    Ok(responses)
+}
+
+/// Opens streams for the service `aaa` until one is rejected, and checks that `web` still connects.
+async fn exhaust(zone: &Zone, padding: [usize; 2]) -> Status {
+    let mut held = Vec::new();
+    for number in 1..40 {
+        // A new token each time: the share is the service's.
+        match open(zone, &token(zone, "aaa", "1h").await, &proxy("aaa", number), padding).await {
+            Ok(stream) => held.push(stream),
+            Err(status) => {
+                assert!(held.len() > 4, "{status}");
+                open(zone, &token(zone, "web", "1h").await, &proxy("web", 0), padding)
+                    .await
+                    .unwrap();
+                return status;
+            }
+        }
+    }
+    panic!("no stream was rejected");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ads_requests_are_limited_by_size_and_by_service() {
+    let zone = zone(1 << 20).await;
+    let token = token(&zone, "web", "1h").await;
+    let large = open(&zone, &token, &web(), [4_000_000, 0]).await.unwrap_err();
+    assert!(large.message().contains("the node has 4000"), "{large}");
+    let anonymous = open(&zone, "a.b.c", &web(), [4_000_000, 0]).await.unwrap_err();
+    assert_eq!(anonymous.code(), Code::Unauthenticated, "it is not read: {anonymous}");
+    let status = exhaust(&zone, [0, 3_000_000]).await;
+    assert!(status.message().contains("service/aaa has used its share of the memory"), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_service_cannot_use_up_the_state_quota() {
+    let status = exhaust(&zone(24 << 10).await, [0, 0]).await;
+    assert!(status.message().contains("its share of the zone's storage"), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unfinished_bodies_are_rejected_before_they_are_buffered() {
+    let zone = zone(1 << 20).await;
+    let (greedy, web) = (token(&zone, "aaa", "1h").await, token(&zone, "web", "1h").await);
+    let ca = reqwest::Certificate::from_pem(zone.ca_pem.as_bytes()).unwrap();
+    let client = reqwest::Client::builder().tls_certs_only([ca]).build().unwrap();
+    for (token, bytes, count, status) in
+        [("", 2_000_000, 1, 401), ("", 100, 60, 401), (&greedy, 2_000_000, 32, 503)]
+    {
+        let requests = (0..count).map(|_| {
+            let never = stream::pending::<std::io::Result<http_body::Frame<Bytes>>>();
+            let body = reqwest::Body::wrap(http_body_util::StreamBody::new(never));
+            let request = client.post(format!("https://{}/bootstrap", zone.address));
+            let request =
+                request.header("content-type", "application/json").header("content-length", bytes);
+            Box::pin(request.bearer_auth(token).body(body).send())
+        });
+        let (first, _, _pending) = futures::future::select_all(requests).await;
+        assert_eq!(first.unwrap().status(), status, "{count} of {bytes} bytes");
+        let asking = json!({"mesh": "default", "name": "web-1"});
+        assert_eq!(zone.post_with(Some(&web), "/replicas", &asking).await.0, 200);
+    }
+}

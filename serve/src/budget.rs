@@ -1,0 +1,92 @@
+//! A limit that clients share, and that no single client can exhaust.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// A number of units (bytes, streams, connections) shared by named clients.
+///
+/// A client may hold at most seven eighths of what the other clients leave free. One large service
+/// can therefore use most of the capacity, and there is still room for the next one. Clones share
+/// the same accounts.
+#[derive(Debug, Clone)]
+pub struct Budget(Arc<Mutex<Accounts>>);
+
+#[derive(Debug)]
+struct Accounts {
+    free: usize,
+    held: BTreeMap<Arc<str>, usize>,
+}
+
+/// Units taken from a [`Budget`]. Dropping it returns them.
+#[derive(Debug)]
+pub struct Permit {
+    budget: Budget,
+    client: Arc<str>,
+    amount: usize,
+}
+
+impl Budget {
+    /// Creates a budget of `capacity` units.
+    pub fn new(capacity: usize) -> Self {
+        Self(Arc::new(Mutex::new(Accounts { free: capacity, held: BTreeMap::new() })))
+    }
+
+    /// Whether a client that holds `held` units may take `amount` of the `free` ones. A client
+    /// that holds nothing may take the last units.
+    pub fn allows(held: usize, amount: usize, free: usize) -> bool {
+        let left = free.checked_sub(amount);
+        left.is_some_and(|left| held == 0 || held + amount <= left.saturating_mul(7))
+    }
+
+    /// Takes `amount` units for `client`, or returns `None` if that would exceed its share.
+    pub fn try_acquire(&self, client: &Arc<str>, amount: usize) -> Option<Permit> {
+        let mut accounts = self.accounts();
+        let held = accounts.held.get(client).copied().unwrap_or(0);
+        if !Self::allows(held, amount, accounts.free) {
+            return None;
+        }
+        accounts.free -= amount;
+        accounts.held.insert(client.clone(), held + amount);
+        Some(Permit { budget: self.clone(), client: client.clone(), amount })
+    }
+
+    fn accounts(&self) -> MutexGuard<'_, Accounts> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut accounts = self.budget.accounts();
+        accounts.free += self.amount;
+        let held = accounts.held.remove(&self.client).unwrap_or(0) - self.amount;
+        if held > 0 {
+            accounts.held.insert(self.client.clone(), held);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn take_all(budget: &Budget, client: &str) -> Vec<Permit> {
+        std::iter::from_fn(|| budget.try_acquire(&client.into(), 1)).collect()
+    }
+
+    #[test]
+    fn a_greedy_client_leaves_room_for_the_next() {
+        let budget = Budget::new(512);
+        let taken = ["a", "b", "c", "d", "e"].map(|client| take_all(&budget, client));
+        assert_eq!(taken.each_ref().map(Vec::len), [448, 56, 7, 1, 0]);
+        drop(taken);
+        assert!(budget.accounts().held.is_empty());
+        assert_eq!(take_all(&budget, "e").len(), 448);
+    }
+
+    #[test]
+    fn one_credential_serves_ten_thousand_proxies_with_twenty_thousand_files() {
+        let budget = Budget::new(crate::slots::protected_slots(20_000 / 16 * 10));
+        assert!(take_all(&budget, "web").len() >= 10_000);
+    }
+}
