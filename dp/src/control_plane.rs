@@ -22,6 +22,7 @@ pub(crate) use connection::{Body, Client, Connection};
 pub use credentials::ClientCertificate;
 pub(crate) use credentials::Credentials;
 use credentials::{File, Role};
+pub(crate) use trust::Revoked;
 use trust::Trust;
 
 /// Replicas of one zone: three, and room for a change of them.

@@ -25,7 +25,7 @@ use tonic::Code;
 use crate::bootstrap::{self, Pace, Request, SelectError};
 use crate::control_plane::{Body, Client, Connection};
 use crate::status::{Link, Status};
-use crate::{CallError, ControlPlane, lock};
+use crate::{ControlPlane, lock};
 pub(crate) use accepted::{Accepted, Resources};
 use socket::Downstream;
 pub(crate) use socket::Sockets;
@@ -34,8 +34,8 @@ use wire::Reader;
 /// A replica responds on every new stream once the proxy is registered. After this long without a
 /// response, the agent looks for another.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a replaced stream stays open while its successor has not been answered.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(15);
+/// Envoy reconnects within two seconds. After this long it is hung, and must not be kept online.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Envoy may take to load the cached configuration before the zone is tried again.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Envoy resets its back-off on any response, so this paces streams that fail right after one.
@@ -61,7 +61,8 @@ struct Upstream {
 #[derive(Default)]
 struct Session {
     /// Kept open until its successor is answered, so that the zone never sees the proxy offline.
-    replaced: Mutex<Option<(Upstream, Instant)>>,
+    /// Nothing is read from it or written to it.
+    replaced: Mutex<Option<Upstream>>,
     /// The cached configuration, until it is replayed or the zone accepts or rejects the proxy.
     cached: Mutex<Option<Resources>>,
     /// Whether the replica has responded on the current stream.
@@ -109,8 +110,9 @@ impl Relay<'_> {
         let relay = async {
             let mut preference = Preference::Any;
             loop {
-                lock(&session.replaced).take_if(|(_, since)| since.elapsed() > HANDOVER_TIMEOUT);
-                if let Ok(Some(downstream)) = timeout(HANDOVER_TIMEOUT, streams.recv()).await {
+                let stream = timeout(RECONNECT_TIMEOUT, streams.recv()).await.ok().flatten();
+                lock(&session.replaced).take_if(|_| stream.is_none() || self.status.is_rejected());
+                if let Some(downstream) = stream {
                     preference = self.serve(downstream, &session, preference).await;
                 }
             }
@@ -200,13 +202,14 @@ impl Relay<'_> {
         });
         let closed = tokio::select! {
             biased;
-            () = connection.revoked() => Closed::Failed(CallError::Revoked.to_string()),
+            // The replica may be honest, and may already have a new certificate.
+            () = connection.revoked() => Closed::Handover(connection.address.clone()),
             Some(closed) = handover => closed,
             Err(closed) = self.forward_requests(&mut envoy.requests, requests) => closed,
             Err(closed) = to_envoy => closed,
         };
         if matches!(closed, Closed::Handover(_)) {
-            *lock(&session.replaced) = Some((upstream, Instant::now()));
+            *lock(&session.replaced) = Some(upstream);
         }
         closed
     }

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
+use crate::control_plane::Revoked;
 use crate::expiry::Kind;
 use crate::relay::{Accepted, Resources};
 use crate::status::Status;
@@ -78,7 +79,13 @@ impl StateDir {
         now: i64,
     ) -> Option<Cache> {
         let trust = control_plane.trust();
-        trust.revoke(file::read(&self.0.join(REVOKED)).unwrap_or_default());
+        let (zone, mut revoked): (Vec<String>, Revoked) =
+            file::read(&self.0.join(REVOKED)).unwrap_or_default();
+        if !control_plane.configured().iter().any(|address| zone.contains(address)) {
+            // Unlike a serial number, the date applies to one zone only.
+            revoked.before = 0;
+        }
+        trust.revoke(revoked);
         let cache: Cache = file::read(&self.0.join(CONFIG))?;
         if cache.inputs != inputs {
             tracing::info!(
@@ -122,8 +129,9 @@ impl StateDir {
             let now @ (revision, rejected, _) = &version();
             let mut written = true;
             if revoked.has_changed().unwrap_or_default() {
-                let list = revoked.borrow_and_update().clone();
-                written = self.update(REVOKED, move |path| file::write(path, &list)).await;
+                let record =
+                    (control_plane.configured().to_vec(), revoked.borrow_and_update().clone());
+                written = self.update(REVOKED, move |path| file::write(path, &record)).await;
                 if !written {
                     revoked.mark_changed();
                 }
@@ -200,14 +208,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::open(directory.path()).unwrap();
         let (before, after, stop) = (control_plane(), control_plane(), CancellationToken::new());
+        let revoked = Revoked { serials: vec!["0a1b".to_owned()], before: 7 };
         let sources = (&before, &Status::default(), &Mutex::default());
         tokio::join!(biased; state.persist(Cache::default, sources, &stop), async {
-                    let list = r#"{"revokedCertificates": ["0a1b"], "revokedBefore": 7}"#;
-        before.trust().revoke(serde_json::from_str(list).unwrap());
-                    stop.cancel();
-                });
+            before.trust().revoke(revoked.clone());
+            stop.cancel();
+        });
         assert!(state.load("", &after, 0).is_none());
-        assert_eq!(after.trust().revoked.borrow().serials, ["0a1b"]);
-        assert_eq!(after.trust().revoked.borrow().before, 7);
+        assert_eq!(*after.trust().revoked.borrow(), revoked);
     }
 }

@@ -327,10 +327,12 @@ fn the_ca_and_the_client_certificate_are_reloaded() {
     for kind in ["client_certificate", "control_plane_ca", "workload_certificate"] {
         poll(kind, || zone.expiry(kind), Option::is_some);
     }
+    zone.write("ca.pem", &zone.read("b/ca.pem"));
+    zone.await_ready(200, "invalid peer certificate");
+    let proxies = zone.run("inspect dataplanes");
+    assert!(proxies.contains("Online"), "the replaced stream stays open: {proxies}");
     drop(replicas);
     let _replica = zone.replica(1, "b");
-    zone.await_ready(200, "invalid peer certificate");
-    zone.write("ca.pem", &zone.read("b/ca.pem"));
     zone.await_ready(503, "the client certificate (--tls-cert) was not accepted");
     assert_eq!(zone.call(), 200);
     issue("b");

@@ -124,7 +124,8 @@ impl Reader {
             if self.chunk.is_empty() {
                 let frame = self.body.frame().await.ok_or_else(closed)?;
                 let frame = frame.map_err(|error| {
-                    Status::unavailable(CallError::transport(&error).to_string())
+                    let cause = CallError::transport(&error);
+                    Status::unavailable(format!("the connection was lost or timed out ({cause})"))
                 })?;
                 self.chunk = frame.into_data().map_err(|frame| {
                     let status = frame.trailers_ref().and_then(Status::from_header_map);
