@@ -35,6 +35,8 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(error) => error.exit(),
     };
+    // The definitions of all commands would otherwise stay in memory for the life of the process.
+    drop(command);
     match start(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

@@ -2,6 +2,7 @@
 
 #[path = "lab/adopt.rs"]
 mod adopt;
+#[cfg(test)]
 #[path = "lab/agent.rs"]
 mod agent;
 #[path = "lab/application.rs"]

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use higuma_serve::axum::Router;
 use higuma_serve::axum::body::Body;
 use higuma_serve::axum::extract::State;
@@ -30,6 +31,8 @@ const APPLICATION: &str = "higuma_application";
 /// Less than Prometheus waits by default.
 const LIMIT: Duration = Duration::from_secs(5);
 const MAX_APPLICATION_BYTES: usize = 16 << 20;
+/// How much of Envoy's metrics is copied at a time.
+const PIECE_BYTES: usize = 16 << 10;
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -117,18 +120,19 @@ async fn answer(State(scraper): State<Arc<Scraper>>, headers: HeaderMap) -> Resp
 
 /// Streams Envoy's metrics, which take megabytes with many services, and adds the applications'.
 fn merge(envoy: reqwest::Response, applications: Families) -> Body {
-    let start = Some((envoy, applications, Vec::new()));
+    let start = Some((envoy, applications, Bytes::new(), Vec::new()));
     Body::from_stream(futures::stream::try_unfold(start, |state| async move {
-        let Some((mut envoy, mut applications, mut lines)) = state else { return Ok(None) };
-        let Some(chunk) = envoy.chunk().await? else {
+        let Some((mut envoy, mut applications, unread, mut lines)) = state else { return Ok(None) };
+        let chunk = if unread.is_empty() { envoy.chunk().await? } else { Some(unread) };
+        let Some(mut chunk) = chunk else {
             let last = applications.interleave(&String::from_utf8_lossy(&lines));
             return Ok(Some((last + &applications.text(), None)));
         };
-        lines.extend_from_slice(&chunk);
+        lines.extend_from_slice(&chunk.split_to(chunk.len().min(PIECE_BYTES)));
         let end = lines.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         let partial = lines.split_off(end);
         let text = applications.interleave(&String::from_utf8_lossy(&lines));
-        reqwest::Result::Ok(Some((text, Some((envoy, applications, partial)))))
+        reqwest::Result::Ok(Some((text, Some((envoy, applications, chunk, partial)))))
     }))
 }
 

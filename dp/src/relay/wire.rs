@@ -21,6 +21,8 @@ pub(super) const GRPC: &str = "application/grpc";
 
 /// A compression flag and a 32-bit length.
 const PREFIX_BYTES: usize = 5;
+/// This much of a message is copied to share a frame with its prefix.
+const COPIED_BYTES: usize = 4 << 10;
 /// The zone splits responses at 1 MiB, but sends a larger resource whole.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
@@ -88,10 +90,15 @@ pub(super) fn certificate_chain(resource: &[u8]) -> Option<Bytes> {
 /// An HTTP body that carries the messages sent to the channel, and then `trailers`.
 pub(super) fn channel(trailers: Option<HeaderMap>) -> (mpsc::Sender<Bytes>, Body) {
     let (sender, mut receiver) = mpsc::channel::<Bytes>(1);
-    let frames = stream::poll_fn(move |context| receiver.poll_recv(context)).map(|message| {
-        let length = u32::try_from(message.len()).expect("invariant: messages are bounded");
-        Frame::data(Bytes::from([&[0][..], &length.to_be_bytes(), &message].concat()))
-    });
+    let frames =
+        stream::poll_fn(move |context| receiver.poll_recv(context)).flat_map(|mut message| {
+            let length = u32::try_from(message.len()).expect("invariant: messages are bounded");
+            let start = message.split_to(message.len().min(COPIED_BYTES));
+            let start = Bytes::from([&[0][..], &length.to_be_bytes(), &start].concat());
+            stream::iter(
+                [start, message].into_iter().filter(|part| !part.is_empty()).map(Frame::data),
+            )
+        });
     let frames = frames.chain(stream::iter(trailers.map(Frame::trailers)));
     (sender, Body::new(StreamBody::new(frames.map(Ok))))
 }

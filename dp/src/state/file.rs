@@ -1,8 +1,8 @@
 //! The format of the files in the state directory: a magic number that includes the format
-//! version, a CRC-32 of the payload, and the payload in bincode (ADR 0088).
+//! version, the payload in bincode, and a CRC-32 of the payload (ADR 0088).
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, BufWriter, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
@@ -35,8 +35,8 @@ fn decode<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
         return Err(io::Error::other("another user owns it or can write to it"));
     }
     let bytes = higuma_files::read(path, MAX_BYTES)?;
-    let parts = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk);
-    let (checksum, payload) = parts.ok_or_else(|| io::Error::other("unknown format"))?;
+    let parts = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_last_chunk);
+    let (payload, checksum) = parts.ok_or_else(|| io::Error::other("unknown format"))?;
     if *checksum != crc32fast::hash(payload).to_le_bytes() {
         return Err(io::Error::other("checksum mismatch"));
     }
@@ -45,16 +45,30 @@ fn decode<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
 
 /// Replaces a file atomically and durably, with mode 0600.
 pub(super) fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    let payload = codec().serialize(value).map_err(io::Error::other)?;
     let temporary = path.with_extension("tmp");
     remove(&temporary)?;
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    for part in [&MAGIC[..], &crc32fast::hash(&payload).to_le_bytes(), &payload] {
-        file.write_all(part)?;
-    }
+    file.write_all(MAGIC)?;
+    // Streamed, to avoid a second copy of the configuration in memory.
+    let mut writer = BufWriter::new(Checksummed(file, crc32fast::Hasher::new()));
+    codec().serialize_into(&mut writer, value).map_err(io::Error::other)?;
+    let Checksummed(mut file, checksum) = writer.into_inner()?;
+    file.write_all(&checksum.finalize().to_le_bytes())?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
     sync_parent(path)
+}
+
+struct Checksummed(File, crc32fast::Hasher);
+
+impl Write for Checksummed {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).inspect(|written| self.1.update(&bytes[..*written]))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
 }
 
 /// Removes a file durably, if it exists.
