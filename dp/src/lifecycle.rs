@@ -175,12 +175,12 @@ impl Proxy {
             () = self.stop.cancelled() => return Ok(()),
         };
         tokio::select! {
-            result = self.live(ports, &bootstrap) => result,
-            never = self.agent.relay(request, cached, &self.stop) => match never {},
+            result = self.live(&ports, &bootstrap) => result,
+            never = self.agent.relay(request, &ports, cached, &self.stop) => match never {},
         }
     }
 
-    async fn live(&self, ports: Ports, bootstrap: &Value) -> anyhow::Result<()> {
+    async fn live(&self, ports: &Ports, bootstrap: &Value) -> anyhow::Result<()> {
         self.wait("it is starting");
         // Before Envoy, so that others hear of the proxy and of its applications at once.
         let mut applications = self
@@ -213,7 +213,7 @@ impl Proxy {
             () = self.stop.cancelled() => {}
         }
         drop(applications);
-        let _draining = ports.drain();
+        ports.drain();
         self.leave(envoy).await
     }
 

@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{self, UnixListener};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use higuma_model::Kind;
@@ -13,7 +14,7 @@ use higuma_model::spec::ZoneIngress;
 use tokio::net::TcpSocket;
 use tokio::time::{Instant, sleep};
 
-use crate::ProxyDocument;
+use crate::{ProxyDocument, lock};
 
 /// How long a port may still be in use: an Envoy whose `dp run` was killed ends within a second.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -82,7 +83,15 @@ pub(crate) enum PortError {
 /// Abstract Unix sockets, one for each listener: the kernel lets one process of a network namespace have
 /// the name, and frees it whichever way that ends.
 #[derive(Debug)]
-pub(crate) struct Ports(Vec<(SocketAddr, UnixListener)>);
+pub(crate) struct Ports(Mutex<Vec<Claim>>);
+
+#[derive(Debug)]
+struct Claim {
+    address: SocketAddr,
+    /// Added by the control plane, not by the proxy's document.
+    dynamic: bool,
+    socket: Option<UnixListener>,
+}
 
 impl Ports {
     /// Takes the ports for a proxy that is about to start. A predecessor that drains may still listen.
@@ -95,7 +104,7 @@ impl Ports {
             let Some(name) = claim(address, "") else {
                 return Err(PortError::Proxy { address, field });
             };
-            taken.push((address, name));
+            taken.push(Claim { address, dynamic: false, socket: Some(name) });
             let end = Instant::now() + PATIENCE;
             while is_in_use(address) && claim(address, DRAINING).is_some() {
                 if Instant::now() > end {
@@ -104,15 +113,42 @@ impl Ports {
                 sleep(PAUSE).await;
             }
         }
-        Ok(Self(taken))
+        Ok(Self(Mutex::new(taken)))
     }
 
-    /// Lets a successor have them while this proxy's Envoy drains, which lasts as long as the result.
-    pub(crate) fn drain(self) -> Self {
-        let addresses: Vec<SocketAddr> = self.0.iter().map(|(address, _)| *address).collect();
-        let draining = addresses.into_iter().filter_map(|a| Some((a, claim(a, DRAINING)?)));
-        Self(draining.collect())
+    /// Claims the port of an Envoy listener that the control plane adds, such as the metrics listener.
+    ///
+    /// # Errors
+    /// Another proxy on this host has the port.
+    pub(crate) fn claim_listener(&self, name: &str) -> Result<(), PortError> {
+        let Some(address) = inbound_address(name) else { return Ok(()) };
+        let mut claims = lock(&self.0);
+        if claims.iter().all(|claim| claim.address != address) {
+            let taken = || PortError::Proxy { address, field: "metrics.conf.port".to_owned() };
+            let socket = Some(claim(address, "").ok_or_else(taken)?);
+            claims.push(Claim { address, dynamic: true, socket });
+        }
+        Ok(())
     }
+
+    /// Releases a port that [`Self::claim_listener`] claimed.
+    pub(crate) fn release_listener(&self, name: &str) {
+        let address = inbound_address(name);
+        lock(&self.0).retain(|claim| !claim.dynamic || Some(claim.address) != address);
+    }
+
+    /// Lets a successor claim the ports while this proxy's Envoy drains.
+    pub(crate) fn drain(&self) {
+        for held in lock(&self.0).iter_mut() {
+            held.socket = claim(held.address, DRAINING);
+        }
+    }
+}
+
+/// The address in a listener name of the form `inbound:IP:PORT`.
+fn inbound_address(name: &str) -> Option<SocketAddr> {
+    let (ip, port) = name.strip_prefix("inbound:")?.rsplit_once(':')?;
+    Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?))
 }
 
 /// Ends the names of ports whose Envoy drains.
@@ -180,9 +216,9 @@ mod tests {
         assert!(second.starts_with(&format!("{port} belongs to another proxy")), "{second}");
 
         let envoy = std::net::TcpListener::bind(address).expect("free");
-        let draining = first.drain();
+        first.drain();
         let successor = Ports::take(one(address)).await.expect("its predecessor drains");
-        drop((successor, draining));
+        drop((successor, first));
         let other = Ports::take(one(address)).await.expect_err("in use").to_string();
         assert!(other.starts_with(&format!("{port} is in use by another process")), "{other}");
         drop(envoy);

@@ -5,6 +5,7 @@
 //! configuration, reconnects, and states which versions it has.
 
 mod accepted;
+mod listeners;
 mod socket;
 mod wire;
 
@@ -24,6 +25,7 @@ use tonic::Code;
 
 use crate::bootstrap::{self, Pace, Request, SelectError};
 use crate::control_plane::{Body, Client, Connection};
+use crate::ports::Ports;
 use crate::status::{Link, Status};
 use crate::{ControlPlane, lock};
 pub(crate) use accepted::{Accepted, Resources};
@@ -46,6 +48,7 @@ pub(crate) struct Relay<'a> {
     pub(crate) request: &'a Request,
     pub(crate) status: &'a Status,
     pub(crate) accepted: &'a Mutex<Accepted>,
+    pub(crate) ports: &'a Ports,
     /// Once cancelled, no new stream is opened: it could register a proxy that has left.
     pub(crate) leaving: &'a CancellationToken,
 }
@@ -189,10 +192,11 @@ impl Relay<'_> {
         let (requests, body) = wire::channel(None);
         let mut upstream = Upstream { connection, requests, responses: None };
         let Upstream { connection, requests, responses } = &mut upstream;
-        let connection = &*connection;
+        let (connection, requests) = (&*connection, &*requests);
         let to_envoy = async {
             let responses = responses.insert(open(connection, body).await?);
-            self.forward_responses(responses, &envoy.responses, connection, session).await
+            self.forward_responses((responses, requests), &envoy.responses, connection, session)
+                .await
         };
         let handover = self.leaving.run_until_cancelled(async {
             tokio::select! {
@@ -226,13 +230,18 @@ impl Relay<'_> {
 
     async fn forward_responses(
         &self,
-        from: &mut Reader,
+        (from, replies): (&mut Reader, &mpsc::Sender<Bytes>),
         to: &mpsc::Sender<Bytes>,
         connection: &Connection,
         session: &Session,
     ) -> Result<Infallible, Closed> {
         loop {
-            self.send(to, from.next().await?).await?;
+            let message = from.next().await?;
+            match listeners::claim(self.ports, &mut wire::Response::decode(message.clone())?)? {
+                // If the replica has closed the stream, the next read reports why.
+                Some(nack) => drop(replies.send(nack).await),
+                None => self.send(to, message).await?,
+            }
             if !session.answered.swap(true, Relaxed) {
                 lock(&session.replaced).take();
                 lock(&session.cached).take();
@@ -301,6 +310,7 @@ impl Relay<'_> {
                 let request = wire::Request::decode(self.receive(&mut envoy.requests).await?)?;
                 let first = types.insert(request.type_url.clone());
                 if let Some(mut response) = cached.respond(request, first) {
+                    listeners::claim(self.ports, &mut response)?;
                     response.nonce = format!("cache-{nonce}");
                     self.send(&envoy.responses, response.encode_to_vec().into()).await?;
                 }

@@ -8,6 +8,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap::{self, Progress, Refusal, Request};
+use crate::ports::Ports;
 use crate::relay::{Accepted, Relay, Resources, Sockets};
 use crate::settings::Settings;
 use crate::state::{Cache, StateDir};
@@ -134,10 +135,13 @@ impl Agent {
     pub(super) async fn relay(
         &self,
         request: &Request,
+        ports: &Ports,
         cached: Option<Resources>,
         leaving: &CancellationToken,
     ) -> std::convert::Infallible {
         let Self { control_plane, status, accepted, sockets, .. } = self;
-        Relay { control_plane, request, status, accepted, leaving }.run(sockets, cached).await
+        Relay { control_plane, request, status, accepted, ports, leaving }
+            .run(sockets, cached)
+            .await
     }
 }

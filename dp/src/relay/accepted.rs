@@ -11,7 +11,7 @@ use super::wire::{self, Request, Resource, Response};
 use crate::expiry::{self, Expiry, Kind};
 
 const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
-const LISTENER: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";
+pub(super) const LISTENER: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";
 /// A service takes a few KiB. A larger configuration is relayed but not cached.
 const MAX_BYTES: usize = 32 << 20;
 
