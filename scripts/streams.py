@@ -217,13 +217,10 @@ class Client:
 
 
 class Streams:
-    """Runs the echo services and their proxies. Leaving the block fails if a connection was closed.
+    """Runs the echo services and their proxies. Leaving the block fails if a connection was closed."""
 
-    `zones` are the zones to call from. Calls from east cross zones, which requires mTLS.
-    """
-
-    def __init__(self, lab, zones=("east", "west")):
-        self.lab, self.zones, self.clients = lab, zones, []
+    def __init__(self, lab):
+        self.lab, self.clients = lab, []
 
     def __enter__(self):
         with contextlib.ExitStack() as cleanup:
@@ -232,7 +229,7 @@ class Streams:
             for zone in HOSTS:
                 cleanup.enter_context(self.lab.proxy(f"echo-{zone}", zone, HOSTS[zone], dataplane(zone)))
             cleanup.callback(self.close)
-            self.open(self.zones)
+            self.clients.extend(Client(kind, zone) for zone in HOSTS for kind in KINDS)
             self.cleanup = cleanup.pop_all()
         return self
 
@@ -241,23 +238,15 @@ class Streams:
             if error is None:
                 self.verify()
 
-    def open(self, zones):
-        self.clients.extend(Client(kind, zone) for zone in zones for kind in KINDS)
-
     def close(self):
-        clients, self.clients = self.clients, []
-        for client in clients:
+        for client in self.clients:
             client.close()
-        return clients
 
-    def verify(self, drain_s=DRAIN_S):
+    def verify(self):
         """Waits out the drain time, checks that every connection still works, and closes them."""
-        if not self.clients:
-            return
-        deadline = time.monotonic() + drain_s
-        self.clients[0].thread.join(drain_s)
-        clients = self.close()
-        errors = [client.error for client in clients if client.error]
+        self.clients[0].thread.join(DRAIN_S)
+        self.close()
+        errors = [client.error for client in self.clients if client.error]
         check(not errors, "no long-lived connection is closed", "\n          ".join(errors))
-        age = deadline - clients[-1].opened
-        figure("TCP, WebSocket and gRPC connections", f"{len(clients)} open for {age:.0f} s, 0 closed")
+        age = time.monotonic() - self.clients[-1].opened
+        figure("TCP, WebSocket and gRPC connections", f"{len(self.clients)} open for {age:.0f} s, 0 closed")
