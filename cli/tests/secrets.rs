@@ -1,6 +1,9 @@
 //! Private keys on the disks of a global and a zone, as real processes: found there while they have no
 //! secrets key, and in no file afterwards.
 
+#[path = "secrets/import.rs"]
+mod import;
+
 use std::fs::{File, read, read_dir};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

@@ -70,6 +70,9 @@ impl Document {
         }
         if kind.info().policy.is_some() {
             fields = spec_of(fields, kind, &mut violations);
+        } else if fields.get("spec").is_some_and(Value::is_null) {
+            // An empty `spec:` in YAML.
+            fields.remove("spec");
         } else if fields.contains_key("spec") {
             let reason = format!("the fields of a {kind} stand at the top level, not under spec");
             violations.add("spec", reason);

@@ -15,6 +15,7 @@ mod cluster_version;
 mod content;
 mod delta;
 mod document;
+mod evaluate;
 mod fair;
 mod json;
 mod key;
@@ -22,6 +23,7 @@ mod kind;
 mod names;
 mod origin;
 mod printable;
+mod reserved;
 pub mod resource;
 mod revocation;
 mod schema;
@@ -52,9 +54,10 @@ pub use fair::fair_order;
 pub use json::UniqueKeys;
 pub use key::Key;
 pub use kind::{Author, Kind, KindInfo, Reach, Scope, UnknownKind, Wire};
-pub use names::hashed_name;
+pub use names::{hashed_name, unhashed_name};
 pub use origin::{BadReason, MAX_REASON_BYTES, Origin};
 pub use printable::{MAX_PRINTABLE_BYTES, is_unprintable, printable, printable_lines};
+pub use reserved::ReservedSecret;
 pub use resource::labels;
 pub use resource::{
     Audience, Encrypted, KindSpec, Labels, Owner, Resource, SecretBytes, SecretsKeyId, Spec,
@@ -68,9 +71,9 @@ pub use snapshot::{
     Upstream,
 };
 pub use transaction::{
-    Adopted, Check, DEFAULT_QUOTA_BYTES, Draft, Effect, Idempotency, MAX_ENTRY_BYTES,
-    MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Operation, Outcome, Received, Refusal, ReplacedStore,
-    RequestId, Terms, Transaction,
+    Adopted, Check, DEFAULT_QUOTA_BYTES, Draft, Effect, Idempotency, MAX_BULK_OPERATIONS,
+    MAX_ENTRY_BYTES, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Operation, Outcome, Received, Refusal,
+    ReplacedStore, RequestId, Terms, Transaction,
 };
 pub use validate::{Checked, check};
 pub use violation::{MAX_VIOLATIONS, Violation};

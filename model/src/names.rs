@@ -23,6 +23,12 @@ pub fn hashed_name(mesh: &str, name: &str, labels: &Labels) -> String {
     base[..kept].chars().chain(['-']).chain(suffix).collect()
 }
 
+/// The part before the suffix, if `name` has the form that [`hashed_name`] returns.
+pub fn unhashed_name(name: &str) -> Option<&str> {
+    let (base, suffix) = name.rsplit_once('-')?;
+    (suffix.len() == 16 && suffix.bytes().all(|c| ALPHABET.contains(&c))).then_some(base)
+}
+
 const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 

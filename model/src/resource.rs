@@ -195,6 +195,7 @@ impl Resource {
 /// Well-known label keys.
 pub mod labels {
     pub const DISPLAY_NAME: &str = "kuma.io/display-name";
+    pub const EFFECT: &str = "kuma.io/effect";
     pub const ENV: &str = "kuma.io/env";
     pub const MESH: &str = "kuma.io/mesh";
     pub const ORIGIN: &str = "kuma.io/origin";

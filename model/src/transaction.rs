@@ -10,6 +10,10 @@ use crate::{Key, Kind};
 /// small enough that applying one never holds up the log.
 pub const MAX_OPERATIONS: usize = 128;
 
+/// Operations in an administrator's bulk transaction, which imports a whole mesh atomically. About as many typical
+/// policies as fit into [`MAX_TRANSACTION_BYTES`].
+pub const MAX_BULK_OPERATIONS: usize = 2048;
+
 /// Bytes of one transaction as a REST caller sends it (etcd's bound of a request).
 pub const MAX_TRANSACTION_BYTES: usize = 3 << 19;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::SERVICE_TAG;
 use crate::legacy::Selector;
-use crate::plan::{By, Value};
+use crate::plan::{By, PolicyName, Value};
 use crate::tags::Tags;
 
 /// Clients, by what their certificates say.
@@ -95,10 +95,16 @@ impl Access {
         self.which(|verdict| verdict != Verdict::Deny, |_| true)
     }
 
-    /// Those that may not, whoever allows them. `from` denies everybody to say that nobody is allowed by default: that
-    /// takes nothing from who is allowed by `rules`.
+    /// The clients that are denied, whatever allows them. Without `rules`, a `from` item that denies the whole mesh
+    /// is left out: [`allowed`](Self::allowed) already accounts for it.
     pub fn denied(&self) -> Vec<Clients<'_>> {
-        self.which(|verdict| verdict == Verdict::Deny, |client| *client != Client::Anybody)
+        let matters = |client: &Client| *client != Client::Anybody || !self.together.is_empty();
+        self.which(|verdict| verdict == Verdict::Deny, matters)
+    }
+
+    /// A policy with `from` and one with `rules`, if both forms select the inbound.
+    pub fn mixed_forms(&self) -> Option<(&PolicyName, &PolicyName)> {
+        Some((self.in_turn.last()?.by()?, self.together.last()?.by()?))
     }
 
     /// Tells whether callers get in. Older permissions (`allowed`) count as long as no policy says anything. The mesh

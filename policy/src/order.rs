@@ -19,6 +19,7 @@ pub(crate) struct Order {
     /// The kind at the top, and of a Dataplane whether it is named, and whether one inbound is.
     top: (TargetKind, bool, bool),
     origin: Origin,
+    /// The kind of the destination, if it is a resource. A `kuma.io/service` name ranks like the whole mesh.
     to: TargetKind,
     /// `a` counts more than `b`.
     name: Reverse<Arc<str>>,
@@ -29,11 +30,12 @@ impl Order {
     pub(crate) fn new(
         top: &TargetRef,
         origin: Origin,
-        to: TargetKind,
+        to: &TargetRef,
         name: &Arc<str>,
         item: usize,
     ) -> Self {
         let top = (top.kind, top.name.is_some(), top.section_name.is_some());
+        let to = if to.is_by_labels() { to.kind } else { TargetKind::Mesh };
         Self { top, origin, to, name: Reverse(name.clone()), item }
     }
 }

@@ -104,7 +104,7 @@ impl<K: Ord + Clone> Policies<K> {
         for policy in self.0.values().filter(|policy| policy.selects(proxy)) {
             let top = policy.rules.target().unwrap_or(mesh);
             let order = |to: &TargetRef, item: usize| {
-                Order::new(top, policy.origin, to.kind, &policy.by.name, item)
+                Order::new(top, policy.origin, to, &policy.by.name, item)
             };
             for (item, (to, setting)) in policy.rules.outbound().into_iter().enumerate() {
                 let by = &policy.by;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::SERVICE_TAG;
 use crate::access::Client;
@@ -48,10 +48,15 @@ pub(crate) struct TargetRef {
     labels: Option<Tags>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tags: Option<Tags>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "non_empty")]
     pub(crate) section_name: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     proxy_types: Option<Vec<ProxyType>>,
+}
+
+/// As in Kuma, an empty string is the same as an absent field.
+fn non_empty<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+    Ok(Option::<String>::deserialize(from)?.filter(|text| !text.is_empty()))
 }
 
 /// The kinds that a reference may have at one place of a policy.
@@ -81,6 +86,27 @@ pub struct Inbound<'a> {
     pub tags: &'a Tags,
 }
 
+impl Proxy<'_> {
+    /// Whether the Dataplane has all of these labels. Inbound tags are not labels. `kuma.io/display-name` is always
+    /// the proxy's name, although only the global's copy stores it.
+    pub fn has_labels(&self, wanted: &Tags) -> bool {
+        wanted.iter().all(|(key, value)| match key.as_str() {
+            DISPLAY_NAME => value == self.name,
+            _ => self.labels.get(key) == Some(value),
+        })
+    }
+}
+
+impl Inbound<'_> {
+    /// Whether a `sectionName` selects this inbound: by its name or, only if it has none, by its port.
+    pub fn is_section(&self, section: &str) -> bool {
+        match self.name {
+            "" => self.port != 0 && section == self.port.to_string(),
+            name => section == name,
+        }
+    }
+}
+
 impl TargetRef {
     /// The whole mesh.
     pub(crate) const MESH: Self = Self {
@@ -108,10 +134,21 @@ impl TargetRef {
         if tags.is_empty() { Client::Anybody } else { Client::Tagged(tags) }
     }
 
-    /// Whether a proxy is selected by one of its inbounds at least.
+    /// Whether it selects by labels, which in Kuma only match resources and never a `kuma.io/service` tag.
+    pub(crate) fn is_by_labels(&self) -> bool {
+        self.labels.is_some()
+    }
+
+    fn matches_dataplane(&self, proxy: &Proxy<'_>) -> bool {
+        self.name.as_ref().is_none_or(|name| name == proxy.name)
+            && self.labels.as_ref().is_none_or(|labels| proxy.has_labels(labels))
+    }
+
+    /// Whether it selects a proxy, as a whole or by at least one inbound.
     pub(crate) fn selects(&self, proxy: &Proxy<'_>) -> bool {
         match self.kind {
             TargetKind::Mesh => self.has_type(proxy),
+            TargetKind::Dataplane if self.section_name.is_none() => self.matches_dataplane(proxy),
             _ => proxy.inbounds.iter().any(|inbound| self.selects_inbound(proxy, inbound)),
         }
     }
@@ -126,15 +163,7 @@ impl TargetRef {
             TargetKind::Mesh => self.has_type(proxy),
             TargetKind::Dataplane => {
                 let section = self.section_name.as_ref();
-                // Dataplanes of the older generation have tags and no labels of their own.
-                let labelled = |key: &str| proxy.labels.get(key).or_else(|| inbound.tags.get(key));
-                let mut labels = self.labels.iter().flatten();
-                let is_meant = |section: &String| {
-                    section == inbound.name || *section == inbound.port.to_string()
-                };
-                section.is_none_or(is_meant)
-                    && self.name.as_ref().is_none_or(|name| name == proxy.name)
-                    && labels.all(|(key, value)| labelled(key) == Some(value))
+                self.matches_dataplane(proxy) && section.is_none_or(|name| inbound.is_section(name))
             }
             TargetKind::MeshSubset => self.has_type(proxy) && has(&self.tags, inbound.tags),
             TargetKind::MeshService => of_service(),

@@ -9,8 +9,8 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use higuma_model::{
-    Admission, Effect, Key, Origin, Refusal, Rejection, Scope, Snapshot, Terms, Timestamp,
-    Together, Transaction, Violation, advice, render,
+    Admission, Effect, Key, MAX_BULK_OPERATIONS, MAX_OPERATIONS, Origin, Refusal, Rejection, Scope,
+    Snapshot, Terms, Timestamp, Together, Transaction, Violation, advice, render,
 };
 use higuma_store::{Consistency, WriteError, preview};
 use http::request::Parts;
@@ -58,9 +58,14 @@ async fn post(api: &Api, parts: &Parts, body: Body) -> Result<Answer, ApiError> 
         let reason = "a dry run writes nothing that could be repeated: leave it out";
         return Err(ApiError::invalid(DOING, vec![violation("Idempotency-Key", reason)]));
     }
-    let asked = asked::parse(body::json(&body)?, &api.role, query.strict)
+    let caller = Caller::of(parts);
+    if query.bulk && !caller.is_admin() {
+        return Err(ApiError::forbidden(&caller, "bulk transactions require an administrator"));
+    }
+    let limit = if query.bulk { MAX_BULK_OPERATIONS } else { MAX_OPERATIONS };
+    let asked = asked::parse(body::json(&body)?, &api.role, query.strict, limit)
         .map_err(|wrong| ApiError::invalid(DOING, wrong))?;
-    may(&Caller::of(parts), &asked)?;
+    may(&caller, &asked)?;
     let origin = origin::of(api, DOING, parts)?;
     apply(api, &Work { asked, query, named, origin }).await
 }
@@ -150,6 +155,8 @@ struct Plan {
     transaction: Transaction,
     effects: Vec<Effect>,
     after: Snapshot,
+    /// About the CAs that it installs.
+    warnings: Vec<String>,
 }
 
 impl Work {
@@ -160,17 +167,23 @@ impl Work {
         let first = Admission { snapshot: before, role, id, now, strict, disable_mtls, loopback };
         let mut together = Together::new(&first);
         let mut effects = Vec::with_capacity(self.asked.len());
-        let mut state = before.clone();
+        let (mut state, mut warnings) = (before.clone(), Vec::new());
+        let pending: Vec<_> = self.asked.iter().filter_map(Asked::secret).collect();
         for (at, asked) in self.asked.iter().enumerate() {
             let wrong = |error: ApiError| error.within(DOING, &asked.place(at), &asked.what());
             let rejected = |why: Rejection| wrong(ApiError::rejected(DOING, why));
             let admission = Admission { snapshot: &state, ..first };
             let admitted = match &asked.change {
-                Change::Put { document, .. } => admission.put(document.clone(), asked.precondition),
+                Change::Put { document, .. } => {
+                    admission.put_with(document.clone(), asked.precondition, &pending)
+                }
                 Change::Delete => admission.delete(&asked.key, asked.precondition),
             };
             let mut admitted = admitted.map_err(rejected)?;
-            provide(api, &mut admitted).await?;
+            // The document's own warnings are reported with its operation.
+            admitted.warnings.clear();
+            provide(api, &mut admitted).await.map_err(wrong)?;
+            warnings.append(&mut admitted.warnings);
             let next = match &admitted.transaction {
                 Some(transaction) => preview(&state, transaction)
                     .map_err(|refusal| wrong(ApiError::refused(DOING, &refusal)))?,
@@ -183,7 +196,7 @@ impl Work {
         let mut transaction = together.transaction();
         transaction.terms.quota = Some(api.quota);
         transaction.terms.idempotency = self.named.map(|named| named.with(&effects));
-        Ok(Plan { transaction, effects, after: state })
+        Ok(Plan { transaction, effects, after: state, warnings })
     }
 
     fn answer(&self, effects: &[Effect], version: u64) -> Answer {
@@ -243,7 +256,7 @@ impl Plan {
             [advice(&before, &self.after, &put), higuma_xds::disruptions(&before, &self.after)]
                 .concat()
         });
-        advised.await.unwrap_or_default()
+        [self.warnings, advised.await.unwrap_or_default()].concat()
     }
 }
 
@@ -275,6 +288,8 @@ struct Query {
     strict: bool,
     /// Meshes that are put may lose their mTLS.
     disable_mtls: bool,
+    /// Allows [`MAX_BULK_OPERATIONS`].
+    bulk: bool,
 }
 
 impl Query {
@@ -286,10 +301,12 @@ impl Query {
         for (key, value) in &pairs.0 {
             let field = match &**key {
                 "dry-run" => &mut query.dry_run,
+                "bulk" => &mut query.bulk,
                 "strict" => &mut query.strict,
                 "disable-mtls" => &mut query.disable_mtls,
                 _ => {
-                    let reason = "is not supported here; dry-run, strict and disable-mtls are";
+                    let reason =
+                        "is not supported here; bulk, dry-run, strict and disable-mtls are";
                     wrong.push(violation(key, reason));
                     continue;
                 }

@@ -3,8 +3,9 @@
 use axum::body::Body;
 use higuma_model::{
     Admission, Admitted, Document, Effect, Expected, Key, Made, Need, Origin, Refusal, Rejection,
-    RequestId, Snapshot, Violation, check,
+    RequestId, Role, Snapshot, Violation, check,
 };
+use higuma_serve::pki::{InvalidCa, ProvidedCa};
 use higuma_store::{Consistency, WriteError, preview};
 use http::StatusCode;
 use http::request::Parts;
@@ -12,7 +13,6 @@ use serde_json::json;
 
 use crate::answer::Answer;
 use crate::api::{Api, now};
-use crate::authority::provided_ca;
 use crate::body;
 use crate::error::{ApiError, Doing};
 use crate::expiry::mesh_warnings;
@@ -157,12 +157,21 @@ pub(crate) async fn provide(api: &Api, admitted: &mut Admitted) -> Result<(), Ap
         let terms = match made {
             Made::Here(terms) => terms,
             Made::Provided { certificate, key } => {
-                let (certificate, key) = (&certificate.1.bytes, &key.1.bytes);
-                provided_ca(certificate, key).map_err(|(part, reason)| {
-                    let field = format!("{field}.conf.{part}");
+                let ca = ProvidedCa::new(&certificate.1.bytes, &key.1.bytes, now().0 / 1000);
+                let ProvidedCa { authority, allows_zone_cas } = ca.map_err(|why| {
+                    let part = if matches!(why, InvalidCa::Key(_)) { "key" } else { "cert" };
+                    let (field, reason) = (format!("{field}.conf.{part}"), why.to_string());
                     ApiError::invalid(Doing::Put, vec![Violation { field, reason }])
                 })?;
-                admitted.provide_ca(&mesh, &backend, certificate, key);
+                if api.role == Role::Global && !allows_zone_cas {
+                    admitted.warnings.push(format!(
+                        "the path length constraint of CA {backend} in mesh {mesh} leaves no room for the CAs of \
+                         zones. Higuma's proxies accept their certificates, but other verifiers may not: use a CA \
+                         with pathlen 1 or more"
+                    ));
+                }
+                let (certificate, key) = (authority.certificate_pem(), authority.key_pem());
+                admitted.provide_ca(&mesh, &backend, certificate.as_bytes(), key.as_bytes());
                 continue;
             }
         };

@@ -3,8 +3,10 @@
 //!
 //! A mesh's CA is made of the same, and lives in the control plane's state.
 
+mod provided;
 mod zones;
 
+pub use provided::{InvalidCa, ProvidedCa};
 pub use zones::{RevocationList, revocation_lists};
 
 use std::fs::OpenOptions;
@@ -98,7 +100,8 @@ impl Authority {
 
     fn self_signed(key: KeyPair, common_name: &str, validity: Duration) -> Result<Self, PkiError> {
         let mut params = params(common_name, validity);
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        // One level below it, for the CAs of zones.
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate_pem = params.self_signed(&key).map_err(PkiError::Sign)?.pem();
         Ok(Self { certificate_pem, issuer: Issuer::new(params, key) })

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use higuma_model::{Audience, Draft, Key, Kind, Labels, SecretBytes, Snapshot, Spec, labels};
+use higuma_model::{
+    Audience, Draft, Key, Kind, Labels, Owner, ReservedSecret, SecretBytes, Snapshot, Spec, labels,
+};
 
 use crate::key;
 
@@ -27,24 +29,15 @@ impl Family {
         Self::Dataplane { mesh: mesh.into() }
     }
 
-    fn secret(&self, name: &str) -> Key {
-        match self {
-            Self::User | Self::Zone => Key::new(Kind::GlobalSecret, "", name),
-            Self::Dataplane { mesh } => Key::new(Kind::Secret, mesh, name),
-        }
-    }
-
-    fn prefix(&self) -> String {
-        match self {
-            Self::User => "user-token-signing-key-".to_owned(),
-            Self::Zone => "zone-token-signing-key-".to_owned(),
-            Self::Dataplane { mesh } => format!("dataplane-token-signing-key-{mesh}-"),
-        }
-    }
-
     /// Where a signing key is kept.
     pub fn signing_key_at(&self, kid: &str) -> Key {
-        self.secret(&format!("{}{kid}", self.prefix()))
+        match self {
+            Self::User => global_secret(&format!("user-token-signing-key-{kid}")),
+            Self::Zone => global_secret(&format!("zone-token-signing-key-{kid}")),
+            Self::Dataplane { mesh } => {
+                ReservedSecret::TokenKey.key(mesh, &format!("key-{mesh}-{kid}"))
+            }
+        }
     }
 
     /// Where the key is that judges what a signing key signed.
@@ -52,7 +45,7 @@ impl Family {
         match self {
             Self::User | Self::Zone => self.signing_key_at(kid),
             Self::Dataplane { mesh } => {
-                self.secret(&format!("dataplane-token-signing-public-key-{mesh}-{kid}"))
+                ReservedSecret::TokenKey.key(mesh, &format!("public-key-{mesh}-{kid}"))
             }
         }
     }
@@ -60,9 +53,9 @@ impl Family {
     /// Where the list of revoked tokens is.
     pub fn revocations_at(&self) -> Key {
         match self {
-            Self::User => self.secret("user-token-revocations"),
-            Self::Zone => self.secret("zone-token-revocations"),
-            Self::Dataplane { mesh } => self.secret(&format!("dataplane-token-revocations-{mesh}")),
+            Self::User => global_secret("user-token-revocations"),
+            Self::Zone => global_secret("zone-token-revocations"),
+            Self::Dataplane { mesh } => ReservedSecret::TokenRevocations.key(mesh, mesh),
         }
     }
 
@@ -74,7 +67,12 @@ impl Family {
 
     pub(crate) fn public_key<'a>(&self, snapshot: &'a Snapshot, kid: &str) -> Option<&'a [u8]> {
         number(kid)?;
-        bytes(snapshot, &self.public_key_at(kid))
+        let key = self.public_key_at(kid);
+        // Earlier versions let users write this name. A zone's own key is genuine only beside its private half.
+        if snapshot.get(&key)?.owner != Owner::Global {
+            self.signing_key(snapshot, kid)?;
+        }
+        bytes(snapshot, &key)
     }
 
     /// Numbers of signing keys, the one that signs last.
@@ -122,6 +120,10 @@ impl Family {
     }
 }
 
+fn global_secret(name: &str) -> Key {
+    Key::new(Kind::GlobalSecret, "", name)
+}
+
 /// A key is named by a number without leading zeros: each has one name.
 fn number(kid: &str) -> Option<u32> {
     kid.parse().ok().filter(|number: &u32| number.to_string() == kid)
@@ -143,5 +145,22 @@ fn draft(key: Key, audience: Audience, bytes: &[u8]) -> Draft {
         key,
         spec: Spec::Secret(SecretBytes::plain(bytes)),
         status: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use higuma_model::testing::{secret, snapshot};
+
+    use super::*;
+
+    #[test]
+    fn a_public_key_that_a_user_wrote_in_a_zone_is_ignored() {
+        let family = Family::dataplane("m");
+        let stored = |key: Key| secret("m", key.name(), b"pem", Owner::zone("east"), 1);
+        let planted = snapshot([stored(family.public_key_at("9"))]);
+        assert_eq!(family.public_key(&planted, "9"), None);
+        let genuine = snapshot(family.parts_of_key("9").into_iter().map(stored));
+        assert!(family.public_key(&genuine, "9").is_some());
     }
 }

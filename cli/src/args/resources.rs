@@ -1,5 +1,7 @@
 //! What the verbs about resources take.
 
+use std::path::PathBuf;
+
 use clap::Args;
 use higuma_model::Kind;
 
@@ -90,19 +92,28 @@ pub(crate) struct GetArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  kumactl export > kuma.yaml && higuma import kuma.yaml --dry-run
+  higuma import http://localhost:5681 --server https://global:5682 --dry-run
+  kumactl export --profile federation-with-policies --format universal > kuma.yaml
   higuma import kuma.yaml
-  higuma import http://kuma.internal:5681      what a running Kuma has, by its REST API
 
-Shows what becomes of each resource: in force as it is, changed in what is said beside it, or refused and \
-why. What is not refused is applied, as one transaction for each mesh. What belongs to a zone or to the \
-control plane itself is left out: it comes with the proxies, or is made anew. docs/from-kuma.md says what differs.")]
+Imports each mesh with its CA and policies in one transaction, and lists the result for each resource. A mesh \
+that would lose a permission or its mTLS is withheld entirely. Proxies, insights and Kuma's own defaults are \
+skipped. The exit code is 1 if anything else was left out, or if nothing was found. See docs/from-kuma.md.")]
 pub(crate) struct ImportArgs {
     /// What `kumactl export` wrote: a file, a folder, an http or https URL, or - for standard input; or the
     /// address of a Kuma's REST API
     #[arg(value_name = "FILE|URL")]
     pub(crate) from: String,
-    /// Only show what would become of each resource
+    /// A file with the token of an administrator of Kuma, who may read its Secrets
+    #[arg(long, value_name = "FILE")]
+    pub(crate) kuma_token_file: Option<PathBuf>,
+    /// The CA that signed the HTTPS certificate of Kuma [default: the system's]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) kuma_ca_file: Option<PathBuf>,
+    /// Import an export even if it looks as if kumactl left out policies
+    #[arg(long)]
+    pub(crate) assume_complete: bool,
+    /// Validate on the server and show the results, without writing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Apply without asking at a terminal

@@ -82,7 +82,7 @@ impl Token {
     }
 
     /// Whoever reads a token on its way is its user.
-    pub(super) fn may_go_to(servers: &[Url]) -> Result<(), String> {
+    pub(crate) fn may_go_to(servers: &[Url]) -> Result<(), String> {
         let in_plain = |server: &&Url| server.scheme() != "https" && !is_loopback(server);
         match servers.iter().find(in_plain) {
             None => Ok(()),

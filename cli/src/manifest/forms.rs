@@ -13,12 +13,12 @@ const GROUP: &str = "kuma.io";
 
 /// The type of its secrets there, and where its system is installed by default.
 const SECRET: &str = "system.kuma.io/secret";
-const GLOBAL_SECRET: &str = "system.kuma.io/global-secret";
-const SYSTEM_NAMESPACE: &str = "kuma-system";
+pub(crate) const GLOBAL_SECRET: &str = "system.kuma.io/global-secret";
+pub(crate) const SYSTEM_NAMESPACE: &str = "kuma-system";
 
 /// What a document is, apart from what it says.
 #[derive(Debug, PartialEq)]
-pub(super) enum Form {
+pub(crate) enum Form {
     /// Type, mesh, name and labels beside the fields of the spec.
     Ours(Value),
     /// The same, of what was written in Kubernetes' form.
@@ -52,7 +52,7 @@ fn places_of_items(list: Content) -> Vec<Node> {
 }
 
 /// Turns a document of Kubernetes' form into ours.
-pub(super) fn read(value: Value) -> Form {
+pub(crate) fn read(value: Value) -> Form {
     let text = |name: &str| value.get(name).and_then(Value::as_str).map(str::to_owned);
     let (Some(version), Some(kind)) = (text("apiVersion"), text("kind")) else {
         return Form::Ours(value);
@@ -121,7 +121,8 @@ pub(crate) fn to_kubernetes(ours: &Value) -> Value {
     };
     ["creationTime", "modificationTime", "status"].iter().for_each(|name| drop(take(name)));
     // Those that the control plane sets.
-    given.retain(|label, _| !label.starts_with("kuma.io/") || label == labels::DISPLAY_NAME);
+    let computed = [labels::ENV, labels::MESH, labels::ORIGIN, labels::PROXY_TYPE, labels::ZONE];
+    given.retain(|label, _| !computed.contains(&label.as_str()));
     let kind = kind.unwrap_or_default();
     let known = kind.as_str().and_then(|kind| kind.parse::<Kind>().ok());
     let has_spec = known.is_some_and(|kind| kind.info().policy.is_some());
@@ -217,7 +218,8 @@ mod tests {
             json!({"type": "Mesh", "name": "plain"}),
             json!({"type": "TrafficPermission", "mesh": "m", "name": "a", "labels": {"team": "x"},
                 "sources": [{"match": {"kuma.io/service": "*"}}]}),
-            json!({"type": "MeshTimeout", "mesh": "m", "name": "t", "spec": spec}),
+            json!({"type": "MeshTimeout", "mesh": "m", "name": "t", "spec": spec,
+                "labels": {"kuma.io/effect": "shadow"}}),
             json!({"type": "Secret", "mesh": "m", "name": "s", "data": "YQ=="}),
         ] {
             let mut stored = ours.clone();

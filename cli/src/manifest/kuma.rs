@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use reqwest::header::AUTHORIZATION;
+use reqwest::redirect::Policy;
 use reqwest::{Client, StatusCode, Url};
 use serde_json::{Value, json};
 
 use super::fetch::body;
 use super::{Input, Source};
 use crate::client::call::reason;
+use crate::client::trust::{Token, Trust, certificates};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PAGE: usize = 1000;
@@ -18,14 +21,22 @@ const MAX_BYTES: usize = 64 << 20;
 ///
 /// # Errors
 /// It is one, and does not answer for some type.
-pub(crate) async fn of_kuma(address: &str) -> Result<Option<Input>, String> {
+pub(crate) async fn of_kuma(address: &str, trust: &Trust) -> Result<Option<Input>, String> {
     let Some(url) = Url::parse(address).ok().filter(|url| matches!(url.path(), "" | "/")) else {
         return Ok(None);
     };
     if !matches!(url.scheme(), "http" | "https") {
         return Ok(None);
     }
-    let client = Client::builder().timeout(TIMEOUT).build().map_err(|error| reason(&error))?;
+    let mut client = Client::builder().timeout(TIMEOUT).no_proxy().redirect(Policy::none());
+    if let Some(token) = &trust.token {
+        Token::may_go_to(std::slice::from_ref(&url))?;
+        client = client.default_headers([(AUTHORIZATION, token.header())].into_iter().collect());
+    }
+    if let Some(file) = &trust.ca_file {
+        client = client.tls_certs_only(certificates(file)?);
+    }
+    let client = client.build().map_err(|error| reason(&error))?;
     let kuma = Kuma { url, client };
     let Some(known) = kuma.get("_resources?").await? else {
         return Err(format!(
@@ -35,8 +46,9 @@ pub(crate) async fn of_kuma(address: &str) -> Result<Option<Input>, String> {
     let mut items = Vec::new();
     for kind in known["resources"].as_array().into_iter().flatten() {
         let path = kind["path"].as_str().unwrap_or_default();
-        // Those that nobody writes say how Kuma is doing.
-        if kind["readOnly"] != true && !path.is_empty() {
+        // Not by `readOnly`, which Kuma sets for every kind on Kubernetes and in a federated zone.
+        let name = kind["name"].as_str().unwrap_or_default();
+        if !name.ends_with("Insight") && name != "Dataplane" && !path.is_empty() {
             items.extend(kuma.list(path).await?);
         }
     }
@@ -52,13 +64,22 @@ struct Kuma {
 
 impl Kuma {
     async fn list(&self, path: &str) -> Result<Vec<Value>, String> {
-        let mut items = Vec::new();
+        let (mut items, mut total) = (Vec::new(), None);
         for _ in 0..MAX_PAGES {
             let page = format!("{path}?size={PAGE}&offset={}&", items.len());
-            let Some(mut page) = self.get(&page).await? else { return Ok(items) };
-            let Value::Array(found) = page["items"].take() else { return Ok(items) };
+            let page = self.get(&page).await?.unwrap_or_default();
+            let Some(found) = page["items"].as_array() else {
+                return Err(format!("cannot read {path}: Kuma has this type but returned no list"));
+            };
+            items.extend_from_slice(found);
             let is_last = found.is_empty() || page["next"].is_null();
-            items.extend(found);
+            // Pages use offsets, so a concurrent deletion would make us skip a resource.
+            let now = page["total"].as_u64();
+            if *total.get_or_insert(now) != now || is_last && now > Some(items.len() as u64) {
+                return Err(format!(
+                    "the list of {path} is incomplete or changed while it was read: try again"
+                ));
+            }
             if is_last {
                 return Ok(items);
             }
@@ -66,7 +87,7 @@ impl Kuma {
         Err(format!("{path}: there are more than {}", PAGE * MAX_PAGES))
     }
 
-    /// None where there is no such path, or it is shown to its administrators alone.
+    /// None where there is no such path.
     async fn get(&self, path: &str) -> Result<Option<Value>, String> {
         let shown = path.split('?').next().unwrap_or_default();
         let failed = |why: String| format!("cannot read {}{shown}: {why}", self.url);
@@ -76,10 +97,9 @@ impl Kuma {
         match answer.status() {
             StatusCode::NOT_FOUND => return Ok(None),
             StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => {
-                crate::output::note(format!(
-                    "{shown}: left out, since this Kuma shows it to its administrators alone"
-                ));
-                return Ok(None);
+                let why = "access denied. Pass an administrator's token with --kuma-token-file, or connect from \
+                           Kuma's own host";
+                return Err(failed(why.to_owned()));
             }
             status if !status.is_success() => return Err(failed(format!("it answered {status}"))),
             _ => {}
@@ -102,18 +122,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn all_that_people_write_is_read_page_by_page() {
+    async fn a_read_only_kuma_is_read_completely_or_not_at_all() {
         higuma_serve::install_crypto_provider();
         let answer = async |Query(query): Query<BTreeMap<String, String>>, request: Request| {
             let mesh = |name: &str| json!({"type": "Mesh", "name": name});
             let second = query.get("offset").is_some_and(|offset| offset != "0");
             let answer = match request.uri().path() {
                 "/_resources" => json!({"resources": [
-                    {"name": "Mesh", "path": "meshes", "readOnly": false},
-                    {"name": "Secret", "path": "secrets", "readOnly": false},
+                    {"name": "Mesh", "path": "meshes", "readOnly": true},
+                    {"name": "Secret", "path": "secrets", "readOnly": true},
                     {"name": "MeshInsight", "path": "mesh-insights", "readOnly": true}]}),
                 "/meshes" if second => json!({"total": 2, "items": [mesh("b")], "next": null}),
                 "/meshes" => json!({"total": 2, "items": [mesh("a")], "next": "http://more"}),
+                "/secrets" if request.headers().contains_key(AUTHORIZATION) => json!({"items": []}),
                 "/secrets" => return StatusCode::FORBIDDEN.into_response(),
                 other => panic!("{other} is asked for"),
             };
@@ -126,7 +147,10 @@ mod tests {
         let stop = tokio_util::sync::CancellationToken::new();
         let mut running = tokio::task::JoinSet::new();
         running.spawn(server.run(stop.clone()));
-        let Some(Input::Fetched(source)) = of_kuma(&address).await.unwrap() else {
+        let denied = of_kuma(&address, &Trust::default()).await.unwrap_err();
+        assert!(denied.contains("--kuma-token-file"), "{denied}");
+        let trust = Trust { ca_file: None, token: "admin".to_owned().try_into().ok() };
+        let Some(Input::Fetched(source)) = of_kuma(&address, &trust).await.unwrap() else {
             panic!("no Kuma")
         };
         let read: Value = serde_json::from_str(&source.text).unwrap();
@@ -134,7 +158,7 @@ mod tests {
             read["items"].as_array().unwrap().iter().map(|one| &one["name"]).collect();
         assert_eq!(names, ["a", "b"]);
         for file in ["kuma.yaml", "https://example.com/kuma.yaml", "-"] {
-            assert!(of_kuma(file).await.unwrap().is_none(), "{file}");
+            assert!(of_kuma(file, &trust).await.unwrap().is_none(), "{file}");
         }
         stop.cancel();
         running.join_next().await.unwrap().unwrap().unwrap();

@@ -19,10 +19,10 @@ use higuma_model::{Author, Document, Key, Scope, Violation, check};
 use serde_json::Value;
 
 pub(crate) use fetch::{Input, inputs};
-use forms::Form;
-pub(crate) use forms::to_kubernetes;
+pub(crate) use forms::{Form, GLOBAL_SECRET, SYSTEM_NAMESPACE, read as read_form, to_kubernetes};
 pub(crate) use kuma::of_kuma;
 pub(crate) use place::{Place, Source};
+pub(crate) use read::sources;
 use tree::Node;
 
 /// Documents of one command. A bound for typing errors such as `-f /`.
@@ -77,15 +77,6 @@ impl Loaded {
         self.origin.finding(field, reason)
     }
 
-    /// The same without a field.
-    pub(crate) fn without(&self, field: &str) -> Self {
-        let mut other = self.clone();
-        if let Value::Object(fields) = &mut other.body {
-            fields.shift_remove(field);
-        }
-        other
-    }
-
     /// Where the document begins, `file:line:column`.
     pub(crate) fn shown(&self) -> String {
         self.origin.source.shown(self.origin.start)
@@ -105,50 +96,30 @@ impl Origin {
     }
 }
 
-/// One document, and what this program says of it.
-#[derive(Debug)]
-pub(crate) enum Judged {
-    Taken(Loaded),
-    Refused(Refused),
-    /// Not for this system: why, with its place.
-    Skipped(String),
-}
-
-/// A document that breaks rules.
-#[derive(Debug)]
-pub(crate) struct Refused {
-    /// As it says; empty where it doesn't.
-    pub(crate) kind: String,
-    pub(crate) mesh: String,
-    pub(crate) name: String,
-    /// Each in a line.
-    pub(crate) reasons: Vec<String>,
-    /// Each with the lines that it is about.
-    findings: Vec<String>,
-}
-
-impl Refused {
-    /// A text that is no document at all.
-    fn unread(finding: String) -> Self {
-        let reasons = finding.lines().take(1).map(str::to_owned).collect();
-        let [kind, mesh, name] = [const { String::new() }; 3];
-        Self { kind, mesh, name, reasons, findings: vec![finding] }
-    }
-}
-
 /// Reads everything, or says all that is wrong with it.
 pub(crate) fn load(inputs: Vec<Input>, reading: Reading<'_>) -> Result<Manifests, Vec<String>> {
-    load_sources(read::sources(inputs)?, reading)
+    load_sources(sources(inputs)?, reading)
 }
 
 fn load_sources(sources: Vec<Source>, reading: Reading<'_>) -> Result<Manifests, Vec<String>> {
     let mut loaded: Vec<Loaded> = Vec::new();
     let (mut skipped, mut wrong) = (Vec::new(), Vec::new());
-    for judged in judge(sources, reading)? {
-        match judged {
-            Judged::Taken(document) => loaded.push(document),
-            Judged::Refused(refused) => wrong.extend(refused.findings),
-            Judged::Skipped(why) => skipped.push(why),
+    for parsed in parse_all(sources)? {
+        let (value, origin) = match parsed.map(|(value, origin)| (read_form(value), origin)) {
+            Ok((Form::Ours(value), origin)) => (value, origin),
+            Ok((Form::Kubernetes(value), origin)) => (value, Origin { kubernetes: true, ..origin }),
+            Ok((Form::Foreign(why), origin)) => {
+                skipped.push(format!("{}: {why}", origin.source.shown(origin.start)));
+                continue;
+            }
+            Err(finding) => {
+                wrong.push(finding);
+                continue;
+            }
+        };
+        match admit(value, reading) {
+            Ok((key, body, warnings)) => loaded.push(Loaded { key, body, warnings, origin }),
+            Err(found) => wrong.extend(found.iter().map(|v| origin.finding(&v.field, &v.reason))),
         }
     }
     wrong.extend(repeated(&loaded));
@@ -162,18 +133,20 @@ fn load_sources(sources: Vec<Source>, reading: Reading<'_>) -> Result<Manifests,
     }
 }
 
-/// Looks at each document by itself.
+/// All documents as they were written, without validating them.
 ///
 /// # Errors
-/// There are too many, or a file can't be read.
-pub(crate) fn judge_inputs(
-    inputs: Vec<Input>,
-    reading: Reading<'_>,
-) -> Result<Vec<Judged>, Vec<String>> {
-    judge(read::sources(inputs)?, reading)
+/// There are too many, or one is malformed. The message omits its text, which may be a Secret.
+pub(crate) fn unvalidated(sources: Vec<Source>) -> Result<Vec<Value>, Vec<String>> {
+    let first_line = |finding: String| finding.lines().take(1).map(str::to_owned).collect();
+    let parsed = parse_all(sources)?.into_iter();
+    parsed.map(|one| one.map(|(value, _)| value).map_err(first_line)).collect()
 }
 
-fn judge(sources: Vec<Source>, reading: Reading<'_>) -> Result<Vec<Judged>, Vec<String>> {
+/// A document, or its syntax error.
+type Parsed = Result<(Value, Origin), String>;
+
+fn parse_all(sources: Vec<Source>) -> Result<Vec<Parsed>, Vec<String>> {
     let mut all = Vec::new();
     for source in sources {
         let source = Arc::new(source);
@@ -187,14 +160,10 @@ fn judge(sources: Vec<Source>, reading: Reading<'_>) -> Result<Vec<Judged>, Vec<
                     for (value, tree) in forms::documents(value, tree) {
                         let start = tree.as_ref().map_or(start, |tree| tree.place);
                         let source = source.clone();
-                        all.push(one(
-                            value,
-                            Origin { source, start, tree, kubernetes: false },
-                            reading,
-                        ));
+                        all.push(Ok((value, Origin { source, start, tree, kubernetes: false })));
                     }
                 }
-                Err(finding) => all.push(Judged::Refused(Refused::unread(finding))),
+                Err(finding) => all.push(Err(finding)),
             }
             if all.len() > MAX_DOCUMENTS {
                 return Err(vec![format!("there are more than {MAX_DOCUMENTS} documents")]);
@@ -202,29 +171,6 @@ fn judge(sources: Vec<Source>, reading: Reading<'_>) -> Result<Vec<Judged>, Vec<
         }
     }
     Ok(all)
-}
-
-fn one(value: Value, mut origin: Origin, reading: Reading<'_>) -> Judged {
-    let value = match forms::read(value) {
-        Form::Ours(value) => value,
-        Form::Kubernetes(value) => {
-            origin.kubernetes = true;
-            value
-        }
-        Form::Foreign(why) => {
-            return Judged::Skipped(format!("{}: {why}", origin.source.shown(origin.start)));
-        }
-    };
-    let text = |name: &str| value[name].as_str().unwrap_or_default().to_owned();
-    let (kind, mesh, name) = (text("type"), text("mesh"), text("name"));
-    match admit(value, reading) {
-        Ok((key, body, warnings)) => Judged::Taken(Loaded { key, body, warnings, origin }),
-        Err(found) => {
-            let findings = found.iter().map(|v| origin.finding(&v.field, &v.reason)).collect();
-            let reasons = found.iter().map(ToString::to_string).collect();
-            Judged::Refused(Refused { kind, mesh, name, reasons, findings })
-        }
-    }
 }
 
 /// Checks a document by the rules that need no server: its key, what is sent, and warnings.

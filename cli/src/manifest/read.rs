@@ -12,7 +12,7 @@ const MAX_FILES: usize = 1_000;
 const MAX_DEPTH: usize = 16;
 
 /// Reads all, or says everything that cannot be read.
-pub(super) fn sources(inputs: Vec<Input>) -> Result<Vec<Source>, Vec<String>> {
+pub(crate) fn sources(inputs: Vec<Input>) -> Result<Vec<Source>, Vec<String>> {
     let mut sources = Vec::new();
     let mut wrong = Vec::new();
     for input in inputs {

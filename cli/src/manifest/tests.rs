@@ -200,3 +200,10 @@ fn folders_are_read_by_name_and_unreadable_files_are_named() {
             .ends_with("or .json file")
     );
 }
+
+#[test]
+fn an_empty_spec_is_accepted() {
+    let reading = Reading { mesh_flag: None, default_mesh: "default", strict: true };
+    let text = "apiVersion: kuma.io/v1alpha1\nkind: Mesh\nmetadata: {name: a}\nspec:\n";
+    assert_eq!(loaded(text, reading)[0].key, Key::mesh_resource("a"));
+}

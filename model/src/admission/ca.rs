@@ -2,13 +2,15 @@
 
 use std::fmt;
 
-use super::secret::bytes;
+use sha2::{Digest as _, Sha256};
+
+use super::secret::{bytes, is_kept_inside};
 use super::{Admission, Rejection};
 use crate::resource::{Audience, Labels, labels};
 use crate::spec::{CaBackend, CaTerms, Mesh, Mtls};
 use crate::transaction::{Check, Draft};
 use crate::violation::path;
-use crate::{Key, Kind, Resource, SecretBytes, Spec};
+use crate::{Document, Key, Kind, ReservedSecret, Resource, SecretBytes, Spec, validate};
 
 /// A CA's certificate and its key, which only the caller can make or judge: admission draws no random numbers. See
 /// [`Admitted::provide_ca`](super::Admitted::provide_ca).
@@ -45,32 +47,32 @@ fn of_secrets(certificate: &str, key: &str) -> String {
 
 /// The secret that holds the certificate of a builtin CA, as PEM (Kuma's name).
 pub fn ca_certificate_key(mesh: &str, backend: &str) -> Key {
-    Key::new(Kind::Secret, mesh, &format!("{mesh}.ca-builtin-cert-{backend}"))
+    ReservedSecret::Ca.key(mesh, &format!("builtin-cert-{backend}"))
 }
 
 /// The secret that holds the private key of a builtin CA, as PEM (Kuma's name).
 pub fn ca_private_key_key(mesh: &str, backend: &str) -> Key {
-    Key::new(Kind::Secret, mesh, &format!("{mesh}.ca-builtin-key-{backend}"))
+    ReservedSecret::Ca.key(mesh, &format!("builtin-key-{backend}"))
 }
 
 /// The secret that holds a zone's CA, as PEM: its certificate, which the mesh's CA signed, and its key.
 pub fn zone_ca_key(mesh: &str, backend: &str, zone: &str) -> Key {
-    Key::new(Kind::Secret, mesh, &format!("{}{zone}", zone_ca_prefix(mesh, backend)))
+    ReservedSecret::Ca.key(mesh, &format!("zone.{backend}.{zone}"))
 }
 
 /// How the names of all zones' CAs below one CA begin; the rest is the zone.
 pub fn zone_ca_prefix(mesh: &str, backend: &str) -> String {
-    format!("{mesh}.ca-zone.{backend}.")
+    zone_ca_key(mesh, backend, "").name().to_owned()
 }
 
 /// The secret that holds what is revoked, as PEM: the list of the mesh's CA, and those of all zones' CAs.
 pub fn ca_revocations_key(mesh: &str, backend: &str) -> Key {
-    Key::new(Kind::Secret, mesh, &format!("{mesh}.ca-revocations-{backend}"))
+    ReservedSecret::Ca.key(mesh, &format!("revocations-{backend}"))
 }
 
 /// The secret with CAs that the next zones get.
 pub fn ca_spares_key(mesh: &str, backend: &str) -> Key {
-    Key::new(Kind::Secret, mesh, &format!("{mesh}.ca-spare-{backend}"))
+    ReservedSecret::Ca.key(mesh, &format!("spare-{backend}"))
 }
 
 /// A secret of a mesh's CA, to be written.
@@ -94,7 +96,30 @@ pub(super) fn secrets(need: &Need, cert: &[u8], key: &[u8]) -> [Draft; 2] {
     if *made != Made::Here(CaTerms::default()) {
         certificate.labels.insert(TERMS.to_owned(), made.to_string());
     }
-    [certificate, ca_secret(ca_private_key_key(mesh, backend), Audience::None, key)]
+    let mut drafts =
+        [certificate, ca_secret(ca_private_key_key(mesh, backend), Audience::None, key)];
+    if let Made::Provided { certificate, key } = made {
+        for (draft, (_, source)) in drafts.iter_mut().zip([certificate, key]) {
+            if draft.spec != Spec::Secret(source.clone()) {
+                draft.labels.insert(SOURCE.to_owned(), fingerprint(&source.bytes));
+            }
+        }
+    }
+    drafts
+}
+
+/// A label of a provided CA's certificate or key that was converted: the fingerprint of the user's Secret.
+const SOURCE: &str = "higuma.io/converted-from";
+
+/// Short enough for a label value.
+fn fingerprint(bytes: &[u8]) -> String {
+    hex::encode(&Sha256::digest(bytes)[..24])
+}
+
+/// Whether the stored certificate or key of a CA was copied or converted from `source`.
+pub(super) fn is_made_from(stored: &Resource, source: &[u8]) -> bool {
+    matches!(&stored.spec, Spec::Secret(secret) if *secret.bytes == *source)
+        || stored.labels.get(SOURCE) == Some(&fingerprint(source))
 }
 
 /// What a mesh's CA rests on and asks for.
@@ -110,6 +135,7 @@ impl Admission<'_> {
         name: &str,
         mesh: &Mesh,
         stored: Option<&Resource>,
+        pending: &[&Document],
     ) -> Result<Certification, Rejection> {
         let mut certification = Certification::default();
         let Some(mtls) = &mesh.mtls else { return Ok(certification) };
@@ -147,17 +173,10 @@ impl Admission<'_> {
                         let sources = [("cert", certificate), ("key", key)];
                         let [certificate, key] = sources.map(|(part, secret)| {
                             let key = Key::new(Kind::Secret, name, secret);
-                            let found = bytes(self.snapshot, &key).cloned();
                             certification.checks.push(self.as_seen(&key));
-                            found
-                                .map(|found| (secret.to_owned(), SecretBytes::plain(&found)))
-                                .ok_or_else(|| {
-                                    let field = path::field(&field, &format!("conf.{part}.secret"));
-                                    let reason = format!(
-                                        "there is no Secret {secret} in mesh {name}: apply it first"
-                                    );
-                                    Rejection::invalid(&field, reason)
-                                })
+                            let field = path::field(&field, &format!("conf.{part}.secret"));
+                            self.ca_source(&key, pending, &field)
+                                .map(|found| (secret.to_owned(), found))
                         });
                         Made::Provided { certificate: certificate?, key: key? }
                     }
@@ -171,6 +190,33 @@ impl Admission<'_> {
 }
 
 impl Admission<'_> {
+    /// The content that a provided CA's Secret has once the `pending` documents are written.
+    fn ca_source(
+        &self,
+        key: &Key,
+        pending: &[&Document],
+        field: &str,
+    ) -> Result<SecretBytes, Rejection> {
+        let (mesh, name) = (key.mesh(), key.name());
+        if is_kept_inside(key) {
+            let reason = format!(
+                "the name {name} is reserved for the control plane: rename the Secret, or use `higuma import` for an \
+                 export of Kuma"
+            );
+            return Err(Rejection::invalid(field, reason));
+        }
+        let written = pending.iter().find(|document| document.key() == *key);
+        if let Some(Spec::Secret(secret)) = written.map(|one| validate::examine(one, false).spec) {
+            return Ok(secret);
+        }
+        bytes(self.snapshot, key).map(|found| SecretBytes::plain(found)).ok_or_else(|| {
+            let reason = format!(
+                "there is no Secret {name} in mesh {mesh}: apply it together with the Mesh"
+            );
+            Rejection::invalid(field, reason)
+        })
+    }
+
     /// Refuses another content in the Secrets of a provided CA than it was made of. Secrets that are gone since say
     /// nothing.
     fn is_as_made(
@@ -183,7 +229,8 @@ impl Admission<'_> {
         let Some((certificate, key)) = backend.provided() else { return Ok(()) };
         for ((part, secret), made) in [("cert", certificate), ("key", key)].into_iter().zip(made) {
             let now = bytes(self.snapshot, &Key::new(Kind::Secret, mesh, secret));
-            if now.is_some_and(|now| Some(now) != bytes(self.snapshot, made)) {
+            if now.zip(self.snapshot.get(made)).is_some_and(|(now, made)| !is_made_from(made, now))
+            {
                 let reason = format!(
                     "Secret {secret} has changed since the CA {} was made of it: give the backend another name, and the \
                      new CA is taken",

@@ -26,6 +26,17 @@ impl Admission<'_> {
         document: Document,
         precondition: Option<Precondition>,
     ) -> Result<Admitted, Rejection> {
+        self.put_with(document, precondition, &[])
+    }
+
+    /// As [`put`](Self::put), in a transaction that also writes the `pending` documents. A Mesh may take its provided
+    /// CA from Secrets among them, so a new mesh never exists without mTLS.
+    pub fn put_with(
+        &self,
+        document: Document,
+        precondition: Option<Precondition>,
+        pending: &[&Document],
+    ) -> Result<Admitted, Rejection> {
         self.role.takes(document.kind)?;
         let key = document.key();
         let mut checks = self.mesh_exists(&key)?;
@@ -63,7 +74,8 @@ impl Admission<'_> {
                 keeps_mtls(stored)?;
                 checks.push(self.as_seen(&key));
             }
-            let certification = self.certify(key.name(), &mesh, stored.map(Arc::as_ref))?;
+            let certification =
+                self.certify(key.name(), &mesh, stored.map(Arc::as_ref), pending)?;
             checks.extend(certification.checks);
             needs = certification.needs;
         }

@@ -2,18 +2,14 @@
 
 use std::sync::Arc;
 
-use super::ca::{ca_certificate_key, ca_private_key_key};
+use super::ca::{ca_certificate_key, ca_private_key_key, is_made_from};
 use super::{Admission, Rejection};
 use crate::spec::Mesh;
-use crate::{Key, Kind, SecretBytes, Snapshot, Spec};
+use crate::{Key, Kind, ReservedSecret, SecretBytes, Snapshot, Spec};
 
 /// Whether the control plane made a secret: nobody else writes it, and nobody is shown it.
 pub fn is_kept_inside(key: &Key) -> bool {
-    let (mesh, name) = (key.mesh(), key.name());
-    let of_tokens = ["dataplane-token-signing-key-", "dataplane-token-revocations-"];
-    key.kind() == Kind::GlobalSecret
-        || name.strip_prefix(mesh).is_some_and(|rest| rest.starts_with(".ca-"))
-        || of_tokens.iter().any(|prefix| name.starts_with(prefix))
+    key.kind() == Kind::GlobalSecret || ReservedSecret::of(key.mesh(), key.name()).is_some()
 }
 
 /// Refuses names of the control plane's own.
@@ -21,8 +17,8 @@ pub(super) fn is_operators(key: &Key) -> Result<(), Rejection> {
     if !is_kept_inside(key) {
         return Ok(());
     }
-    let reason = "is a name that the control plane has for secrets of its own. Tokens are revoked by `higuma token \
-                  revoke`, and their keys changed by `higuma token rotate-key`";
+    let reason = "is reserved for the control plane. Use `higuma token revoke` to revoke tokens, `higuma token \
+                  rotate-key` to change their keys, and `higuma import` to take over Kuma's CA";
     Err(Rejection::invalid("name", reason))
 }
 
@@ -46,8 +42,8 @@ impl Admission<'_> {
                 (certificate, ca_certificate_key(key.mesh(), &backend.name)),
                 (private, ca_private_key_key(key.mesh(), &backend.name)),
             ] {
-                let in_use = bytes(self.snapshot, &made).filter(|_| secret == key.name());
-                if in_use.is_some_and(|in_use| *in_use != new.bytes) {
+                let in_use = self.snapshot.get(&made).filter(|_| secret == key.name());
+                if in_use.is_some_and(|in_use| !is_made_from(in_use, &new.bytes)) {
                     let reason = format!(
                         "belongs to the CA {} of mesh {}, which stays as it is while it is in use: write another \
                          Secret, and add a backend that names it",

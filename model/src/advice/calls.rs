@@ -1,12 +1,12 @@
 //! Who may call whom, by the permissions of a mesh: what changes when those change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use higuma_policy::legacy::{Legacy, callers};
-use higuma_policy::{Access, Caller, Inbound, Origin, Policies, Policy, Proxy, Value};
+use higuma_policy::{Access, Caller, Policies, Value};
 
-use crate::spec::{Dataplane, Mesh, SERVICE_TAG, Selector, TrafficPermission};
-use crate::{Key, Kind, Owner, Resource, Snapshot, Spec};
+use crate::spec::{Dataplane, Mesh, Prometheus, SERVICE_TAG, Selector, Tags, TrafficPermission};
+use crate::{Key, Kind, Resource, Snapshot};
 
 /// Different callers that are held against each inbound.
 const MAX_CALLERS: usize = 200;
@@ -20,6 +20,8 @@ pub(super) const MAX_WORK: usize = 1_000_000;
 pub(super) struct Ended {
     /// Who called, and the service that was called.
     pub(super) pairs: BTreeSet<(String, String)>,
+    /// Warnings about inbounds that permissions of different forms select.
+    pub(super) overlaps: BTreeSet<String>,
     /// The mesh is too large to look at all of it.
     pub(super) are_some: bool,
 }
@@ -28,6 +30,8 @@ pub(super) struct Ended {
 struct Permissions {
     /// Without it nobody is asked who they are.
     mtls: bool,
+    /// The mesh's metrics settings, and the tags of the metrics listener.
+    metrics: Option<(Prometheus, Tags)>,
     legacy: Vec<Legacy<TrafficPermission>>,
     policies: Policies<Key>,
 }
@@ -56,22 +60,23 @@ pub(super) fn ended(before: &Snapshot, after: &Snapshot, mesh: &str, left: &mut 
         clients.entry(caller).or_insert(names);
     }
     let permissions = was.count() + is.count();
-    let mut seen = BTreeSet::new();
+    let mut seen = HashSet::new();
     for (resource, dataplane) in &proxies {
-        for (at, inbound) in dataplane.networking.inbound.iter().enumerate() {
-            // Policies may also go by a proxy's name and labels, which instances of a service share as a rule.
-            if !seen.insert((&inbound.tags, &resource.labels)) {
-                continue;
-            }
+        let inbounds = dataplane.networking.inbound.iter().enumerate();
+        let inbounds = inbounds.map(|(at, inbound)| (Some(at), &inbound.tags));
+        let metrics = was.metrics.as_ref().and(is.metrics.as_ref()).map(|(_, tags)| (None, tags));
+        for (at, tags) in inbounds.chain(metrics) {
+            let to = tags.get(SERVICE_TAG).map_or("", String::as_str);
             let Some(rest) = left.checked_sub(permissions) else {
                 ended.are_some = true;
                 return ended;
             };
             *left = rest;
             let doors = [&was, &is].map(|one| one.door(resource, dataplane, at));
-            if doors[0] == doors[1] {
+            if doors[0] == doors[1] || !seen.insert((to, doors.clone())) {
                 continue;
             }
+            ended.overlaps.extend(overlaps(&doors, mesh, to));
             let [was_open, is_open] = [&doors[0], &doors[1]].map(|door| {
                 let (older, access) = door.as_ref()?;
                 Some(access.lets_in(older, mesh))
@@ -79,13 +84,32 @@ pub(super) fn ended(before: &Snapshot, after: &Snapshot, mesh: &str, left: &mut 
             for (caller, names) in &clients {
                 let could = was_open.as_ref().is_none_or(|lets_in| lets_in(caller));
                 if could && !is_open.as_ref().is_none_or(|lets_in| lets_in(caller)) {
-                    let to = inbound.service();
                     ended.pairs.extend(names.iter().map(|from| (from.clone(), to.to_owned())));
                 }
             }
         }
     }
     ended
+}
+
+/// Explains how permissions of different forms combine on an inbound of `service`, after a change.
+fn overlaps([before, after]: &[Door; 2], mesh: &str, service: &str) -> Vec<String> {
+    let Some((legacy, access)) = after else { return Vec::new() };
+    let mut lines = Vec::new();
+    if let Some((from, rules)) = access.mixed_forms() {
+        lines.push(format!(
+            "MeshTrafficPermissions {} (from) and {} (rules) both select {service} in mesh {mesh}: {}",
+            from.name, rules.name, super::effect::BOTH_FORMS
+        ));
+    }
+    let is_new = before.as_ref().is_none_or(|(was, access)| was != legacy || access.is_silent());
+    if let Some(by) = legacy.by().filter(|_| is_new && !access.is_silent()) {
+        lines.push(format!(
+            "TrafficPermission {} is ignored for {service} in mesh {mesh}, which a MeshTrafficPermission selects",
+            by.name
+        ));
+    }
+    lines
 }
 
 /// What the certificate of a proxy says, and what people call it.
@@ -96,7 +120,7 @@ fn caller(resource: &Resource, dataplane: &Dataplane) -> (Caller, Vec<String>) {
     let caller: Caller = tags.map(|(key, value)| (key.clone(), value.clone())).collect();
     if caller.is_empty() {
         // A client alone is known by its own name.
-        let name = resource.display_name();
+        let name = resource.name_at_owner();
         let own = (SERVICE_TAG.to_owned(), format!("dataplane/{name}"));
         return (Caller::from([own]), vec![format!("proxy {name}")]);
     }
@@ -106,27 +130,21 @@ fn caller(resource: &Resource, dataplane: &Dataplane) -> (Caller, Vec<String>) {
 impl Permissions {
     fn of(state: &Snapshot, mesh: &str) -> Option<Self> {
         let spec: Mesh = state.get(&Key::mesh_resource(mesh))?.decode().ok()?;
-        let legacy = state.in_mesh(Kind::TrafficPermission, mesh).filter_map(|resource| {
-            let (kind, name) = (resource.key.kind().name(), resource.display_name());
-            Some(Legacy::new(kind, name, resource.created.0, resource.decode().ok()?))
-        });
+        let legacy =
+            state.in_mesh(Kind::TrafficPermission, mesh).filter_map(|one| one.to_legacy().ok());
         let mut policies = Policies::default();
         for resource in state.in_mesh(Kind::MeshTrafficPermission, mesh) {
-            let (Some(kind), Spec::Json(spec)) =
-                (resource.key.kind().info().policy, &resource.spec)
-            else {
-                continue;
-            };
-            let origin = match resource.owner {
-                Owner::Global => Origin::Global,
-                Owner::Zone(_) => Origin::Zone,
-            };
-            if let Ok(policy) = Policy::new(kind, resource.display_name(), origin, spec) {
+            if let Ok(Some(policy)) = resource.to_policy() {
                 policies.insert(resource.key.clone(), policy);
             }
         }
         let mtls = spec.enabled_backend().is_some();
-        Some(Self { mtls, legacy: legacy.collect(), policies })
+        let metrics = spec.metrics.as_ref().and_then(|metrics| {
+            let conf = metrics.enabled()?.conf.clone().unwrap_or_default();
+            let tags = conf.tags();
+            Some((conf, tags))
+        });
+        Some(Self { mtls, metrics, legacy: legacy.collect(), policies })
     }
 
     /// At least one.
@@ -134,20 +152,19 @@ impl Permissions {
         1 + self.legacy.len() + self.policies.len()
     }
 
-    fn door(&self, resource: &Resource, dataplane: &Dataplane, at: usize) -> Door {
+    /// `at` is the index of an inbound, or `None` for the metrics listener.
+    fn door(&self, resource: &Resource, dataplane: &Dataplane, at: Option<usize>) -> Door {
         if !self.mtls {
             return None;
         }
-        let inbounds = dataplane.networking.inbound.iter();
-        let inbounds =
-            inbounds.map(|one| Inbound { port: one.port, name: &one.name, tags: &one.tags });
-        let proxy = Proxy {
-            name: resource.display_name(),
-            labels: &resource.labels,
-            is_gateway: false,
-            inbounds: inbounds.collect(),
+        let metrics = self.metrics.as_ref().map(|(_, tags)| tags);
+        let proxy = dataplane.to_proxy(resource.name_at_owner(), &resource.labels, metrics);
+        let at = match at {
+            Some(at) => at,
+            None if self.metrics.as_ref()?.0.for_proxy(dataplane).is_open() => return None,
+            None => proxy.inbounds.len() - 1,
         };
-        let older = callers(self.legacy.iter(), &dataplane.networking.inbound[at].tags);
+        let older = callers(self.legacy.iter(), proxy.inbounds[at].tags);
         Some((older, self.policies.selecting(&proxy).inbound(at, true).access))
     }
 }

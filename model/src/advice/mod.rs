@@ -2,6 +2,7 @@
 //! that nobody has. A change may be right all the same, so none of it is a finding.
 
 mod calls;
+mod effect;
 mod names;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,8 @@ pub fn advice(before: &Snapshot, after: &Snapshot, put: &[Key]) -> Vec<String> {
         let pairs = ended.pairs.iter();
         let pairs = pairs.map(|(from, to)| format!("now denied in mesh {mesh}: {from} → {to}"));
         shorten(&mut lines, pairs.collect());
+        shorten(&mut lines, ended.overlaps.into_iter().collect());
+        lines.extend(effect::mixed_forms(after, mesh));
         if ended.are_some {
             lines.push(format!(
                 "mesh {mesh} is too large to look at all its proxies: other calls may be denied, too"
@@ -46,6 +49,9 @@ pub fn advice(before: &Snapshot, after: &Snapshot, put: &[Key]) -> Vec<String> {
         let mesh = policy.key.mesh();
         let known = known.entry(mesh).or_insert_with(|| names::Known::of(after, mesh));
         shorten(&mut lines, known.lacked_by(policy, &mut names));
+    }
+    for warnings in effect::of_written(after, put) {
+        shorten(&mut lines, warnings);
     }
     lines
 }

@@ -26,17 +26,18 @@ pub(super) struct Known {
     /// Tags that stand together.
     tagged: BTreeSet<Tags>,
     /// By name, with their labels.
-    proxies: Vec<(String, crate::Labels)>,
+    proxies: Vec<(String, crate::Labels, Dataplane)>,
 }
 
 impl Known {
     pub(super) fn of(state: &Snapshot, mesh: &str) -> Self {
         let (mut tagged, mut proxies) = (BTreeSet::new(), Vec::new());
         for proxy in state.in_mesh(Kind::Dataplane, mesh) {
-            proxies.push((proxy.display_name().to_owned(), proxy.labels.clone()));
-            let Ok(Dataplane { networking, .. }) = proxy.decode() else { continue };
-            tagged.extend(networking.inbound.into_iter().map(|inbound| inbound.tags));
-            tagged.extend(networking.gateway.map(|gateway| gateway.tags));
+            let Ok(dataplane) = proxy.decode::<Dataplane>() else { continue };
+            let networking = &dataplane.networking;
+            tagged.extend(networking.inbound.iter().map(|inbound| inbound.tags.clone()));
+            tagged.extend(networking.gateway.iter().map(|gateway| gateway.tags.clone()));
+            proxies.push((proxy.name_at_owner().to_owned(), proxy.labels.clone(), dataplane));
         }
         for ingress in state.of_kind(Kind::ZoneIngress) {
             let offered = ingress.decode::<ZoneIngress>().map(|ingress| ingress.available_services);
@@ -64,15 +65,26 @@ impl Known {
     }
 
     fn lacks(&self, wanted: &Wanted) -> Option<String> {
+        let mut proxies =
+            self.proxies.iter().map(|(name, labels, spec)| spec.to_proxy(name, labels, None));
         match wanted {
             Wanted::Tags(tags) => self.lacks_tags(tags),
             Wanted::Name(name) => {
-                let has = self.proxies.iter().any(|(known, _)| known == name);
+                let has = proxies.any(|proxy| proxy.name == name);
                 (!has).then(|| format!("no proxy is named {name} yet"))
             }
             Wanted::Labels(labels) => {
-                let has = self.proxies.iter().any(|(_, has)| is_below(labels, has));
+                let has = proxies.any(|proxy| proxy.has_labels(labels));
                 (!has).then(|| format!("no proxy has the labels {} yet", listed(labels.iter())))
+            }
+            Wanted::Section { name, labels, section } => {
+                let named =
+                    proxies.filter(|proxy| name.as_ref().is_none_or(|name| name == proxy.name));
+                let mut inbounds =
+                    named.filter(|proxy| proxy.has_labels(labels)).flat_map(|proxy| proxy.inbounds);
+                (!inbounds.any(|inbound| inbound.is_section(section))).then(|| {
+                    format!("sectionName {section} selects no inbound yet; a port number only selects an unnamed one")
+                })
             }
             Wanted::Identity { id, is_prefix } => {
                 let why = self.lacks_identity(id, *is_prefix)?;
@@ -134,10 +146,6 @@ impl Known {
     }
 }
 
-fn is_below(wanted: &Tags, has: &crate::Labels) -> bool {
-    wanted.iter().all(|(key, value)| has.get(key) == Some(value))
-}
-
 fn listed<'a>(tags: impl Iterator<Item = (&'a String, &'a String)>) -> String {
     tags.map(|(key, value)| format!("{key}: {value}")).collect::<Vec<_>>().join(", ")
 }
@@ -148,6 +156,12 @@ enum Wanted {
     Tags(Tags),
     Name(String),
     Labels(Tags),
+    /// An inbound of the proxies with this name and these labels.
+    Section {
+        name: Option<String>,
+        labels: Tags,
+        section: String,
+    },
     /// `is_prefix`: those below it are meant, too.
     Identity {
         id: String,
@@ -194,6 +208,11 @@ impl Said {
             Some("Dataplane") => {
                 self.0.extend(text("name").map(|name| Wanted::Name(name.to_owned())));
                 self.0.extend(object("labels").map(|labels| Wanted::Labels(texts(labels))));
+                self.0.extend(text("sectionName").map(|section| Wanted::Section {
+                    name: text("name").map(str::to_owned),
+                    labels: object("labels").map(texts).unwrap_or_default(),
+                    section: section.to_owned(),
+                }));
             }
             _ => {}
         }

@@ -1,3 +1,5 @@
+mod effect;
+
 use std::sync::Arc;
 
 use super::*;
@@ -9,6 +11,10 @@ const SERVICE: &str = "kuma.io/service";
 fn proxy(service: &str) -> Resource {
     let proxy = dataplane(&format!("{service}-1")).address("10.0.0.1").tag(SERVICE, service);
     proxy.inbound(80).resource(Owner::zone("east"), 2)
+}
+
+fn strict_mesh() -> Resource {
+    mesh("default").mtls("ca").resource(Owner::Global, 1)
 }
 
 fn allow(name: &str, from: &str, to: &str) -> Resource {
@@ -53,7 +59,8 @@ fn access_that_a_permission_takes_away_is_told() {
     let lines = said(&state, policy(Kind::MeshTrafficPermission, "no-web", denied));
     let denies = |from: &str| format!("now denied in mesh default: {from} → api");
     // It takes the place of the older permissions.
-    assert_eq!(lines, ["api", "storefront", "web"].map(denies));
+    assert_eq!(lines[..3], ["api", "storefront", "web"].map(denies));
+    assert!(lines[3].starts_with("TrafficPermission all is ignored for api"), "{lines:?}");
 }
 
 #[test]
@@ -70,7 +77,8 @@ fn clients_without_a_service_are_named_by_their_proxy() {
     let rule = r#"{"rules":[{"default":{"deny":[{"spiffeID":{"type":"Exact","value":"spiffe://default/dataplane/laptop"}}],
         "allow":[{"spiffeID":{"type":"Prefix","value":"spiffe://default"}}]}}]}"#;
     let lines = said(&state, policy(Kind::MeshTrafficPermission, "no-laptop", rule));
-    assert_eq!(lines, ["now denied in mesh default: proxy laptop → web"]);
+    assert_eq!(lines[0], "now denied in mesh default: proxy laptop → web");
+    assert!(lines.len() == 2 && lines[1].contains("is ignored for web"), "{lines:?}");
 }
 
 #[test]
@@ -87,13 +95,12 @@ fn a_jump_of_mtls_is_told() {
 
 #[test]
 fn names_that_nobody_has_are_pointed_out() {
-    let plain = || mesh("default").resource(Owner::Global, 1);
-    let state = snapshot([plain(), proxy("api"), proxy("web")]);
+    let state = snapshot([strict_mesh(), proxy("api"), proxy("web")]);
     let of = "TrafficPermission p: no proxy offers";
     assert_eq!(said(&state, allow("p", "web", "apj")), [format!("{of} apj; did you mean api?")]);
     assert_eq!(said(&state, allow("p", "billing", "*")), [format!("{of} billing yet")]);
     assert_eq!(
-        said(&snapshot([plain()]), allow("p", "billing", "*")),
+        said(&snapshot([strict_mesh()]), allow("p", "billing", "*")),
         [""; 0],
         "no proxy is there"
     );
@@ -126,7 +133,7 @@ fn tags_that_no_proxy_of_a_service_has_are_pointed_out() {
 
 #[test]
 fn identities_that_nobody_has_are_pointed_out() {
-    let state = snapshot([mesh("default").resource(Owner::Global, 1), proxy("api"), proxy("web")]);
+    let state = snapshot([strict_mesh(), proxy("api"), proxy("web")]);
     let form = "here proxies are spiffe://default/SERVICE";
     for (way, id, told) in [
         ("Exact", "spiffe://default/web", ""),

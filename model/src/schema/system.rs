@@ -22,7 +22,7 @@ pub(super) const MESH: &[Field] = &[
 const MTLS: &[Field] = &[
     here(1, "enabledBackend", Text),
     here(2, "backends", List(&Message(CA_BACKEND))),
-    not_yet(3, "skipValidation", Bool),
+    here(3, "skipValidation", Bool),
 ];
 
 const CA_BACKEND: &[Field] = &[

@@ -208,7 +208,6 @@ fn not_here_yet(cases: impl IntoIterator<Item = Case>) {
 fn fields_of_a_mesh_that_are_not_here_yet() {
     not_here_yet([
         Case(Kind::Mesh, json!({"routing": {"zoneEgress": true}}), "routing.zoneEgress", FIELD),
-        Case(Kind::Mesh, json!({"mtls": {"skipValidation": true}}), "mtls.skipValidation", FIELD),
         Case(
             Kind::Mesh,
             json!({"meshServices": {"mode": "Exclusive"}}),

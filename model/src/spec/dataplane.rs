@@ -65,7 +65,7 @@ pub struct Inbound {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub service_address: String,
     pub tags: Tags,
-    /// By which policies know it, beside its port.
+    /// The `sectionName` that selects it; if empty, the port number does.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
     /// Whether the application answers, as its proxy found out or a platform says; none: it does.

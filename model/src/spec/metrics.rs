@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::lenient::{quoted, quoted_or_none};
-use super::{SERVICE_TAG, Tags};
+use super::{Dataplane, SERVICE_TAG, Tags};
 
 /// The service that a proxy's metrics are, for permissions (Kuma).
 pub const METRICS_SERVICE: &str = "dataplane-metrics";
@@ -74,7 +74,7 @@ pub struct ApplicationMetrics {
     /// None: it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
-    /// Empty: the loopback.
+    /// Empty: the Dataplane's address.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
     #[serde(flatten)]
@@ -120,6 +120,13 @@ impl Prometheus {
         refined
     }
 
+    /// The mesh's settings with the overrides of one proxy.
+    #[must_use]
+    pub fn for_proxy(&self, dataplane: &Dataplane) -> Self {
+        let own = dataplane.metrics.as_ref().and_then(|metrics| metrics.conf.as_ref());
+        own.map_or_else(|| self.clone(), |own| self.refined(own))
+    }
+
     pub fn port(&self) -> u16 {
         self.port.and_then(|port| u16::try_from(port).ok()).unwrap_or(PORT)
     }
@@ -135,9 +142,9 @@ impl Prometheus {
         tags
     }
 
-    /// Whether whoever reaches the port reads them, also in a mesh with mTLS.
+    /// Whether whoever reaches the port reads them, also in a mesh with mTLS. `tls` overrides `skipMTLS`.
     pub fn is_open(&self) -> bool {
-        self.skip_mtls == Some(true) || self.tls.as_ref().is_some_and(|tls| tls.mode == "disabled")
+        self.tls.as_ref().map_or_else(|| self.skip_mtls == Some(true), |tls| tls.mode == "disabled")
     }
 }
 
@@ -163,7 +170,8 @@ mod tests {
         let mesh = read(json!({"port": 1234, "tags": {"a": "1"}, "skipMTLS": true,
             "aggregate": [{"name": "app", "port": 1}, {"name": "other", "port": 2}]}));
         let refined = mesh.refined(&read(json!({"path": "/m", "tls": {"mode": "activeMTLSBackend"}, "aggregate": [{"name": "app", "port": 3}]})));
-        assert_eq!((refined.port(), refined.path(), refined.is_open()), (1234, "/m", true));
+        assert_eq!((refined.port(), refined.path(), refined.is_open()), (1234, "/m", false));
+        assert!(mesh.is_open() && !refined.refined(&mesh).is_open(), "tls overrides skipMTLS");
         assert_eq!(refined.tags().get("a").map(String::as_str), Some("1"));
         assert_eq!(refined.tags().get(SERVICE_TAG).map(String::as_str), Some(METRICS_SERVICE));
         let ports: Vec<_> = refined.aggregate.iter().map(|one| one.port).collect();

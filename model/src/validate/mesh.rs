@@ -37,6 +37,9 @@ pub(super) fn check(mesh: &Mesh, spec: &Value, findings: &mut Findings) {
         let text = "acts only with transparent proxying, which this version does not have";
         findings.warn("networking.outbound.passthrough", text);
     }
+    if spec["mtls"]["skipValidation"] == true {
+        findings.warn("mtls.skipValidation", "has no effect: the CA is always validated");
+    }
     if let Some(section) = &mesh.metrics {
         metrics::of_mesh(section, findings);
     }

@@ -54,7 +54,10 @@ pub(crate) fn examine(document: &Document, strict: bool) -> Examined {
     let mut findings = Findings::default();
     meta::check(document, &mut findings.violations);
     let spec = match (document.kind, document.kind.info().policy) {
-        (_, Some(kind)) => of_policy(document, kind, &mut findings.violations),
+        (_, Some(kind)) => {
+            policy::selectors(&document.spec, &mut findings);
+            of_policy(document, kind, &mut findings.violations)
+        }
         (Kind::Secret | Kind::GlobalSecret, _) => secret(document, &mut findings.violations),
         _ => json(document, strict, &mut findings),
     };

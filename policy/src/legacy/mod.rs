@@ -18,7 +18,7 @@ use crate::plan::{By, PolicyName};
 use crate::tags::Tags;
 
 /// What proxies a policy is about: all tags match, `*` matches any value that is there.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Selector {
     #[serde(rename = "match")]
@@ -26,6 +26,14 @@ pub struct Selector {
 }
 
 impl Selector {
+    /// Whether both can match the same tags with equal rank, so that the newer policy wins.
+    pub fn ties_with(&self, other: &Self) -> bool {
+        let compatible = |(key, value): (&String, &String)| {
+            other.tags.get(key).is_none_or(|its| its == value || its == "*" || value == "*")
+        };
+        Rank::of(self) == Rank::of(other) && self.tags.iter().all(compatible)
+    }
+
     pub fn matches(&self, tags: &Tags) -> bool {
         self.tags.iter().all(|(key, wanted)| match tags.get(key) {
             Some(value) => wanted == "*" || wanted == value,

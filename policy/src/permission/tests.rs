@@ -72,9 +72,9 @@ fn who_is_not_allowed_may_not_call_and_a_denial_holds_against_all() {
         ),
         ("in its order", vec![("a", from(&[(v2(), "Deny"), (web(), "Allow")]))], [1, 1, 0, 0]),
         (
-            "nobody by default takes nothing from others",
+            "a mesh-wide denial in `from` wins over `rules`",
             vec![("a", from(&[(mesh(), "Deny"), (web(), "Allow")])), ("b", job.clone())],
-            [1, 1, 1, 0],
+            [1, 1, 0, 0],
         ),
         (
             "a denial holds, whoever allows",
@@ -121,5 +121,19 @@ fn what_names_nobody_is_refused() {
     ] {
         let why = refused(spec.clone());
         assert!(why.contains(says), "{spec}: {why}");
+    }
+}
+
+#[test]
+fn dataplane_labels_match_labels_and_the_name_but_not_tags() {
+    for (labels, selected) in [
+        (json!({"app": "api"}), true),
+        (json!({"kuma.io/display-name": "api-1"}), true),
+        (json!({"kuma.io/display-name": "api"}), false),
+        (json!({"version": "v1"}), false),
+    ] {
+        let mut allow = from(&[(json!({"kind": "Mesh"}), "Allow")]);
+        allow["targetRef"] = json!({"kind": "Dataplane", "labels": labels});
+        assert_eq!(may_call(&[("a", allow)]).0, [selected; 4], "{labels}");
     }
 }

@@ -78,9 +78,8 @@ fn inbounds_are_ruled_by_both_generations() {
         json!({"from": [{"targetRef": {"kind": "Mesh"},
             "default": {"http": {"requestTimeout": "30s"}}}]}),
     );
-    // An inbound has a name, and its port is one.
-    for (base, section) in [(rules, "9000"), (from, "admin")] {
-        let admin = json!({"targetRef": {"kind": "Dataplane", "sectionName": section},
+    for base in [rules, from] {
+        let admin = json!({"targetRef": {"kind": "Dataplane", "sectionName": "admin"},
             "rules": [{"default": {"http": {"requestTimeout": "0s"}}}]});
         let all = policies(&[("base", base), ("admin", admin)]);
         with_proxy(&Labels::new(), &[8080, 9000], |proxy| {
@@ -150,4 +149,47 @@ fn a_document_is_refused_by_the_names_of_its_fields() {
     assert_eq!((reading.unknown, reading.findings), (vec!["to[0].default.tcp".to_owned()], vec![]));
     let canonical = r#"{"to":[{"targetRef":{"kind":"Mesh"},"default":{"idleTimeout":"1m0s"}}]}"#;
     assert_eq!(reading.canonical, canonical);
+}
+
+#[test]
+fn a_port_number_selects_only_an_unnamed_inbound() {
+    // The last inbound stands for a gateway or the metrics listener.
+    for (section, expected) in [
+        ("8080", [true, false, false]),
+        ("9000", [false; 3]),
+        ("admin", [false, true, false]),
+        ("0", [false; 3]),
+        ("", [true; 3]),
+    ] {
+        let spec = json!({"targetRef": {"kind": "Dataplane", "sectionName": section},
+            "rules": [{"default": {"http": {"requestTimeout": "1s"}}}]});
+        let all = policies(&[("a", spec)]);
+        with_proxy(&Labels::new(), &[8080, 9000, 0], |proxy| {
+            let selected = |at| told(&all.selecting(proxy).inbound(at, true)).2.is_some();
+            assert_eq!([0, 1, 2].map(selected), expected, "{section:?}");
+        });
+    }
+}
+
+fn timeout_to(target: Value) -> Value {
+    json!({"to": [{"targetRef": target, "default": {"http": {"requestTimeout": "1s"}}}]})
+}
+
+#[test]
+fn a_proxy_without_inbounds_is_selected_by_name() {
+    let mut spec = timeout_to(json!({"kind": "Mesh"}));
+    spec["targetRef"] = json!({"kind": "Dataplane", "name": "api-1"});
+    let all = policies(&[("a", spec)]);
+    let plan = with_proxy(&Labels::new(), &[], |proxy| all.selecting(proxy).outbound("db", true));
+    assert_eq!(told(&plan).1, after(1));
+}
+
+#[test]
+fn the_policy_name_outranks_a_service_tag_destination() {
+    let all = policies(&[
+        ("a", timeout_to(json!({"kind": "Mesh"}))),
+        ("b", timeout_to(json!({"kind": "MeshService", "name": "db"}))),
+    ]);
+    let plan = with_proxy(&Labels::new(), &[80], |proxy| all.selecting(proxy).outbound("db", true));
+    assert_eq!(told(&plan).2.as_deref(), Some("a"));
 }

@@ -1,8 +1,7 @@
 //! A transaction's body: operations, each a document to put or a name to delete.
 
 use higuma_model::{
-    Document, Key, Kind, MAX_OPERATIONS, MAX_VIOLATIONS, Precondition, Role, Scope, Violation,
-    check,
+    Document, Key, Kind, MAX_VIOLATIONS, Precondition, Role, Scope, Violation, check,
 };
 use serde_json::{Map, Value};
 
@@ -33,6 +32,14 @@ impl Asked {
         format!("operations[{at}].{change}")
     }
 
+    /// The Secret that it writes, if any.
+    pub(super) fn secret(&self) -> Option<&Document> {
+        match &self.change {
+            Change::Put { document, .. } if document.kind == Kind::Secret => Some(document),
+            _ => None,
+        }
+    }
+
     /// For messages.
     pub(super) fn what(&self) -> String {
         self.key.to_string()
@@ -40,7 +47,12 @@ impl Asked {
 }
 
 /// Reads all operations, or says everything that is wrong with any of them here.
-pub(super) fn parse(body: Value, role: &Role, strict: bool) -> Result<Vec<Asked>, Vec<Violation>> {
+pub(super) fn parse(
+    body: Value,
+    role: &Role,
+    strict: bool,
+    limit: usize,
+) -> Result<Vec<Asked>, Vec<Violation>> {
     let shape = "must be an array of operations, such as {\"operations\": [{\"put\": {…}}]}";
     let Value::Object(mut fields) = body else {
         return Err(vec![violation("operations", shape)]);
@@ -51,8 +63,8 @@ pub(super) fn parse(body: Value, role: &Role, strict: bool) -> Result<Vec<Asked>
     let mut wrong: Vec<Violation> =
         fields.keys().map(|key| violation(key, "is no field of a transaction")).collect();
     let count = operations.len();
-    if count == 0 || count > MAX_OPERATIONS {
-        let reason = format!("there are {count}; a transaction has 1 to {MAX_OPERATIONS}");
+    if count == 0 || count > limit {
+        let reason = format!("there are {count}; a transaction has 1 to {limit}");
         wrong.push(violation("operations", reason));
         return Err(wrong);
     }

@@ -77,8 +77,9 @@ fn operation() -> impl Strategy<Value = Value> {
 }
 
 fn work(operations: &[Value]) -> Work {
-    let asked = asked::parse(json!({ "operations": operations }), &Role::Global, false)
-        .expect("well-formed");
+    let asked =
+        asked::parse(json!({ "operations": operations }), &Role::Global, false, MAX_OPERATIONS)
+            .expect("well-formed");
     Work { asked, query: Query::default(), named: None, origin: Default::default() }
 }
 

@@ -1,5 +1,10 @@
 //! `POST /_transactions`.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use higuma_model::zone_ca_key;
+use higuma_serve::pki::Authority;
+use higuma_tokens::Family;
 use serde_json::{Value, json};
 
 use super::{Answered, PERMISSION, QUOTA, Server, mesh, permission};
@@ -274,4 +279,57 @@ async fn what_is_too_large_is_refused_with_the_limit() {
     assert_eq!(server.transact("", moved).await.status, 200, "in sum it is no larger");
     assert_eq!(server.call("DELETE", &path("b"), &[], "").await.status, 200);
     assert_eq!(server.put(PERMISSION, permission("backend")).await.status, 201);
+}
+
+fn secret(name: &str, text: &str) -> Value {
+    json!({"type": "Secret", "mesh": "default", "name": name, "data": STANDARD.encode(text)})
+}
+
+fn provided(cert: &str, key: &str) -> Value {
+    let conf = json!({"cert": {"secret": cert}, "key": {"secret": key}});
+    json!({"name": "own", "type": "provided", "conf": conf})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_mesh_and_its_provided_ca_are_one_transaction() {
+    let server = Server::start().await;
+    let day = std::time::Duration::from_hours(24);
+    let root = Authority::generate("root", day).unwrap();
+    let own = root.subordinate("own", day).unwrap();
+    let chain = [own.certificate_pem(), root.certificate_pem()].concat();
+    let mut mesh = mesh();
+    mesh["mtls"] = json!({"enabledBackend": "own", "backends": [provided("c", "k")]});
+    let with_key = |of: &Authority| json!([{"put": mesh}, {"put": secret("c", &chain)}, {"put": secret("k", &of.key_pem())}]);
+    assert_eq!(server.transact("", with_key(&root)).await.status, 400);
+    assert_eq!(server.store.snapshot().len(), 0);
+    let preview = server.transact("?dry-run=true", with_key(&own)).await.body;
+    assert!(preview["advice"].to_string().contains("path length"), "{preview}");
+    assert_eq!(results(&server.transact("", with_key(&own)).await), ["created"; 3]);
+    assert_eq!(results(&server.transact("", with_key(&own)).await), ["unchanged"; 3]);
+    assert_eq!(server.transact("", with_key(&root)).await.status, 400, "the CA is in use");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reserved_secrets_cannot_be_written_deleted_or_referenced() {
+    let server = Server::start().await;
+    server.transact("", json!([{"put": mesh()}])).await;
+    let family = Family::dataplane("default");
+    let others = [family.revocations_at(), zone_ca_key("default", "ca-1", "east")];
+    for key in family.parts_of_key("9").into_iter().chain(others) {
+        let (name, document) = (key.name(), secret(key.name(), "own"));
+        let path = format!("/meshes/default/secrets/{name}");
+        let deleted = json!({"type": "Secret", "mesh": "default", "name": name});
+        let mut referring = mesh();
+        referring["mtls"]["backends"].as_array_mut().unwrap().push(provided(name, name));
+        for response in [
+            server.call("PUT", &path, &[], &document.to_string()).await,
+            server.call("DELETE", &path, &[], "").await,
+            server.transact("", json!([{"put": document}])).await,
+            server.transact("", json!([{"delete": deleted}])).await,
+            server.transact("", json!([{"put": referring}])).await,
+        ] {
+            assert_eq!(response.status, 400, "{name}: {}", response.body);
+            assert!(response.body.to_string().contains("reserved"), "{name}: {}", response.body);
+        }
+    }
 }

@@ -94,7 +94,7 @@ impl Authority {
     }
 
     /// How its certificate names its key: by that a list is found to be its own.
-    fn key_id(&self) -> KeyIdMethod {
+    pub(super) fn key_id(&self) -> KeyIdMethod {
         let der = CertificateDer::from_pem_slice(self.certificate_pem.as_bytes());
         let found = der.ok().and_then(|der| {
             let (_, parsed) = parse_x509_certificate(&der).finish().ok()?;

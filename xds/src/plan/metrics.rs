@@ -44,7 +44,8 @@ impl Sidecar<'_> {
             takes_plain: self.mesh.mtls.takes_plain || callers.is_none(),
             callers,
         };
-        let (path, asks) = (conf.path().to_owned(), asks(&conf));
+        let (path, asks) =
+            (conf.path().to_owned(), asks(&conf, &self.dataplane.networking.address));
         Some(Box::new(MetricsPlan { inbound, path, asks }))
     }
 
@@ -78,11 +79,11 @@ impl Sidecar<'_> {
     }
 }
 
-/// What the proxy's process is asked for with each request.
-fn asks(conf: &Prometheus) -> String {
+/// What the proxy's process is asked for with each request. Applications default to the Dataplane's address, `own`.
+fn asks(conf: &Prometheus, own: &str) -> String {
     let envoy = conf.envoy.clone().unwrap_or_default();
     let application = |one: &ApplicationMetrics| {
-        let address = if one.address.is_empty() { "127.0.0.1" } else { &one.address };
+        let address = if one.address.is_empty() { own } else { &one.address };
         json!({"name": one.name, "address": address, "port": one.port, "path": one.path()})
     };
     let applications = conf.aggregate.iter().filter(|one| one.is_enabled()).map(application);

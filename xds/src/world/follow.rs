@@ -8,9 +8,9 @@ use higuma_model::spec::{
     Dataplane, Mesh, MtlsProgress, SERVICE_TAG, Tags, TrafficPermission, TrafficRoute,
 };
 use higuma_model::spec::{Vip, ZONE_TAG, ZoneIngress, ZoneStatus};
-use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, Spec};
+use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, UnreadableSpec};
 use higuma_policy::legacy::Legacy;
-use higuma_policy::{Origin, narrowing};
+use higuma_policy::narrowing;
 
 use super::offers::reached_through;
 use super::service::{Difference, Instance, Offer, Service};
@@ -103,16 +103,9 @@ impl World {
                 let vip = Arc::new(decode::<Vip>(resource)?);
                 self.vips.insert(key.name().into(), vip);
             }
-            kind => {
-                if let (Some(kind), Spec::Json(spec)) = (kind.info().policy, &resource.spec) {
-                    let origin = match resource.owner {
-                        Owner::Global => Origin::Global,
-                        Owner::Zone(_) => Origin::Zone,
-                    };
-                    let name = resource.display_name();
-                    let policy = higuma_policy::Policy::new(kind, name, origin, spec);
-                    let policy =
-                        policy.map_err(|why| Problem::new(&key, format!("ignored: {why}")))?;
+            _ => {
+                let ignored = |why| Problem::new(&key, format!("ignored: {why}"));
+                if let Some(policy) = resource.to_policy().map_err(ignored)? {
                     let unknown = policy.unknown_fields().join(", ");
                     self.meshes.entry(mesh).or_default().policies.insert(key, policy);
                     if !unknown.is_empty() {
@@ -366,16 +359,16 @@ impl Stale {
     }
 }
 
+fn ignored(error: UnreadableSpec) -> Problem {
+    Problem::new(&error.key, format!("ignored: {}", error.why))
+}
+
 fn decode<T: KindSpec>(resource: &Resource) -> Result<T, Problem> {
-    let ignored = |error: higuma_model::UnreadableSpec| {
-        Problem::new(&resource.key, format!("ignored: {}", error.why))
-    };
-    resource.decode::<T>().map_err(ignored)
+    resource.decode().map_err(ignored)
 }
 
 fn policy<T: KindSpec>(resource: &Resource) -> Result<Arc<Legacy<T>>, Problem> {
-    let (kind, name) = (resource.key.kind().name(), resource.display_name());
-    Ok(Arc::new(Legacy::new(kind, name, resource.created.0, decode::<T>(resource)?)))
+    resource.to_legacy().map(Arc::new).map_err(ignored)
 }
 
 /// The services (`*`: any) and tag sets that a route names, wildcards left out.

@@ -28,7 +28,7 @@ use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Prometheus, Tags};
 use higuma_model::spec::{TrafficPermission, TrafficRoute, ZoneIngress, ZoneStatus};
 use higuma_model::{ClusterVersion, Delta, Key, Kind, Loopback, Resource, Snapshot, vip};
 use higuma_policy::legacy::Legacy;
-use higuma_policy::{Inbound, Labels, Policies, Proxy};
+use higuma_policy::{Labels, Policies, Proxy};
 use imbl::{OrdMap, OrdSet};
 
 pub use address::Hosts;
@@ -286,11 +286,7 @@ impl MeshWorld {
     pub(crate) fn metrics(&self, dataplane: &Dataplane) -> Option<(Prometheus, &Arc<Tags>)> {
         let enabled = self.spec.as_ref()?.metrics.as_ref()?.enabled()?;
         let conf = enabled.conf.clone().unwrap_or_default();
-        let own = dataplane.metrics.as_ref().and_then(|metrics| metrics.conf.as_ref());
-        Some((
-            own.map_or_else(|| conf.clone(), |own| conf.refined(own)),
-            self.metrics_tags.as_ref()?,
-        ))
+        Some((conf.for_proxy(dataplane), self.metrics_tags.as_ref()?))
     }
 
     pub(crate) fn service(&self, name: &str) -> Option<&Arc<Service>> {
@@ -304,25 +300,8 @@ impl MeshWorld {
     /// A proxy as policies see it. Its metrics are its last inbound, if it serves any.
     pub(crate) fn proxy<'a>(&'a self, key: &'a Key, dataplane: &'a Dataplane) -> Proxy<'a> {
         static NONE: Labels = Labels::new();
-        let networking = &dataplane.networking;
-        let inbounds = networking.inbound.iter().map(|one| Inbound {
-            port: one.port,
-            name: &one.name,
-            tags: &one.tags,
-        });
-        let gateway = networking.gateway.iter().map(|gateway| Inbound {
-            port: 0,
-            name: "",
-            tags: &gateway.tags,
-        });
-        let metrics = self.metrics_tags.iter().map(|tags| Inbound { port: 0, name: "", tags });
-        let resource = self.labels.get(key);
-        Proxy {
-            name: resource.map_or_else(|| key.name(), |resource| resource.display_name()),
-            labels: resource.map_or(&NONE, |resource| &resource.labels),
-            is_gateway: networking.gateway.is_some(),
-            inbounds: inbounds.chain(gateway).chain(metrics).collect(),
-        }
+        let labels = self.labels.get(key).map_or(&NONE, |resource| &resource.labels);
+        dataplane.to_proxy(key.name(), labels, self.metrics_tags.as_deref())
     }
 
     /// The proxies of a service.

@@ -136,14 +136,14 @@ fn a_service_that_joins_takes_no_traffic_of_another_zone_from_one_that_is_there(
 /// All clients of api may wait 30 s, and only web may call: as Kuma 2 has it and as Kuma 3 does.
 #[test]
 fn both_generations_of_one_intent_are_one_configuration() {
-    let dataplane = "type: Dataplane\nname: api-1\nmesh: default\nnetworking:\n  address: 10.0.0.1\n  inbound:\n  \
+    let dataplane = "type: Dataplane\nname: api-1\nmesh: default\nlabels: {app: api}\nnetworking:\n  address: 10.0.0.1\n  inbound:\n  \
         - {port: 80, servicePort: 81, tags: {kuma.io/service: api, kuma.io/protocol: http}}\n";
     let mesh = "type: Mesh\nname: default\n\
         mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}\n";
     let policy =
         |kind: &str, spec: &str| format!("type: {kind}\nname: p\nmesh: default\nspec: {spec}\n");
     let older = "targetRef: {kind: MeshSubset, tags: {kuma.io/service: api}}";
-    let newer = "targetRef: {kind: Dataplane, labels: {kuma.io/service: api}}";
+    let newer = "targetRef: {kind: Dataplane, labels: {app: api}}";
     let wait = "default: {http: {requestTimeout: 30s}}";
     let web = "targetRef: {kind: MeshSubset, tags: {kuma.io/service: web}}";
     let id = "{spiffeID: {type: Exact, value: 'spiffe://default/web'}}";
@@ -177,4 +177,6 @@ fn both_generations_of_one_intent_are_one_configuration() {
     };
     assert_eq!(configured(&older), configured(&newer));
     assert_ne!(configured(&older), configured(&[]), "they do something");
+    let shadow = newer.map(|policy| policy + "labels: {kuma.io/effect: shadow}\n");
+    assert_eq!(configured(&shadow), configured(&[]), "shadow policies have no effect");
 }

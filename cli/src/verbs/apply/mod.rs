@@ -105,6 +105,10 @@ async fn several(
     let mut all = Vec::new();
     let (mut done, mut version) = (0, None);
     for batch in batches {
+        // If the preview fails, the write reports why.
+        if let Ok(preview) = batch.preview(session, args.lenient).await {
+            bar.suspend(|| preview.warnings().iter().for_each(note));
+        }
         let sent = batch.send(session, &args.into(), None).await.map_err(|failure| {
             bar.finish_and_clear();
             broke_off(failure, done, batch.len(), total)

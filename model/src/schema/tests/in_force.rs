@@ -147,7 +147,8 @@ fn typed(kind: Kind, spec: &Value) -> Value {
 }
 
 /// What is kept for later, of which `apply` says that it does nothing yet.
-const KEPT: [&str; 3] = ["/logging", "/tracing", "/networking/outbound/passthrough"];
+const KEPT: [&str; 4] =
+    ["/mtls/skipValidation", "/logging", "/tracing", "/networking/outbound/passthrough"];
 
 #[test]
 fn what_is_taken_is_known_to_the_types_that_act_on_it() {

@@ -1,0 +1,184 @@
+//! Decides what to import, without any IO.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use higuma_model::{Author, Document, Kind, UnknownKind, check, is_kept_inside, labels};
+use serde_json::Value;
+
+use super::entry::{Entry, Outcome};
+use super::{ca, generated, policies};
+use crate::failure::Failure;
+
+/// `kumactl export` reads only the first page of each kind in a mesh.
+const EXPORT_PAGE: usize = 100;
+
+pub(super) struct Plan {
+    /// The entries of each mesh, with the Mesh first. Those outside any mesh have the empty name.
+    pub(super) meshes: BTreeMap<String, Vec<Entry>>,
+    pub(super) warnings: Vec<String>,
+    /// The source probably lacks resources.
+    truncated: bool,
+}
+
+impl Plan {
+    /// With `check_export`, also looks for what `kumactl export` omits silently.
+    pub(super) fn new(documents: Vec<Value>, check_export: bool) -> Self {
+        let mut plan = Self { meshes: BTreeMap::new(), warnings: Vec::new(), truncated: false };
+        if check_export && documents.iter().any(|document| document.get("apiVersion").is_some()) {
+            let warning = "kumactl's Kubernetes format drops labels, so shadow policies will be enforced: import \
+                           Kuma's URL, or export with --format universal";
+            plan.warnings.push(warning.to_owned());
+        }
+        let mut entries: Vec<_> = documents.into_iter().map(Entry::new).collect();
+        if entries.iter().any(Entry::is_from_global) {
+            let warning = "the source is a federated zone, which lacks the policies of other zones: import from \
+                           Kuma's global control plane instead";
+            plan.warnings.push(warning.to_owned());
+        }
+        let standalone = policies::is_standalone(&entries);
+        entries.sort_by_key(|entry| !entry.is(Kind::Mesh));
+        for entry in entries {
+            plan.meshes.entry(entry.mesh().to_owned()).or_default().push(entry);
+        }
+        for entries in plan.meshes.values_mut() {
+            plan_mesh(entries, standalone);
+        }
+        if check_export {
+            plan.check_export();
+        }
+        plan
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.meshes.values().flatten()
+    }
+
+    pub(super) fn count(&self, outcome: Outcome) -> usize {
+        self.entries().filter(|entry| entry.outcome == outcome).count()
+    }
+
+    /// Fails if anything was left out, or nothing was found.
+    pub(super) fn verdict(&self) -> Result<(), Failure> {
+        let (rejected, withheld) = (self.count(Outcome::Rejected), self.count(Outcome::Withheld));
+        if rejected + withheld > 0 {
+            let lost = self
+                .meshes
+                .iter()
+                .filter(|(mesh, all)| !mesh.is_empty() && !all.iter().any(Entry::is_written));
+            let lost: String =
+                lost.map(|(mesh, _)| format!("\nNothing of mesh {mesh} is imported.")).collect();
+            Err(Failure::refused(format!(
+                "the import is incomplete: {rejected} rejected, {withheld} withheld{lost}"
+            )))
+        } else if !self.entries().any(Entry::is_written) {
+            Err(Failure::refused("found nothing to import: check the file or URL"))
+        } else if self.truncated {
+            Err(Failure::refused("the export is probably incomplete: see the warnings above"))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn check_export(&mut self) {
+        const REASON: &str = "the export probably lacks permissions";
+        if !self.entries().any(Entry::has_target_ref) {
+            let warning = "the export has no targetRef policies, which kumactl omits by default: export with \
+                           --profile federation-with-policies, or pass --assume-complete";
+            self.warnings.push(warning.to_owned());
+            self.truncated = true;
+            // Without a TrafficPermission the mesh denies every call, so no denial is lost.
+            let allows =
+                |all: &&mut Vec<Entry>| all.iter().any(|one| one.is(Kind::TrafficPermission));
+            self.meshes.values_mut().filter(allows).for_each(|all| withhold(all, REASON));
+        }
+        for (mesh, entries) in &mut self.meshes {
+            let mut kinds = BTreeMap::<&str, Vec<&Entry>>::new();
+            entries.iter().for_each(|entry| kinds.entry(entry.kind()).or_default().push(entry));
+            kinds.retain(|_, all| {
+                all.len() == EXPORT_PAGE && all.iter().any(|one| one.outcome != Outcome::Skipped)
+            });
+            self.truncated |= !kinds.is_empty();
+            self.warnings.extend(kinds.keys().map(|kind| {
+                format!(
+                    "mesh {mesh} has exactly {EXPORT_PAGE} resources of kind {kind}, where kumactl stops exporting: \
+                     import Kuma's URL, or pass --assume-complete"
+                )
+            }));
+            if kinds.keys().any(|kind| protects(kind, entries)) {
+                withhold(entries, REASON);
+            }
+        }
+    }
+}
+
+fn plan_mesh(entries: &mut [Entry], standalone: bool) {
+    ca::keep(entries);
+    for entry in entries.iter_mut().filter(|entry| entry.is_written()) {
+        match generated::skipped(entry) {
+            Some(why) => entry.mark(Outcome::Skipped, why),
+            None => validate(entry),
+        }
+    }
+    policies::preserve(entries, standalone);
+    let mut seen = BTreeSet::new();
+    for entry in entries.iter_mut().filter(|entry| entry.is_written()) {
+        if let Some(Value::Object(all)) = entry.body.get_mut("labels") {
+            let computed = [labels::DISPLAY_NAME, labels::ENV, labels::ORIGIN, labels::ZONE];
+            all.retain(|key, _| !computed.contains(&key.as_str()));
+        }
+        if !seen.insert(entry.to_string()) {
+            entry.mark(Outcome::Rejected, "the name occurs twice in this mesh: rename one");
+        }
+    }
+    let mut rejected =
+        entries.iter().filter(|one| one.outcome == Outcome::Rejected && !one.is_shadow());
+    if let Some(lost) = rejected.find(|one| protects(one.kind(), entries)) {
+        let why = format!("{lost} was rejected");
+        withhold(entries, &why);
+    }
+}
+
+fn validate(entry: &mut Entry) {
+    let checked = Document::parse(entry.body.clone()).and_then(|document| {
+        let is_reserved = document.kind == Kind::Secret && is_kept_inside(&document.key());
+        if is_reserved || document.kind.info().author == Author::ControlPlane {
+            entry.mark(Outcome::Rejected, "reserved for the control plane");
+            return Ok(Vec::new());
+        }
+        Ok(check(&document, true)?.warnings)
+    });
+    match checked {
+        Ok(warnings) => warnings.into_iter().for_each(|why| entry.mark(Outcome::Changed, why)),
+        Err(found) => found.iter().for_each(|why| entry.mark(Outcome::Rejected, why.to_string())),
+    }
+}
+
+/// Whether a mesh could be more open without a resource of this kind. Even a permission that only allows can deny,
+/// because it replaces less specific ones.
+fn protects(kind: &str, mesh: &[Entry]) -> bool {
+    let is_strict = |entry: &Entry| {
+        let mtls = &entry.body["mtls"];
+        let mut backends = mtls["backends"].as_array().into_iter().flatten();
+        backends.any(|one| {
+            one["name"] == mtls["enabledBackend"]
+                && (one["mode"].is_null() || one["mode"] == "STRICT")
+        })
+    };
+    match kind {
+        "Mesh"
+        | "MeshIdentity"
+        | "MeshTrafficPermission"
+        | "TrafficPermission"
+        | "MeshOPA"
+        | "OPAPolicy" => true,
+        "MeshTLS" => !mesh.first().is_some_and(is_strict),
+        _ => matches!(kind.parse::<Kind>(), Err(UnknownKind::Unknown { .. })),
+    }
+}
+
+/// Keeps all of a mesh from being written.
+pub(super) fn withhold(entries: &mut [Entry], why: &str) {
+    for entry in entries.iter_mut().filter(|entry| entry.is_written()) {
+        entry.mark(Outcome::Withheld, why);
+    }
+}

@@ -1,0 +1,172 @@
+//! Validates a CA that a user provides, and converts it to the form of a builtin one: a self-signed certificate
+//! and a PKCS #8 key.
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, IsCa, KeyPair,
+    KeyUsagePurpose,
+};
+use rsa::pkcs8::der::Encode as _;
+use rsa::pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfo};
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use x509_parser::asn1_rs::Tag;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::parse_x509_certificate;
+
+use super::{Authority, Described};
+
+/// Bounds the signatures that one request has verified; real chains have two to four certificates.
+const MAX_CHAIN: usize = 8;
+
+const EC_PUBLIC_KEY: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
+/// P-256 and P-384.
+const CURVES: [ObjectIdentifier; 2] = [
+    ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7"),
+    ObjectIdentifier::new_unwrap("1.3.132.0.34"),
+];
+
+/// A user's CA that can sign for a mesh.
+pub struct ProvidedCa {
+    pub authority: Authority,
+    /// Whether the path length constraints of the user's chain leave room for the CAs of zones.
+    pub allows_zone_cas: bool,
+}
+
+/// Which part of a provided CA is unusable, and why. Never contains key material.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidCa {
+    #[error("invalid CA certificate: {0}")]
+    Certificate(String),
+    #[error("invalid CA key: {0}")]
+    Key(&'static str),
+}
+
+fn invalid(why: impl ToString) -> InvalidCa {
+    InvalidCa::Certificate(why.to_string())
+}
+
+impl ProvidedCa {
+    /// `certificates` is the CA's certificate in PEM, optionally followed by its issuers in order. `key` is PEM in
+    /// PKCS #8, PKCS #1 or SEC 1 format. `now` is in Unix seconds.
+    ///
+    /// # Errors
+    /// The chain is malformed, expired or constrained by name, or the key is unsupported or does not match.
+    pub fn new(certificates: &[u8], key: &[u8], now: i64) -> Result<Self, InvalidCa> {
+        let pem = std::str::from_utf8(certificates).unwrap_or_default();
+        let ders: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+        let ders = ders.unwrap_or_default();
+        // Every proxy receives this text, so it must not contain a key.
+        if !(1..=MAX_CHAIN).contains(&ders.len())
+            || pem.matches("-----BEGIN ").count() != ders.len()
+        {
+            return Err(invalid(format!(
+                "the Secret must contain 1 to {MAX_CHAIN} PEM certificates and nothing else"
+            )));
+        }
+        let chain = ders.iter().map(|der| parse_ca(der, now)).collect::<Result<Vec<_>, _>>()?;
+        if chain
+            .windows(2)
+            .any(|pair| pair[0].verify_signature(Some(pair[1].public_key())).is_err())
+        {
+            return Err(invalid("each certificate of a chain must be signed by the next one"));
+        }
+        let key = parse_key(key).ok_or(InvalidCa::Key(
+            "the Secret must contain an unencrypted PEM private key: ECDSA P-256, P-384, or RSA of 2048 to 4096 bits",
+        ))?;
+        // Trust bundles are concatenated, which needs the final newline.
+        let (pem, key) = (format!("{}\n", pem.trim_end()), key.serialize_pem());
+        let mut authority = Authority::from_pem(&pem, &key).map_err(invalid)?;
+        if !authority.fits() {
+            return Err(InvalidCa::Key("it does not belong to the first certificate"));
+        }
+        let own = &chain[0];
+        let name = subject(own).ok_or_else(|| {
+            invalid("its subject repeats an attribute, such as OU or DC, or has an unsupported encoding")
+        })?;
+        let signs_crls = own.key_usage().ok().flatten().is_none_or(|usage| usage.value.crl_sign());
+        if chain.len() > 1 || own.verify_signature(None).is_err() || !signs_crls {
+            let anchor = trust_anchor(&authority, name, &chain).map_err(invalid)?;
+            authority = Authority::from_pem(&anchor, &key).map_err(invalid)?;
+        }
+        let allows_zone_cas = chain.iter().zip(0..).all(|(certificate, below)| {
+            let constraints = certificate.basic_constraints().ok().flatten();
+            constraints
+                .and_then(|found| found.value.path_len_constraint)
+                .is_none_or(|max| max > below)
+        });
+        Ok(Self { authority, allows_zone_cas })
+    }
+}
+
+fn parse_ca<'a>(der: &'a CertificateDer<'_>, now: i64) -> Result<X509Certificate<'a>, InvalidCa> {
+    let described = Described::of(der).map_err(invalid)?;
+    let (_, parsed) = parse_x509_certificate(der).map_err(invalid)?;
+    let usage = parsed.key_usage().map_err(invalid)?;
+    if !parsed.is_ca() || usage.is_some_and(|usage| !usage.value.key_cert_sign()) {
+        return Err(invalid("it needs the basic constraint CA:TRUE and the key usage keyCertSign"));
+    }
+    if described.is_constrained {
+        return Err(invalid("it has name constraints, which the names of proxies do not meet"));
+    }
+    match described.is_outdated(now) {
+        Some(why) => Err(invalid(why)),
+        None => Ok(parsed),
+    }
+}
+
+fn parse_key(pem: &[u8]) -> Option<KeyPair> {
+    let key = PrivateKeyDer::from_pem_slice(pem).ok()?;
+    let wrapped = |algorithm: AlgorithmIdentifierRef<'_>| {
+        let pkcs8 = PrivateKeyInfo::new(algorithm, key.secret_der()).to_der().ok()?;
+        KeyPair::try_from(pkcs8).ok()
+    };
+    match &key {
+        PrivateKeyDer::Pkcs1(_) => wrapped(rsa::pkcs1::ALGORITHM_ID),
+        PrivateKeyDer::Sec1(_) => CURVES.iter().find_map(|curve| {
+            wrapped(AlgorithmIdentifierRef { oid: EC_PUBLIC_KEY, parameters: Some(curve.into()) })
+        }),
+        _ => KeyPair::try_from(&key).ok(),
+    }
+}
+
+/// `None` if rcgen cannot reproduce the subject: issued certificates would then name an issuer that no proxy trusts.
+fn subject(certificate: &X509Certificate<'_>) -> Option<DistinguishedName> {
+    let mut name = DistinguishedName::new();
+    for attribute in certificate.subject().iter_attributes() {
+        let oid: Vec<u64> = attribute.attr_type().iter()?.collect();
+        let text = std::str::from_utf8(attribute.as_slice()).ok()?;
+        let value = match attribute.attr_value().tag() {
+            Tag::PrintableString => DnValue::PrintableString(text.try_into().ok()?),
+            Tag::Ia5String => DnValue::Ia5String(text.try_into().ok()?),
+            Tag::TeletexString => DnValue::TeletexString(text.try_into().ok()?),
+            Tag::Utf8String => DnValue::Utf8String(text.to_owned()),
+            _ => return None,
+        };
+        name.push(DnType::from_oid(&oid), value);
+    }
+    (name.iter().count() == certificate.subject().iter_attributes().count()).then_some(name)
+}
+
+/// A self-signed certificate with the CA's name and key, which verifies exactly what the CA signs.
+///
+/// Once a zone is revoked, Envoy requires a CRL from every issuer on the path, and nobody here can sign one for the
+/// CAs above. Trusting those would also let their other intermediates into the mesh.
+fn trust_anchor(
+    authority: &Authority,
+    name: DistinguishedName,
+    chain: &[X509Certificate<'_>],
+) -> Result<String, rcgen::Error> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = name;
+    for validity in chain.iter().map(|certificate| certificate.validity()) {
+        params.not_before = params.not_before.max(validity.not_before.to_datetime());
+        params.not_after = params.not_after.min(validity.not_after.to_datetime());
+    }
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.key_identifier_method = authority.key_id();
+    Ok(params.self_signed(authority.issuer.key())?.pem())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,75 @@
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use super::*;
+use crate::pki::Subject;
+
+const DAY: Duration = Duration::from_hours(24);
+
+fn provide(certificates: &str, key: &str) -> Result<ProvidedCa, InvalidCa> {
+    let now = time::OffsetDateTime::now_utc().unix_timestamp();
+    ProvidedCa::new(certificates.as_bytes(), key.as_bytes(), now)
+}
+
+fn openssl(arguments: &str, input: &str) -> String {
+    let mut command = Command::new("openssl");
+    command.args(arguments.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut child = command.spawn().expect("openssl is installed");
+    child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+    let output = child.wait_with_output().unwrap();
+    assert!(output.status.success(), "openssl {arguments}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn pkcs1_and_sec1_keys_are_accepted_and_a_root_is_unchanged() {
+    for ca in [Authority::generate("ec", DAY), Authority::generate_rsa("rsa", 2048, DAY)] {
+        let ca = ca.unwrap();
+        let key = openssl("pkey -traditional", &ca.key_pem());
+        assert!(!key.contains("BEGIN PRIVATE KEY"));
+        let provided = provide(ca.certificate_pem().trim_end(), &key).unwrap();
+        assert_eq!(provided.authority.certificate_pem(), ca.certificate_pem());
+        assert!(provided.authority.fits() && provided.allows_zone_cas);
+    }
+}
+
+#[test]
+fn an_intermediate_becomes_a_trust_anchor_that_works_with_crls() {
+    let root = Authority::generate("root", DAY).unwrap();
+    let own = root.subordinate("intermediate", DAY).unwrap();
+    for rest in ["", root.certificate_pem()] {
+        let chain = format!("{}{rest}", own.certificate_pem());
+        let ProvidedCa { authority, allows_zone_cas } = provide(&chain, &own.key_pem()).unwrap();
+        assert!(!allows_zone_cas, "it has pathlen:0");
+        assert!(!authority.certificate_pem().contains(root.certificate_pem()));
+        let mut trusted = tempfile::NamedTempFile::new().unwrap();
+        write!(trusted, "{}{}", authority.certificate_pem(), authority.revocations(&[]).unwrap())
+            .unwrap();
+        let subject = Subject { common_name: "web".into(), ..Subject::default() };
+        let leaf = own.issue(&subject, DAY).unwrap().certificate_pem;
+        openssl(&format!("verify -crl_check_all -CAfile {}", trusted.path().display()), &leaf);
+    }
+}
+
+#[test]
+fn unusable_cas_are_rejected_without_showing_them() {
+    let ca = Authority::generate("own", DAY).unwrap();
+    let (cert, key) = (ca.certificate_pem(), &*ca.key_pem());
+    let other = Authority::generate("other", DAY).unwrap();
+    let expired = Authority::generate("expired", Duration::ZERO).unwrap();
+    let leaf = ca.issue(&Subject::default(), DAY).unwrap();
+    let repeated = "req -x509 -key /dev/stdin -subj /OU=a/OU=b -config /dev/null -addext basicConstraints=CA:TRUE";
+    for (cert, key, expected) in [
+        (&*format!("{cert}{key}"), key, "and nothing else"),
+        (&format!("{cert}{}", other.certificate_pem()), key, "signed by the next"),
+        (&leaf.certificate_pem, &leaf.key_pem, "CA:TRUE"),
+        (expired.certificate_pem(), &expired.key_pem(), " on 20"),
+        (&openssl(repeated, key), key, "repeats an attribute"),
+        (cert, cert, "PEM private key"),
+        (cert, &other.key_pem(), "does not belong"),
+    ] {
+        let why = provide(cert, key).err().expect(expected).to_string();
+        assert!(why.contains(expected) && !why.contains("-----"), "{expected}: {why}");
+    }
+}
