@@ -2,7 +2,7 @@ type: Mesh
 name: default
 ---
 type: MeshTimeout
-name: all
+name: default
 mesh: default
 spec:
   to:

@@ -84,6 +84,7 @@ fn resource(at: usize, document: Json) -> Resource {
         }
         _ => Owner::Global,
     };
+    let labels = fields.shift_remove("labels").map(serde_json::from_value::<Labels>);
     if kind.info().policy.is_some() {
         let Some(Json::Object(spec)) = fields.shift_remove("spec") else {
             panic!("{name}: no spec")
@@ -99,7 +100,7 @@ fn resource(at: usize, document: Json) -> Resource {
         created: Timestamp(at as i64),
         modified: Timestamp(at as i64),
         audience: Audience::AllZones,
-        labels: Labels::new(),
+        labels: labels.transpose().expect("labels").unwrap_or_default(),
         spec: Spec::Json(Json::Object(fields).to_string().into()),
         status: None,
     }
