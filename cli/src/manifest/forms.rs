@@ -75,7 +75,7 @@ pub(crate) fn read(value: Value) -> Form {
     };
     let mut metadata = object(fields.remove("metadata"));
     let labelled = metadata.get("labels").and_then(|labels| labels.get("kuma.io/mesh")).cloned();
-    let has_spec = kind.parse::<Kind>().is_ok_and(|kind| kind.info().policy.is_some());
+    let has_spec = kind.parse::<Kind>().ok().is_none_or(|kind| kind.info().policy.is_some());
     let mut ours = Map::new();
     ours.insert("type".to_owned(), kind.into());
     for (name, value) in [

@@ -9,8 +9,8 @@ pub(super) const BOTH_FORMS: &str =
     "both apply and a denial in either wins, whereas Kuma ignores `from` there";
 
 /// Warnings about the resources that a change writes. `state` already contains them.
-pub(super) fn of_written(state: &Snapshot, written: &[Key]) -> [Vec<String>; 3] {
-    [shadow, unenforced, trusts_zone_tag].map(|warning| {
+pub(super) fn of_written(state: &Snapshot, written: &[Key]) -> [Vec<String>; 4] {
+    [shadow, unenforced, trusts_zone_tag, denies_by_prefix].map(|warning| {
         let line = |key: &Key| {
             let text = warning(state, state.get(key)?)?;
             Some(format!("{} {}: {text}", key.kind(), key.name()))
@@ -60,6 +60,20 @@ fn trusts_zone_tag(_: &Snapshot, policy: &Resource) -> Option<String> {
              compromised zone. To isolate a zone, limit `meshes` in its Zone"
         )
     })
+}
+
+/// Kuma compares a SPIFFE prefix as text, so the same denial covers more callers there.
+fn denies_by_prefix(_: &Snapshot, policy: &Resource) -> Option<String> {
+    let spec = is_permission(policy).then(|| spec(policy))?;
+    let denied =
+        spec["rules"].as_array()?.iter().filter_map(|rule| rule["default"]["deny"].as_array());
+    let ids =
+        denied.flatten().map(|client| &client["spiffeID"]).filter(|id| id["type"] == "Prefix");
+    let whole_mesh = format!("spiffe://{}", policy.key.mesh());
+    let prefix = ids.filter_map(|id| id["value"].as_str()).find(|id| *id != whole_mesh)?;
+    Some(format!(
+        "a prefix matches whole path segments: unlike in Kuma, {prefix} does not deny {prefix}-v2"
+    ))
 }
 
 /// Warns of `from` beside `rules` in a mesh that has no proxies yet to evaluate them for.

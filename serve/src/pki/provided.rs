@@ -84,7 +84,7 @@ impl ProvidedCa {
             invalid("its subject repeats an attribute, such as OU or DC, or has an unsupported encoding")
         })?;
         let signs_crls = own.key_usage().ok().flatten().is_none_or(|usage| usage.value.crl_sign());
-        if chain.len() > 1 || own.verify_signature(None).is_err() || !signs_crls {
+        if chain.len() > 1 || !Described::of(&ders[0]).map_err(invalid)?.is_root || !signs_crls {
             let anchor = trust_anchor(&authority, name, &chain).map_err(invalid)?;
             authority = Authority::from_pem(&anchor, &key).map_err(invalid)?;
         }

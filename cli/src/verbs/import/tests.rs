@@ -94,6 +94,9 @@ fn only_unmodified_defaults_are_skipped() {
         resource("MeshCircuitBreaker", "mesh-circuit-breaker-all-m", generated::default_limits());
     assert_eq!(outcomes(&[limits.clone()]), [Imported, Skipped]);
     assert!(Plan::new(vec![limits.clone()], false).verdict().is_err(), "nothing was found");
+    let kubernetes = json!({"apiVersion": "kuma.io/v1alpha1", "kind": limits["type"], "mesh": "m",
+        "metadata": {"name": limits["name"]}, "spec": limits["spec"]});
+    assert_eq!(outcomes(&[kubernetes]), [Imported, Skipped]);
     limits["spec"]["to"][0]["default"]["connectionLimits"]["maxRetries"] = 1.into();
     assert_eq!(outcomes(&[limits]), [Imported, Rejected]);
 }

@@ -86,3 +86,11 @@ fn a_permission_that_trusts_the_zone_tag_is_reported() {
     }
     assert_eq!(said(&state, permission("a", east, "Allow")), [""; 0], "it selects servers");
 }
+
+#[test]
+fn a_prefix_that_denies_less_than_in_kuma_is_reported() {
+    let id = json!({"spiffeID": {"type": "Prefix", "value": "spiffe://default/web"}});
+    let spec = json!({"rules": [{"default": {"deny": [id]}}]}).to_string();
+    let lines = said(&snapshot([strict_mesh()]), policy(Kind::MeshTrafficPermission, "a", &spec));
+    assert_only(&lines, "whole path segments");
+}
