@@ -42,9 +42,13 @@ impl Resource {
 
     /// The name under which its owner stores it. KDS overwrites a display name that a user set, so the label counts
     /// only on a synced copy.
-    pub(crate) fn name_at_owner(&self) -> &str {
+    pub fn name_at_owner(&self) -> &str {
         let name = self.key.name();
-        if unhashed_name(name).is_some() { self.display_name() } else { name }
+        if unhashed_name(name).is_some_and(|base| self.display_name().starts_with(base)) {
+            self.display_name()
+        } else {
+            name
+        }
     }
 
     /// The name that orders policies. Those of a standalone zone are never synced, and keep their display name.

@@ -300,8 +300,10 @@ impl MeshWorld {
     /// A proxy as policies see it. Its metrics are its last inbound, if it serves any.
     pub(crate) fn proxy<'a>(&'a self, key: &'a Key, dataplane: &'a Dataplane) -> Proxy<'a> {
         static NONE: Labels = Labels::new();
-        let labels = self.labels.get(key).map_or(&NONE, |resource| &resource.labels);
-        dataplane.to_proxy(key.name(), labels, self.metrics_tags.as_deref())
+        let resource = self.labels.get(key);
+        let name = resource.map_or_else(|| key.name(), |resource| resource.name_at_owner());
+        let labels = resource.map_or(&NONE, |resource| &resource.labels);
+        dataplane.to_proxy(name, labels, self.metrics_tags.as_deref())
     }
 
     /// The proxies of a service.
