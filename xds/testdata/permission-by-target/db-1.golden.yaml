@@ -117,13 +117,39 @@ filters:
       "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
       rules:
         policies:
-          admins:
+          MeshTrafficPermission:
+            permissions:
+            - any: true
+            principals:
+            - andIds:
+                ids:
+                - orIds:
+                    ids:
+                    - orIds:
+                        ids:
+                        - authenticated:
+                            principalName:
+                              exact: spiffe://default/jobs
+                        - authenticated:
+                            principalName:
+                              prefix: spiffe://default/jobs/
+                    - authenticated:
+                        principalName:
+                          exact: spiffe://default/web
+                - notId:
+                    authenticated:
+                      principalName:
+                        exact: spiffe://default/legacy
+      shadowRules:
+        action: DENY
+        policies:
+          MeshTrafficPermission:
             permissions:
             - any: true
             principals:
             - authenticated:
                 principalName:
-                  exact: spiffe://default/admin
+                  exact: spiffe://default/web
       statPrefix: inbound_10_0_0_3_5432.
   "inbound:10.0.0.3:5432|envoy.filters.network.tcp_proxy":
     name: inbound:10.0.0.3:5432|envoy.filters.network.tcp_proxy
