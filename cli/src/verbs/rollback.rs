@@ -41,12 +41,7 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
     let operations = operations(&edits);
     let batches = batch::cut(&operations, |operation| operation.to_string().len() + 1);
     if args.output == Format::Table {
-        print(changes::difference(&edits)?)?;
-        // It comes before what is in it.
-        if is_mesh(&edits[0]) && goes(&edits[0]) {
-            let with_it = changes::policies_with(&edits);
-            note(format!("to be deleted: {}{with_it}", changes::named(&edits[0])));
-        }
+        show(&edits)?;
     }
     let loses_mtls = warn_of_mtls_loss(&edits);
     if batches.len() > 1 && !args.batch {
@@ -85,6 +80,17 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
         format => print(output::value(&result, format)?)?,
     }
     args.waiting.until_arrived(&session, version).await
+}
+
+/// Prints a non-empty list of edits.
+fn show(edits: &[Value]) -> Result<(), Failure> {
+    print(changes::difference(edits)?)?;
+    // A mesh is listed before its contents.
+    if is_mesh(&edits[0]) && goes(&edits[0]) {
+        let with_it = changes::policies_with(edits);
+        note(format!("to be deleted: {}{with_it}", changes::named(&edits[0])));
+    }
+    Ok(())
 }
 
 /// Warns of each edit that turns mTLS off, and returns whether there is one.

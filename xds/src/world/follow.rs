@@ -88,12 +88,11 @@ impl World {
             Kind::ZoneIngress => {
                 let spec = decode::<ZoneIngress>(resource)?;
                 let zone = if spec.zone.is_empty() { &*self.zone } else { &*spec.zone };
-                let zone = Arc::<str>::from(zone);
+                let (zone, silent) = (Arc::<str>::from(zone), resource.is_silent());
                 self.note_host(&key, &spec.networking.advertised_address);
                 if zone == self.zone {
                     self.note_host(&key, &spec.networking.address);
                 }
-                let silent = resource.is_silent();
                 let ingress = Arc::new(Ingress { zone, key: key.clone(), spec, silent });
                 self.offer(&ingress, stale);
                 self.ingresses.insert(key, ingress);

@@ -85,7 +85,7 @@ async fn connections_survive_while_their_service_has_no_endpoints() {
     let mut zones = Zones::start().await;
     let mut streams = zones.open_all().await;
     let ready = zones.documents["ingress"].clone();
-    let unready = ready.replace("instances: 1", "instances: 0");
+    let unready = ready.split_once("availableServices:").unwrap().0.to_owned();
     zones.apply("ingress", &unready).await;
     zones.fail_over("ingress", &unready).await;
     zones.apply("ingress", &ready).await;
