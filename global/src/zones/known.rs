@@ -19,7 +19,7 @@ pub(super) const STALE: Duration = Duration::from_secs(30);
 /// A report, and when it came.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Reported {
-    pub(super) report: ZoneReport,
+    pub(super) report: Box<ZoneReport>,
     pub(super) at: Instant,
     /// Nothing that concerns the zone was written after `report.received` up to here.
     pub(super) reached: u64,
@@ -94,7 +94,7 @@ fn told(zone: &str, known: Option<Known>) -> KnownZone {
         Some(Known::Reported(reported)) => KnownZone {
             age_ms: reported.age_ms(),
             reached: reported.reached,
-            report: Some(reported.report),
+            report: Some(*reported.report),
             ..KnownZone::default()
         },
         Some(Known::Fenced(fenced)) => KnownZone { report: name(), fenced, ..KnownZone::default() },
@@ -117,7 +117,7 @@ pub(super) fn learned(told: impl IntoIterator<Item = Bytes>) -> BTreeMap<String,
         let (Some(report), Some(at)) = (report, at) else { continue };
         let zone = report.zone.clone();
         let known = match fenced.is_empty() {
-            true => Known::Reported(Reported { report, at, reached }),
+            true => Known::Reported(Reported { report: Box::new(report), at, reached }),
             false => Known::Fenced(fenced),
         };
         if all.get(&zone).is_none_or(|other| known.is_newer(other)) {
@@ -135,7 +135,7 @@ mod tests {
         let report = ZoneReport { zone: "east".to_owned(), version, ..ZoneReport::default() };
         let at =
             Instant::now().checked_sub(Duration::from_millis(age_ms)).expect("it is up so long");
-        Known::Reported(Reported { report, at, reached: version })
+        Known::Reported(Reported { report: Box::new(report), at, reached: version })
     }
 
     #[test]

@@ -49,7 +49,7 @@ impl Reports {
             return;
         }
         let reached = reached(&snapshot, &report.zone, report.received);
-        let reported = Reported { at: Instant::now(), reached, report };
+        let reported = Reported { at: Instant::now(), reached, report: Box::new(report) };
         self.here.reports.send_modify(|by_zone| {
             by_zone.insert(reported.report.zone.clone(), reported);
         });
