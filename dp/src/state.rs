@@ -208,7 +208,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::open(directory.path()).unwrap();
         let (before, after, stop) = (control_plane(), control_plane(), CancellationToken::new());
-        let revoked = Revoked { serials: vec!["0a1b".to_owned()], before: 7 };
+        let revoked = Revoked { serials: [("0a1b".to_owned(), 9)].into(), before: 7 };
         let sources = (&before, &Status::default(), &Mutex::default());
         tokio::join!(biased; state.persist(Cache::default, sources, &stop), async {
             before.trust().revoke(revoked.clone());

@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
 
-use super::trust::Revoked;
+use super::trust::RevocationList;
 use super::{Answer, ControlPlaneError, Credentials, Trust};
 use crate::call::CallError;
 use crate::expiry::{self, Expiry};
@@ -212,11 +212,10 @@ impl Connection {
         let answer = answer.inspect_err(|_| self.failed.store(true, Relaxed))?;
         if answer.status == StatusCode::OK
             && !self.is_revoked()
-            && let Ok(listed) = serde_json::from_slice::<Revoked>(&answer.body)
+            && let Ok(listed) = serde_json::from_slice::<RevocationList>(&answer.body)
         {
-            // A stolen certificate must not be able to revoke the ones that will replace it.
             let own = self.certificate.as_ref().map_or(0, |server| server.begins);
-            self.trust.revoke(Revoked { before: listed.before.min(own), ..listed });
+            self.trust.revoke(listed.reported_by(own));
         }
         if self.is_revoked() { Err(CallError::Revoked) } else { Ok(answer) }
     }

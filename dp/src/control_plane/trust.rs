@@ -1,5 +1,6 @@
 //! Verification of a replica's server certificate.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use higuma_serve::pki::Described;
@@ -12,7 +13,7 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-/// Revoked serial numbers that are remembered; the oldest are dropped first.
+/// Revoked serial numbers that are remembered; those from the oldest reporters are dropped first.
 const MAX_REVOKED: usize = 4096;
 /// RFC 5280 limits a serial number to 20 bytes, or 40 hexadecimal digits. Some CAs exceed that.
 const MAX_SERIAL_DIGITS: usize = 64;
@@ -28,38 +29,63 @@ pub(crate) struct Trust {
 }
 
 /// The zone's revoked control plane certificates, as `POST /replicas` reports them.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct RevocationList {
+    revoked_certificates: Vec<String>,
+    #[serde(default)]
+    revoked_before: i64,
+}
+
+impl RevocationList {
+    /// Limits the list to certificates that are no newer than the reporter's own, so that a stolen
+    /// certificate cannot revoke the ones that replace it. `not_before` is in Unix seconds.
+    pub(super) fn reported_by(self, not_before: i64) -> Revoked {
+        let serials = self.revoked_certificates.into_iter().take(MAX_REVOKED);
+        let serials = serials.filter(|serial| serial.len() <= MAX_SERIAL_DIGITS);
+        Revoked {
+            serials: serials.map(|serial| (serial, not_before)).collect(),
+            before: self.revoked_before.min(not_before),
+        }
+    }
+}
+
+/// The revocations that the agent has accepted. Times are Unix seconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Revoked {
-    /// Serial numbers in lowercase hexadecimal, oldest first.
-    #[serde(rename = "revokedCertificates")]
-    pub(crate) serials: Vec<String>,
+    /// Lowercase hexadecimal serial numbers, each with the `notBefore` of its newest reporter.
+    pub(crate) serials: BTreeMap<String, i64>,
     /// Certificates with an earlier `notBefore` are revoked too, including those that the zone
-    /// has never seen. Unix seconds.
-    #[serde(rename = "revokedBefore", default)]
+    /// has never seen.
     pub(crate) before: i64,
+}
+
+impl Revoked {
+    fn covers(&self, serial: &str, not_before: i64) -> bool {
+        not_before < self.before
+            || self.serials.get(serial).is_some_and(|reporter| not_before <= *reporter)
+    }
 }
 
 impl Trust {
     pub(super) fn is_revoked(&self, certificate: &Described) -> bool {
-        let revoked = self.revoked.borrow();
-        certificate.begins < revoked.before || revoked.serials.contains(&certificate.serial_text())
+        self.revoked.borrow().covers(&certificate.serial_text(), certificate.begins)
     }
 
     /// Adds to the revoked certificates. A replica cannot undo a revocation by omitting it.
     pub(crate) fn revoke(&self, new: Revoked) {
         self.revoked.send_if_modified(|known| {
-            let is_later = new.before > known.before;
-            known.before = known.before.max(new.before);
-            let revoked = &mut known.serials;
-            let before = revoked.len();
-            for serial in new.serials.into_iter().take(MAX_REVOKED) {
-                if serial.len() <= MAX_SERIAL_DIGITS && !revoked.contains(&serial) {
-                    revoked.push(serial);
-                }
+            let mut serials = known.serials.clone();
+            for (serial, reporter) in new.serials {
+                let newest = serials.entry(serial).or_insert(reporter);
+                *newest = reporter.max(*newest);
             }
-            let after = revoked.len();
-            revoked.drain(..after.saturating_sub(MAX_REVOKED));
-            is_later || after > before
+            let mut serials = Vec::from_iter(serials);
+            serials
+                .sort_by_key(|(serial, reporter)| (*reporter, known.serials.contains_key(serial)));
+            let serials = serials.into_iter().rev().take(MAX_REVOKED).collect();
+            let merged = Revoked { serials, before: known.before.max(new.before) };
+            std::mem::replace(known, merged) != *known
         });
     }
 }
@@ -125,5 +151,26 @@ impl ServerCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stolen_certificate_can_neither_revoke_its_successor_nor_evict_revocations() {
+        let (trust, stolen, renewed) = (Trust::default(), 100, 200);
+        let report = |revoked_certificates, reporter| {
+            let list = RevocationList { revoked_certificates, revoked_before: 0 };
+            trust.revoke(list.reported_by(reporter));
+        };
+        report(vec!["bb".to_owned()], stolen);
+        assert!(!trust.revoked.borrow().covers("bb", renewed));
+
+        report(vec!["aa".to_owned()], renewed);
+        report((0..MAX_REVOKED).map(|junk| format!("f{junk:x}")).collect(), stolen);
+        assert!(trust.revoked.borrow().covers("aa", stolen));
+        assert_eq!(trust.revoked.borrow().serials.len(), MAX_REVOKED);
     }
 }
