@@ -63,8 +63,8 @@ pub(crate) enum Unissued {
     BadCa { mesh: String, backend: String, why: UnusableCa },
     #[error("its certificate is not renewed: a new one would be invalid by the proxy's clock")]
     ClockSkew {
-        /// The current certificate, with up-to-date CAs and revocation lists.
-        kept: Option<Box<Identity>>,
+        /// The current certificate if this stream issued it, with up-to-date CAs and revocation lists.
+        kept: Box<Identity>,
     },
 }
 
@@ -140,9 +140,9 @@ impl Credential {
         let skew = Duration::from_millis(proxy_now.0.abs_diff(now.0));
         let tolerance = if proxy_now > now { lifetime } else { CLOCK_SLACK };
         if skew >= tolerance && (resumed || before.is_some()) {
-            let kept =
-                before.map(|before| Identity { ca_pem, revoked_pem, ..before.identity.clone() });
-            return Err(Unissued::ClockSkew { kept: kept.map(Box::new) });
+            let current = before.map(|before| before.identity.clone()).unwrap_or_default();
+            let kept = Box::new(Identity { ca_pem, revoked_pem, ..current });
+            return Err(Unissued::ClockSkew { kept });
         }
         let issued = issue(&own_ca, &issuer, proxy, lifetime, now).map_err(bad)?;
         let serves = serves(&issued.chain_pem, issued.lifetime).map_err(bad)?;
@@ -307,15 +307,15 @@ mod tests {
         let same = get(&current, Some(&first), at(-24, 0)).unwrap().unwrap();
         assert_eq!(same.identity, first.identity);
         for jump in [-25, 25] {
-            let Err(Unissued::ClockSkew { kept: Some(kept) }) =
-                get(&rotated, Some(&first), at(jump, 0))
-            else {
+            let Err(Unissued::ClockSkew { kept }) = get(&rotated, Some(&first), at(jump, 0)) else {
                 panic!("replaced after a jump of {jump} h")
             };
             assert_eq!(kept.cert_chain_pem, first.identity.cert_chain_pem);
             assert_ne!(kept.ca_pem, first.identity.ca_pem, "trust is still updated");
             let reconnected = get(&current, None, Conditions { resumed: true, ..at(jump, 0) });
-            assert!(matches!(reconnected, Err(Unissued::ClockSkew { kept: None })));
+            let Err(Unissued::ClockSkew { kept }) = reconnected else { panic!("replaced") };
+            assert!(kept.cert_chain_pem.is_empty());
+            assert_eq!(kept.ca_pem, first.identity.ca_pem, "trust is sent after a reconnect too");
         }
         let ends = issued(&current, at(0, 240)).ends;
         assert!(ends * 1000 <= at(24, 0).now.0, "the proxy's clock does not extend the lifetime");

@@ -46,7 +46,7 @@ pub(super) fn config(plan: &SidecarPlan, identity: &Identity, shared: &Shared) -
         add_probes(&mut config, probes);
     }
     // Without a certificate nothing is sent in plain: Envoy waits for the secrets.
-    if plan.needs_identity() && !identity.is_empty() {
+    if plan.needs_identity() && !identity.ca_pem.is_empty() {
         config.secrets = tls::secrets(&plan.mesh, identity);
     }
     config

@@ -53,10 +53,13 @@ pub(super) fn secrets(mesh: &str, identity: &Identity) -> Resources {
         let secret = pb::Secret { name: name.clone(), r#type: Some(content) };
         (Arc::<str>::from(name), Encoded::new(secret, Uses::default()))
     };
-    Resources::from([
-        secret(names::identity_secret(mesh), pb::secret::Type::TlsCertificate(certificate)),
-        secret(names::ca_secret(mesh), pb::secret::Type::ValidationContext(roots)),
-    ])
+    let roots = secret(names::ca_secret(mesh), pb::secret::Type::ValidationContext(roots));
+    // A proxy that keeps an earlier certificate must still learn of revocations.
+    if identity.is_empty() {
+        return Resources::from([roots]);
+    }
+    let own = secret(names::identity_secret(mesh), pb::secret::Type::TlsCertificate(certificate));
+    Resources::from([own, roots])
 }
 
 fn common(mesh: &str, peers: StringMatcher) -> pb::CommonTlsContext {

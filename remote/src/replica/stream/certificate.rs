@@ -39,7 +39,7 @@ impl ProxyStream {
         if self.proxy.kind == ProxyKind::Ingress {
             return (Identity::default(), None);
         }
-        let (mut before, conditions) = (self.credential.take(), self.conditions());
+        let (before, conditions) = (self.credential.take(), self.conditions());
         let key = &self.proxy.key;
         let mut unissued = None;
         let zone = &self.proxy.zone;
@@ -56,12 +56,13 @@ impl ProxyStream {
             Err(error) => {
                 tracing::warn!(proxy = %key, %error, "no certificate");
                 unissued = Some(error.to_string());
-                if let (Unissued::ClockSkew { kept: Some(kept) }, Some(before)) =
-                    (error, &mut before)
-                {
-                    before.identity = *kept;
-                }
                 self.credential = before;
+                if let Unissued::ClockSkew { kept } = error {
+                    if let Some(credential) = &mut self.credential {
+                        credential.identity = Identity::clone(&kept);
+                    }
+                    return (*kept, unissued);
+                }
             }
         }
         let identity = self.credential.as_ref().map(|credential| credential.identity.clone());
