@@ -1,6 +1,7 @@
 //! What people and the global are told of how far the zone's proxies are.
 
 mod delivery;
+mod rejected;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use crate::replica::expiries;
 use crate::replica::others::{Others, Replicas};
 use crate::zone::Zone;
 pub(crate) use delivery::Delivery;
+pub(crate) use rejected::Rejected;
 
 /// Proxies that a report names; the rest are counted.
 const MAX_LAGGARDS: usize = 16;

@@ -320,6 +320,7 @@ pub(crate) fn assemble(
         live: Live::new(http::most_authenticated_connections()),
         limits: Limits::new(http::most_authenticated_connections()),
         expiries: Expiries::default(),
+        rejected: watch::Sender::default(),
         metrics: XdsMetrics::default(),
         fanout,
         acks,

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::progress::Rejected;
 use crate::replica::acks::Acks;
 use crate::replica::admission::Places;
 use crate::replica::expiries::Expiries;
@@ -41,6 +42,7 @@ pub(crate) struct Zone {
     pub(crate) limits: Limits,
     /// When the proxies' credentials expire.
     pub(crate) expiries: Expiries,
+    pub(crate) rejected: watch::Sender<Rejected>,
     pub(crate) store: Store,
     /// Nobody is served before.
     pub(crate) start: Start,

@@ -8,15 +8,24 @@ use higuma_model::spec::DataplaneInsight;
 use higuma_model::{Adopted, Draft, Operation, Resource, Role, ZoneRevocations, rfc3339};
 use higuma_store::{Consistency, WriteError};
 
+use crate::progress::Rejected;
 use crate::replica::revoked;
 use crate::zone::{Zone, now};
 
 /// The zone's end of the downward stream.
 pub(crate) struct ZoneInbox(pub(crate) Arc<Zone>);
 
+impl Drop for ZoneInbox {
+    /// A former leader does not learn when a rejected resource is replaced.
+    fn drop(&mut self) {
+        self.0.rejected.send_replace(Rejected::default());
+    }
+}
+
 #[tonic::async_trait]
 impl Inbox for ZoneInbox {
     async fn apply(&self, batch: Batch) -> Result<(), InboxError> {
+        self.0.rejected.send_modify(|rejected| rejected.record(&batch));
         let replaces = batch.replaces;
         let (received, refused) = batch.into_received();
         for verdict in &refused {

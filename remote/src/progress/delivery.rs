@@ -27,6 +27,7 @@ impl Delivery {
         let others = zone.replicas.as_ref().map(|replicas| replicas.standpoint().others);
         let others = others.unwrap_or_default();
         let mut delivery = Self::new(&zone.role, &view, &zone.acks.proxies(), &others);
+        zone.rejected.borrow().limit(&mut delivery.report);
         let received = delivery.report.received;
         let members = zone.store.members().into_keys().map(|id| match id == zone.store.node() {
             true => Replica { id, silent: false, received, in_sync: true },

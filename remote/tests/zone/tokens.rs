@@ -15,8 +15,13 @@ async fn zone(auth: DataplaneAuth) -> Zone {
 impl Zone {
     pub(super) async fn token(&self, wanted: &Value) -> String {
         let url = format!("http://{}/tokens/dataplane", self.rest);
-        let answer = reqwest::Client::new().post(url).json(wanted).send().await.unwrap();
-        let (status, text) = (answer.status(), answer.text().await.unwrap());
+        let request = async || {
+            let answer = reqwest::Client::new().post(&url).json(wanted).send().await.unwrap();
+            (answer.status(), answer.text().await.unwrap())
+        };
+        // A zone of three responds with 503 during an election.
+        let responded = poll_until("a leader", PATIENCE, request, |(status, _)| *status != 503);
+        let (status, text) = responded.await.unwrap();
         assert_eq!(status, 200, "{text}");
         text
     }

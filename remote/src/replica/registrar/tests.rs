@@ -39,6 +39,7 @@ async fn zone(folder: &std::path::Path) -> Zone {
         offline_keys: OfflineKeys::default(),
         limits: crate::replica::limits::Limits::new(1),
         expiries: Default::default(),
+        rejected: Default::default(),
         quota: higuma_model::DEFAULT_QUOTA_BYTES,
         start: Start::new(&Role::Standalone("east".into()), &store.snapshot()),
         store,

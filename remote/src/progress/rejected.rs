@@ -1,0 +1,87 @@
+//! Resources from the global that the zone could not accept. They have not been delivered.
+
+use std::collections::BTreeMap;
+
+use higuma_kds::batch::Batch;
+use higuma_kds::inbox::ZoneReport;
+use higuma_model::{ClusterId, Kind};
+
+/// One rejection is enough to hold the report back; more only name the next cause.
+const MAX_REJECTED: usize = 4096;
+
+/// Kept in the leader's memory. A new leader receives the resources again.
+#[derive(Debug, Default)]
+pub(crate) struct Rejected {
+    cluster: Option<ClusterId>,
+    /// The global's version and the reason, by kind, mesh and name.
+    resources: BTreeMap<[String; 3], (u64, String)>,
+}
+
+impl Rejected {
+    pub(crate) fn record(&mut self, batch: &Batch) {
+        if self.cluster.replace(batch.position.cluster) != self.cluster {
+            self.resources.clear();
+        }
+        for key in batch.upserts.iter().map(|resource| &resource.key).chain(&batch.removed) {
+            self.resources.remove(&[key.kind().name(), key.mesh(), key.name()].map(str::to_owned));
+        }
+        // Ingresses belong to other zones, which must not be able to block this zone's progress.
+        let own = batch.refused.iter().filter(|one| one.r#type != Kind::ZoneIngress.name());
+        for verdict in own.take(MAX_REJECTED - self.resources.len()) {
+            let key = [&verdict.r#type, &verdict.mesh, &verdict.name].map(String::clone);
+            let version = verdict.version.parse().unwrap_or_default();
+            self.resources
+                .entry(key)
+                .or_insert((version, String::new()))
+                .1
+                .clone_from(&verdict.reason);
+        }
+    }
+
+    /// Holds the reported version below the oldest rejected change.
+    pub(super) fn limit(&self, report: &mut ZoneReport) {
+        let oldest = self.resources.iter().min_by_key(|(_, (version, _))| *version);
+        if let Some(([kind, _, name], (version, reason))) = oldest {
+            report.version = report.version.min(version.saturating_sub(1));
+            report.connected_version = report.connected_version.min(version.saturating_sub(1));
+            report.pending = format!("the zone rejected {kind} {name}: {reason}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use higuma_kds::batch::Position;
+    use higuma_kds::wire::Direction;
+    use higuma_model::Key;
+
+    use super::*;
+
+    #[test]
+    fn a_rejected_resource_is_undelivered_until_it_is_replaced_or_deleted() {
+        let mut batch = Batch {
+            direction: Direction::ToZone("east".into()),
+            position: Position { cluster: ClusterId(1), epoch: 1, version: 9 },
+            from: None,
+            replaces: None,
+            upserts: Vec::new(),
+            removed: Vec::new(),
+            refused: vec![Default::default()],
+        };
+        let verdict = &mut batch.refused[0];
+        [verdict.r#type, verdict.mesh, verdict.name, verdict.version] =
+            ["MeshTimeout", "default", "slow", "7"].map(str::to_owned);
+        let mut rejected = Rejected::default();
+        let mut report_after = |batch: &Batch| {
+            let mut report = ZoneReport { version: 9, ..ZoneReport::default() };
+            rejected.record(batch);
+            rejected.limit(&mut report);
+            (report.version, report.pending.contains("MeshTimeout slow"))
+        };
+        assert_eq!(report_after(&batch), (6, true));
+        batch.refused.clear();
+        assert_eq!(report_after(&batch), (6, true));
+        batch.removed.push(Key::new(Kind::MeshTimeout, "default", "slow"));
+        assert_eq!(report_after(&batch), (9, false));
+    }
+}
