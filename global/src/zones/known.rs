@@ -27,7 +27,6 @@ pub(super) struct Reported {
 
 /// What is known of a zone.
 #[derive(Debug, Clone, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "one per zone, and almost always the large variant")]
 pub(super) enum Known {
     Reported(Reported),
     /// Why it does not follow this global: its versions are of another history.
