@@ -270,7 +270,7 @@ impl Zones for Endpoint {
                 tracing::error!(%zone, reason, "the zone does not follow this global");
             }
             ZoneStream::State(state) => tracing::debug!(%zone, ?state, "zone"),
-            ZoneStream::Comparable(_) => {}
+            ZoneStream::Comparable(_) | ZoneStream::Acknowledged(_) => {}
             ZoneStream::Compared(compared) => tracing::info!(
                 %zone,
                 resources = compared.resources,

@@ -103,8 +103,10 @@ pub enum ZoneStream {
     Comparable(Compare),
     /// How far the zone has acknowledged, or that it fenced.
     State(StreamState),
-    /// The zone refused resources; empty: it refuses none of the last batch.
+    /// The resources that the zone currently rejects. Sent when they change, before `Acknowledged`.
     Refused(Vec<Verdict>),
+    /// The zone has stored everything up to this version, except what it rejects.
+    Acknowledged(u64),
     /// What the zone has was compared with what it is to have.
     Compared(Compared),
     Closed,

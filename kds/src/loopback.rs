@@ -162,6 +162,7 @@ async fn both_ways_converge_and_move_on_to_another_node() {
             }
             ZoneStream::Refused(verdicts) => assert_eq!(verdicts, []),
             ZoneStream::State(_)
+            | ZoneStream::Acknowledged(_)
             | ZoneStream::Comparable(_)
             | ZoneStream::Compared(_)
             | ZoneStream::Closed => {}

@@ -13,6 +13,7 @@
 mod comparison;
 mod contents;
 mod phase;
+mod rejections;
 mod resume;
 mod state;
 
@@ -22,9 +23,7 @@ use std::sync::Arc;
 use higuma_model::{Kind, Snapshot};
 use prost::Message;
 
-use crate::batch::{
-    MAX_BATCH_BYTES, MAX_VERDICTS, Position, Verdict, epoch_at, position_at, position_of,
-};
+use crate::batch::{MAX_BATCH_BYTES, Position, epoch_at, position_at, position_of};
 use crate::messages::{self, FENCED, Request, Response};
 use crate::proto::higuma::Commit;
 use crate::proto::higuma::commit::{ResumeMode, Step};
@@ -33,6 +32,7 @@ pub use comparison::Compared;
 use comparison::Comparison;
 use contents::{Contents, Inventory, Left, Scope};
 use phase::{Phase, Unsent};
+use rejections::Rejections;
 use resume::resume_mode;
 pub use state::{SendError, StreamState};
 
@@ -62,7 +62,7 @@ pub struct Sender {
     phase: Phase,
     comparison: Comparison,
     nonces: u64,
-    verdicts: Vec<Verdict>,
+    rejections: Rejections,
     /// See [`ROOM`].
     room: usize,
 }
@@ -81,7 +81,7 @@ impl Sender {
             phase: Phase::Deciding,
             comparison: Comparison::None,
             nonces: 0,
-            verdicts: Vec::new(),
+            rejections: Rejections::default(),
             room: ROOM,
         }
     }
@@ -133,11 +133,6 @@ impl Sender {
             | Phase::InFlight { .. } => StreamState::Sending,
             Phase::Fenced { reason } => StreamState::Fenced(reason.clone()),
         }
-    }
-
-    /// What the receiver refused of the last change, in however many batches that came.
-    pub fn verdicts(&self) -> &[Verdict] {
-        &self.verdicts
     }
 
     #[cfg(test)]
@@ -214,8 +209,7 @@ impl Sender {
             Phase::Opening { mode, .. } => self.opened(mode),
             Phase::InFlight { then, .. } => {
                 let refused = request.error_detail.as_ref().map(messages::verdicts_of);
-                self.verdicts.extend(refused.unwrap_or_default());
-                self.verdicts.truncate(MAX_VERDICTS);
+                self.rejections.add(refused.unwrap_or_default());
                 self.phase = *then;
                 Ok(())
             }
@@ -285,6 +279,8 @@ impl Sender {
     fn take_stock(&mut self, at: u64) -> Response {
         self.peer = Some(position_at(&self.snapshot, at));
         self.inventory = Inventory::default();
+        // What it rejected is missing from its inventory, and is sent again.
+        self.rejections = Rejections::default();
         self.open(ResumeMode::Inventory)
     }
 
@@ -297,9 +293,6 @@ impl Sender {
         }
         if told && at == self.snapshot.version() {
             return Ok(Vec::new());
-        }
-        if before.is_some() {
-            self.verdicts.clear();
         }
         let Ok(changes) = self.snapshot.changes_since(at) else {
             return Ok(vec![self.take_stock(at)]);
@@ -315,8 +308,7 @@ impl Sender {
             }
         };
         let state = self.snapshot.clone();
-        let changes_scope = changes.upserts.iter().any(|one| self.direction.changes_scope(one));
-        if changes_scope || !difference.is_empty() {
+        if self.direction.forces_batch(&changes) || !difference.is_empty() {
             return self.batch(Unsent { from: at, difference, state, listed: 0 });
         }
         let mark = Commit::at(position_of(&state), Step::Mark);
@@ -336,6 +328,7 @@ impl Sender {
                 (from, Phase::Within(Unsent { from, difference, state, listed }))
             }
         };
+        self.rejections.supersede(&contents);
         let entries = contents.entries();
         let responses = self.responses(contents)?;
         let mut commit = Commit::at(position_at(&self.snapshot, to), Step::Batch);

@@ -66,6 +66,7 @@ impl rest::Progress for OwnProgress {
             silent: report.silent,
             removed: report.removed,
             pending: Some(report.pending).filter(|pending| !pending.is_empty()),
+            rejected: None,
             replicas: replicas.collect(),
             proxies: report.proxies,
             behind: report.behind,

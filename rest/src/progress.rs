@@ -52,7 +52,7 @@ pub trait Progress: Send + Sync {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ZoneProgress {
-    /// The zone's control plane has every change up to here.
+    /// The zone's control plane has every change up to here, except `rejected`.
     pub received: u64,
     /// Every change up to here is in effect at every registered proxy. 0 while a proxy is silent or a
     /// change is pending.
@@ -68,6 +68,9 @@ pub struct ZoneProgress {
     pub removed: Vec<String>,
     /// Describes a change that the zone has received but that is not in effect yet.
     pub pending: Option<String>,
+    /// Describes the resources that the zone received but rejects. Set only by a global.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rejected: Option<String>,
     /// Empty if the zone runs an older release.
     pub replicas: Vec<ReplicaProgress>,
     /// Proxies whose streams are open.

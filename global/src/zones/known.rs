@@ -11,7 +11,7 @@ use prost::bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::streams::Streams;
+use super::streams::{Receipt, Streams};
 
 /// A report this old says nothing of now: three times as old as the next is due.
 pub(super) const STALE: Duration = Duration::from_secs(30);
@@ -42,6 +42,21 @@ pub(super) struct Here {
 }
 
 impl Reported {
+    /// Limits the report to what the zone has accepted. A report can overtake the NACK of the batch that it covers.
+    fn limited_to(mut self, receipt: Receipt) -> Self {
+        let report = &mut self.report;
+        if receipt.version < report.received {
+            (report.received, self.reached) = (receipt.version, receipt.version);
+        }
+        report.rejected = receipt.rejected.unwrap_or_default();
+        if !report.rejected.is_empty() {
+            // Older nodes and clients know only these fields.
+            report.pending = report.rejected.clone();
+            (report.version, report.connected_version) = (0, 0);
+        }
+        self
+    }
+
     /// A version of the report, or the version up to which it is as good.
     pub(super) fn holds(&self, version: u64) -> u64 {
         if version >= self.report.received { self.reached } else { version }
@@ -67,7 +82,11 @@ impl Here {
         if let Some(why) = self.streams.fenced(zone) {
             return Some(Known::Fenced(why));
         }
-        self.reports.borrow().get(zone).cloned().map(Known::Reported)
+        let reported = self.reports.borrow().get(zone)?.clone();
+        match self.streams.receipt(zone) {
+            Some(Receipt { version: 0, .. }) => None,
+            receipt => Some(Known::Reported(reported.limited_to(receipt.unwrap_or_default()))),
+        }
     }
 
     /// What this node tells the others: every zone that it holds. The question may be to compare one.
@@ -135,6 +154,16 @@ mod tests {
         let at =
             Instant::now().checked_sub(Duration::from_millis(age_ms)).expect("it is up so long");
         Known::Reported(Reported { report: Box::new(report), at, reached: version })
+    }
+
+    #[test]
+    fn a_report_counts_only_up_to_the_acknowledged_version() {
+        let report = Box::new(ZoneReport { received: 9, version: 9, ..ZoneReport::default() });
+        let reported = Reported { report, at: Instant::now(), reached: 12 };
+        for (version, expected) in [(7, 7), (9, 12)] {
+            let limited = reported.clone().limited_to(Receipt { version, rejected: None });
+            assert_eq!((limited.reached, limited.holds(9)), (expected, expected));
+        }
     }
 
     #[test]

@@ -120,6 +120,7 @@ impl Progress for Reports {
             silent: report.silent,
             removed: report.removed.clone(),
             pending: Some(report.pending.clone()).filter(|pending| !pending.is_empty()),
+            rejected: Some(report.rejected.clone()).filter(|rejected| !rejected.is_empty()),
             replicas: replicas.collect(),
             received: reported.reached,
             version: lowest,
@@ -154,6 +155,7 @@ impl Progress for Reports {
         let laggards = &reported.report.laggards;
         let named = laggards.iter().find(|l| l.mesh == key.mesh() && l.name == name);
         let version = match named {
+            _ if !reported.report.rejected.is_empty() => 0,
             Some(laggard) => laggard.version,
             None if names_all_that_lag(&reported.report) => {
                 let replicas = reported.report.replicas.iter().filter(|replica| !replica.silent);
@@ -167,6 +169,7 @@ impl Progress for Reports {
         let reason = match named.map(|laggard| laggard.reason.as_str()) {
             Some("") => why("it has not confirmed yet"),
             Some(reason) => Some(reason.to_owned()),
+            None if !reported.report.pending.is_empty() => why(&reported.report.pending),
             None => why("what was written since is on its way"),
         };
         Some(ProxyProgress { version, up_to_date, reason })
@@ -185,9 +188,7 @@ fn names_all_that_lag(report: &ZoneReport) -> bool {
 fn reached(snapshot: &Snapshot, zone: &str, version: u64) -> u64 {
     let direction = Direction::ToZone(zone.into());
     let Ok(changes) = snapshot.changes_since(version) else { return version };
-    let concerned =
-        changes.upserts.iter().any(|resource| {
-            direction.sends(resource, snapshot) || direction.changes_scope(resource)
-        }) || changes.removed.iter().any(|(key, gone)| direction.concerns(key.kind(), &gone.owner));
+    let concerned = direction.forces_batch(&changes)
+        || changes.upserts.iter().any(|resource| direction.sends(resource, snapshot));
     if concerned { version } else { version.max(snapshot.version()) }
 }

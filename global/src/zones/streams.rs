@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use higuma_kds::batch::Verdict;
 use higuma_kds::inbox::{Compare, Flow, Verified, ZoneEvent, ZoneStream};
 use higuma_kds::{Compared, StreamState};
 use higuma_model::Timestamp;
@@ -27,6 +28,27 @@ pub(crate) struct Stream {
     /// Compares what the zone has with what it is to have. None: a stream that goes up.
     pub(super) compare: Option<Compare>,
     pub(super) verified: Option<Verified>,
+    pub(super) receipt: Receipt,
+}
+
+/// What a zone has acknowledged on a stream.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Receipt {
+    /// 0 before the first acknowledgement.
+    pub(super) version: u64,
+    /// Describes the resources that it rejects.
+    pub(super) rejected: Option<String>,
+}
+
+/// Names the first rejected resource and counts the others.
+fn describe(verdicts: &[Verdict]) -> Option<String> {
+    let (Verdict { r#type: kind, mesh, name, reason, .. }, others) = verdicts.split_first()?;
+    let mesh = if mesh.is_empty() { String::new() } else { format!(" of mesh {mesh}") };
+    let more =
+        if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    Some(format!(
+        "the zone rejected {kind} {name}{mesh} ({reason}){more}: fix or delete the resource, or upgrade the zone"
+    ))
 }
 
 impl Stream {
@@ -93,6 +115,7 @@ impl Streams {
                     own_cas,
                     compare: None,
                     verified: None,
+                    receipt: Receipt::default(),
                 })
             }
             ZoneStream::Closed => None,
@@ -104,7 +127,15 @@ impl Streams {
                 self.change(&zone, stream, |stream| stream.note(compared));
                 return false;
             }
-            ZoneStream::State(_) | ZoneStream::Refused(_) => return false,
+            ZoneStream::Refused(verdicts) => {
+                self.change(&zone, stream, |stream| stream.receipt.rejected = describe(&verdicts));
+                return false;
+            }
+            ZoneStream::Acknowledged(version) => {
+                self.change(&zone, stream, |stream| stream.receipt.version = version);
+                return false;
+            }
+            ZoneStream::State(_) => return false,
         };
         let mut gone = false;
         self.open.send_modify(|open| {
@@ -144,6 +175,11 @@ impl Streams {
     /// What came of the last time.
     pub(super) fn verified(&self, zone: &str) -> Option<Verified> {
         connection(&self.open.borrow(), zone)?.verified.clone()
+    }
+
+    /// `None` if the zone is not connected here.
+    pub(super) fn receipt(&self, zone: &str) -> Option<Receipt> {
+        connection(&self.open.borrow(), zone).map(|stream| stream.receipt.clone())
     }
 
     fn stands(&self, zone: &Arc<str>, stream: u64, state: &StreamState) {

@@ -44,6 +44,9 @@ pub(super) async fn verify(
         }
         if verified.done {
             let replicas = replicas(&endpoint, &zone, snapshot.version(), end).await;
+            if let Some(why) = endpoint.reports.zone(&zone).and_then(|progress| progress.rejected) {
+                return Err(conflict(why));
+            }
             return Ok(Json(answer(&zone, &verified, &replicas)));
         }
         if Instant::now() > end {

@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 
 use super::adopt::{AdoptError, Order};
 use super::{ClientState, Ended, FENCED_PAUSE, LOOK_PAUSE};
-use crate::batch::Position;
+use crate::batch::{Position, Verdict};
 use crate::hello::{self, Hello};
 use crate::inbox::ZoneEnd;
 use crate::messages::{Request, Response};
@@ -55,11 +55,9 @@ pub(super) async fn run(
     let mut receiver = Receiver::new(direction.clone(), position, zone.pinned);
 
     let (requests, queue) = mpsc::channel(QUEUED);
-    let mut known = match adopted {
-        // An offer is all that the global has.
-        Some(_) => direction.kinds().iter().copied().collect(),
-        None => followed.clone(),
-    };
+    let mut known =
+        order.as_ref().map_or_else(|| followed.clone(), |order| adopted_kinds(&direction, order));
+    let mut rejected = BTreeSet::new();
     let local = zone.snapshots.borrow().clone();
     for request in receiver.resuming(&known, &local) {
         queued(&requests, request).await?;
@@ -83,23 +81,25 @@ pub(super) async fn run(
                     }
                     // From here on the position passes what else there is.
                     known.retain(|kind| receiver.sent().contains(kind));
-                    followed.clone_from(&known);
+                    *followed = &known - &rejected;
                     zone.state.send_if_modified(syncing);
                     zone.accepted.send_replace(true);
                 }
                 Action::Apply(batch) => {
+                    rejected.extend(kinds_of(&batch.refused));
+                    followed.retain(|kind| !rejected.contains(kind));
                     let applied = zone.inbox.apply(batch).await;
                     applied.map_err(|error| Ended::Broken(error.to_string()))?;
                     let answer = receiver.applied();
                     zone.synced(&receiver, last);
-                    note_followed(&receiver, followed);
+                    note_followed(&receiver, &rejected, followed);
                     if let Some(request) = answer {
                         queued(&requests, request).await?;
                     }
                 }
                 Action::Moved(_) => {
                     zone.synced(&receiver, last);
-                    note_followed(&receiver, followed);
+                    note_followed(&receiver, &rejected, followed);
                 }
                 Action::Fenced(Fence::AnotherCluster { .. } | Fence::OlderBackup { .. })
                     if order.is_none() && position != durable =>
@@ -185,9 +185,21 @@ impl Zone<'_> {
     }
 }
 
-fn note_followed(receiver: &Receiver, followed: &mut BTreeSet<Kind>) {
+/// An offer has everything that the global has, except what was rejected.
+fn adopted_kinds(direction: &Direction, order: &Order) -> BTreeSet<Kind> {
+    let rejected = kinds_of(&order.offer.refused);
+    direction.kinds().iter().copied().filter(|kind| !rejected.contains(kind)).collect()
+}
+
+fn kinds_of(verdicts: &[Verdict]) -> BTreeSet<Kind> {
+    verdicts.iter().filter_map(|verdict| verdict.r#type.parse().ok()).collect()
+}
+
+/// A kind with a rejected resource does not count as followed. The next stream therefore sends that resource
+/// again, and the node that serves it learns of the rejection.
+fn note_followed(receiver: &Receiver, rejected: &BTreeSet<Kind>, followed: &mut BTreeSet<Kind>) {
     if receiver.is_caught_up() {
-        followed.clone_from(receiver.sent());
+        *followed = receiver.sent() - rejected;
     }
 }
 

@@ -59,3 +59,30 @@ async fn a_restarted_zone_refetches_resources_stored_with_missing_fields() {
     let repaired = |state: &Snapshot| state.get(&complete.key).unwrap().spec == complete.spec;
     west.until("the complete spec", repaired).await;
 }
+
+#[tokio::test]
+async fn a_rejection_is_repeated_to_the_next_node() {
+    let mut history = global();
+    history.bad_mesh("bad");
+    let mut tasks = JoinSet::new();
+    let (west, _) = Store::new(zone().now());
+    let mut address = ANY.to_owned();
+    for _ in 0..2 {
+        let (global, mut events) = Store::new(history.now());
+        let node = Node::serve(&global, &address).await;
+        if tasks.is_empty() {
+            follow(&mut tasks, &west, &[&node], no_reports());
+        }
+        let mut rejected = Vec::new();
+        loop {
+            match tokio::time::timeout(PATIENCE, events.recv()).await.unwrap().unwrap().what {
+                ZoneStream::Refused(verdicts) => rejected = verdicts,
+                ZoneStream::Acknowledged(_) => break,
+                _ => {}
+            }
+        }
+        assert_eq!(rejected.iter().map(|one| &*one.name).collect::<Vec<_>>(), ["bad"]);
+        address = node.stop().await;
+        history = History::continuing(global.state.borrow().clone());
+    }
+}

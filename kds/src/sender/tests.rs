@@ -134,7 +134,11 @@ fn only_what_concerns_the_zone_is_a_batch() {
         ["ZoneIngress +0 -1", "Batch to 8 from 7"],
         "no longer for this zone"
     );
-    assert_eq!(step(&|h| h.delete(Kind::ZoneIngress, "x")), ["Mark to 9 from 0"]);
+    assert_eq!(
+        step(&|h| h.delete(Kind::ZoneIngress, "x")),
+        ["Batch to 9 from 8"],
+        "the global expects the zone to confirm a removal"
+    );
     assert_eq!(
         step(&|h| h.put(Kind::ZoneIngress, "own", Owner::zone("west"), Audience::AllZones)),
         ["Mark to 10 from 0"],

@@ -8,6 +8,7 @@ use higuma_model::ZoneRevocations;
 use tonic::{Status, Streaming};
 
 use super::{Global, Presence, stopping};
+use crate::batch::Verdict;
 use crate::hello::Hello;
 use crate::inbox::{Compare, ZoneStream, Zones};
 use crate::messages::{Request, Response};
@@ -26,6 +27,8 @@ struct Down {
     revocations: u64,
     out: VecDeque<Response>,
     told: Option<StreamState>,
+    /// The rejections that were last published.
+    rejected: Vec<Verdict>,
     compare: Compare,
     over: bool,
 }
@@ -50,6 +53,7 @@ pub(super) fn stream(
         revocations,
         out,
         told: None,
+        rejected: Vec::new(),
         compare,
         over: false,
     };
@@ -96,7 +100,10 @@ impl Down {
         tokio::select! {
             () = self.global.stop.cancelled() => return Err(stopping()),
             request = self.requests.message() => match request? {
-                Some(request) => self.sender.receive(&request)?,
+                Some(request) => {
+                    self.sender.receive(&request)?;
+                    self.publish_acknowledgement()?;
+                }
                 None => return Ok(false),
             },
             changed = self.global.snapshots.changed() => {
@@ -114,6 +121,19 @@ impl Down {
         Ok(true)
     }
 
+    fn publish_acknowledgement(&mut self) -> Result<(), Status> {
+        let Some(version) = self.sender.acknowledged() else { return Ok(()) };
+        if self.sender.has_only_unlisted_rejections() {
+            return Err(Status::unavailable("the zone may reject more resources: reconnect"));
+        }
+        if self.rejected != self.sender.verdicts() {
+            self.rejected = self.sender.verdicts().to_vec();
+            self.presence.tell(ZoneStream::Refused(self.rejected.clone()));
+        }
+        self.presence.tell(ZoneStream::Acknowledged(version));
+        Ok(())
+    }
+
     /// What is new about how far the zone is.
     fn tell(&mut self) {
         let sender = &mut self.sender;
@@ -123,9 +143,6 @@ impl Down {
         let state = sender.state();
         if self.told.as_ref() == Some(&state) {
             return;
-        }
-        if matches!(state, StreamState::Applied(_)) {
-            self.presence.tell(ZoneStream::Refused(sender.verdicts().to_vec()));
         }
         self.presence.tell(ZoneStream::State(state.clone()));
         self.told = Some(state);

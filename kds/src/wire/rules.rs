@@ -4,7 +4,8 @@ use std::sync::{Arc, LazyLock};
 
 use higuma_model::resource::labels;
 use higuma_model::{
-    Audience, Key, Kind, KindInfo, Labels, Owner, Reach, Resource, Scope, Snapshot, hashed_name,
+    Audience, Changes, Key, Kind, KindInfo, Labels, Owner, Reach, Resource, Scope, Snapshot,
+    hashed_name,
 };
 
 /// Kuma's bound on a name: that of a DNS name.
@@ -67,12 +68,14 @@ impl Direction {
             }
     }
 
-    /// Whether an upsert can change which other resources the receiver gets: an edit of a Zone. It is always followed
-    /// by a batch, even an empty one, so that each zone confirms it in its progress report.
-    pub fn changes_scope(&self, resource: &Resource) -> bool {
+    /// Whether the changes may affect a zone in a way that they do not show: an edit of a Zone, or a removal, which does
+    /// not record its audience. A batch always follows, even an empty one, so that the zone confirms them in its report.
+    pub fn forces_batch(&self, changes: &Changes) -> bool {
+        let edits_zone =
+            |one: &Arc<Resource>| one.key.kind() == Kind::Zone && one.modified != one.created;
         matches!(self, Self::ToZone(_))
-            && resource.key.kind() == Kind::Zone
-            && resource.modified != resource.created
+            && (changes.upserts.iter().any(edits_zone)
+                || changes.removed.iter().any(|(key, gone)| self.concerns(key.kind(), &gone.owner)))
     }
 
     /// Whether what this owner owns may come from the sender's end.

@@ -39,6 +39,7 @@ struct Zone {
     silent: u64,
     removed: BTreeSet<String>,
     pending: Option<String>,
+    rejected: Option<String>,
     replicas: Vec<Replica>,
 }
 
@@ -144,6 +145,8 @@ impl Zone {
         };
         if let Some(why) = self.fenced.as_ref().filter(|_| !is_local) {
             standing.add(State::Late, format!("it does not follow this global: {why}"));
+        } else if let Some(why) = &self.rejected {
+            standing.add(State::Late, why.clone());
         } else if self.received < upstream {
             standing.add(State::Late, format!("its control plane has version {}", self.received));
         } else if receivers == Receivers::Proxies {

@@ -70,6 +70,8 @@ fn only_confirmed_delivery_is_success() {
         (offline(false), Proxies, unknown, "zone west is unknown"),
         (offline(true), Proxies, confirmed, "zone west was not waited for"),
         (east(json!({"version": 0, "pending": "mTLS"})), Proxies, late, "0 of 2 proxies: mTLS"),
+        (east(json!({"rejected": "Mesh shop"})), Proxies, late, "0 of 2 proxies: Mesh shop"),
+        (east(json!({"rejected": "Mesh shop"})), Zones, late, "zone east: Mesh shop"),
         (east(json!({"localVersion": 11})), Proxies, late, "not all proxies"),
         (east(json!({"localVersion": 12, "received": 3})), Proxies, confirmed, "all proxies"),
     ] {

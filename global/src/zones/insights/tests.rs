@@ -15,6 +15,7 @@ fn stream(id: &str) -> Stream {
         fenced: None,
         own_cas: false,
         compare: None,
+        receipt: Default::default(),
         verified: None,
     }
 }
