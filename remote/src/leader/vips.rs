@@ -39,9 +39,9 @@ impl Waiting {
 }
 
 impl Planner<'_> {
-    /// Host names of services, those of this plan included. Without new services, and with none that is gone
-    /// for long enough, there is nothing to do.
-    pub(crate) fn give_names(&mut self, world: &World, changed: bool) {
+    /// Host names of services, those of this plan included. Reruns when the services or the VIPs change,
+    /// or a name has been unclaimed for long enough.
+    pub(crate) fn give_names(&mut self, world: &World) {
         let Some(services) = self.memory.services() else { return };
         let mut planned = Vec::new();
         for operation in &self.plan.operations {
@@ -54,13 +54,17 @@ impl Planner<'_> {
             }
         }
         let is_due = self.memory.names_again.is_some_and(|at| at <= self.moment.now);
-        if !changed && planned.is_empty() && !is_due {
+        let vips = world.vip_table();
+        let is_settled =
+            self.memory.settled_vips.as_ref().is_some_and(|last| last.ptr_eq(vips) || last == vips);
+        if is_settled && planned.is_empty() && !is_due {
             return;
         }
         let mut claims = Claims::of(services);
         planned.iter().for_each(|(mesh, service)| claims.add(mesh, service, true));
         let (changes, again) = self.memory.names.changes(world, &claims, self.moment.now);
         self.memory.names_again = again;
+        self.memory.settled_vips = Some(vips.clone());
         self.write_names(changes);
     }
 
@@ -69,12 +73,11 @@ impl Planner<'_> {
             let (without, most) = (changes.without, vip::MAX_VIPS);
             tracing::error!(without, most, "the zone has no addresses left for host names");
         }
-        let epoch = self.snapshot.epochs().next_back().map(|epoch| epoch.nonce);
-        if let Some(epoch) = epoch.filter(|_| self.moment.replicas.is_some())
+        if let Some(check) = self.snapshot.same_epoch().filter(|_| self.moment.replicas.is_some())
             && !(changes.puts.is_empty() && changes.deletes.is_empty())
         {
             // Two that think they lead would give one address twice.
-            self.plan.checks.push(Check::Epoch(epoch));
+            self.plan.checks.push(check);
         }
         for (hostname, vip) in changes.puts {
             let key = vip::key(&hostname);

@@ -3,6 +3,7 @@
 //! insights; one transaction a flush, not one a proxy. Each replica writes what it holds.
 
 mod departed;
+mod input;
 pub(crate) mod plan;
 mod presence;
 

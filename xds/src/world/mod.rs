@@ -217,6 +217,11 @@ impl World {
         self.ingresses.get(key)
     }
 
+    /// [`vips`](Self::vips) as a value that is cheap to clone and to compare with an earlier one.
+    pub fn vip_table(&self) -> &OrdMap<Arc<str>, Arc<Vip>> {
+        &self.vips
+    }
+
     /// All host names of services, with their addresses and holders.
     pub fn vips(&self) -> impl Iterator<Item = (&str, &Vip)> + Clone {
         self.vips.iter().map(|(name, vip)| (&**name, &**vip))

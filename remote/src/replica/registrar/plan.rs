@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::spec::{
-    AvailableService, DataplaneInsight, DiscoverySubscription, Presence, ZoneIngress,
+    AvailableService, DataplaneInsight, DiscoverySubscription, Presence, Vip, ZoneIngress,
 };
 use higuma_model::vip::Services;
 use higuma_model::{
@@ -14,15 +14,16 @@ use higuma_model::{
     Resource, Role, Snapshot, Timestamp, rfc3339,
 };
 use higuma_xds::{World, offered};
+use imbl::OrdMap;
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::input::{Dependencies, Input};
 use super::presence::shown;
 use crate::leader::vips::Waiting;
 use crate::replica::health;
 use crate::replica::live::{LiveProxies, LiveProxy};
 use crate::replica::others::Standpoint;
-use crate::replica::quota;
 use crate::view::View;
 
 /// How long a running proxy waits that could not be registered: there may be room later.
@@ -36,6 +37,9 @@ type Absences = BTreeMap<Key, Instant>;
 pub(crate) struct Memory {
     /// What was looked at last; none: all is to be looked at.
     seen: Option<Seen>,
+    dependencies: Dependencies,
+    /// The VIPs that allocation last ran on; `None` if the services changed since.
+    pub(crate) settled_vips: Option<OrdMap<Arc<str>, Arc<Vip>>>,
     pub(crate) absences: Absences,
     /// When to look at a proxy again though nothing changes.
     again: BTreeMap<Key, Instant>,
@@ -104,13 +108,15 @@ pub(crate) fn plan(
     memory: &mut Memory,
     moment: &Moment<'_>,
 ) -> Plan {
-    let changed = look(role, view, live, memory, moment.now);
-    let snapshot = &*view.snapshot;
+    let changed = look(view, live, memory, moment.now);
+    let snapshot = &Input::new(&view.snapshot);
     let mut planner = Planner { role, snapshot, moment, memory, plan: Plan::default(), growth: 0 };
-    for key in &changed.proxies {
+    for key in &changed {
         planner.memory.again.remove(key);
         // The name may have been written by an operator or another replica since the stream was admitted.
-        match live.get(key).filter(|proxy| proxy.verified.principal().covers_stored(snapshot)) {
+        let covers =
+            |proxy: &LiveProxy| proxy.verified.principal().covers_stored(&snapshot.subset(&[key]));
+        match live.get(key).filter(|proxy| covers(proxy)) {
             Some(proxy) if !planner.holds(key, proxy) => {}
             Some(proxy) if proxy.leaving => planner.leaves(key),
             Some(proxy) => {
@@ -125,73 +131,67 @@ pub(crate) fn plan(
                 if moment.leads { planner.absent(key) } else { planner.ended(key) }
             }
         }
+        let reads = snapshot.take_reads();
+        if live.get(key).is_some() || view.snapshot.get(key).is_some() {
+            planner.memory.dependencies.insert(key, reads);
+        } else {
+            planner.memory.dependencies.remove(key);
+        }
     }
     planner.register_ingresses(live, &view.world);
     if moment.leads {
-        planner.give_names(&view.world, changed.services);
+        planner.give_names(&view.world);
     } else {
         // A deadline left from leading would never be cleared, and would wake this in a loop.
         (planner.memory.names, planner.memory.names_again) = Default::default();
+        planner.memory.settled_vips = None;
     }
     let again = planner.memory.again.values().chain(&planner.memory.names_again);
     planner.plan.wake_at = again.min().copied();
     planner.plan
 }
 
-/// What has to be looked at.
-struct Look {
-    proxies: BTreeSet<Key>,
-    /// Whether services came or went.
-    services: bool,
-}
-
-/// Finds what changed since the last plan, at the cost of the change, and what is due.
-fn look(role: &Role, view: &View, live: &LiveProxies, memory: &mut Memory, now: Instant) -> Look {
+/// The proxies whose input changed since the last plan, or whose deadline passed. Costs only the change.
+fn look(view: &View, live: &LiveProxies, memory: &mut Memory, now: Instant) -> BTreeSet<Key> {
     let snapshot = &view.snapshot;
     let due = memory.again.iter().filter(|(_, at)| **at <= now).map(|(key, _)| key.clone());
-    let mut look = Look { proxies: due.collect(), services: false };
+    let mut proxies: BTreeSet<Key> = due.collect();
     let services = match memory.seen.take() {
         None => {
-            let owner = role.owner();
-            let registered = PROXIES.into_iter().flat_map(|kind| snapshot.of_kind(kind));
-            let own = registered.filter(|resource| resource.owner == owner);
-            look.proxies.extend(own.map(|resource| resource.key.clone()));
-            look.proxies.extend(live.keys().cloned());
-            look.services = true;
+            (memory.dependencies, memory.settled_vips) = Default::default();
+            proxies.extend(snapshot.iter().filter_map(|resource| proxy_of(&resource.key)));
+            proxies.extend(live.keys().cloned());
             Services::of(snapshot)
         }
         Some(Seen { live: before, snapshot: earlier, mut services }) => {
-            look.proxies.extend(live.changed_since(&before));
+            proxies.extend(live.changed_since(&before));
             for key in snapshot.since(&earlier).keys() {
-                match key.kind() {
-                    Kind::Dataplane | Kind::ZoneIngress => {
-                        let resource = |snapshot: &Snapshot| snapshot.get(key).cloned();
-                        let (before, after) = (resource(&earlier), resource(snapshot));
-                        look.services |= services.replace(before.as_deref(), after.as_deref());
-                        look.proxies.insert(key.clone());
-                    }
-                    Kind::DataplaneInsight => {
-                        look.proxies.insert(Key::new(Kind::Dataplane, key.mesh(), key.name()));
-                    }
-                    Kind::Vip => look.services = true,
-                    Kind::Presence => look.proxies.extend(Presence::proxy(key)),
-                    _ => {}
+                proxies.extend(memory.dependencies.readers(key).chain(proxy_of(key)));
+                let [old, new] = [&earlier, snapshot].map(|state| state.get(key).map(Arc::as_ref));
+                if services.replace(old, new) {
+                    memory.settled_vips = None;
                 }
             }
             services
         }
     };
     memory.seen = Some(Seen { live: live.clone(), snapshot: snapshot.clone(), services });
-    look
+    proxies
 }
 
-/// The kinds of proxies.
-const PROXIES: [Kind; 2] = [Kind::Dataplane, Kind::ZoneIngress];
+/// The proxy that a stored resource stands for. This defines which proxies exist, not what their plans depend on.
+fn proxy_of(key: &Key) -> Option<Key> {
+    match key.kind() {
+        Kind::Dataplane | Kind::ZoneIngress => Some(key.clone()),
+        Kind::Presence => Presence::proxy(key),
+        _ => None,
+    }
+}
 
 /// A plan in the making.
 pub(crate) struct Planner<'a> {
     pub(crate) role: &'a Role,
-    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) snapshot: &'a Input<'a>,
     pub(crate) moment: &'a Moment<'a>,
     pub(crate) memory: &'a mut Memory,
     pub(crate) plan: Plan,
@@ -201,7 +201,8 @@ pub(crate) struct Planner<'a> {
 
 impl Planner<'_> {
     fn register(&mut self, key: &Key, proxy: &LiveProxy) {
-        let (snapshot, role, now) = (self.snapshot, self.role, self.moment.time);
+        let snapshot = &self.snapshot.subset(&[key, &Key::mesh_resource(key.mesh())]);
+        let (role, now) = (self.role, self.moment.time);
         let id = RequestId { at: now, random: 0 };
         // Its addresses were judged when its stream opened.
         let (strict, disable_mtls, loopback) = (false, false, Loopback::Allowed);
@@ -211,7 +212,7 @@ impl Planner<'_> {
                 if let Some(transaction) = admitted.transaction {
                     let operations = &transaction.operations;
                     // Each had room when its stream opened; all together may have none.
-                    match quota::growth(snapshot, self.moment.quota, self.growth, operations) {
+                    match self.snapshot.growth(self.moment.quota, self.growth, operations) {
                         Ok(growth) => self.growth += growth,
                         Err(why) => {
                             self.again(key, self.moment.now + REFUSED_AGAIN);
@@ -224,7 +225,6 @@ impl Planner<'_> {
                 }
             }
             Err(why) => {
-                self.again(key, self.moment.now + REFUSED_AGAIN);
                 tracing::warn!(proxy = %key, %why, "a running proxy can't be registered any more");
                 return;
             }

@@ -256,3 +256,43 @@ fn a_stream_neither_overwrites_nor_deletes_a_dataplane_that_its_credential_does_
         assert!(world.resources.contains(&pay), "leaving: {leaving}");
     }
 }
+
+#[test]
+fn whatever_is_removed_from_the_store_is_restored_without_a_timer() {
+    let mut world = World::new();
+    let key = world.connect(1);
+    let default = world.resources.remove(0);
+    assert_eq!(world.step(40, "cp"), Plan::default(), "its mesh is missing");
+    world.resources.push(default);
+    world.step(40, "cp");
+    assert_eq!(world.online(&key), Some(true));
+    for removed in [insight_key(&key), vip::key("web.mesh"), key] {
+        assert_eq!(world.step(40, "cp"), Plan::default());
+        world.apply(&Operation::Delete(removed.clone()));
+        world.step(40, "cp");
+        assert!(world.resources.iter().any(|resource| resource.key == removed), "{removed}");
+    }
+}
+
+#[test]
+fn a_change_replans_only_the_proxies_that_read_it() {
+    let mut world = World::new();
+    let key = world.connect(1);
+    world.step(40, "cp");
+    world.step(40, "cp");
+    let other = dataplane("web-2").tag("kuma.io/service", "web").inbound(81);
+    let other = other.resource(Owner::zone("east"), 51);
+    for (changed, expected) in [
+        (mesh("other").resource(Owner::Global, 50), vec![]),
+        (other.clone(), vec![other.key]),
+        (mesh("default").mtls("ca").resource(Owner::Global, 52), vec![key]),
+    ] {
+        world.resources.retain(|resource| resource.key != changed.key);
+        world.resources.push(changed);
+        let view =
+            View::new("east", Loopback::Allowed, Arc::new(snapshot(world.resources.clone())));
+        let replanned = look(&view, &world.live, &mut world.memory, world.start);
+        assert_eq!(Vec::from_iter(replanned), expected);
+        assert!(world.memory.settled_vips.is_some(), "no service was added or removed");
+    }
+}

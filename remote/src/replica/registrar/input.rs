@@ -1,0 +1,81 @@
+//! Records what is read to plan a proxy, so that it is planned again exactly when that changes.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use higuma_model::{Check, Key, Operation, Refusal, Resource, Snapshot};
+
+use crate::replica::quota;
+
+/// The planner's only access to the store.
+pub(crate) struct Input<'a> {
+    state: &'a Snapshot,
+    reads: RefCell<BTreeSet<Key>>,
+}
+
+impl<'a> Input<'a> {
+    pub(super) fn new(state: &'a Snapshot) -> Self {
+        Self { state, reads: RefCell::default() }
+    }
+
+    pub(crate) fn get(&self, key: &Key) -> Option<&'a Arc<Resource>> {
+        self.reads.borrow_mut().insert(key.clone());
+        self.state.get(key)
+    }
+
+    /// A snapshot of only these resources, for functions that take one.
+    pub(super) fn subset(&self, keys: &[&Key]) -> Snapshot {
+        let mut subset = Snapshot::new(self.state.cluster());
+        keys.iter().filter_map(|key| self.get(key)).for_each(|found| subset.put(found.clone()));
+        subset
+    }
+
+    /// See [`quota::growth`]. Every write changes the total, so this is not recorded: retry a failure on a timer.
+    pub(super) fn growth(
+        &self,
+        quota: u64,
+        others: u64,
+        operations: &[Operation],
+    ) -> Result<u64, Refusal> {
+        quota::growth(self.state, quota, others, operations)
+    }
+
+    /// A check that fails if there was an election since this state.
+    pub(crate) fn same_epoch(&self) -> Option<Check> {
+        self.state.epochs().next_back().map(|epoch| Check::Epoch(epoch.nonce))
+    }
+
+    /// The keys read since the last call, including absent ones.
+    pub(super) fn take_reads(&self) -> BTreeSet<Key> {
+        self.reads.take()
+    }
+}
+
+/// What each proxy's last plan read, indexed both ways.
+#[derive(Debug, Default)]
+pub(super) struct Dependencies {
+    reads: BTreeMap<Key, Vec<Key>>,
+    /// Resource and proxy. `None` only serves as the start of a range.
+    readers: BTreeSet<(Key, Option<Key>)>,
+}
+
+impl Dependencies {
+    pub(super) fn insert(&mut self, proxy: &Key, reads: BTreeSet<Key>) {
+        self.remove(proxy);
+        self.readers.extend(reads.iter().map(|read| (read.clone(), Some(proxy.clone()))));
+        self.reads.insert(proxy.clone(), reads.into_iter().collect());
+    }
+
+    pub(super) fn remove(&mut self, proxy: &Key) {
+        for read in self.reads.remove(proxy).unwrap_or_default() {
+            self.readers.remove(&(read, Some(proxy.clone())));
+        }
+    }
+
+    /// The proxies whose plans read a resource.
+    pub(super) fn readers(&self, key: &Key) -> impl Iterator<Item = Key> {
+        let from = self.readers.range((key.clone(), None)..);
+        from.take_while(move |(read, _)| read == key).filter_map(|(_, proxy)| proxy.clone())
+    }
+}
