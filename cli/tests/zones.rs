@@ -246,6 +246,57 @@ async fn a_zone_signs_with_a_ca_of_its_own_and_never_has_the_meshs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_write_to_a_zone_waits_for_the_revocation_list_that_follows_it() {
+    let mut lab = Lab::start(&[]).await;
+    lab.apply(MTLS);
+    lab.run_zone("east", "zone-east", &[]);
+    poll_until("its CA", PATIENCE, async || lab.keys("east"), |keys| !keys.is_empty())
+        .await
+        .expect("a CA");
+    let narrowed = "type: Zone\nname: east\nmeshes: [other]\n";
+    std::fs::write(lab.folder.path().join("zone.yaml"), narrowed).expect("write");
+    let output = lab.higuma().args(["apply", "-f=zone.yaml", "-o=json", "--wait=zones"]).output();
+    let output = output.expect("the binary runs");
+    assert!(output.status.success(), "{output:?}");
+    let written: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let awaited = stderr
+        .lines()
+        .find_map(|line| line.strip_prefix("version ")?.split(' ').next()?.parse::<u64>().ok());
+    assert!(awaited > written["version"].as_u64(), "{output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_mode_of_apply_prints_the_same_warnings() {
+    let lab = Lab::start(&[]).await;
+    lab.apply("type: Zone\nname: offline\n");
+    let both = "type: Mesh\nname: shop\nmtls: {enabledBackend: ca-1, backends: \
+                [{name: ca-1, type: builtin}, {name: ca-2, type: builtin}]}\n";
+    for (flag, padding) in [("--yes", 0), ("--each", 0), ("--batch", 128)] {
+        let mesh = &flag.replace("--", "mesh-");
+        lab.apply(&MTLS.replace("shop", mesh));
+        lab.apply(&both.replace("shop", mesh));
+        for (change, warning) in [
+            (both.replacen("ca-1", "ca-2", 1), "zone offline has not followed all changes"),
+            ("type: Mesh\nname: shop\n".to_owned(), "this turns off the mTLS"),
+        ] {
+            let mut documents: Vec<_> =
+                (0..padding).map(|n| format!("type: Mesh\nname: m{n}\n")).collect();
+            documents.push(change.replace("shop", mesh));
+            std::fs::write(lab.folder.path().join("m.yaml"), documents.join("---\n"))
+                .expect("write");
+            let output = lab.higuma().args(["apply", "-f=m.yaml", "--disable-mtls", flag]).output();
+            let output = output.expect("the binary runs");
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert!(
+                output.status.success() && stderr.matches(warning).count() == 1,
+                "{flag}: {stderr}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn who_has_a_revoked_certificate_is_cut_off_and_a_new_one_lets_the_zone_in() {
     let mut lab = Lab::start(&[]).await;
     lab.run_zone("east", "zone-east", &[]);

@@ -62,7 +62,7 @@ pub(crate) async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
                 // The revocation lists are stored at a later version, before the response.
                 return args.waiting.until_current(&session.client).await;
             }
-            args.waiting.until_arrived(&session, answer.version).await
+            args.waiting.until_arrived(&session, answer.version, key.kind() == Kind::Zone).await
         }
         Err(CallError::Refused(why)) if why.status == StatusCode::NOT_FOUND && why.repeated => {
             // The attempt whose fate was unknown has done it, or it never was there.

@@ -58,7 +58,8 @@ pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
         }
     }
     let shown = show(&plan, args);
-    let arrived = args.waiting.until_arrived(&session, version).await;
+    let wrote_zone = plan.entries().any(|entry| entry.is_written() && entry.body["type"] == "Zone");
+    let arrived = args.waiting.until_arrived(&session, version, wrote_zone).await;
     match (plan.verdict(), arrived) {
         (Err(incomplete), Err(late)) => Err(Failure::refused(format!("{incomplete}\n{late}"))),
         (verdict, arrived) => verdict.and(arrived).and(shown),

@@ -79,7 +79,7 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
         }
         format => print(output::value(&result, format)?)?,
     }
-    args.waiting.until_arrived(&session, version).await
+    args.waiting.until_arrived(&session, version, edits.iter().any(is_zone)).await
 }
 
 /// Prints a non-empty list of edits.
@@ -194,6 +194,10 @@ fn operations(edits: &[Value]) -> Vec<Value> {
 
 fn is_mesh(edit: &Value) -> bool {
     edit["type"] == Kind::Mesh.name()
+}
+
+fn is_zone(edit: &Value) -> bool {
+    edit["type"] == Kind::Zone.name()
 }
 
 fn goes(edit: &Value) -> bool {

@@ -81,13 +81,18 @@ impl Waiting {
         Ok(())
     }
 
-    /// After a change was applied at `version`; at once, where nobody asked to wait.
+    /// After a change was applied at `version`; at once, where nobody asked to wait. A request that writes
+    /// a Zone also stores revocation lists, at later versions, so with `wrote_zone` this waits for those too.
     pub(super) async fn until_arrived(
         &self,
         session: &Session,
         version: Option<u64>,
+        wrote_zone: bool,
     ) -> Result<(), Failure> {
         let (Some(receivers), Some(version)) = (self.wait, version) else { return Ok(()) };
+        if wrote_zone {
+            return self.until_current(&session.client).await;
+        }
         let waited = arrive(&session.client, (receivers, None), version, self.timeout).await?;
         note(waited.told()?);
         Ok(())

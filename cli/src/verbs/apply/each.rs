@@ -6,13 +6,13 @@ use higuma_model::Kind;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::{explain, line, progress, warn};
+use super::{Batch, explain, line, progress, warn, warn_before};
 use crate::args::ApplyArgs;
 use crate::client::{CallError, Request};
 use crate::failure::{Exit, Failure};
 use crate::manifest::Loaded;
 use crate::output::{self, Format, print};
-use crate::verbs::{Session, advice};
+use crate::verbs::Session;
 
 /// Returns the newest version at which one was applied.
 pub(super) async fn apply(
@@ -31,9 +31,9 @@ pub(super) async fn apply(
             refused.push(format!("{}: not sent, since its mesh was refused", document.shown()));
             continue;
         }
-        advice::warn_before(session, &[json!({"put": document.body})]).await;
+        let warned = warn_before(session, args, &Batch(std::slice::from_ref(document)), &bar).await;
         let request = put(document, args).reason(args.why.reason.clone()).once()?;
-        match send(session, document, &request).await {
+        match send(session, document, &request, &warned).await {
             Ok((result, version)) => {
                 newest = newest.max(version);
                 match args.output {
@@ -82,13 +82,19 @@ async fn send(
     session: &Session,
     document: &Loaded,
     request: &Request,
+    warned: &[String],
 ) -> Result<(&'static str, Option<u64>), CallError> {
     let key = &document.key;
     // What one node has is enough to recognise a write that changed nothing: versions only grow.
     // An error here is the next call's to tell.
     let before = Request::one(Method::GET, key).query("consistency", "stale");
     let before = session.client.send(&before).await.ok().and_then(|answer| answer.modified_at);
-    let answer = session.client.send(request).await?;
+    let mut answer = session.client.send(request).await?;
+    if let Some(Value::Array(warnings)) = answer.body.get_mut("warnings") {
+        warnings.retain(|one| {
+            one.as_str().is_some_and(|text| !warned.iter().any(|line| line.ends_with(text)))
+        });
+    }
     warn(document, answer.body.get("warnings"));
     let result = if answer.created {
         "created"

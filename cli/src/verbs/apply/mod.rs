@@ -8,6 +8,7 @@ pub(super) mod transaction;
 use std::io::{IsTerminal as _, stdin};
 
 use higuma_model::{Key, Kind};
+use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
 use super::batch::{broke_off, progress};
@@ -17,7 +18,7 @@ use crate::client::Refused;
 use crate::failure::Failure;
 use crate::manifest::{self, Loaded, Manifests, Reading};
 use crate::output::{self, Format, ask, note, print};
-use transaction::Batch;
+use transaction::{Batch, Preview};
 
 pub(crate) async fn apply(args: &ApplyArgs) -> Result<(), Failure> {
     let session = Session::open(&args.connection)?;
@@ -49,7 +50,8 @@ pub(crate) async fn apply(args: &ApplyArgs) -> Result<(), Failure> {
         // Narrowing a Zone's meshes stores revocation lists at a later version, before the response.
         return args.waiting.until_current(&session.client).await;
     }
-    args.waiting.until_arrived(&session, version).await
+    let wrote_zone = documents.iter().any(|document| document.key.kind() == Kind::Zone);
+    args.waiting.until_arrived(&session, version, wrote_zone).await
 }
 
 /// All documents at one version, or none. Returns the version, if anything was sent.
@@ -60,17 +62,7 @@ async fn one(
 ) -> Result<Option<u64>, Failure> {
     let preview = batch.preview(session, args.lenient).await?;
     let changes = preview.changes();
-    preview.warnings().iter().for_each(note);
-    if let Some(mesh) = preview.changes_ca() {
-        // Who may not see zones is not told of them.
-        let behind = inspect::zones_behind(&session.client).await.unwrap_or_default();
-        for zone in behind {
-            note(format!(
-                "warning: zone {zone} has not followed all changes: its proxies may not trust the CA that mesh \
-                 {mesh} changes over to. Wait until `higuma inspect zones` shows it as current"
-            ));
-        }
-    }
+    warnings(session, &preview).await.iter().for_each(note);
     if args.dry_run {
         match args.output {
             Format::Table => print(preview.lines(" (dry run)"))?,
@@ -109,10 +101,7 @@ async fn several(
     let mut all = Vec::new();
     let (mut done, mut version) = (0, None);
     for batch in batches {
-        // If the preview fails, the write reports why.
-        if let Ok(preview) = batch.preview(session, args.lenient).await {
-            bar.suspend(|| preview.warnings().iter().for_each(note));
-        }
+        warn_before(session, args, batch, &bar).await;
         let sent = batch.send(session, &args.into(), None).await.map_err(|failure| {
             bar.finish_and_clear();
             broke_off(failure, done, batch.len(), total)
@@ -130,6 +119,34 @@ async fn several(
         print(output::value(&json!({ "transactions": all }), args.output)?)?;
     }
     Ok(version)
+}
+
+/// The lines to print before a change is applied.
+async fn warnings(session: &Session, preview: &Preview) -> Vec<String> {
+    let mut warnings = preview.warnings();
+    if let Some(mesh) = preview.changes_ca() {
+        // Who may not see zones is not told of them.
+        for zone in inspect::zones_behind(&session.client).await.unwrap_or_default() {
+            warnings.push(format!(
+                "warning: zone {zone} has not followed all changes: its proxies may not trust the CA that mesh \
+                 {mesh} changes over to. Wait until `higuma inspect zones` shows it as current"
+            ));
+        }
+    }
+    warnings
+}
+
+/// Prints and returns the warnings of a dry run. If that fails, the write that follows reports why.
+async fn warn_before(
+    session: &Session,
+    args: &ApplyArgs,
+    batch: &Batch<'_>,
+    bar: &ProgressBar,
+) -> Vec<String> {
+    let Ok(preview) = batch.preview(session, args.lenient).await else { return Vec::new() };
+    let warnings = warnings(session, &preview).await;
+    bar.suspend(|| warnings.iter().for_each(note));
+    warnings
 }
 
 fn agreed_to(changes: usize) -> Result<bool, Failure> {

@@ -34,7 +34,7 @@ impl From<&ApplyArgs> for Terms {
 }
 
 /// Documents that fit one transaction.
-pub(in crate::verbs) struct Batch<'a>(&'a [Loaded]);
+pub(in crate::verbs) struct Batch<'a>(pub(super) &'a [Loaded]);
 
 /// What a transaction would change, as the server says.
 pub(in crate::verbs) struct Preview(Value);
