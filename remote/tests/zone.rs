@@ -229,17 +229,30 @@ impl Zone {
             .map_err(anyhow::Error::msg)?
     }
 
-    async fn rest(&self, path: &str) -> Value {
-        let url = format!("http://{}{path}", self.rest);
-        reqwest::get(url).await.unwrap().json().await.unwrap()
+    /// Sends a REST request, and retries while the replica is starting or has no leader.
+    async fn send(&self, request: reqwest::RequestBuilder) -> (u16, String) {
+        let attempt = async || {
+            let response = request.try_clone().unwrap().send().await?;
+            Ok((response.status().as_u16(), response.text().await?))
+        };
+        let decided = |result: &reqwest::Result<(u16, String)>| {
+            !matches!(result, Err(_) | Ok((503 | 504, _)))
+        };
+        let result = poll_until("REST", PATIENCE, attempt, decided).await;
+        result.unwrap_or_else(|why| panic!("{why}; ended: {:?}", self.ended.get())).unwrap()
     }
 
-    /// The same as soon as REST listens.
-    async fn rest_when_up(&self, path: &str) -> Value {
-        let url = format!("http://{}{path}", self.rest);
-        let get = async || reqwest::get(&url).await;
-        let answer = poll_until("REST", PATIENCE, get, Result::is_ok).await.unwrap().unwrap();
-        answer.json().await.unwrap()
+    async fn rest(&self, path: &str) -> Value {
+        let request = reqwest::Client::new().get(format!("http://{}{path}", self.rest));
+        serde_json::from_str(&self.send(request).await.1).unwrap()
+    }
+
+    /// Issues a `dataplane`, `zone` or `user` token.
+    async fn issue(&self, family: &str, claims: &Value) -> String {
+        let url = format!("http://{}/tokens/{family}", self.rest);
+        let (status, text) = self.send(reqwest::Client::new().post(url).json(claims)).await;
+        assert_eq!(status, 200, "{text}");
+        text
     }
 
     async fn post(&self, path: &str, body: &Value) -> (u16, Value) {
@@ -266,10 +279,11 @@ impl Zone {
     /// Writes a resource over REST as soon as that listens.
     async fn put(&self, path: &str, body: &Value) -> (u16, Value) {
         let url = format!("http://{}{path}", self.rest);
-        let client = reqwest::Client::new();
-        let put = async || client.put(&url).json(body).send().await;
-        let answer = poll_until("REST", PATIENCE, put, Result::is_ok).await.unwrap().unwrap();
-        (answer.status().as_u16(), answer.json().await.unwrap())
+        // A retry must get the status of the first attempt.
+        let key = getrandom::u64().unwrap();
+        let request = reqwest::Client::new().put(url).header("idempotency-key", key).json(body);
+        let (status, text) = self.send(request).await;
+        (status, serde_json::from_str(&text).unwrap())
     }
 
     /// Why it ended by itself.
@@ -413,7 +427,7 @@ async fn an_address_that_is_another_host_to_each_is_refused_wherever_it_comes_in
     fill(&folder.path().join("data")).await;
     let global = vec!["127.0.0.1:9".to_owned()];
     let zone = Zone::start_with(folder, global, |args| args.allow_loopback_addresses = false);
-    drop(zone.rest_when_up("/meshes/default").await);
+    drop(zone.rest("/meshes/default").await);
     let ingress = json!({"type": "ZoneIngress", "name": "in", "networking": {
         "address": "10.0.0.1", "port": 10001,
         "advertisedAddress": "127.0.0.1", "advertisedPort": 10001}});
@@ -436,7 +450,7 @@ async fn a_full_zone_takes_no_new_proxy() {
     fill(&folder.path().join("data")).await;
     let global = vec!["127.0.0.1:9".to_owned()];
     let zone = Zone::start_with(folder, global, |args| args.state_quota = 1);
-    drop(zone.rest_when_up("/meshes/default").await);
+    drop(zone.rest("/meshes/default").await);
     let [bootstrap, stream] = refusals(&zone, &web()).await;
     assert!(bootstrap.starts_with("507 "), "{bootstrap}");
     for refusal in [bootstrap, stream] {
@@ -579,8 +593,9 @@ async fn an_empty_zone_serves_nobody_before_it_has_followed_its_global() {
     let (status, ready) = (ready.status(), ready.text().await.unwrap());
     assert!(status == 503 && ready.contains("followed its global once"), "{status} {ready}");
     assert!(envoy.resources.borrow_and_update().is_empty(), "Envoy keeps what it has");
+    let list = reqwest::get(format!("http://{}/dataplanes", zone.rest)).await.unwrap();
     assert_eq!(
-        zone.rest("/dataplanes").await["title"],
+        list.json::<Value>().await.unwrap()["title"],
         "Not ready",
         "an empty list would be a lie"
     );

@@ -4,7 +4,7 @@ use super::*;
 
 /// Waits until `/_progress` satisfies a condition, and returns the zone's part.
 async fn progress(zone: &Zone, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
-    let progress = async || zone.rest_when_up("/_progress").await["zones"]["east"].clone();
+    let progress = async || zone.rest("/_progress").await["zones"]["east"].clone();
     poll_until(what, PATIENCE, progress, wanted).await.unwrap()
 }
 

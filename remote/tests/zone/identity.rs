@@ -110,10 +110,11 @@ impl Client {
         assert!(status.message().contains(reason), "{status}");
     }
 
-    /// The status of `POST /health` or `POST /leave`.
+    /// The status of `POST /health` or `POST /leave`. Retries while the replica is unavailable.
     async fn post(&self, zone: &Zone, path: &str) -> u16 {
         let body = json!({"mesh": "default", "name": self.document["name"], "instance": self.instance, "inbounds": []});
-        zone.post_with(Some(&self.token), path, &body).await.0
+        let post = async || zone.post_with(Some(&self.token), path, &body).await;
+        poll_until(path, PATIENCE, post, |(status, _)| *status != 503).await.unwrap().0
     }
 }
 
@@ -239,8 +240,10 @@ async fn a_degraded_replica_says_so_and_gives_short_certificates_to_registered_p
     let hostile = Client::new(&zone, "pay-1", "web", 18001).await;
     let url = format!("http://{}/ready", zone.diagnostics);
     let ready = async || reqwest::get(&url).await.unwrap().text().await.unwrap();
-    let before = pay.connect(&zone).await.unwrap();
-    assert!(!before.degraded && before.certificate.ends > unix_time() + 3600);
+    // An election can make the replica degraded for a moment.
+    let connect = async || pay.connect(&zone).await.unwrap();
+    let full = |got: &Certified| !got.degraded && got.certificate.ends > unix_time() + 3600;
+    let _before = poll_until("a full lifetime", PATIENCE, connect, full).await.unwrap();
     poll_until("a quorum", PATIENCE, ready, |text| !text.contains("degraded")).await.unwrap();
 
     drop(zones);

@@ -25,9 +25,7 @@ pub(super) async fn zone(quota: u64) -> Zone {
 }
 
 pub(super) async fn issue(zone: &Zone, family: &str, claims: Value) -> String {
-    let url = format!("http://{}/tokens/{family}", zone.rest);
-    let response = reqwest::Client::new().post(url).json(&claims).send().await.unwrap();
-    response.error_for_status().unwrap().text().await.unwrap()
+    zone.issue(family, &claims).await
 }
 
 pub(super) async fn token(zone: &Zone, service: &str, valid_for: &str) -> String {

@@ -37,6 +37,12 @@ pub(super) async fn three_with(auth: DataplaneAuth, mesh: &Value) -> Vec<Zone> {
     let written = async || zones[0].put("/meshes/default", mesh).await;
     let written = poll_until("a mesh", PATIENCE, written, |(status, _)| *status < 300).await;
     written.unwrap_or_else(|why| panic!("{why}: {:?}", zones[0].ended.get()));
+    for zone in &zones {
+        assert_eq!(zone.rest("/meshes/default").await["name"], "default");
+        let url = format!("http://{}/ready", zone.diagnostics);
+        let ready = async || zone.send(reqwest::Client::new().get(&url)).await.1;
+        poll_until("a quorum", PATIENCE, ready, |text| !text.contains("degraded")).await.unwrap();
+    }
     zones
 }
 

@@ -14,16 +14,7 @@ async fn zone(auth: DataplaneAuth) -> Zone {
 
 impl Zone {
     pub(super) async fn token(&self, wanted: &Value) -> String {
-        let url = format!("http://{}/tokens/dataplane", self.rest);
-        let request = async || {
-            let answer = reqwest::Client::new().post(&url).json(wanted).send().await.unwrap();
-            (answer.status(), answer.text().await.unwrap())
-        };
-        // A zone of three responds with 503 during an election.
-        let responded = poll_until("a leader", PATIENCE, request, |(status, _)| *status != 503);
-        let (status, text) = responded.await.unwrap();
-        assert_eq!(status, 200, "{text}");
-        text
+        self.issue("dataplane", wanted).await
     }
 
     async fn refused(&self, token: Option<&str>, document: &Value) -> String {
@@ -58,9 +49,7 @@ async fn a_proxy_gets_nothing_before_it_proves_who_it_is() {
         other[field] = before;
     }
     let user = json!({"name": "web-1", "validFor": "1h"});
-    let url = format!("http://{}/tokens/user", zone.rest);
-    let user = reqwest::Client::new().post(url).json(&user).send().await.unwrap();
-    let user = user.text().await.unwrap();
+    let user = zone.issue("user", &user).await;
     for token in [None, Some(&*user), Some("a.b.c")] {
         let why = zone.refused(token, &web()).await;
         assert!(why.contains("--dataplane-token-file"), "{why}");
