@@ -58,10 +58,6 @@ pub(crate) async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
                 _ => String::new(),
             };
             print(format!("deleted {}{with_it}{}", shown(&key), at_version(answer.version)))?;
-            if key.kind() == Kind::Zone {
-                // The revocation lists are stored at a later version, before the response.
-                return args.waiting.until_current(&session.client).await;
-            }
             args.waiting.until_arrived(&session, answer.version, key.kind() == Kind::Zone).await
         }
         Err(CallError::Refused(why)) if why.status == StatusCode::NOT_FOUND && why.repeated => {

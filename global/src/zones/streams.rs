@@ -6,7 +6,7 @@ use std::sync::Arc;
 use higuma_kds::batch::Verdict;
 use higuma_kds::inbox::{Compare, Flow, Verified, ZoneEvent, ZoneStream};
 use higuma_kds::{Compared, StreamState};
-use higuma_model::Timestamp;
+use higuma_model::{Kind, Timestamp};
 use higuma_store::NodeId;
 use tokio::sync::watch;
 
@@ -42,7 +42,10 @@ pub(super) struct Receipt {
 
 /// Names the first rejected resource and counts the others.
 fn describe(verdicts: &[Verdict]) -> Option<String> {
-    let (Verdict { r#type: kind, mesh, name, reason, .. }, others) = verdicts.split_first()?;
+    // Ingresses belong to other zones, which must not be able to block this zone's progress.
+    let own: Vec<_> =
+        verdicts.iter().filter(|one| one.r#type != Kind::ZoneIngress.name()).collect();
+    let (Verdict { r#type: kind, mesh, name, reason, .. }, others) = own.split_first()?;
     let mesh = if mesh.is_empty() { String::new() } else { format!(" of mesh {mesh}") };
     let more =
         if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use higuma_model::Kind;
+
 use super::Sender;
 use super::contents::Contents;
 use super::phase::Phase;
@@ -18,6 +20,8 @@ impl Rejections {
     pub(super) fn add(&mut self, verdicts: Vec<Verdict>) {
         self.verdicts.extend(verdicts);
         self.truncated |= self.verdicts.len() >= MAX_VERDICTS;
+        // Other zones' ingresses must not displace policies.
+        self.verdicts.sort_by_key(|one| one.r#type == Kind::ZoneIngress.name());
         self.verdicts.truncate(MAX_VERDICTS);
     }
 

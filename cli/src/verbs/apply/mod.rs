@@ -46,10 +46,6 @@ pub(crate) async fn apply(args: &ApplyArgs) -> Result<(), Failure> {
         _ if args.batch => several(&session, args, &batches).await?,
         _ => return Err(Failure::refused(transaction::too_large(&documents))),
     };
-    if version.is_some() && documents.iter().any(|document| document.key.kind() == Kind::Zone) {
-        // Narrowing a Zone's meshes stores revocation lists at a later version, before the response.
-        return args.waiting.until_current(&session.client).await;
-    }
     let wrote_zone = documents.iter().any(|document| document.key.kind() == Kind::Zone);
     args.waiting.until_arrived(&session, version, wrote_zone).await
 }
