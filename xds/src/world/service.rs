@@ -178,14 +178,16 @@ impl Service {
         self.doors.get_or_init(|| doors(self, self.subsets.keys()))
     }
 
-    /// The protocol that all instances have in common; `None` without instances.
+    /// The protocol that the ready instances have in common, or all if none is ready; `None` without
+    /// instances. A change closes connections, so an instance that gets no traffic must not cause one.
     pub(crate) fn protocol(&self) -> Option<Protocol> {
         let of = |tags: &Tags| {
             tags.get(PROTOCOL_TAG).map_or(Protocol::Tcp, |tag| Protocol::from_tag(tag))
         };
-        let here = self.members.sets.keys().map(|tags| of(tags));
+        let sets = &self.members.sets;
+        let here = sets.iter().filter(|(_, count)| count.ready > 0).map(|(tags, _)| of(tags));
         let there = self.offers().flat_map(|offer| offer.sets.iter().map(|(tags, _)| of(tags)));
-        here.chain(there).min()
+        here.chain(there).min().or_else(|| sets.keys().map(|tags| of(tags)).min())
     }
 
     /// What other zones offer; they are reached by mTLS only.
@@ -196,5 +198,30 @@ impl Service {
     /// The distinct tag sets of the instances here, each without the service's own tag.
     pub(crate) fn tag_sets(&self) -> BTreeSet<Tags> {
         self.members.sets.keys().map(|tags| narrowing(tags)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unready_instance_does_not_change_the_protocol() {
+        let protocol = |instances: &[(&str, bool)]| {
+            let mut members = Members::default();
+            for (protocol, ready) in instances {
+                let tags: Tags =
+                    [(PROTOCOL_TAG.to_owned(), (*protocol).to_owned())].into_iter().collect();
+                members
+                    .sets
+                    .insert(Arc::new(tags), Count { all: 1, ready: u32::from(*ready), silent: 0 });
+            }
+            let terms =
+                Terms { mesh: "m".into(), zone: "east".into(), mtls: true, local_first: false };
+            Service::new(&"api".into(), &terms, members, BTreeSet::new()).protocol()
+        };
+        assert_eq!(protocol(&[("http", true), ("tcp", false)]), Some(Protocol::Http));
+        assert_eq!(protocol(&[("http", true), ("tcp", true)]), Some(Protocol::Tcp));
+        assert_eq!(protocol(&[("http", false)]), Some(Protocol::Http));
     }
 }
