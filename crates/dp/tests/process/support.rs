@@ -18,7 +18,7 @@ pub(crate) const STARTED: &str = "started envoy ";
 
 /// The Envoy that the project is tested with. A test without it fails: it would prove nothing.
 pub(crate) async fn binary() -> Binary {
-    let installed = concat!(env!("CARGO_MANIFEST_DIR"), "/../.tools/envoy-1.40.0/envoy");
+    let installed = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.tools/envoy-1.40.0/envoy");
     let path = std::env::var_os("HIGUMA_ENVOY").map_or_else(|| installed.into(), PathBuf::from);
     Binary::find(Some(&path)).await.unwrap_or_else(|error| panic!("run `make setup`: {error}"))
 }

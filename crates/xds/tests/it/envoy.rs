@@ -16,7 +16,7 @@ const ROUTER: &str = "type.googleapis.com/envoy.extensions.filters.http.router.v
 
 /// Envoy 1.40.0, where the set-up script puts it or `HIGUMA_ENVOY` says.
 pub(crate) fn envoy() -> PathBuf {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let path = std::env::var_os("HIGUMA_ENVOY")
         .map_or_else(|| root.join(".tools/envoy-1.40.0/envoy"), PathBuf::from);
     assert!(path.is_file(), "no Envoy at {}: run `make setup`", path.display());

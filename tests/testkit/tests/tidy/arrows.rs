@@ -132,7 +132,7 @@ fn crates_repeat_the_common_lints() {
     let common = crate::read(&root().join("clippy.toml"));
     let mut problems = Vec::new();
     for name in ["policy", "model", "xds"] {
-        let own = crate::read(&root().join(name).join("clippy.toml"));
+        let own = crate::read(&root().join("crates").join(name).join("clippy.toml"));
         for line in common.lines().filter(|line| !own.contains(line)) {
             problems.push(format!("{name}/clippy.toml lacks `{line}`"));
         }

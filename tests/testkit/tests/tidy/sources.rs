@@ -23,7 +23,7 @@ const NOT_IN_TESTS: &[(&str, &str)] =
 #[test]
 fn every_source_file_is_reachable() {
     let mut reached = BTreeSet::new();
-    for manifest in ["Cargo.toml", "fuzz/cargo-fuzz/Cargo.toml"] {
+    for manifest in ["Cargo.toml", "tests/fuzz/cargo-fuzz/Cargo.toml"] {
         let metadata = MetadataCommand::new()
             .manifest_path(root().join(manifest))
             .no_deps()
@@ -108,10 +108,9 @@ fn sources_hold_nothing_unfinished_and_tests_do_not_wait_for_time() {
 #[test]
 fn libraries_say_in_types_what_went_wrong() {
     let is_library = |path: &Path| {
-        let folder = path.strip_prefix(root()).expect("ours").iter().next().expect("a folder");
-        let programs = ["cli", "jepsen-style-tests", "bench", "testkit"];
+        let programs = ["crates/cli", "jepsen-style-tests", "tests/bench", "tests/testkit"];
         let for_people = ["flags.rs", "args.rs", "testing.rs"];
-        !programs.iter().any(|name| folder == *name)
+        !programs.iter().any(|name| path.starts_with(root().join(name)))
             && !for_people.iter().any(|name| path.ends_with(name))
             && !is_test(path)
     };
@@ -148,7 +147,7 @@ fn the_rules_can_fail() {
     assert_eq!(declared("mod d {"), None);
     assert_eq!(declared("use e;"), None);
     assert_eq!(code_and_tests("a\n#[cfg(test)]\nmod tests {}").0, "a");
-    assert!(is_test(Path::new("x/src/foo/tests.rs")) && !is_test(Path::new("testkit/src/lib.rs")));
+    assert!(is_test(Path::new("x/src/foo/tests.rs")) && !is_test(Path::new("tests/testkit/src/lib.rs")));
 
     let folder = tempfile::tempdir().expect("tempdir");
     let file = |name: &str, text: &str| {

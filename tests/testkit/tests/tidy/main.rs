@@ -12,7 +12,7 @@ const FOREIGN: [&str; 4] = ["target", ".tools", ".lab", ".git"];
 
 fn root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.parent().expect("testkit lies in the repository's root").to_owned()
+    here.ancestors().nth(2).expect("testkit is two levels below the root").to_owned()
 }
 
 /// All files of the repository below `folder`, sorted.

@@ -2,10 +2,10 @@
 //! etcd's and Envoy's.
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
-    println!("cargo:rerun-if-changed=../store/proto");
+    println!("cargo:rerun-if-changed=../../store/proto");
     let mut files = protox::compile(
         ["raft.proto", "etcd.proto", "ads.proto", "config.proto", "kds.proto"],
-        ["../store/proto", "proto"],
+        ["../../store/proto", "proto"],
     )?;
     // What stands in snapshot files, and in the history's own, is nobody's to send.
     let is_kept = |name: &str| {

@@ -212,7 +212,7 @@ fn values_are_taken_as_they_are_written() {
 
 #[test]
 fn the_units_start_commands_that_there_are() {
-    let units = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/systemd");
+    let units = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/systemd");
     let mut started = Vec::new();
     for unit in std::fs::read_dir(&units).expect("units") {
         let unit = unit.expect("a unit").path();

@@ -11,7 +11,7 @@
 //!
 //! Kuma's older generation of policies is in `legacy`: there the most specific of those that match rules alone.
 //!
-//! To add a policy: one file like `timeout.rs` and one row in `model/src/kind.rs`.
+//! To add a policy: one file like `timeout.rs` and one row in `crates/model/src/kind.rs`.
 
 mod access;
 mod document;
