@@ -1,4 +1,4 @@
-//! Generates the messages of `proto/` without a protoc. Discovery messages are envoy-types'.
+//! Code generation for `proto/`, without `protoc`. The discovery messages come from `envoy-types`.
 use std::path::PathBuf;
 
 use prost_reflect::prost::Message;
@@ -22,7 +22,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("kds.fds"), files.encode_to_vec())?;
     tonic_prost_build::configure()
-        // Maps in the order of their keys: equal resources have equal bytes.
+        // Sort maps by key so that equal resources encode to equal bytes.
         .btree_map(".")
         .extern_path(
             ".envoy.service.discovery.v3",

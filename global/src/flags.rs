@@ -1,4 +1,4 @@
-//! The flags of `global run`.
+//! Command-line flags of `global run`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -14,23 +14,25 @@ use higuma_serve::flags::{RestFlags, SecretsFlags, TlsFlags, byte_size, plaintex
 use higuma_serve::transport::TransportError;
 use higuma_store::{NodeId, Timers};
 
-use crate::gate::{Gate, ZoneAuth};
+use crate::authn::{ZoneAuth, ZoneAuthenticator};
 
-/// Runs one node of the global control plane.
+/// Run a global control plane node.
 ///
-/// The nodes of a new cluster are listed on each of them with the same list. The cluster forms by
-/// itself once all of them are up for the first time. A node that is added to a running one has
-/// --join in place of the list.
+/// To create a cluster, start every node with the same --members list. The cluster bootstraps
+/// automatically once all of them are running. To add a node to an existing cluster, use --join
+/// instead.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct RunArgs {
-    /// This node's number: in the member list, or one that no node of the cluster ever had.
+    /// ID of this node.
+    ///
+    /// Must be listed in --members or, with --join, never have been used in the cluster.
     #[arg(long, env = "HIGUMA_NODE_ID", value_name = "N")]
     pub node_id: NodeId,
-    /// Where this node keeps its data; created if it is not there.
+    /// Data directory, created if missing.
     #[arg(long, env = "HIGUMA_DATA_DIR", value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// All nodes with their Raft addresses, this one included.
+    /// IDs and Raft addresses of all nodes, including this one.
     #[arg(
         long,
         env = "HIGUMA_MEMBERS",
@@ -39,112 +41,121 @@ pub struct RunArgs {
         required_unless_present = "join"
     )]
     pub members: Vec<MemberFlag>,
-    /// With an empty folder: wait until a running cluster adds this node (`higuma cluster add`, or
-    /// `replace`). With a folder that belongs to a cluster: take part in it; who the others are is
-    /// in the folder.
+    /// Join an existing cluster.
+    ///
+    /// With an empty data directory, wait for `higuma cluster add` or `higuma cluster replace`.
+    /// Otherwise, rejoin using the stored membership.
     #[arg(long, env = "HIGUMA_JOIN")]
     pub join: bool,
-    /// The address to listen on. Plain REST and diagnostics listen on it only if it is loopback,
-    /// else on 127.0.0.1.
+    /// Address to listen on.
+    ///
+    /// Plaintext REST and diagnostics use 127.0.0.1 unless this is a loopback address.
     #[arg(long, env = "HIGUMA_BIND", value_name = "IP", default_value = "127.0.0.1")]
     pub bind: IpAddr,
-    /// REST without TLS, for this host.
+    /// Port of the plaintext REST API (loopback only).
     #[arg(long, env = "HIGUMA_REST_PORT", value_name = "PORT", default_value_t = 5681)]
     pub rest_port: u16,
-    /// The address to listen on for the other nodes, where they have a network of their own
-    /// [default: that of --bind].
+    /// Listen address for Raft [default: --bind].
     #[arg(long, env = "HIGUMA_RAFT_BIND", value_name = "IP")]
     pub raft_bind: Option<IpAddr>,
     #[arg(long, env = "HIGUMA_RAFT_PORT", value_name = "PORT", default_value_t = 5684)]
     pub raft_port: u16,
-    /// Where zones connect to.
+    /// Port that zones connect to (KDS).
     #[arg(long, env = "HIGUMA_KDS_PORT", value_name = "PORT", default_value_t = 5685)]
     pub kds_port: u16,
     #[arg(long, env = "HIGUMA_DIAGNOSTICS_PORT", value_name = "PORT", default_value_t = 5680)]
     pub diagnostics_port: u16,
-    /// Where diagnostics listen in place of --bind or 127.0.0.1: an address of this host that whoever
-    /// scrapes /metrics reaches, or 0.0.0.0. They are plaintext and ask nobody for a name; they tell
-    /// numbers and states, nothing of what the mesh holds.
+    /// Listen address for diagnostics [default: loopback].
+    ///
+    /// Set it to an address that your metrics scraper can reach, or 0.0.0.0. The endpoint is plain
+    /// HTTP without authentication and exposes only metrics and status.
     #[arg(long, env = "HIGUMA_DIAGNOSTICS_BIND", value_name = "IP")]
     pub diagnostics_bind: Option<IpAddr>,
     #[command(flatten)]
     pub tls: TlsFlags,
-    /// The cluster's name in its nodes' certificates. With it a node takes calls only from nodes,
-    /// and calls only nodes, whose certificate carries higuma://cluster/NAME/node/N, and its own
-    /// must do so too; without it any certificate of the CA is let in. `higuma generate
-    /// cluster-tls` makes such certificates.
+    /// Cluster name required in node certificates.
+    ///
+    /// If set, the certificates of this node and its peers must contain
+    /// higuma://cluster/NAME/node/N. Otherwise, any certificate signed by the CA is accepted.
+    /// Generate certificates with `higuma generate cluster-tls`.
     #[arg(long, env = "HIGUMA_CLUSTER_NAME", value_name = "NAME", requires = "tls_ca")]
     pub cluster_name: Option<ClusterName>,
-    /// Whether zones must come with a certificate that names them [default: required, with --cluster-name]
-    #[arg(long, env = "HIGUMA_ZONE_AUTH", value_name = "WHICH", requires = "cluster_name")]
+    /// Zone certificate check [default: required].
+    ///
+    /// Controls whether a zone's certificate must contain its name. Requires --cluster-name.
+    #[arg(long, env = "HIGUMA_ZONE_AUTH", value_name = "MODE", requires = "cluster_name")]
     pub zone_auth: Option<ZoneAuth>,
-    /// What all resources may take together, such as 512MiB. They are kept in memory; what operators write
-    /// beyond this is refused, deletions are taken.
+    /// Maximum total size of all resources.
+    ///
+    /// Resources are kept in memory. Above this limit, API writes are rejected; deletes still work.
     #[arg(long, env = "HIGUMA_STATE_QUOTA", value_name = "SIZE", default_value = "512MiB", value_parser = byte_size)]
     pub state_quota: u64,
     #[command(flatten)]
     pub secrets: SecretsFlags,
     #[command(flatten)]
     pub rest: RestFlags,
-    /// Time between heartbeats of the leader, in milliseconds.
+    /// Leader heartbeat interval in milliseconds.
     #[arg(long, env = "HIGUMA_HEARTBEAT_MS", value_name = "MS", default_value_t = 100)]
     pub heartbeat_ms: u64,
-    /// Shortest election timeout, in milliseconds; several heartbeats.
+    /// Minimum election timeout in milliseconds.
+    ///
+    /// Must be at least twice the heartbeat interval.
     #[arg(long, env = "HIGUMA_ELECTION_MIN_MS", value_name = "MS", default_value_t = 300)]
     pub election_min_ms: u64,
-    /// Longest election timeout, in milliseconds.
+    /// Maximum election timeout in milliseconds.
     #[arg(long, env = "HIGUMA_ELECTION_MAX_MS", value_name = "MS", default_value_t = 600)]
     pub election_max_ms: u64,
 }
 
 const EXAMPLES: &str = "\
 Examples:
-  One node on this machine, for a try:
+  Run a single local node for testing:
     higuma global run --node-id 1 --data-dir ./global-1 --members 1=127.0.0.1:5684
 
-  The first of three:
+  Run the first node of a three-node cluster:
     higuma global run --node-id 1 --data-dir /var/lib/higuma --bind 10.0.0.1 \\
       --members 1=10.0.0.1:5684,2=10.0.0.2:5684,3=10.0.0.3:5684 \\
       --tls-ca pki/ca.pem --tls-cert pki/node-1.pem --tls-key pki/node-1-key.pem \\
       --cluster-name prod
 
-  A fourth, for the running cluster, and what adds it:
-    higuma global run --node-id 4 --data-dir /var/lib/higuma --bind 10.0.0.4 --join \
-      --tls-ca pki/ca.pem --tls-cert pki/node-4.pem --tls-key pki/node-4-key.pem \
+  Start a fourth node and add it to the cluster:
+    higuma global run --node-id 4 --data-dir /var/lib/higuma --bind 10.0.0.4 --join \\
+      --tls-ca pki/ca.pem --tls-cert pki/node-4.pem --tls-key pki/node-4-key.pem \\
       --cluster-name prod
     higuma cluster add 4 --address 10.0.0.4:5684
 
-  Its certificates (`higuma generate cluster-tls --help`):
+  Generate the cluster's certificates (see `higuma generate cluster-tls --help`):
     higuma generate cluster-tls --cluster-name prod --out pki \\
       --nodes 1=10.0.0.1,2=10.0.0.2,3=10.0.0.3";
 
 impl RunArgs {
-    /// Who asks zones for their names in certificates; none: nobody does.
-    pub(crate) fn gate(&self) -> Option<Gate> {
+    /// Returns the zone authenticator, or `None` if the cluster has no name.
+    pub(crate) fn zone_authenticator(&self) -> Option<ZoneAuthenticator> {
         let cluster_name = self.cluster_name.clone()?;
         let auth = self.zone_auth.unwrap_or(ZoneAuth::Required);
-        Some(Gate { cluster_name, auth, warnings: Arc::default() })
+        Some(ZoneAuthenticator { cluster_name, auth, warnings: Arc::default() })
     }
 
     pub(crate) fn members(&self) -> anyhow::Result<BTreeMap<NodeId, String>> {
         if self.members.is_empty() != self.join {
             anyhow::bail!(
-                "--members lists the nodes of a new cluster; --join stands in its place and lets a \
-                 running one add this node: give one of them"
+                "specify exactly one of --members (create a cluster) and --join (join an \
+                 existing cluster)"
             );
         }
         Ok(member_list(&self.members)?)
     }
 
-    /// The TLS of Raft and KDS, checked to be this node's where the cluster has a name.
+    /// Loads the TLS configuration for Raft and KDS.
     ///
     /// # Errors
-    /// Files that can't be used, plaintext off loopback, or another's certificate.
+    /// Fails if the files are invalid, if plaintext is used on a non-loopback address, or if the
+    /// cluster has a name and the certificate does not identify this node.
     pub(crate) fn transport(&self) -> Result<Option<Transport>, TransportError> {
         let transport = self.tls.transport(&[self.raft_address(), self.kds_address()])?;
         match (transport, &self.cluster_name) {
             (Some(transport), Some(name)) => {
-                transport.held_by(&name.node_uri(self.node_id)).map(Some)
+                transport.require_uri(&name.node_uri(self.node_id)).map(Some)
             }
             (transport, _) => Ok(transport),
         }
@@ -156,8 +167,8 @@ impl RunArgs {
             || self.election_min_ms >= self.election_max_ms
         {
             anyhow::bail!(
-                "the timers must satisfy 0 < 2 × --heartbeat-ms ≤ --election-min-ms < \
-                 --election-max-ms; given are {}, {} and {}",
+                "invalid timers: expected 0 < 2 × --heartbeat-ms ≤ --election-min-ms < \
+                 --election-max-ms, got {}, {} and {}",
                 self.heartbeat_ms,
                 self.election_min_ms,
                 self.election_max_ms
@@ -199,42 +210,42 @@ mod tests {
     }
 
     #[test]
-    fn diagnostics_leave_the_loopback_only_when_asked_to() {
+    fn diagnostics_bind_to_loopback_by_default() {
         use clap::Parser as _;
-        let given = ["global", "--node-id", "1", "--data-dir", "x", "--members", "1=a:5684"];
-        let listens = |more: &[&str]| {
-            let args = Global::try_parse_from(given.iter().chain(more)).unwrap().run;
+        let base = ["global", "--node-id", "1", "--data-dir", "x", "--members", "1=a:5684"];
+        let addresses = |extra: &[&str]| {
+            let args = Global::try_parse_from(base.iter().chain(extra)).unwrap().run;
             (args.diagnostics_address().to_string(), args.rest_address().to_string())
         };
         let expected = |diagnostics: &str, rest: &str| (diagnostics.to_owned(), rest.to_owned());
         let loopback = expected("127.0.0.1:5680", "127.0.0.1:5681");
-        assert_eq!(listens(&[]), loopback);
-        assert_eq!(listens(&["--bind", "10.0.0.1"]), loopback);
-        let asked = ["--bind", "10.0.0.1", "--diagnostics-bind", "0.0.0.0"];
-        assert_eq!(listens(&asked), expected("0.0.0.0:5680", "127.0.0.1:5681"));
+        assert_eq!(addresses(&[]), loopback);
+        assert_eq!(addresses(&["--bind", "10.0.0.1"]), loopback);
+        let explicit = ["--bind", "10.0.0.1", "--diagnostics-bind", "0.0.0.0"];
+        assert_eq!(addresses(&explicit), expected("0.0.0.0:5680", "127.0.0.1:5681"));
     }
 
     #[test]
-    fn a_node_is_listed_or_joins() {
-        let parse = |words: &[&str]| {
-            let words = ["global", "--node-id=4", "--data-dir=d"].iter().chain(words).copied();
-            let Global { run } = clap::Parser::try_parse_from(words)?;
+    fn requires_either_members_or_join() {
+        let parse = |args: &[&str]| {
+            let args = ["global", "--node-id=4", "--data-dir=d"].iter().chain(args).copied();
+            let Global { run } = clap::Parser::try_parse_from(args)?;
             run.members()
         };
         assert!(parse(&["--join"]).unwrap().is_empty());
         assert_eq!(parse(&["--members=4=a:1"]).unwrap().len(), 1);
-        for wrong in [&[][..], &["--join", "--members=4=a:1"]] {
-            assert!(parse(wrong).is_err(), "{wrong:?}");
+        for invalid in [&[][..], &["--join", "--members=4=a:1"]] {
+            assert!(parse(invalid).is_err(), "{invalid:?}");
         }
     }
 
     #[test]
-    fn raft_may_have_an_address_of_its_own() {
-        let parse = |more: &[&str]| {
-            let needed =
+    fn raft_bind_overrides_bind() {
+        let parse = |extra: &[&str]| {
+            let required =
                 ["global", "--node-id=1", "--data-dir=d", "--members=1=a:1", "--bind=0.0.0.0"];
-            let words = needed.iter().chain(more);
-            let Global { run } = clap::Parser::try_parse_from(words).expect("valid");
+            let args = required.iter().chain(extra);
+            let Global { run } = clap::Parser::try_parse_from(args).expect("valid");
             (run.raft_address().to_string(), run.kds_address().to_string())
         };
         assert_eq!(parse(&[]), ("0.0.0.0:5684".to_owned(), "0.0.0.0:5685".to_owned()));

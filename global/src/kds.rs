@@ -1,9 +1,9 @@
-//! The endpoint that zones connect to.
+//! The KDS listener that zones connect to.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use higuma_kds::{CERTIFICATE, CLIENT_ID, KEEPALIVE, KEEPALIVE_TIMEOUT};
+use higuma_kds::{CERTIFICATE, CLIENT_ID, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 use higuma_serve::axum::body::Body;
 use higuma_serve::axum::extract::{Request, State};
 use higuma_serve::axum::http::HeaderValue;
@@ -16,13 +16,13 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::service::Routes;
 
-use crate::gate::{self, Gate};
+use crate::authn::{self, ZoneAuthenticator};
 
-/// Streams of one connection at a time: a zone has two, its calls beside them one each.
+/// Maximum concurrent HTTP/2 streams per connection. A zone uses two, plus one per other RPC.
 const MAX_STREAMS: u32 = 64;
 
-/// Concurrent calls of one zone at one node, over all connections. A zone needs three, and as many
-/// again while those of its previous leader time out. Each call is bounded in bytes.
+/// Maximum concurrent calls per zone and node, across connections. A zone needs three, plus three
+/// more while those of its previous leader time out. Each call has its own size limit.
 pub(crate) const MAX_CALLS: usize = 8;
 
 /// Open calls by zone and certificate; each holds a reference. The certificate is part of the key
@@ -47,11 +47,11 @@ impl Calls {
 /// Counts a call from before its body is read until its response is dropped.
 async fn limit_calls(State(calls): State<Arc<Calls>>, request: Request, next: Next) -> Response {
     let Some(permit) = calls.acquire(&request) else {
-        let why = format!(
+        let message = format!(
             "the zone already has {MAX_CALLS} open calls at this node: check that no other control \
              plane uses its name"
         );
-        return Status::resource_exhausted(why).into_http();
+        return Status::resource_exhausted(message).into_http();
     };
     let (parts, body) = next.run(request).await.into_parts();
     let body = body.map_err(move |error| {
@@ -61,23 +61,23 @@ async fn limit_calls(State(calls): State<Arc<Calls>>, request: Request, next: Ne
     Response::from_parts(parts, Body::new(body))
 }
 
-/// Serves until `stop`; the streams' own stop is in `routes`.
+/// Serves KDS until `stop`. Open streams are closed by the token in `routes`.
 ///
 /// # Errors
-/// As [`HttpServer::run`].
+/// See [`HttpServer::run`].
 pub(crate) async fn serve(
     listener: TcpListener,
     routes: Routes,
     tls: Option<Transport>,
-    gate: Option<Gate>,
+    authenticator: Option<ZoneAuthenticator>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let limit = middleware::from_fn_with_state(Arc::<Calls>::default(), limit_calls);
-    let routes = gate::before(routes.prepare().into_axum_router().layer(limit), gate);
+    let routes = authn::layer(routes.prepare().into_axum_router().layer(limit), authenticator);
     let server = HttpServer::new(listener, routes)
         .authenticated_by_transport()
         .max_streams(MAX_STREAMS)
-        .pings(KEEPALIVE, KEEPALIVE_TIMEOUT);
+        .pings(KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT);
     let server = match tls {
         None => server,
         Some(tls) => server.tls(tls.grpc_server(ClientAuth::Required)),

@@ -1,8 +1,8 @@
 //! The global control plane: one member of the Raft cluster that holds meshes and policies.
 
-mod contents;
+mod authn;
+mod divergence;
 mod flags;
-mod gate;
 mod kds;
 mod mutant;
 mod run;
@@ -11,15 +11,15 @@ pub mod simulated;
 mod zone_cas;
 mod zones;
 
+pub use authn::ZoneAuth;
 pub use flags::RunArgs;
-pub use gate::ZoneAuth;
 pub use higuma_rest::{MemberFlag, member_list};
 pub use run::run;
 
-/// What is done to a global's data while it does not run.
+/// Offline operations on the data of a stopped global node.
 pub mod offline {
     pub use higuma_store::{
-        Backup, BackupError, NodeId, Passing, Remains, RestoreError, SecretsKeys, SeedError,
-        Survivor, SurvivorError, restore,
+        Backup, BackupError, BackupVerifier, NodeId, RestoreError, SecretsKeys, SeedError,
+        Survivor, SurvivorError, SurvivorSummary, restore,
     };
 }

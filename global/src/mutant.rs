@@ -1,4 +1,4 @@
-//! The deliberate defects that a node of the global has: its store's, and those of its REST.
+//! Deliberate store and REST defects of a global node, for mutation tests.
 
 use higuma_rest::Mutant as Rest;
 use higuma_store::Mutant as Store;
@@ -10,21 +10,21 @@ pub(crate) enum Mutant {
 }
 
 impl Mutant {
-    /// As people name them.
+    /// Returns all mutants by name.
     pub(crate) fn names() -> Vec<(&'static str, Self)> {
         let store = Store::NAMES.iter().map(|(name, mutant)| (*name, Self::Store(*mutant)));
         let rest = Rest::NAMES.iter().map(|(name, mutant)| (*name, Self::Rest(*mutant)));
         store.chain(rest).collect()
     }
 
-    pub(crate) fn of_store(self) -> Option<Store> {
+    pub(crate) fn as_store(self) -> Option<Store> {
         match self {
             Self::Store(mutant) => Some(mutant),
             Self::Rest(_) => None,
         }
     }
 
-    pub(crate) fn of_rest(self) -> Option<Rest> {
+    pub(crate) fn as_rest(self) -> Option<Rest> {
         match self {
             Self::Rest(mutant) => Some(mutant),
             Self::Store(_) => None,
@@ -37,13 +37,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_defect_has_one_name_and_one_place() {
+    fn mutants_have_unique_names_and_one_component() {
         let names = Mutant::names();
-        let each: std::collections::BTreeSet<&str> = names.iter().map(|(name, _)| *name).collect();
-        assert_eq!(each.len(), names.len());
-        assert!(each.contains("stale-read") && each.contains("skip-versions"), "{each:?}");
+        let unique: std::collections::BTreeSet<&str> =
+            names.iter().map(|(name, _)| *name).collect();
+        assert_eq!(unique.len(), names.len());
+        assert!(unique.contains("stale-read") && unique.contains("skip-versions"), "{unique:?}");
         for (name, mutant) in names {
-            assert_ne!(mutant.of_store().is_some(), mutant.of_rest().is_some(), "{name}");
+            assert_ne!(mutant.as_store().is_some(), mutant.as_rest().is_some(), "{name}");
         }
     }
 }

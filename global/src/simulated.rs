@@ -1,15 +1,15 @@
-//! A node of the global in a simulation: without files of certificates, listeners and REST.
+//! A global node for simulation, without certificate files, listeners or REST.
 
 use higuma_rest::Progress;
 use higuma_serve::{Metrics, Tasks};
 use higuma_store::Store;
 use tonic::service::Routes;
 
-use crate::run::follow_zones;
+use crate::run::spawn_zone_tasks;
 
-/// Starts what a node does for zones, and gives what they call and what they report.
+/// Starts the zone background tasks and returns the KDS routes and the progress source.
 pub fn zones(store: &Store, tasks: &mut Tasks) -> (Routes, Box<dyn Progress>) {
-    let (endpoint, routes) =
-        follow_zones(store, higuma_model::DEFAULT_QUOTA_BYTES, &Metrics::new(), tasks);
-    (routes, Box::new(endpoint.reports))
+    let (registry, routes) =
+        spawn_zone_tasks(store, higuma_model::DEFAULT_QUOTA_BYTES, &Metrics::new(), tasks);
+    (routes, Box::new(registry.reports))
 }

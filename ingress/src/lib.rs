@@ -1,5 +1,5 @@
-//! Runs a zone's ingress: an Envoy that takes connections from other zones to the zone's services
-//! by their SNI. It advertises where other zones reach it; everything else is `dp`'s.
+//! The zone ingress: an Envoy that routes connections from other zones to local services by SNI.
+//! This crate checks the advertised address and delegates everything else to `dp`.
 
 use std::path::PathBuf;
 
@@ -11,47 +11,48 @@ use serde_json::Value;
 
 const RUN_EXAMPLES: &str = "\
 Examples:
-  The ingress of a zone, reached by others at 203.0.113.7:10001:
-    cat > ingress.yaml <<END
-    type: ZoneIngress
-    name: ingress-1
-    networking:
-      address: 10.1.0.2
-      port: 10001
-      advertisedAddress: 203.0.113.7
-      advertisedPort: 10001
-    END
-    higuma ingress run --ingress-file ingress.yaml --cp east.internal:5678 --tls-ca ca.pem";
+  # Run an ingress that other zones reach at 203.0.113.7:10001
+  cat > ingress.yaml <<END
+  type: ZoneIngress
+  name: ingress-1
+  networking:
+    address: 10.1.0.2
+    port: 10001
+    advertisedAddress: 203.0.113.7
+    advertisedPort: 10001
+  END
+  higuma ingress run --ingress-file ingress.yaml --cp east.internal:5678 --tls-ca ca.pem";
 
-/// Runs the ingress of a zone: an Envoy that takes connections from other zones.
+/// Run a zone ingress proxy.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = RUN_EXAMPLES)]
 pub struct RunArgs {
-    /// The ZoneIngress, YAML or JSON
+    /// File with the ZoneIngress resource (YAML or JSON)
     #[arg(long, env = "HIGUMA_INGRESS_FILE", value_name = "FILE")]
     pub ingress_file: PathBuf,
-    /// A file with the token by which the control plane knows this ingress, made by `higuma generate
-    /// zone-token`. Reloaded when it changes
+    /// File with the token that authenticates this ingress
+    ///
+    /// Create it with `higuma generate zone-token`. The file is reloaded when it changes.
     #[arg(long, env = "HIGUMA_ZONE_TOKEN_FILE", value_name = "FILE")]
     pub zone_token_file: Option<PathBuf>,
     #[command(flatten)]
     pub proxy: ProxyArgs,
 }
 
-/// Runs the Envoy of one ZoneIngress until SIGTERM or SIGINT.
+/// Runs Envoy for one ZoneIngress until SIGTERM or SIGINT.
 ///
 /// # Errors
-/// A flag or the file is wrong, the control plane refuses the ingress, or Envoy ended by itself.
-/// The message is for the user.
+/// Returns a user-facing error if a flag or the file is invalid, the control plane rejects the
+/// ingress, or Envoy exits unexpectedly.
 pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
     args.proxy.token_file = args.zone_token_file;
     let document =
         ProxyDocument::read(&args.ingress_file, Kind::ZoneIngress, &args.proxy.variables()?)?;
     check_advertised(&document)?;
-    run_proxy(document, args.proxy, Launcher::this_binary(), Sidecar::default()).await
+    run_proxy(document, args.proxy, Launcher::current_exe(), Sidecar::default()).await
 }
 
-/// Other zones use an ingress by its advertised address only: one without is of no use.
+/// Requires an advertised address, which is the only way for other zones to reach the ingress.
 fn check_advertised(document: &ProxyDocument) -> anyhow::Result<()> {
     let networking = &document.value["networking"];
     let address = networking["advertisedAddress"].as_str().unwrap_or_default();
@@ -59,7 +60,7 @@ fn check_advertised(document: &ProxyDocument) -> anyhow::Result<()> {
     if address.is_empty() || port == 0 || matches!(networking, Value::Null) {
         bail!(
             "ZoneIngress {}: networking.advertisedAddress and networking.advertisedPort are \
-             missing: set them to where other zones reach this ingress",
+             required; set them to the address that other zones connect to",
             document.name
         );
     }
@@ -71,18 +72,18 @@ mod tests {
     use super::*;
 
     fn read(networking: &str) -> ProxyDocument {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("ingress.yaml");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ingress.yaml");
         let text = format!("type: ZoneIngress\nname: i\nnetworking: {networking}\n");
         std::fs::write(&path, text).unwrap();
         ProxyDocument::read(&path, Kind::ZoneIngress, &higuma_dp::Variables::default()).unwrap()
     }
 
     #[test]
-    fn an_ingress_says_where_other_zones_reach_it() {
-        let whole =
+    fn requires_advertised_address() {
+        let complete =
             "{address: 10.0.0.1, port: 10001, advertisedAddress: 1.2.3.4, advertisedPort: 9}";
-        assert!(check_advertised(&read(whole)).is_ok());
+        assert!(check_advertised(&read(complete)).is_ok());
         let error = check_advertised(&read("{address: 10.0.0.1, port: 10001}")).unwrap_err();
         assert!(error.to_string().contains("networking.advertisedAddress"), "{error}");
     }

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,10 +9,11 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 #[command(
     name = "higuma-chaos",
     version,
-    about = "Breaks a Higuma in every way that this host allows, and judges what its clients saw",
-    after_help = "Exit codes: 0 all checks held; 1 a property of Higuma was violated; 2 wrong command \
-                  line;\n3 the harness failed, which says nothing about Higuma; 4 undecided.\n\n\
-                  How it works, and what each test and nemesis does: jepsen-style-tests/README.md"
+    about = "Inject faults into a Higuma deployment and check the history that its clients \
+         observed",
+    after_help = "Exit codes: 0 all checks passed; 1 a property was violated; 2 usage error;\n3 the \
+         harness failed (no conclusion about Higuma); 4 undecided.\n\nTests and nemeses are \
+         described in jepsen-style-tests/README.md"
 )]
 pub(crate) struct Arguments {
     #[command(subcommand)]
@@ -21,19 +22,19 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run one test under faults, judge it and write its report
+    /// Run a test under faults, check its history and write a report
     Run(RunArgs),
-    /// Show that the tests find each deliberate defect
+    /// Verify that the tests detect every deliberate defect
     Mutants(MutantArgs),
-    /// Judge the folder of a run again
-    Check(FolderArgs),
-    /// Write the report of a run's folder again
-    Report(FolderArgs),
-    /// List the tests, a line each
+    /// Rerun the checkers on a run directory
+    Check(DirArgs),
+    /// Regenerate the report in a run directory
+    Report(DirArgs),
+    /// List the tests
     Tests,
-    /// List the nemeses, a line each
+    /// List the nemeses
     Nemeses,
-    /// Remove what runs left behind whose harness was killed
+    /// Remove resources leaked by killed runs
     Clean(CleanArgs),
 }
 
@@ -45,81 +46,81 @@ pub(crate) enum Command {
     higuma-chaos run --test traffic --nemesis kill --replicas 3 --seed 7\n  \
     higuma-chaos run --test register --nemesis pause --mutant stale-read --seed 1")]
 pub(crate) struct RunArgs {
-    /// What clients do; `higuma-chaos tests` lists all
+    /// Workload to run; see `higuma-chaos tests`
     #[arg(long, value_name = "NAME")]
     pub(crate) test: String,
-    /// What goes wrong meanwhile; `higuma-chaos nemeses` lists all
+    /// Faults to inject; see `higuma-chaos nemeses`
     #[arg(long, value_name = "NAME", default_value = "mixed")]
     pub(crate) nemesis: String,
-    /// How long clients work: 30s, 5m, 1h
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = time)]
+    /// Duration of the workload, such as 30s, 5m or 1h
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     pub(crate) time: Duration,
-    /// Decides what clients and the nemesis do; drawn and printed if it is not given
+    /// Seed for the clients and the nemesis [default: random, printed at startup]
     #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u64>,
-    /// What runs the system
+    /// Backend that runs the system under test
     #[arg(long, value_enum, default_value_t = Database::Processes)]
     pub(crate) database: Database,
-    /// A deliberate defect of the processes (HIGUMA_MUTANT), which `make build` has
+    /// Deliberate defect to enable (HIGUMA_MUTANT); requires a binary from `make build`
     #[arg(long, value_name = "NAME")]
     pub(crate) mutant: Option<String>,
-    /// Control planes keep as much of their logs as elsewhere, not so little that a run crosses
-    /// snapshots and purges; release builds need it
+    /// Use the default Raft log retention instead of a short one that forces snapshots and purges;
+    /// required for release builds
     #[arg(long)]
     pub(crate) full_log: bool,
-    /// How many control planes zone west has, in tests with zones and with --database processes
+    /// Number of replicas in zone west (tests with zones and --database processes only)
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=3))]
     pub(crate) replicas: u8,
-    /// Where folders of runs are made [default: target/chaos]
+    /// Parent directory for run directories [default: target/chaos]
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
-    /// Leave the cluster up until Ctrl-C, to look at it by hand
+    /// Keep the cluster running until Ctrl-C for manual inspection
     #[arg(long)]
     pub(crate) keep: bool,
     #[command(flatten)]
-    pub(crate) tested: Tested,
+    pub(crate) binaries: Binaries,
 }
 
-/// What is tested.
+/// The binaries under test.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Tested {
-    /// The `higuma` binary [default: the one beside this program]
+pub(crate) struct Binaries {
+    /// Path of the `higuma` binary [default: next to this binary]
     #[arg(long, value_name = "FILE", env = "HIGUMA_BINARY")]
     pub(crate) binary: Option<PathBuf>,
-    /// Envoy, for tests with proxies [default: as `higuma dp run` finds it]
+    /// Path of the Envoy binary, for tests with proxies [default: same lookup as `higuma dp run`]
     #[arg(long, value_name = "FILE", env = "HIGUMA_ENVOY")]
     pub(crate) envoy: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MutantArgs {
-    /// Only this one
+    /// Test only this mutant
     #[arg(long, value_name = "NAME")]
     pub(crate) mutant: Option<String>,
-    /// Where folders of runs are made [default: target/chaos]
+    /// Parent directory for run directories [default: target/chaos]
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) tested: Tested,
+    pub(crate) binaries: Binaries,
 }
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct FolderArgs {
-    /// A run's folder, `target/chaos/ID`
-    pub(crate) folder: PathBuf,
+pub(crate) struct DirArgs {
+    /// Run directory, such as `target/chaos/ID`
+    pub(crate) dir: PathBuf,
 }
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CleanArgs {
-    /// Only what this run left; without it, all runs whose harness is gone
+    /// Run to clean up [default: all runs whose harness has exited]
     pub(crate) id: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Database {
-    /// Each node in a network namespace with a file system of its own
+    /// Local processes, each node with its own network namespace and file system
     Processes,
-    /// The containers of docker-compose.yml
+    /// The containers defined in docker-compose.yml
     Compose,
 }
 
@@ -133,23 +134,24 @@ impl Database {
 }
 
 /// Shorter runs end before the first fault is healed.
-const SHORTEST: Duration = Duration::from_secs(5);
+const MIN_DURATION: Duration = Duration::from_secs(5);
 /// A log grows to 1 GiB in about a day of writes.
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
+const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 
-fn time(text: &str) -> Result<Duration, String> {
+fn parse_duration(text: &str) -> Result<Duration, String> {
     let unit_at = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(unit_at);
     let seconds = match unit {
         "s" | "" => 1,
         "m" => 60,
         "h" => 3600,
-        _ => return Err("must be like 30s, 5m or 1h".to_owned()),
+        _ => return Err("expected a duration such as 30s, 5m or 1h".to_owned()),
     };
-    let number: u64 = number.parse().map_err(|_| "must be like 30s, 5m or 1h".to_owned())?;
+    let number: u64 =
+        number.parse().map_err(|_| "expected a duration such as 30s, 5m or 1h".to_owned())?;
     let time = Duration::from_secs(number.saturating_mul(seconds));
-    if !(SHORTEST..=LONGEST).contains(&time) {
-        return Err("must be from 5s to 24h".to_owned());
+    if !(MIN_DURATION..=MAX_DURATION).contains(&time) {
+        return Err("must be between 5s and 24h".to_owned());
     }
     Ok(time)
 }
@@ -161,18 +163,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_well_made() {
+    fn cli_definition_is_valid() {
         Arguments::command().debug_assert();
     }
 
     #[test]
-    fn a_time_has_a_unit_and_bounds() {
-        assert_eq!(time("30s"), Ok(Duration::from_secs(30)));
-        assert_eq!(time("90"), Ok(Duration::from_secs(90)));
-        assert_eq!(time("2m"), Ok(Duration::from_secs(120)));
-        assert_eq!(time("1h"), Ok(Duration::from_secs(3600)));
-        for wrong in ["", "s", "1d", "-3s", "4s", "25h", "99999999999999999999s", "1.5m"] {
-            assert!(time(wrong).is_err(), "{wrong}");
+    fn parses_durations_within_bounds() {
+        assert_eq!(parse_duration("30s"), Ok(Duration::from_secs(30)));
+        assert_eq!(parse_duration("90"), Ok(Duration::from_secs(90)));
+        assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
+        assert_eq!(parse_duration("1h"), Ok(Duration::from_secs(3600)));
+        for invalid in ["", "s", "1d", "-3s", "4s", "25h", "99999999999999999999s", "1.5m"] {
+            assert!(parse_duration(invalid).is_err(), "{invalid}");
         }
     }
 }

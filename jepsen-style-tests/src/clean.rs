@@ -1,6 +1,6 @@
-//! Removes what runs left behind whose harness was killed: processes, mounts, loop devices,
-//! namespaces with their links and rules, containers with their networks and volumes, and files.
-//! What the user wants to keep of a run, its record and its logs, stays.
+//! Cleanup of resources leaked by killed runs: processes, mounts, loop devices, namespaces with
+//! their links and rules, containers with their networks and volumes, and files. Run records and
+//! logs are kept.
 
 use std::path::Path;
 
@@ -10,35 +10,34 @@ use crate::cluster::compose::docker;
 use crate::cluster::processes::{disk, folders::Folders, marks, network};
 use crate::registry::{self, Entry};
 
-/// Removes what is left of the run `id` or, without one, of all whose harness is gone. Returns
-/// what was removed, a line each.
+/// Cleans up run `id`, or every run whose harness has exited. Returns one line per removed
+/// resource.
 pub(crate) fn clean(id: Option<&str>) -> anyhow::Result<Vec<String>> {
     let entries = registry::entries()?;
     let mut removed = Vec::new();
     match id {
         Some(id) => match entries.iter().find(|entry| entry.id == id) {
-            Some(entry) if entry.lives() => bail!(
-                "run {id} is not over: process {} conducts it; end that with Ctrl-C",
-                entry.pid()
-            ),
+            Some(entry) if entry.is_running() => {
+                bail!("run {id} is still active in process {}; stop it with Ctrl-C", entry.pid())
+            }
             Some(entry) => removed.extend(remove(entry)?),
-            None => removed.extend(remove_from_kernel(id)?),
+            None => removed.extend(remove_host_resources(id)?),
         },
         None => {
-            for entry in entries.iter().filter(|entry| !entry.lives()) {
+            for entry in entries.iter().filter(|entry| !entry.is_running()) {
                 removed.extend(remove(entry)?);
             }
-            let living = |id: &String| entries.iter().any(|entry| entry.id == *id);
+            let is_registered = |id: &String| entries.iter().any(|entry| entry.id == *id);
             let ids = [network::ids(), docker::runs()].concat();
-            for id in ids.iter().filter(|id| !living(id)) {
-                removed.extend(remove_from_kernel(id)?);
+            for id in ids.iter().filter(|id| !is_registered(id)) {
+                removed.extend(remove_host_resources(id)?);
             }
         }
     }
     Ok(removed)
 }
 
-/// Removes everything of one run but its record and logs, and strikes it out.
+/// Removes all of a run's resources except its record and logs, then unregisters it.
 pub(crate) fn remove(entry: &Entry) -> anyhow::Result<Vec<String>> {
     let id = &entry.id;
     let mut removed = Vec::new();
@@ -46,24 +45,24 @@ pub(crate) fn remove(entry: &Entry) -> anyhow::Result<Vec<String>> {
     if killed > 0 {
         removed.push(format!("run {id}: {killed} processes"));
     }
-    let folders = Folders { run: entry.folder.clone() };
-    for mount in disk::mounted_below(&folders.mounts()) {
+    let dirs = Folders { run: entry.dir.clone() };
+    for mount in disk::mounted_below(&dirs.mounts()) {
         disk::unmount(&mount)?;
         removed.push(format!("run {id}: mount {} and its loop device", mount.display()));
     }
-    removed.extend(remove_from_kernel(id)?);
-    for folder in folders.passing() {
-        if folder.exists() {
-            remove_folder(&folder)?;
-            removed.push(format!("run {id}: {}", folder.display()));
+    removed.extend(remove_host_resources(id)?);
+    for dir in dirs.passing() {
+        if dir.exists() {
+            remove_dir(&dir)?;
+            removed.push(format!("run {id}: {}", dir.display()));
         }
     }
     entry.remove()?;
     Ok(removed)
 }
 
-/// Removes what carries the run's id, wherever its folder is.
-fn remove_from_kernel(id: &str) -> anyhow::Result<Vec<String>> {
+/// Removes the processes, namespaces and containers tagged with the run ID.
+fn remove_host_resources(id: &str) -> anyhow::Result<Vec<String>> {
     let mut removed = Vec::new();
     let killed = marks::kill(id, None)?;
     if killed > 0 {
@@ -75,6 +74,6 @@ fn remove_from_kernel(id: &str) -> anyhow::Result<Vec<String>> {
     Ok(removed)
 }
 
-fn remove_folder(folder: &Path) -> anyhow::Result<()> {
-    std::fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))
+fn remove_dir(dir: &Path) -> anyhow::Result<()> {
+    std::fs::remove_dir_all(dir).with_context(|| format!("failed to remove {}", dir.display()))
 }

@@ -1,8 +1,8 @@
-//! A client of a control plane's REST API, and what its answers mean for a history.
+//! REST client for a control plane, and the mapping from responses to history outcomes.
 //!
-//! The API says (docs/operating.md): 503 means that nothing was changed, 504 that the fate of a
-//! write is not known, every 4xx that it was refused. What broke after it was sent may have been
-//! done; what never left the client was not.
+//! The API guarantees (docs/operating.md) that 503 means nothing changed, 504 means the outcome of
+//! a write is unknown, and 4xx means it was rejected. A request that failed after it was sent may
+//! have been applied; one that was never sent was not.
 
 pub(crate) mod dns;
 pub(crate) mod events;
@@ -25,19 +25,19 @@ use tokio::time::timeout;
 use crate::cluster::Cluster;
 use crate::history::Outcome;
 
-/// Where a control plane's REST is on its own host.
-pub(crate) const REST: SocketAddr =
+/// Address of the REST API on a control plane's own host.
+pub(crate) const REST_ADDRESS: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 5681);
 
-/// How long a call may take: what a control plane takes before it says that a fate is unknown.
-pub(crate) const CALL_LIMIT: Duration = Duration::from_secs(5);
+/// Matches the time after which a control plane reports an unknown outcome.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A list of 1000 resources takes some 400 KiB.
-const MAX_ANSWER: usize = 32 << 20;
+/// A list of 1000 resources is about 400 KiB.
+const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 pub(crate) use hyper::Method;
 
-/// One call.
+/// A REST request.
 #[derive(Debug, Clone)]
 pub(crate) struct Call {
     method: Method,
@@ -52,7 +52,7 @@ impl Call {
         Self { method, path, body, if_match: None, idempotency_key: None }
     }
 
-    /// `path` with its query.
+    /// Creates a GET request. `path` may include a query.
     pub(crate) fn get(path: impl Into<String>) -> Self {
         Self::new(Method::GET, path.into(), None)
     }
@@ -73,99 +73,102 @@ impl Call {
         self.method == Method::GET
     }
 
-    /// Only if the resource is still the one with this `ETag`.
-    pub(crate) fn if_match(mut self, tag: u64) -> Self {
-        self.if_match = Some(tag);
+    /// Makes the request conditional on the resource's `ETag`.
+    pub(crate) fn if_match(mut self, etag: u64) -> Self {
+        self.if_match = Some(etag);
         self
     }
 
-    /// Sent again under the same key, it is applied once.
-    pub(crate) fn once(mut self, key: &str) -> Self {
+    /// Sets the `Idempotency-Key`, so that retries are applied at most once.
+    pub(crate) fn idempotency_key(mut self, key: &str) -> Self {
         self.idempotency_key = Some(key.to_owned());
         self
     }
 }
 
-/// What a control plane answered.
+/// A REST response.
 #[derive(Debug, Clone)]
-pub(crate) struct Answer {
+pub(crate) struct ApiResponse {
     pub(crate) status: u16,
     /// `X-Higuma-Version`.
     pub(crate) version: Option<u64>,
     /// `ETag`, without its quotes.
-    pub(crate) tag: Option<u64>,
-    /// `Idempotent-Replayed`: an earlier request under the same key was answered so.
+    pub(crate) etag: Option<u64>,
+    /// `Idempotent-Replayed`: this is the stored response to an earlier request with the same key.
     pub(crate) replayed: bool,
-    /// `null` where the answer is no JSON.
+    /// `null` if the body is not JSON.
     pub(crate) body: Value,
 }
 
-impl Answer {
+impl ApiResponse {
     pub(crate) fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }
 
-    /// The status and what the control plane says of it.
+    /// Returns the status code and the error detail.
     pub(crate) fn detail(&self) -> String {
         format!("{} {}", self.status, self.body["detail"].as_str().unwrap_or_default())
     }
 }
 
-/// Why there is no answer.
+/// The reason a call got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
     #[error("not sent: {0}")]
     NotSent(String),
-    #[error("no answer: {0}")]
-    Broken(String),
+    #[error("no response: {0}")]
+    NoResponse(String),
 }
 
-/// What became of a write, as the API promises it.
-pub(crate) fn of_write(answered: Result<Answer, CallError>) -> Outcome<Answer> {
-    match answered {
-        Ok(answer) if answer.is_success() => Outcome::Done { answer },
-        Ok(answer) if answer.status == 503 || (400..500).contains(&answer.status) => {
-            Outcome::Refused { why: answer.detail() }
+/// Classifies the result of a write according to the API's guarantees.
+pub(crate) fn write_outcome(result: Result<ApiResponse, CallError>) -> Outcome<ApiResponse> {
+    match result {
+        Ok(response) if response.is_success() => Outcome::Done { response },
+        Ok(response) if response.status == 503 || (400..500).contains(&response.status) => {
+            Outcome::Rejected { reason: response.detail() }
         }
-        Ok(answer) => Outcome::Unknown { why: answer.detail() },
-        Err(CallError::NotSent(why)) => Outcome::Refused { why: format!("not sent: {why}") },
-        Err(CallError::Broken(why)) => Outcome::Unknown { why },
+        Ok(response) => Outcome::Unknown { reason: response.detail() },
+        Err(CallError::NotSent(reason)) => {
+            Outcome::Rejected { reason: format!("not sent: {reason}") }
+        }
+        Err(CallError::NoResponse(reason)) => Outcome::Unknown { reason },
     }
 }
 
-/// What became of a read: without an answer nothing was done either way. That a resource is not
-/// there (404) is an answer.
-pub(crate) fn of_read(answered: Result<Answer, CallError>) -> Outcome<Answer> {
-    match answered {
-        Ok(answer) if answer.is_success() || answer.status == 404 => Outcome::Done { answer },
-        Ok(answer) => Outcome::Refused { why: answer.detail() },
-        Err(why) => Outcome::Refused { why: why.to_string() },
+/// Classifies the result of a read. A failed read has no effect, and a 404 counts as success.
+pub(crate) fn read_outcome(result: Result<ApiResponse, CallError>) -> Outcome<ApiResponse> {
+    match result {
+        Ok(response) if response.is_success() || response.status == 404 => {
+            Outcome::Done { response }
+        }
+        Ok(response) => Outcome::Rejected { reason: response.detail() },
+        Err(reason) => Outcome::Rejected { reason: reason.to_string() },
     }
 }
 
-/// A client that stands at one node: one connection, one call at a time.
+/// A client bound to one node, with one connection and one call in flight.
 pub(crate) struct Client {
     cluster: Arc<dyn Cluster>,
     node: String,
-    limit: Duration,
+    call_timeout: Duration,
     connection: Option<Connection>,
 }
 
 struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
-    /// Moves the bytes; ends with the connection.
+    /// Drives the connection until it is dropped.
     _driver: JoinSet<()>,
 }
 
 impl Client {
     pub(crate) fn new(cluster: Arc<dyn Cluster>, node: impl Into<String>) -> Self {
-        Self { cluster, node: node.into(), limit: CALL_LIMIT, connection: None }
+        Self { cluster, node: node.into(), call_timeout: CALL_TIMEOUT, connection: None }
     }
 
-    /// With another limit for a call than [`CALL_LIMIT`].
+    /// Overrides [`CALL_TIMEOUT`].
     #[cfg(test)]
-    pub(crate) fn limit(mut self, limit: Duration) -> Self {
-        self.limit = limit;
+    pub(crate) fn with_timeout(mut self, call_timeout: Duration) -> Self {
+        self.call_timeout = call_timeout;
         self
     }
 
@@ -173,48 +176,55 @@ impl Client {
         &self.node
     }
 
-    /// Calls the node's REST; a connection is kept until a call fails on it.
-    pub(crate) async fn call(&mut self, call: Call) -> Result<Answer, CallError> {
-        let request = request(&call)?;
+    /// Sends a request, reusing the connection until a call on it fails.
+    pub(crate) async fn call(&mut self, call: Call) -> Result<ApiResponse, CallError> {
+        let request = build_request(&call)?;
         let mut connection = match self.connection.take().filter(|c| !c.sender.is_closed()) {
             Some(connection) => connection,
             None => self.connect().await?,
         };
-        let exchanged = timeout(self.limit, exchange(&mut connection.sender, request)).await;
-        let broken = || {
-            let why = format!("nothing within {} s from {}", self.limit.as_secs_f32(), self.node);
-            CallError::Broken(why)
+        let result = timeout(self.call_timeout, exchange(&mut connection.sender, request)).await;
+        let timed_out = || {
+            let reason = format!(
+                "timed out after {} s waiting for {}",
+                self.call_timeout.as_secs_f32(),
+                self.node
+            );
+            CallError::NoResponse(reason)
         };
-        let answer = exchanged.map_err(|_| broken())??;
+        let response = result.map_err(|_| timed_out())??;
         self.connection = Some(connection);
-        Ok(answer)
+        Ok(response)
     }
 
     async fn connect(&self) -> Result<Connection, CallError> {
-        let not_sent = |why: String| CallError::NotSent(format!("{}: {why}", self.node));
-        let stream = timeout(self.limit, self.cluster.connect(&self.node, REST)).await;
+        let not_sent = |reason: String| CallError::NotSent(format!("{}: {reason}", self.node));
+        let stream =
+            timeout(self.call_timeout, self.cluster.connect(&self.node, REST_ADDRESS)).await;
         let stream = stream
-            .map_err(|_| not_sent(format!("no connection in {} s", self.limit.as_secs_f32())))?
+            .map_err(|_| {
+                not_sent(format!("connect timed out after {} s", self.call_timeout.as_secs_f32()))
+            })?
             .map_err(|error| not_sent(error.to_string()))?;
         let (sender, driver) = http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| not_sent(error.to_string()))?;
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
-            // Why it broke is told to the call that was on it.
+            // The in-flight call reports any connection error.
             let _ = driver.await;
         });
         Ok(Connection { sender, _driver: tasks })
     }
 }
 
-fn request(call: &Call) -> Result<Request<Full<Bytes>>, CallError> {
+fn build_request(call: &Call) -> Result<Request<Full<Bytes>>, CallError> {
     let mut request = Request::builder()
         .method(call.method.clone())
         .uri(&call.path)
-        .header(header::HOST, REST.to_string());
-    if let Some(tag) = call.if_match {
-        request = request.header(header::IF_MATCH, format!("\"{tag}\""));
+        .header(header::HOST, REST_ADDRESS.to_string());
+    if let Some(etag) = call.if_match {
+        request = request.header(header::IF_MATCH, format!("\"{etag}\""));
     }
     if let Some(key) = &call.idempotency_key {
         request = request.header("idempotency-key", key);
@@ -232,31 +242,32 @@ fn request(call: &Call) -> Result<Request<Full<Bytes>>, CallError> {
 async fn exchange(
     sender: &mut http1::SendRequest<Full<Bytes>>,
     request: Request<Full<Bytes>>,
-) -> Result<Answer, CallError> {
+) -> Result<ApiResponse, CallError> {
     sender.ready().await.map_err(|error| CallError::NotSent(error.to_string()))?;
-    let sent = sender.try_send_request(request).await;
-    let response = sent.map_err(|mut error| match error.take_message() {
-        // It comes back only if not a byte of it was written.
+    let result = sender.try_send_request(request).await;
+    let response = result.map_err(|mut error| match error.take_message() {
+        // Hyper returns the request only if none of it was written.
         Some(_) => CallError::NotSent(error.into_error().to_string()),
-        None => CallError::Broken(error.into_error().to_string()),
+        None => CallError::NoResponse(error.into_error().to_string()),
     })?;
-    answer(response).await
+    read_response(response).await
 }
 
-async fn answer(response: Response<Incoming>) -> Result<Answer, CallError> {
+async fn read_response(response: Response<Incoming>) -> Result<ApiResponse, CallError> {
     let (parts, body) = response.into_parts();
-    let body = Limited::new(body, MAX_ANSWER).collect().await;
-    let body = body.map_err(|error| CallError::Broken(format!("the answer broke off: {error}")))?;
-    Ok(Answer {
+    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+    let body = body
+        .map_err(|error| CallError::NoResponse(format!("failed to read the response: {error}")))?;
+    Ok(ApiResponse {
         status: parts.status.as_u16(),
-        version: number(&parts.headers, "x-higuma-version"),
-        tag: number(&parts.headers, "etag"),
+        version: numeric_header(&parts.headers, "x-higuma-version"),
+        etag: numeric_header(&parts.headers, "etag"),
         replayed: parts.headers.contains_key("idempotent-replayed"),
         body: serde_json::from_slice(&body.to_bytes()).unwrap_or(Value::Null),
     })
 }
 
-fn number(headers: &HeaderMap, name: &str) -> Option<u64> {
+fn numeric_header(headers: &HeaderMap, name: &str) -> Option<u64> {
     headers.get(name)?.to_str().ok()?.trim_matches('"').parse().ok()
 }
 

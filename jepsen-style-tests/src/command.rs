@@ -1,4 +1,4 @@
-//! What each command does.
+//! Subcommand implementations.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -7,18 +7,18 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use tokio_util::sync::CancellationToken;
 
-use crate::args::{Database, FolderArgs, RunArgs, Tested};
-use crate::conduct::{self, Run};
+use crate::args::{Binaries, Database, DirArgs, RunArgs};
 use crate::output;
-use crate::run::Folder;
-use crate::verdict::{Ended, Verdict};
+use crate::run::RunDir;
+use crate::runner::{self, RunConfig};
+use crate::verdict::{RunStatus, Verdict};
 use crate::workload::{self, Workload};
-use crate::{judge, nemesis, report};
+use crate::{checker, nemesis, report};
 
-/// A wrong command line.
-pub(crate) const USAGE: u8 = 2;
+/// Exit code for a usage error.
+pub(crate) const EXIT_USAGE: u8 = 2;
 
-/// Why a command ends without a verdict.
+/// An error that ends a command without a verdict.
 #[derive(Debug)]
 pub(crate) enum Failure {
     Usage(String),
@@ -32,81 +32,81 @@ impl From<anyhow::Error> for Failure {
 }
 
 impl Failure {
-    /// Says it, and returns the exit code.
-    pub(crate) fn tell(&self) -> ExitCode {
+    /// Prints the error and returns the exit code.
+    pub(crate) fn report(&self) -> ExitCode {
         match self {
-            Self::Usage(why) => {
-                output::note(format!("error: {why}"));
-                ExitCode::from(USAGE)
+            Self::Usage(message) => {
+                output::note(format!("error: {message}"));
+                ExitCode::from(EXIT_USAGE)
             }
             Self::Harness(error) => {
                 output::note(format!("error: {error:#}"));
-                Ended::HarnessFailed.exit_code()
+                RunStatus::HarnessFailed.exit_code()
             }
         }
     }
 }
 
-/// The workload of this name, or all names.
+/// Looks up a workload by name.
 fn workload(name: &str) -> Result<Box<dyn Workload>, Failure> {
     let all = workload::all();
     let names: Vec<&str> = all.iter().map(|workload| workload.name()).collect();
-    let unknown = format!("there is no test {name:?}; there are {}", names.join(", "));
+    let unknown = format!("unknown test {name:?}; expected one of {}", names.join(", "));
     let found = all.into_iter().find(|workload| workload.name() == name);
     found.ok_or(Failure::Usage(unknown))
 }
 
-fn known_nemesis(name: &str) -> Result<(), Failure> {
+fn validate_nemesis(name: &str) -> Result<(), Failure> {
     if nemesis::names().contains(&name) {
         return Ok(());
     }
     let names = nemesis::names().join(", ");
-    Err(Failure::Usage(format!("there is no nemesis {name:?}; there are {names}")))
+    Err(Failure::Usage(format!("unknown nemesis {name:?}; expected one of {names}")))
 }
 
-/// Refuses what the lab's containers give no means for.
-fn within_reach_of_compose(args: &RunArgs) -> Result<(), Failure> {
+/// Rejects options that the Compose backend does not support.
+fn check_compose_support(args: &RunArgs) -> Result<(), Failure> {
     if nemesis::needs_disks_or_clocks(&args.nemesis) {
         let mut names = nemesis::names();
         names.retain(|name| !nemesis::needs_disks_or_clocks(name));
         return Err(Failure::Usage(format!(
-            "the database `compose` has no means for nemesis {}, which needs disks or clocks of the \
-             nodes; it has {}",
+            "--database compose does not support nemesis {}, which needs access to disks or \
+             clocks; use one of {}",
             args.nemesis,
             names.join(", ")
         )));
     }
     match &args.mutant {
-        Some(mutant) => Err(Failure::Usage(format!(
-            "mutant {mutant} is for the database `processes`; compose runs without"
-        ))),
+        Some(mutant) => {
+            Err(Failure::Usage(format!("mutant {mutant} requires --database processes")))
+        }
         None => Ok(()),
     }
 }
 
 /// Runs one test.
-pub(crate) async fn run(args: RunArgs, stop: CancellationToken) -> Result<Ended, Failure> {
-    let run = planned(args)?;
-    let (folder, ended) = conduct::conduct(&run, stop).await?;
-    told(&folder, ended)?;
-    Ok(ended)
+pub(crate) async fn run(args: RunArgs, stop: CancellationToken) -> Result<RunStatus, Failure> {
+    let run = plan_run(args)?;
+    let (dir, status) = runner::execute(&run, stop).await?;
+    print_results(&dir, status)?;
+    Ok(status)
 }
 
-/// What the arguments ask for.
+/// Validates the arguments and builds the run configuration.
 ///
 /// # Errors
-/// A name that is not known, before anything is made.
-pub(crate) fn planned(args: RunArgs) -> Result<Run, Failure> {
+/// Fails on an unknown name, before any resource is created.
+pub(crate) fn plan_run(args: RunArgs) -> Result<RunConfig, Failure> {
     let workload = workload(&args.test)?;
-    known_nemesis(&args.nemesis)?;
-    if let Some(why) = workload.refuses(&args.nemesis) {
-        return Err(Failure::Usage(why));
+    validate_nemesis(&args.nemesis)?;
+    if let Some(message) = workload.incompatibility(&args.nemesis) {
+        return Err(Failure::Usage(message));
     }
     if args.database == Database::Compose {
-        within_reach_of_compose(&args)?;
+        check_compose_support(&args)?;
         if workload.spares() > 0 {
             return Err(Failure::Usage(format!(
-                "test {} needs hosts for more globals, which the database `compose` does not have",
+                "test {} needs spare hosts, which --database compose does not provide",
                 args.test
             )));
         }
@@ -116,10 +116,10 @@ pub(crate) fn planned(args: RunArgs) -> Result<Run, Failure> {
         None => random()? % 1_000_000,
     };
     let out = args.out.clone().unwrap_or_else(default_out);
-    let binary = binary(&args.tested)?;
-    Ok(Run {
+    let binary = binary(&args.binaries)?;
+    Ok(RunConfig {
         workload: workload.into(),
-        replay: replay(&args, seed),
+        replay: replay_command(&args, seed),
         nemesis: args.nemesis,
         time: args.time,
         seed,
@@ -130,45 +130,45 @@ pub(crate) fn planned(args: RunArgs) -> Result<Run, Failure> {
         full_log: args.full_log,
         replicas: args.replicas,
         binary,
-        envoy: args.tested.envoy,
+        envoy: args.binaries.envoy,
     })
 }
 
-/// Writes a run's report, and says what it found and where that is.
-fn told(folder: &Folder, ended: Ended) -> anyhow::Result<()> {
-    report::render(folder.path())?;
-    let record = folder.record()?;
-    output::verdicts(&folder.verdicts()?, &record.harness_failures, ended);
-    output::print(format!("report: {}", folder.report().display()));
-    output::print(format!("again:  {}", record.replay));
+/// Writes the report, then prints the verdicts and the report's path.
+fn print_results(dir: &RunDir, status: RunStatus) -> anyhow::Result<()> {
+    report::render(dir.path())?;
+    let record = dir.record()?;
+    output::verdicts(&dir.verdicts()?, &record.harness_failures, status);
+    output::print(format!("report: {}", dir.report().display()));
+    output::print(format!("replay: {}", record.replay));
     Ok(())
 }
 
-/// Judges a folder again, as a run does at its end.
-pub(crate) fn check(args: &FolderArgs) -> Result<Ended, Failure> {
-    let folder = existing(&args.folder)?;
-    let record = folder.record()?;
+/// Reruns the checkers on a run directory.
+pub(crate) fn check(args: &DirArgs) -> Result<RunStatus, Failure> {
+    let dir = open_run_dir(&args.dir)?;
+    let record = dir.record()?;
     let workload = workload(&record.test)?;
-    let verdicts: Vec<Verdict> = judge::judge(&*workload, &folder)?;
-    folder.write_verdicts(&verdicts)?;
-    let ended = Ended::of(&verdicts, record.harness_failures.len());
-    told(&folder, ended)?;
-    Ok(ended)
+    let verdicts: Vec<Verdict> = checker::check_run(&*workload, &dir)?;
+    dir.write_verdicts(&verdicts)?;
+    let status = RunStatus::from_verdicts(&verdicts, record.harness_failures.len());
+    print_results(&dir, status)?;
+    Ok(status)
 }
 
-/// Writes the report of a folder again, from the verdicts that are in it.
-pub(crate) fn report(args: &FolderArgs) -> Result<(), Failure> {
-    let folder = existing(&args.folder)?;
-    report::render(folder.path())?;
-    output::print(folder.report().display().to_string());
+/// Regenerates the report from the stored verdicts.
+pub(crate) fn report(args: &DirArgs) -> Result<(), Failure> {
+    let dir = open_run_dir(&args.dir)?;
+    report::render(dir.path())?;
+    output::print(dir.report().display().to_string());
     Ok(())
 }
 
-fn existing(path: &Path) -> Result<Folder, Failure> {
+fn open_run_dir(path: &Path) -> Result<RunDir, Failure> {
     if path.join("run.json").is_file() {
-        return Ok(Folder::open(path));
+        return Ok(RunDir::open(path));
     }
-    Err(Failure::Usage(format!("{} is no folder of a run: no run.json in it", path.display())))
+    Err(Failure::Usage(format!("{} is not a run directory: run.json not found", path.display())))
 }
 
 pub(crate) fn default_out() -> PathBuf {
@@ -177,20 +177,20 @@ pub(crate) fn default_out() -> PathBuf {
     target.join("chaos")
 }
 
-/// The binary that is tested.
-fn binary(tested: &Tested) -> anyhow::Result<PathBuf> {
-    let path = match &tested.binary {
+/// Resolves the path of the binary under test.
+fn binary(binaries: &Binaries) -> anyhow::Result<PathBuf> {
+    let path = match &binaries.binary {
         Some(path) => path.clone(),
         None => std::env::current_exe()?.with_file_name("higuma"),
     };
     if !path.is_file() {
-        bail!("there is no {}: `make build`, or --binary FILE", path.display());
+        bail!("{} not found; run `make build` or pass --binary FILE", path.display());
     }
-    path.canonicalize().with_context(|| format!("cannot read {}", path.display()))
+    path.canonicalize().with_context(|| format!("failed to resolve {}", path.display()))
 }
 
-/// The command that does the same again.
-fn replay(args: &RunArgs, seed: u64) -> String {
+/// Returns the command line that repeats this run.
+fn replay_command(args: &RunArgs, seed: u64) -> String {
     let mut command = format!(
         "higuma-chaos run --test {} --nemesis {} --time {}s --seed {seed} --database {}",
         args.test,
@@ -212,11 +212,11 @@ fn replay(args: &RunArgs, seed: u64) -> String {
 }
 
 pub(crate) fn random() -> anyhow::Result<u64> {
-    getrandom::u64().context("the system gives no random number")
+    getrandom::u64().context("failed to get a random number")
 }
 
-/// A time in words, as the command line takes it.
-pub(crate) fn seconds(time: Duration) -> String {
+/// Formats a duration in seconds with one decimal place.
+pub(crate) fn format_seconds(time: Duration) -> String {
     format!("{}.{} s", time.as_secs(), time.subsec_millis() / 100)
 }
 
@@ -227,25 +227,25 @@ mod tests {
     use super::*;
     use crate::args::{Arguments, Command};
 
-    fn refused(words: &str) -> Option<String> {
-        let words = format!("higuma-chaos run --test register {words}");
-        let arguments = Arguments::try_parse_from(words.split(' ')).unwrap();
+    fn rejection(flags: &str) -> Option<String> {
+        let flags = format!("higuma-chaos run --test register {flags}");
+        let arguments = Arguments::try_parse_from(flags.split(' ')).unwrap();
         let Command::Run(args) = arguments.command else { unreachable!() };
-        match within_reach_of_compose(&args) {
-            Err(Failure::Usage(why)) => Some(why),
+        match check_compose_support(&args) {
+            Err(Failure::Usage(message)) => Some(message),
             _ => None,
         }
     }
 
     #[test]
-    fn compose_refuses_what_it_has_no_means_for() {
+    fn compose_rejects_unsupported_options() {
         for nemesis in ["none", "kill", "pause", "partition", "slow", "restart-all"] {
-            assert_eq!(refused(&format!("--nemesis {nemesis}")), None);
+            assert_eq!(rejection(&format!("--nemesis {nemesis}")), None);
         }
         for nemesis in ["mixed", "everything", "power", "disk", "rollback", "clock"] {
-            let why = refused(&format!("--nemesis {nemesis}")).unwrap();
-            assert!(why.contains("partition") && !why.contains("power-all"), "{why}");
+            let message = rejection(&format!("--nemesis {nemesis}")).unwrap();
+            assert!(message.contains("partition") && !message.contains("power-all"), "{message}");
         }
-        assert!(refused("--nemesis kill --mutant stale-read").unwrap().contains("processes"));
+        assert!(rejection("--nemesis kill --mutant stale-read").unwrap().contains("processes"));
     }
 }

@@ -1,21 +1,22 @@
-//! `higuma-chaos`: breaks a Higuma in every way that the host allows, and judges what clients saw.
+//! `higuma-chaos`: injects faults into a Higuma deployment and checks the history that clients
+//! observed.
 
 mod args;
+mod checker;
 mod clean;
 mod client;
 mod cluster;
 mod command;
-mod conduct;
-mod draw;
+mod detection;
 mod history;
-mod judge;
 mod mutants;
 mod nemesis;
-mod notice;
 mod output;
 mod registry;
 mod report;
+mod rng;
 mod run;
+mod runner;
 #[cfg(test)]
 mod testing;
 mod verdict;
@@ -30,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::args::{Arguments, Command};
 use crate::command::Failure;
-use crate::verdict::Ended;
+use crate::verdict::RunStatus;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
@@ -39,34 +40,34 @@ fn main() -> ExitCode {
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(why) => return Failure::Harness(why.into()).tell(),
+        Err(error) => return Failure::Harness(error.into()).report(),
     };
-    match runtime.block_on(with_signals(arguments.command)) {
+    match runtime.block_on(run_with_signals(arguments.command)) {
         Ok(code) => code,
-        Err(failure) => failure.tell(),
+        Err(failure) => failure.report(),
     }
 }
 
-/// SIGINT, SIGTERM and SIGHUP end a run in order; a second one changes nothing, since what has
-/// been made has to be taken down.
-async fn with_signals(command: Command) -> Result<ExitCode, Failure> {
+/// Runs `command`, shutting down gracefully on SIGINT, SIGTERM or SIGHUP. Further signals do not
+/// interrupt the teardown.
+async fn run_with_signals(command: Command) -> Result<ExitCode, Failure> {
     let stop = CancellationToken::new();
-    let mut listening = JoinSet::new();
+    let mut handlers = JoinSet::new();
     for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
         let mut signals = signal(kind).map_err(anyhow::Error::from)?;
         let stop = stop.clone();
-        listening.spawn(async move {
+        handlers.spawn(async move {
             while signals.recv().await.is_some() {
-                output::note("taking everything down");
+                output::note("shutting down");
                 stop.cancel();
             }
         });
     }
     match command {
-        Command::Run(args) => command::run(args, stop).await.map(Ended::exit_code),
+        Command::Run(args) => command::run(args, stop).await.map(RunStatus::exit_code),
         Command::Mutants(args) => mutants::mutants(args, stop).await,
         Command::Report(args) => command::report(&args).map(|()| ExitCode::SUCCESS),
-        Command::Check(args) => command::check(&args).map(Ended::exit_code),
+        Command::Check(args) => command::check(&args).map(RunStatus::exit_code),
         Command::Tests => {
             for workload in workload::all() {
                 output::print(workload.name());
@@ -83,7 +84,7 @@ async fn with_signals(command: Command) -> Result<ExitCode, Failure> {
                 output::print(format!("removed {line}"));
             }
             if removed.is_empty() {
-                output::print("nothing is left of any run");
+                output::print("nothing to clean up");
             }
             Ok(ExitCode::SUCCESS)
         }

@@ -1,4 +1,4 @@
-//! Whether the tests bite: each deliberate defect has to be found.
+//! Mutation testing: verifies that the suite detects each deliberate defect.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -7,20 +7,21 @@ use tokio_util::sync::CancellationToken;
 
 use crate::args::{Database, MutantArgs, RunArgs};
 use crate::command::{self, Failure};
-use crate::conduct;
 use crate::output;
 use crate::report;
-use crate::verdict::{Ended, Finding};
+use crate::runner;
+use crate::verdict::{CheckResult, RunStatus};
 
-/// A defect, and the run that has to find it.
+/// A defect and the run that must detect it.
 struct Mutant {
     name: &'static str,
-    /// What it does, for the table.
+    /// Description for the summary table.
     defect: &'static str,
     test: &'static str,
     nemesis: &'static str,
     seconds: u64,
-    /// Tried in turn until one finds it: what a seed draws is fixed, how processes race is not.
+    /// Tried in order until one detects the defect. A seed fixes the schedule, but not process
+    /// timing.
     seeds: &'static [u64],
 }
 
@@ -35,7 +36,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "stale-read",
-        defect: "answers linearizable reads without the leader",
+        defect: "serves linearizable reads without the leader",
         test: "register",
         nemesis: "partition",
         seconds: 15,
@@ -43,7 +44,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "obey-rollback",
-        defect: "a zone obeys globals that were rolled back",
+        defect: "a zone syncs from a rolled-back global",
         test: "zones",
         nemesis: "rollback",
         seconds: 15,
@@ -51,7 +52,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "empty-list-deletes",
-        defect: "what an empty first list lacks is deleted",
+        defect: "an empty initial list deletes resources",
         test: "zones",
         nemesis: "empty",
         seconds: 15,
@@ -59,7 +60,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "empty-list-deletes",
-        defect: "what an old backup lacks is deleted",
+        defect: "deletes resources missing from an old backup",
         test: "zones",
         nemesis: "old-backup",
         seconds: 15,
@@ -75,7 +76,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "forget-keys",
-        defect: "an Idempotency-Key that comes again is a new one",
+        defect: "treats a repeated Idempotency-Key as new",
         test: "transaction",
         nemesis: "none",
         seconds: 6,
@@ -83,7 +84,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "skip-versions",
-        defect: "a watch leaves versions out",
+        defect: "a watch skips versions",
         test: "watch",
         nemesis: "none",
         seconds: 6,
@@ -91,7 +92,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "ignore-sync-errors",
-        defect: "a node goes on where its disk can't sync",
+        defect: "a node keeps running after fsync fails",
         test: "set",
         nemesis: "sync-error",
         seconds: 10,
@@ -99,16 +100,16 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "unsynced-snapshot",
-        defect: "the log is purged behind a snapshot that is not synced",
+        defect: "purges the log before the snapshot is synced",
         test: "set",
-        // Each node lives longer between its cuts than where all are cut.
+        // Nodes run longer between power cuts than under `power-all`.
         nemesis: "power-one",
         seconds: 30,
         seeds: &[1, 2, 3],
     },
     Mutant {
         name: "reuse-numbers",
-        defect: "a node is added under the number of another",
+        defect: "adds a node with a previously used ID",
         test: "membership",
         nemesis: "none",
         seconds: 15,
@@ -116,7 +117,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "keep-removed",
-        defect: "a member that was removed is not told, and goes on",
+        defect: "a removed member keeps running",
         test: "membership",
         nemesis: "none",
         seconds: 10,
@@ -124,7 +125,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "rejoin-wiped",
-        defect: "a wiped member comes back under its number",
+        defect: "a wiped member rejoins with its old ID",
         test: "register",
         nemesis: "wipe",
         seconds: 10,
@@ -132,7 +133,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "cut-damage",
-        defect: "a damaged log is cut off and taken for whole",
+        defect: "silently truncates a corrupt log",
         test: "set",
         nemesis: "flip",
         seconds: 10,
@@ -140,7 +141,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "refuse-torn",
-        defect: "a write that a crash cut short is damage",
+        defect: "treats a torn write as corruption",
         test: "set",
         nemesis: "torn",
         seconds: 10,
@@ -148,7 +149,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "skip-entries",
-        defect: "one node leaves out what the others apply",
+        defect: "one node skips entries that others apply",
         test: "set",
         nemesis: "none",
         seconds: 6,
@@ -164,37 +165,39 @@ const MUTANTS: &[Mutant] = &[
     },
 ];
 
-/// Runs each until it is found: 0 if all are, 1 if one is not, 3 if the harness failed.
+/// Runs each mutant. Exits with 0 if all are detected, 1 if one is missed, 3 on a harness failure.
 pub(crate) async fn mutants(
     args: MutantArgs,
     stop: CancellationToken,
 ) -> Result<ExitCode, Failure> {
-    let chosen: Vec<&Mutant> = match &args.mutant {
+    let selected: Vec<&Mutant> = match &args.mutant {
         None => MUTANTS.iter().collect(),
         Some(name) => MUTANTS.iter().filter(|mutant| mutant.name == name).collect(),
     };
-    if chosen.is_empty() {
+    if selected.is_empty() {
         let names: Vec<&str> = MUTANTS.iter().map(|mutant| mutant.name).collect();
         return Err(Failure::Usage(format!(
-            "there is no such mutant; there are {}",
+            "unknown mutant; expected one of {}",
             names.join(", ")
         )));
     }
     let mut lines = Vec::new();
-    let mut worst = ExitCode::SUCCESS;
-    for mutant in chosen {
-        let began = Instant::now();
-        let found = find(mutant, &args, &stop).await?;
-        let took = command::seconds(began.elapsed());
-        let (by, code) = match found {
-            Found::By(checker) => (format!("found by `{checker}` in {took}"), None),
-            Found::Not => (format!("NOT FOUND in {took}"), Some(Ended::Violated.exit_code())),
-            Found::Failed => {
-                (format!("harness failed, {took}"), Some(Ended::HarnessFailed.exit_code()))
+    let mut exit_code = ExitCode::SUCCESS;
+    for mutant in selected {
+        let started = Instant::now();
+        let detection = detect(mutant, &args, &stop).await?;
+        let elapsed = command::format_seconds(started.elapsed());
+        let (summary, code) = match detection {
+            Detection::Detected(checker) => (format!("found by `{checker}` in {elapsed}"), None),
+            Detection::Missed => {
+                (format!("NOT FOUND in {elapsed}"), Some(RunStatus::Violated.exit_code()))
+            }
+            Detection::HarnessFailed => {
+                (format!("harness failed, {elapsed}"), Some(RunStatus::HarnessFailed.exit_code()))
             }
         };
-        worst = code.unwrap_or(worst);
-        lines.push(format!("{:<20} {:<48} {by}", mutant.name, mutant.defect));
+        exit_code = code.unwrap_or(exit_code);
+        lines.push(format!("{:<20} {:<48} {summary}", mutant.name, mutant.defect));
         if stop.is_cancelled() {
             break;
         }
@@ -203,23 +206,23 @@ pub(crate) async fn mutants(
     for line in lines {
         output::print(line);
     }
-    Ok(worst)
+    Ok(exit_code)
 }
 
-enum Found {
-    By(String),
-    Not,
-    Failed,
+enum Detection {
+    Detected(String),
+    Missed,
+    HarnessFailed,
 }
 
-async fn find(
+async fn detect(
     mutant: &Mutant,
     args: &MutantArgs,
     stop: &CancellationToken,
-) -> Result<Found, Failure> {
+) -> Result<Detection, Failure> {
     let mut failed = false;
     for seed in mutant.seeds {
-        let run = command::planned(RunArgs {
+        let run = command::plan_run(RunArgs {
             test: mutant.test.to_owned(),
             nemesis: mutant.nemesis.to_owned(),
             time: Duration::from_secs(mutant.seconds),
@@ -230,27 +233,29 @@ async fn find(
             keep: false,
             full_log: false,
             replicas: 1,
-            tested: args.tested.clone(),
+            binaries: args.binaries.clone(),
         })?;
-        let (folder, ended) = conduct::conduct(&run, stop.clone()).await?;
-        report::render(folder.path())?;
-        match ended {
-            Ended::Violated => {
-                let verdicts = folder.verdicts()?;
-                let by = verdicts.iter().filter(|v| matches!(v.finding, Finding::Violated { .. }));
-                let by: Vec<&str> = by.map(|verdict| verdict.checker.as_str()).collect();
-                return Ok(Found::By(by.join("`, `")));
+        let (dir, status) = runner::execute(&run, stop.clone()).await?;
+        report::render(dir.path())?;
+        match status {
+            RunStatus::Violated => {
+                let verdicts = dir.verdicts()?;
+                let checkers =
+                    verdicts.iter().filter(|v| matches!(v.result, CheckResult::Violated { .. }));
+                let checkers: Vec<&str> =
+                    checkers.map(|verdict| verdict.checker.as_str()).collect();
+                return Ok(Detection::Detected(checkers.join("`, `")));
             }
-            Ended::HarnessFailed => {
-                let record = folder.record()?;
+            RunStatus::HarnessFailed => {
+                let record = dir.record()?;
                 output::note(format!("{}: {}", mutant.name, record.harness_failures.join("; ")));
                 failed = true;
             }
-            Ended::Held | Ended::Undecided => {}
+            RunStatus::Held | RunStatus::Undecided => {}
         }
         if stop.is_cancelled() {
             break;
         }
     }
-    Ok(if failed { Found::Failed } else { Found::Not })
+    Ok(if failed { Detection::HarnessFailed } else { Detection::Missed })
 }

@@ -1,44 +1,44 @@
-//! Writing to the terminal: results to stdout, remarks to stderr.
+//! Terminal output: results go to stdout, diagnostics to stderr.
 
 use std::io::{self, Write as _};
 
-use crate::verdict::{Ended, Finding, Verdict};
+use crate::verdict::{CheckResult, RunStatus, Verdict};
 
-/// Writes lines of the result. A reader that is gone is told nothing: the exit code says it all.
+/// Prints to stdout. Ignores write errors, since the exit code also carries the result.
 pub(crate) fn print(text: impl AsRef<str>) {
     let _ = writeln!(io::stdout().lock(), "{}", text.as_ref());
 }
 
-/// Writes a remark that is no part of the result.
+/// Prints a diagnostic to stderr.
 pub(crate) fn note(text: impl AsRef<str>) {
     let _ = writeln!(io::stderr().lock(), "{}", text.as_ref());
 }
 
-/// The verdicts of a run, a line each and what was found below.
-pub(crate) fn verdicts(verdicts: &[Verdict], failures: &[String], ended: Ended) {
+/// Prints each verdict, followed by its details.
+pub(crate) fn verdicts(verdicts: &[Verdict], failures: &[String], status: RunStatus) {
     for verdict in verdicts {
-        let (mark, why) = match &verdict.finding {
-            Finding::Held => ("held", None),
-            Finding::Violated { why, operations } => {
-                ("VIOLATED", Some(format!("{why} (operations {operations:?})")))
+        let (label, reason) = match &verdict.result {
+            CheckResult::Held => ("held", None),
+            CheckResult::Violated { reason, operations } => {
+                ("VIOLATED", Some(format!("{reason} (operations {operations:?})")))
             }
-            Finding::Undecided { why } => ("undecided", Some(why.clone())),
+            CheckResult::Undecided { reason } => ("undecided", Some(reason.clone())),
         };
-        print(format!("{mark:>9}  {}", verdict.checker));
-        for (name, value) in &verdict.figures {
+        print(format!("{label:>9}  {}", verdict.checker));
+        for (name, value) in &verdict.stats {
             print(format!("           {name}: {value}"));
         }
-        if let Some(why) = why {
-            print(format!("           {why}"));
+        if let Some(reason) = reason {
+            print(format!("           {reason}"));
         }
     }
     for failure in failures {
         print(format!("  HARNESS  {failure}"));
     }
-    print(match ended {
-        Ended::Held => "Every check held.",
-        Ended::Violated => "A property of Higuma was violated.",
-        Ended::HarnessFailed => "The harness failed; this says nothing about Higuma.",
-        Ended::Undecided => "Undecided.",
+    print(match status {
+        RunStatus::Held => "All checks passed.",
+        RunStatus::Violated => "A property was violated.",
+        RunStatus::HarnessFailed => "The harness failed; the run is inconclusive.",
+        RunStatus::Undecided => "Undecided.",
     });
 }

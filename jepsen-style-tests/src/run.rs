@@ -1,12 +1,12 @@
-//! A run's record on disk: what everything after the run (checking, the report) reads.
+//! The on-disk record of a run, read by the checkers and the report.
 //!
 //! ```text
-//! run.json        RunRecord: what was run, how it ended
+//! run.json        parameters and result (`RunRecord`)
 //! history.jsonl   operations (`history`)
-//! faults.jsonl    what the nemesis did (`FaultEvent`)
+//! faults.jsonl    injected faults (`FaultEvent`)
 //! verdicts.json   [Verdict]
 //! logs/NODE.log   the log of each process
-//! report.html     made from all of these
+//! report.html     generated from the files above
 //! ```
 
 use std::fs;
@@ -17,30 +17,30 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::history::Micros;
-use crate::nemesis::{Fault, Refusal};
+use crate::nemesis::{FailStop, Fault};
 use crate::verdict::Verdict;
 
-/// The folder of one run.
+/// The directory of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Folder(PathBuf);
+pub(crate) struct RunDir(PathBuf);
 
-impl Folder {
-    /// A new one, with a folder for logs.
+impl RunDir {
+    /// Creates a run directory and its log directory.
     ///
     /// # Errors
-    /// It is there already, or cannot be made.
+    /// Fails if the directory already exists or cannot be created.
     pub(crate) fn create(path: &Path) -> anyhow::Result<Self> {
-        let cannot = || format!("cannot make the run's folder {}", path.display());
+        let context = || format!("failed to create run directory {}", path.display());
         if let Some(parent) = path.parent() {
-            fs::create_dir_all(parent).with_context(cannot)?;
+            fs::create_dir_all(parent).with_context(context)?;
         }
-        fs::create_dir(path).with_context(cannot)?;
-        let folder = Self(path.to_owned());
-        fs::create_dir(folder.logs()).with_context(cannot)?;
-        Ok(folder)
+        fs::create_dir(path).with_context(context)?;
+        let dir = Self(path.to_owned());
+        fs::create_dir(dir.logs()).with_context(context)?;
+        Ok(dir)
     }
 
-    /// One that is there.
+    /// Opens an existing run directory.
     pub(crate) fn open(path: &Path) -> Self {
         Self(path.to_owned())
     }
@@ -53,7 +53,7 @@ impl Folder {
         self.0.join("history.jsonl")
     }
 
-    /// One file for each process, `NODE.log` or `NODE-PROCESS.log`.
+    /// Returns the log directory, with a `NODE.log` or `NODE-PROCESS.log` for each process.
     pub(crate) fn logs(&self) -> PathBuf {
         self.0.join("logs")
     }
@@ -78,16 +78,16 @@ impl Folder {
         write(&self.0.join("verdicts.json"), &serde_json::to_vec_pretty(verdicts)?)
     }
 
-    /// In the order in which they were installed.
+    /// Reads the fault events in installation order.
     pub(crate) fn faults(&self) -> anyhow::Result<Vec<FaultEvent>> {
         let path = self.0.join("faults.jsonl");
-        let text =
-            fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        let each = text.lines().enumerate().map(|(number, line)| {
+        let text = fs::read_to_string(&path)
+            .with_context(|| format!("failed to read {}", path.display()))?;
+        let events = text.lines().enumerate().map(|(index, line)| {
             serde_json::from_str(line)
-                .with_context(|| format!("{}:{}: not a fault", path.display(), number + 1))
+                .with_context(|| format!("{}:{}: invalid fault event", path.display(), index + 1))
         });
-        each.collect()
+        events.collect()
     }
 
     pub(crate) fn write_faults(&self, faults: &[FaultEvent]) -> anyhow::Result<()> {
@@ -101,62 +101,61 @@ impl Folder {
 }
 
 fn read_json<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
-    let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    serde_json::from_slice(&bytes)
-        .with_context(|| format!("cannot make sense of {}", path.display()))
+    let bytes = fs::read(path).with_context(|| format!("failed to read {}", path.display()))?;
+    serde_json::from_slice(&bytes).with_context(|| format!("failed to parse {}", path.display()))
 }
 
 fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
-    fs::write(path, bytes).with_context(|| format!("cannot write {}", path.display()))
+    fs::write(path, bytes).with_context(|| format!("failed to write {}", path.display()))
 }
 
-/// What was run.
+/// The parameters and result of a run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RunRecord {
-    /// Tells runs apart; part of the names of namespaces, mounts and containers.
+    /// Unique run ID, embedded in namespace, mount and container names.
     pub(crate) id: String,
     pub(crate) test: String,
     pub(crate) nemesis: String,
     pub(crate) database: String,
     pub(crate) seed: u64,
     pub(crate) seconds: u64,
-    /// The `HIGUMA_MUTANT` of the processes, if there is one.
+    /// The value of `HIGUMA_MUTANT`, if set.
     pub(crate) mutant: Option<String>,
-    /// The version of the binary that was tested, as it says it.
+    /// The version reported by the binary under test.
     pub(crate) version: String,
     /// RFC 3339.
     pub(crate) started_at: String,
-    /// The command that runs the same again.
+    /// The command that repeats this run.
     pub(crate) replay: String,
-    /// From the run's begin to its last operation.
+    /// Time of the last operation.
     pub(crate) ended: Option<Micros>,
-    /// When all faults were healed; what is after it is the time to recover.
+    /// Time at which all faults were healed and recovery began.
     pub(crate) healed: Option<Micros>,
-    /// What the harness could not do.
+    /// Errors in the harness itself.
     pub(crate) harness_failures: Vec<String>,
 }
 
-/// When the globals began to have another history: from then on zones refuse them, and neither take
-/// nor send anything until they are made to follow, once all faults are healed.
-pub(crate) fn another_history(faults: &[FaultEvent]) -> Micros {
-    let to_another = faults.iter().filter(|event| event.fault.loses_history());
-    to_another.map(|event| event.installing).min().unwrap_or(Micros::MAX)
+/// Returns when the global first lost acknowledged writes. From then on zones are fenced and sync
+/// nothing until they adopt the global after healing.
+pub(crate) fn history_lost_at(faults: &[FaultEvent]) -> Micros {
+    let losses = faults.iter().filter(|event| event.fault.loses_history());
+    losses.map(|event| event.installing).min().unwrap_or(Micros::MAX)
 }
 
-/// A fault, from its installation to its healing.
+/// The lifecycle of one injected fault.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct FaultEvent {
     pub(crate) fault: Fault,
     pub(crate) installing: Micros,
-    /// None: it could not be installed, which is a failure of the harness.
+    /// `None` if installation failed, which is a harness failure.
     pub(crate) installed: Option<Micros>,
     pub(crate) healing: Option<Micros>,
     pub(crate) healed: Option<Micros>,
-    /// Why it could not be installed or healed.
+    /// The error from installing or healing the fault.
     pub(crate) failure: Option<String>,
-    /// What the node did, where it had to refuse.
+    /// The node's behavior, if the fault should have made it exit.
     #[serde(default)]
-    pub(crate) refusal: Option<Refusal>,
+    pub(crate) fail_stop: Option<FailStop>,
 }

@@ -1,4 +1,4 @@
-//! A cluster of one listener, for tests of what talks to clusters.
+//! A stub cluster for testing clients.
 
 use std::net::SocketAddr;
 
@@ -6,30 +6,30 @@ use async_trait::async_trait;
 use tokio::net::{TcpStream, UdpSocket};
 
 use crate::cluster::{Alive, Cluster, FaultError, Node, Role};
-use crate::nemesis::{Fault, Refusal};
+use crate::nemesis::{FailStop, Fault};
 
-/// Every node's every address is this one.
-pub(crate) struct Alone {
-    at: SocketAddr,
+/// A cluster that routes every connection to one address.
+pub(crate) struct StubCluster {
+    address: SocketAddr,
     nodes: Vec<Node>,
 }
 
-impl Alone {
-    pub(crate) fn at(at: SocketAddr) -> Self {
+impl StubCluster {
+    pub(crate) fn new(address: SocketAddr) -> Self {
         let name = "global-1".to_owned();
-        let node = Node { name, role: Role::Global, zone: None, address: at.ip() };
-        Self { at, nodes: vec![node] }
+        let node = Node { name, role: Role::Global, zone: None, address: address.ip() };
+        Self { address, nodes: vec![node] }
     }
 }
 
 #[async_trait]
-impl Cluster for Alone {
+impl Cluster for StubCluster {
     fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
     async fn connect(&self, _: &str, _: SocketAddr) -> std::io::Result<TcpStream> {
-        TcpStream::connect(self.at).await
+        TcpStream::connect(self.address).await
     }
 
     async fn udp(&self, _: &str, _: SocketAddr) -> std::io::Result<UdpSocket> {
@@ -40,7 +40,7 @@ impl Cluster for Alone {
         false
     }
 
-    async fn install(&self, fault: &Fault) -> Result<Option<Refusal>, FaultError> {
+    async fn install(&self, fault: &Fault) -> Result<Option<FailStop>, FaultError> {
         Err(FaultError::Unsupported(format!("{fault:?}")))
     }
 

@@ -1,66 +1,67 @@
-//! What a checker says, and what a run says to its caller. Three things that are never mixed: the
-//! outcome of an operation (`history`), a failure of the harness itself, and a verdict.
+//! Checker verdicts and the overall run status. Verdicts are kept distinct from operation outcomes
+//! (`history`) and from harness failures.
 
 use std::process::ExitCode;
 
 use serde::{Deserialize, Serialize};
 
-/// What one checker found in a history.
+/// The result of one checker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Verdict {
-    /// `linearizable`, `nothing lost`, `zones equal` …
+    /// The checker's name, such as `linearizable`.
     pub(crate) checker: String,
-    pub(crate) finding: Finding,
-    /// Figures for the reader: name and value with its unit.
-    pub(crate) figures: Vec<(String, String)>,
+    pub(crate) result: CheckResult,
+    /// Statistics to display, as pairs of name and formatted value.
+    pub(crate) stats: Vec<(String, String)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
-pub(crate) enum Finding {
+pub(crate) enum CheckResult {
     Held,
     Violated {
-        /// What was seen and what should have been, in a sentence or a few.
-        why: String,
-        /// The ids of the fewest operations that show it.
+        /// Description of the observed and the expected behavior.
+        reason: String,
+        /// IDs of a minimal set of operations that demonstrates the violation.
         operations: Vec<u64>,
     },
-    /// It could not be decided: too little was done, or the check did not end within its bound.
+    /// Too few operations completed, or the check exceeded its budget.
     Undecided {
-        why: String,
+        reason: String,
     },
 }
 
-/// How a run ended, as its caller sees it.
+/// The overall result of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ended {
-    /// Every checker held.
+pub(crate) enum RunStatus {
+    /// All checks passed.
     Held,
     /// A property of Higuma was violated.
     Violated,
-    /// A fault could not be installed or healed, the cluster did not come up, a file was not
-    /// written: nothing is said about Higuma.
+    /// The harness failed to install or heal a fault, start the cluster or write a file. The run is
+    /// inconclusive.
     HarnessFailed,
     /// A checker could not decide, and none found a violation.
     Undecided,
 }
 
-impl Ended {
-    pub(crate) fn of(verdicts: &[Verdict], harness_failures: usize) -> Self {
-        let any = |wanted: fn(&Finding) -> bool| verdicts.iter().any(|v| wanted(&v.finding));
-        if any(|finding| matches!(finding, Finding::Violated { .. })) {
+impl RunStatus {
+    pub(crate) fn from_verdicts(verdicts: &[Verdict], harness_failures: usize) -> Self {
+        let any =
+            |predicate: fn(&CheckResult) -> bool| verdicts.iter().any(|v| predicate(&v.result));
+        if any(|result| matches!(result, CheckResult::Violated { .. })) {
             Self::Violated
         } else if harness_failures > 0 {
             Self::HarnessFailed
-        } else if verdicts.is_empty() || any(|f| matches!(f, Finding::Undecided { .. })) {
+        } else if verdicts.is_empty() || any(|f| matches!(f, CheckResult::Undecided { .. })) {
             Self::Undecided
         } else {
             Self::Held
         }
     }
 
-    /// 0 held, 1 violated, 3 the harness failed, 4 undecided; 2 is a wrong command line.
+    /// Returns the process exit code. 2 is reserved for usage errors.
     pub(crate) fn exit_code(self) -> ExitCode {
         ExitCode::from(match self {
             Self::Held => 0,

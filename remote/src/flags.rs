@@ -11,73 +11,86 @@ use higuma_model::{Loopback, Role};
 use higuma_serve::flags::{RestFlags, SecretsFlags, TlsFlags, byte_size, plaintext_ip};
 use higuma_tokens::OfflineKeys;
 
-use crate::replica::proof::DataplaneAuth;
+use crate::replica::authn::DataplaneAuth;
 pub use replicas::ReplicaFlags;
-pub(crate) use replicas::of_zone;
+pub(crate) use replicas::zone_uris;
 
-/// A key of 8192 bits has some 6 KiB.
+/// An 8192-bit key is about 6 KiB.
 const MAX_KEY_BYTES: u64 = 64 << 10;
 
-/// Runs the control plane of one zone.
+/// Run a zone control plane.
 ///
-/// It follows the global control plane while it can be reached, and goes on with what it has on
-/// its disk while it can't. Without a global it is a mesh of one zone.
+/// The zone syncs from the global control plane, and keeps serving from local data while the global
+/// is unreachable. Without --global, the zone runs standalone.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct RunArgs {
-    /// The zone's name: 1 to 63 of a-z, 0-9 and '-'.
+    /// Zone name: 1 to 63 characters of a-z, 0-9 and '-'.
     #[arg(long, env = "HIGUMA_ZONE", value_name = "NAME")]
     pub zone: String,
-    /// Where the zone keeps its data; created if it is not there.
+    /// Data directory; created if it does not exist.
     #[arg(long, env = "HIGUMA_DATA_DIR", value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// The KDS addresses of all nodes of the global; the port may be left out (5685). Without it the zone is on its own: meshes and
-    /// policies are written at its own REST, and there are no other zones.
+    /// KDS addresses of all global nodes.
+    ///
+    /// The port defaults to 5685. Without this flag the zone is standalone: meshes and policies are
+    /// written through its own REST API, and there are no other zones.
     #[arg(long, env = "HIGUMA_GLOBAL", value_name = "HOST[:PORT],…", value_delimiter = ',', value_parser = kds_address)]
     pub global: Vec<String>,
     #[command(flatten)]
     pub replicas: ReplicaFlags,
-    /// The address to listen on. Plain REST and diagnostics listen on it only if it is loopback, else
-    /// on 127.0.0.1.
+    /// Address to listen on.
+    ///
+    /// Plaintext REST and diagnostics use it only if it is a loopback address, and 127.0.0.1
+    /// otherwise.
     #[arg(long, env = "HIGUMA_BIND", value_name = "IP", default_value = "127.0.0.1")]
     pub bind: IpAddr,
-    /// Bootstrap and ADS.
+    /// Port for proxy bootstrap and ADS.
     #[arg(long, env = "HIGUMA_PROXY_PORT", value_name = "PORT", default_value_t = 5678)]
     pub proxy_port: u16,
-    /// DNS of the domain `mesh`, over UDP and TCP. What is asked of other domains goes to the name servers
-    /// of /etc/resolv.conf.
+    /// DNS port (UDP and TCP) for the `mesh` domain.
+    ///
+    /// Queries for other domains are forwarded to the name servers in /etc/resolv.conf.
     #[arg(long, env = "HIGUMA_DNS_PORT", value_name = "PORT", default_value_t = 5653)]
     pub dns_port: u16,
-    /// REST without TLS, for this host.
+    /// Port of the plaintext REST API, on loopback only.
     #[arg(long, env = "HIGUMA_REST_PORT", value_name = "PORT", default_value_t = 5681)]
     pub rest_port: u16,
     #[arg(long, env = "HIGUMA_DIAGNOSTICS_PORT", value_name = "PORT", default_value_t = 5680)]
     pub diagnostics_port: u16,
-    /// Where diagnostics listen in place of --bind or 127.0.0.1: an address of this host that whoever
-    /// scrapes /metrics reaches, or 0.0.0.0. They are plaintext and ask nobody for a name; they tell
-    /// numbers and states, nothing of what the mesh holds.
+    /// Address of the diagnostics listener.
+    ///
+    /// Overrides --bind and 127.0.0.1. Use an address that the metrics scraper can reach, or
+    /// 0.0.0.0. Plain HTTP without authentication; exposes metrics and status only.
     #[arg(long, env = "HIGUMA_DIAGNOSTICS_BIND", value_name = "IP")]
     pub diagnostics_bind: Option<IpAddr>,
-    /// Take proxies and ingresses with addresses such as 127.0.0.1, which mean another host to each host:
-    /// for meshes that are on this host as a whole.
+    /// Accept proxies and ingresses with loopback addresses.
+    ///
+    /// Use this only if the entire mesh runs on one host.
     #[arg(long, env = "HIGUMA_ALLOW_LOOPBACK_ADDRESSES")]
     pub allow_loopback_addresses: bool,
-    /// Whether proxies must show a dataplane token (`higuma generate dataplane-token`), and ingresses a zone
-    /// token (`higuma generate zone-token`).
-    #[arg(long, env = "HIGUMA_DATAPLANE_AUTH", value_name = "WHICH", default_value = "required")]
+    /// Whether proxies and ingresses must present a token.
+    ///
+    /// Proxies use `higuma generate dataplane-token`, ingresses `higuma generate zone-token`.
+    #[arg(long, env = "HIGUMA_DATAPLANE_AUTH", value_name = "MODE", default_value = "required")]
     pub dataplane_auth: DataplaneAuth,
-    /// Confirms `--dataplane-auth none` where --bind is no loopback address: whoever reaches it can be any proxy,
-    /// and gets that one's certificate.
+    /// Allow `--dataplane-auth none` on a non-loopback --bind.
+    ///
+    /// Any client that can connect can then impersonate any proxy and obtain its certificate.
     #[arg(long, env = "HIGUMA_TRUST_THE_NETWORK")]
     pub trust_the_network: bool,
-    /// A public key (PEM) for tokens of proxies and ingresses that were signed outside of control planes, and the name that
-    /// they give it, which is no number; `higuma generate signing-key` makes one.
+    /// Public keys (PEM) for tokens signed offline.
+    ///
+    /// Applies to proxy and ingress tokens. NAME is the key ID in the tokens and must not be a
+    /// number. Create a key with `higuma generate signing-key`.
     #[arg(long, env = "HIGUMA_TOKEN_KEY", value_name = "NAME=FILE,…", value_delimiter = ',')]
     pub token_key: Vec<String>,
     #[command(flatten)]
     pub tls: TlsFlags,
-    /// What all resources may take together, such as 512MiB. They are kept in memory; what operators write
-    /// beyond this is refused, and so are new proxies. Deletions are taken.
+    /// Maximum total size of all resources.
+    ///
+    /// Resources are kept in memory. Above this limit, operator writes and new proxies are
+    /// rejected; deletes still work.
     #[arg(long, env = "HIGUMA_STATE_QUOTA", value_name = "SIZE", default_value = "512MiB", value_parser = byte_size)]
     pub state_quota: u64,
     #[command(flatten)]
@@ -86,88 +99,86 @@ pub struct RunArgs {
     pub rest: RestFlags,
 }
 
-/// Where a global listens for zones unless it is told otherwise.
+/// Default KDS port of the global control plane.
 const KDS_PORT: u16 = 5685;
 
-/// An address with its port: gRPC would take 443 for one without.
-fn kds_address(given: &str) -> Result<String, String> {
-    let given = given.trim();
-    if given.is_empty() || given.contains('/') {
+/// Appends the default port if there is none, because gRPC would use 443.
+fn kds_address(value: &str) -> Result<String, String> {
+    let value = value.trim();
+    if value.is_empty() || value.contains('/') {
         return Err("must be HOST:PORT".to_owned());
     }
-    if given.parse::<Ipv6Addr>().is_ok() {
-        return Ok(format!("[{given}]:{KDS_PORT}"));
+    if value.parse::<Ipv6Addr>().is_ok() {
+        return Ok(format!("[{value}]:{KDS_PORT}"));
     }
-    let after_host = given.rsplit_once(']').map_or(given, |(_, rest)| rest);
-    Ok(if after_host.contains(':') { given.to_owned() } else { format!("{given}:{KDS_PORT}") })
+    let after_host = value.rsplit_once(']').map_or(value, |(_, rest)| rest);
+    Ok(if after_host.contains(':') { value.to_owned() } else { format!("{value}:{KDS_PORT}") })
 }
 
 const EXAMPLES: &str = "\
 Examples:
-  Zone east beside a global of three nodes:
+  Zone east with a three-node global control plane:
     higuma remote run --zone east --data-dir /var/lib/higuma --bind 10.1.0.1 \\
       --global 10.0.0.1:5685,10.0.0.2:5685,10.0.0.3:5685 \\
       --tls-ca ca.pem --tls-cert east.pem --tls-key east.key
 
-  The first of three replicas of a zone (docs/operating.md, \"A zone of three\"):
+  The first of three replicas of a zone:
     higuma remote run --zone east --data-dir /var/lib/higuma --bind 10.1.0.1 \\
       --node-id 1 --members 1=10.1.0.1:5684,2=10.1.0.2:5684,3=10.1.0.3:5684 \\
       --global 10.0.0.1:5685,10.0.0.2:5685,10.0.0.3:5685 \\
       --tls-ca ca.pem --tls-cert zone-east.pem --tls-key zone-east-key.pem
 
-  A zone on its own, without a global:
+  A standalone zone:
     higuma remote run --zone solo --data-dir /var/lib/higuma --bind 10.1.0.1 \\
       --tls-ca ca.pem --tls-cert solo.pem --tls-key solo.key";
 
 impl RunArgs {
-    /// Whether the zone follows a global.
+    /// Returns the zone's role: standalone unless `--global` is set.
     pub(crate) fn role(&self) -> Role {
         let zone = self.zone.as_str().into();
         if self.global.is_empty() { Role::Standalone(zone) } else { Role::Zone(zone) }
     }
 
-    /// Refuses to give identities to a network of strangers, unless that is said twice.
-    ///
-    /// # Errors
-    /// What to do in its place.
+    /// Requires `--trust-the-network` to disable authentication on a non-loopback address, and
+    /// rejects that flag if authentication is enabled.
     pub(crate) fn check_auth(&self) -> anyhow::Result<()> {
         match (self.dataplane_auth, self.trust_the_network) {
             (DataplaneAuth::None, false) if !self.bind.is_loopback() => anyhow::bail!(
-                "--dataplane-auth none: whoever reaches {} could be any proxy and would get its certificate. \
-                 Give proxies tokens (`higuma generate dataplane-token`) and leave it out; or, for a \
-                 network where you trust everybody, add --trust-the-network",
+                "--dataplane-auth none: any client that reaches {} could impersonate any \
+                 proxy and obtain its certificate. Issue tokens to proxies (`higuma generate \
+                 dataplane-token`) and remove the flag; or, on a fully trusted network, add \
+                 --trust-the-network",
                 self.proxy_address()
             ),
             (DataplaneAuth::Optional | DataplaneAuth::Required, true) => anyhow::bail!(
-                "--trust-the-network does nothing without --dataplane-auth none: leave it out"
+                "--trust-the-network has no effect without --dataplane-auth none; remove it"
             ),
             _ => Ok(()),
         }
     }
 
-    /// The keys for tokens that no control plane signed.
+    /// Loads the public keys for tokens signed offline.
     pub(crate) fn offline_keys(&self) -> anyhow::Result<OfflineKeys> {
         let mut keys = OfflineKeys::default();
         if !self.token_key.is_empty() && self.dataplane_auth == DataplaneAuth::None {
             anyhow::bail!(
-                "--token-key does nothing with --dataplane-auth none: leave one of them out"
+                "--token-key has no effect with --dataplane-auth none; remove one of them"
             );
         }
-        for given in &self.token_key {
-            let (kid, file) = given.split_once('=').context("--token-key: must be NAME=FILE")?;
-            let wrong = || format!("--token-key {given}");
-            // Whoever can write it decides who is let in.
-            higuma_files::exposure(Path::new(file)).with_context(wrong)?;
-            let pem =
-                higuma_files::read_text(Path::new(file), MAX_KEY_BYTES).with_context(wrong)?;
-            keys.add(kid, &pem).with_context(wrong)?;
+        for value in &self.token_key {
+            let (kid, file) = value.split_once('=').context("--token-key: must be NAME=FILE")?;
+            let flag = || format!("--token-key {value}");
+            // Anyone who can write this file controls authentication.
+            higuma_files::check_permissions(Path::new(file)).with_context(flag)?;
+            let pem = higuma_files::read_text(Path::new(file), MAX_KEY_BYTES).with_context(flag)?;
+            keys.add(kid, &pem).with_context(flag)?;
         }
         Ok(keys)
     }
 
-    /// Whether proxies may announce loopback addresses.
+    /// Returns whether proxies may advertise loopback addresses.
     pub(crate) fn loopback(&self) -> Loopback {
-        if self.allow_loopback_addresses { Loopback::Allowed } else { Loopback::Refused }
+        if self.allow_loopback_addresses { Loopback::Allowed } else { Loopback::Denied }
     }
 
     pub(crate) fn proxy_address(&self) -> SocketAddr {
@@ -187,15 +198,12 @@ impl RunArgs {
         SocketAddr::new(ip, self.diagnostics_port)
     }
 
-    /// Checks the zone's name: it becomes a DNS label and a part of names.
-    ///
-    /// # Errors
-    /// What a name may be.
+    /// Validates the zone name, which is used as a DNS label and in resource names.
     pub(crate) fn check_zone(&self) -> anyhow::Result<()> {
-        let letter = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
-        if self.zone.is_empty() || self.zone.len() > 63 || !self.zone.bytes().all(letter) {
+        let is_allowed = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
+        if self.zone.is_empty() || self.zone.len() > 63 || !self.zone.bytes().all(is_allowed) {
             anyhow::bail!(
-                "--zone {:?} can't be a zone's name: give 1 to 63 of a-z, 0-9 and '-'",
+                "invalid --zone {:?}: expected 1 to 63 characters of a-z, 0-9 and '-'",
                 self.zone
             );
         }
@@ -208,8 +216,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_global_without_a_port_is_at_the_usual_one() {
-        for (given, expected) in [
+    fn global_address_defaults_to_kds_port() {
+        for (value, expected) in [
             ("10.0.0.1", "10.0.0.1:5685"),
             ("10.0.0.1:1", "10.0.0.1:1"),
             ("global.example", "global.example:5685"),
@@ -217,7 +225,7 @@ mod tests {
             ("[::1]", "[::1]:5685"),
             ("[::1]:1", "[::1]:1"),
         ] {
-            assert_eq!(kds_address(given).as_deref(), Ok(expected), "{given}");
+            assert_eq!(kds_address(value).as_deref(), Ok(expected), "{value}");
         }
         assert!(kds_address("grpcs://10.0.0.1").is_err() && kds_address("").is_err());
     }

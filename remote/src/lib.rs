@@ -1,17 +1,18 @@
-//! The zone control plane: follows the global (or is on its own, without one), owns the zone's proxies, and brings every Envoy of
-//! the zone what it runs. It serves from its own disk before it connects to anything.
+//! The zone control plane. It syncs from the global control plane (or runs standalone), owns the
+//! zone's proxies and configures their Envoys. It serves from local data before it connects to
+//! anything.
 //!
 //! ```text
 //! global ══KDS══► inbox ──► Store ──► view (index) ──► stream per Envoy ══ADS══► Envoy
-//!                             ▲         │                    │ opened, closed
-//!                             │         └──► names ──► DNS   │
-//!                             └──────── registrar ◄── live ◄─┘
+//!                             ▲         │                         │ opened, closed
+//!                             │         └──► dns                  │
+//!                             └──────── registrar ◄── connected ◄─┘
 //! ```
 //!
-//! A zone may have several replicas, whose stores are one Raft group. What each of them does is in `replica`, what their leader
-//! does for all in `leader`.
+//! A zone may have several replicas, whose stores form one Raft group. `replica` contains the tasks
+//! that every replica runs, `leader` those that only the leader runs.
 
-mod data_folder;
+mod data_dir;
 mod flags;
 mod leader;
 mod mutant;
@@ -26,5 +27,5 @@ mod write;
 mod zone;
 
 pub use flags::{ReplicaFlags, RunArgs};
-pub use replica::proof::DataplaneAuth;
+pub use replica::authn::DataplaneAuth;
 pub use run::run;

@@ -1,4 +1,4 @@
-//! The deliberate defects that a zone's control plane has: its store's, and those of its end of KDS.
+//! Deliberate defects of the zone control plane, in its store and its KDS client.
 
 use higuma_kds::Mutant as Kds;
 use higuma_store::Mutant as Store;
@@ -10,21 +10,21 @@ pub(crate) enum Mutant {
 }
 
 impl Mutant {
-    /// As people name them.
+    /// Returns all mutants with their names.
     pub(crate) fn names() -> Vec<(&'static str, Self)> {
         let store = Store::NAMES.iter().map(|(name, mutant)| (*name, Self::Store(*mutant)));
         let kds = Kds::NAMES.iter().map(|(name, mutant)| (*name, Self::Kds(*mutant)));
         store.chain(kds).collect()
     }
 
-    pub(crate) fn of_store(self) -> Option<Store> {
+    pub(crate) fn as_store(self) -> Option<Store> {
         match self {
             Self::Store(mutant) => Some(mutant),
             Self::Kds(_) => None,
         }
     }
 
-    pub(crate) fn of_kds(self) -> Option<Kds> {
+    pub(crate) fn as_kds(self) -> Option<Kds> {
         match self {
             Self::Kds(mutant) => Some(mutant),
             Self::Store(_) => None,
@@ -37,13 +37,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_defect_has_one_name_and_one_place() {
+    fn mutants_have_unique_names_and_one_component() {
         let names = Mutant::names();
-        let each: std::collections::BTreeSet<&str> = names.iter().map(|(name, _)| *name).collect();
-        assert_eq!(each.len(), names.len());
-        assert!(each.contains("stale-read") && each.contains("obey-rollback"), "{each:?}");
+        let unique: std::collections::BTreeSet<&str> =
+            names.iter().map(|(name, _)| *name).collect();
+        assert_eq!(unique.len(), names.len());
+        assert!(unique.contains("stale-read") && unique.contains("obey-rollback"), "{unique:?}");
         for (name, mutant) in names {
-            assert_ne!(mutant.of_store().is_some(), mutant.of_kds().is_some(), "{name}");
+            assert_ne!(mutant.as_store().is_some(), mutant.as_kds().is_some(), "{name}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The only replica of a zone's control plane in a simulation: without files of certificates, listeners, REST, bootstrap
-//! and DNS.
+//! A single-replica zone control plane for simulations, without certificate files, listeners, REST,
+//! bootstrap or DNS.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use higuma_store::{SecretsKeys, Store};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::data_folder;
+use crate::data_dir;
 use crate::flags::RunArgs;
 use crate::leader::Leader;
-use crate::leader::global::Global;
+use crate::leader::global::GlobalSync;
 use crate::replica::{ads, registrar};
-use crate::run::{assemble, keep, open, options};
+use crate::run::{assemble, open, options, supervise_store};
 
 #[derive(Parser)]
 struct Flags {
@@ -25,13 +25,13 @@ struct Flags {
     run: RunArgs,
 }
 
-/// Serves routes at the host that runs it until the token is cancelled.
+/// A function that serves routes on the simulated host until the token is canceled.
 pub type Serve = fn(Router, CancellationToken) -> BoxFuture<'static, anyhow::Result<()>>;
 
-/// Starts the control plane that these flags of `remote run` describe.
+/// Starts a control plane with the given `remote run` flags.
 ///
 /// # Errors
-/// As those of `remote run`.
+/// Fails in the same cases as `remote run`.
 pub async fn start(
     flags: impl IntoIterator<Item = String> + Send,
     mutant: Option<higuma_kds::Mutant>,
@@ -43,19 +43,22 @@ pub async fn start(
     let ready = watch::Sender::new(Readiness::default());
     let options = options(&args, BTreeMap::new(), None, SecretsKeys::default(), None);
     let store = open(options, &ready).await?;
-    data_folder::check(&args.role(), &store.snapshot(), &args.data_dir)?;
-    let (leads_in, leads) = watch::channel(None);
-    let zone = assemble(&args, &store, (args.offline_keys()?, leads), None, tasks);
+    data_dir::check(&args.role(), &store.snapshot(), &args.data_dir)?;
+    let (leader_since_tx, leader_since) = watch::channel(None);
+    let zone = assemble(&args, &store, (args.offline_keys()?, leader_since), None, tasks);
     tasks.spawn("registrar", registrar::run(zone.clone()));
     tasks.spawn("ADS", serve(ads::router(zone.clone()), tasks.token()));
-    let global = Global {
+    let global = GlobalSync {
         nodes: args.global,
         transport: None,
         mutant,
-        following: watch::Sender::new(None),
+        sync_state: watch::Sender::new(None),
         ready,
     };
-    tasks.spawn("leader", Leader { zone, leads: leads_in, global: Some(global) }.run());
-    tasks.spawn("store", keep(store.clone(), tasks.token()));
+    tasks.spawn(
+        "leader",
+        Leader { zone, leader_since: leader_since_tx, global: Some(global) }.run(),
+    );
+    tasks.spawn("store", supervise_store(store.clone(), tasks.token()));
     Ok(store)
 }

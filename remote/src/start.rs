@@ -1,7 +1,7 @@
-//! Whether this control plane knows enough to serve.
+//! The startup latch, which delays serving until the zone has state.
 //!
-//! An empty data folder says nothing of the proxies that run: what it would tell them takes their routes
-//! away. So a zone that has a global serves nobody until it has followed it once.
+//! Configuration generated from an empty data directory would remove the routes of running proxies.
+//! A federated zone therefore serves nothing until its first sync from the global.
 
 use std::sync::Arc;
 
@@ -14,76 +14,82 @@ use higuma_serve::axum::middleware::Next;
 use higuma_serve::axum::response::{IntoResponse, Response};
 use tokio::sync::watch;
 
-use crate::zone::{CUT_OFF, Zone};
+use crate::zone::{PARTITIONED, Zone};
 
-/// Why nobody is served yet.
-pub(crate) const TOO_EARLY: &str = "this zone's control plane is empty and serves nobody until it has \
-                                    followed its global once; proxies that run keep what they have";
+/// Message for requests that arrive before the first sync.
+pub(crate) const NOT_SYNCED: &str = "this zone control plane is empty and waiting for its first sync from the global; \
+     running proxies keep their configuration";
 
-/// Known to all that serve; begins once.
+/// A latch that opens once the zone can serve.
 #[derive(Clone)]
-pub(crate) struct Start(Arc<watch::Sender<bool>>);
+pub(crate) struct StartLatch(Arc<watch::Sender<bool>>);
 
-impl Start {
-    /// From what the data folder holds.
+impl StartLatch {
+    /// Creates a latch that is open if the zone is standalone or has synced before.
     pub(crate) fn new(role: &Role, snapshot: &Snapshot) -> Self {
-        // A part of the first list leads to version 0.
-        let followed = snapshot.upstream().is_some_and(|position| position.version > 0);
-        let knows = matches!(role, Role::Standalone(_)) || followed;
-        Self(Arc::new(watch::Sender::new(knows)))
+        // A partial initial sync leaves the version at 0.
+        let has_synced = snapshot.upstream().is_some_and(|position| position.version > 0);
+        let can_serve = matches!(role, Role::Standalone(_)) || has_synced;
+        Self(Arc::new(watch::Sender::new(can_serve)))
     }
 
-    pub(crate) fn has_begun(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         *self.0.borrow()
     }
 
-    /// All is here that the global has.
-    pub(crate) fn begin(&self) {
-        self.0.send_if_modified(|begun| !std::mem::replace(begun, true));
+    /// Opens the latch after a complete sync.
+    pub(crate) fn open(&self) {
+        self.0.send_if_modified(|is_open| !std::mem::replace(is_open, true));
     }
 
-    /// Waits until there is something to serve.
-    pub(crate) async fn begun(&self) {
-        // The sender is this value's own: it can't be gone.
-        let _ = self.0.subscribe().wait_for(|begun| *begun).await;
+    /// Waits until the latch is open.
+    pub(crate) async fn wait(&self) {
+        // Cannot fail: `self` owns the sender.
+        let _ = self.0.subscribe().wait_for(|is_open| *is_open).await;
     }
 }
 
-/// Begins once the replica that leads has followed the global, and this one has that.
-pub(crate) async fn with_others(
+/// Opens the latch once the leader's first sync has been replicated to this replica.
+pub(crate) async fn open_after_leader_sync(
     zone: Arc<Zone>,
     ready: watch::Sender<Readiness>,
 ) -> anyhow::Result<()> {
     let mut snapshots = zone.store.watch();
-    let knows = snapshots.wait_for(|snapshot| Start::new(&zone.role, snapshot).has_begun());
+    let can_serve = snapshots.wait_for(|snapshot| StartLatch::new(&zone.role, snapshot).is_open());
     tokio::select! {
         () = zone.stop.cancelled() => return Ok(()),
-        known = knows => drop(known?),
+        result = can_serve => drop(result?),
     }
-    zone.start.begin();
+    zone.start.open();
     ready.send_modify(|ready| ready.done("global"));
     zone.stop.cancelled().await;
     Ok(())
 }
 
-/// What REST answers without a state of the mesh: who it is, how it stands to its global, and its store.
-const OF_ITSELF: [&str; 4] = ["/who-am-i", "/_kds", "/_cluster", "/_backup"];
+/// REST paths that do not depend on mesh state.
+const ALWAYS_SERVED: [&str; 4] = ["/who-am-i", "/_kds", "/_cluster", "/_backup"];
 
-/// Keeps REST from calling an empty state the zone's, and one that other replicas have left behind.
-pub(crate) async fn gate(State(zone): State<Arc<Zone>>, request: Request, next: Next) -> Response {
+/// Middleware that rejects REST requests before the first sync and while the replica is
+/// partitioned.
+pub(crate) async fn require_ready(
+    State(zone): State<Arc<Zone>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let path = request.uri().path();
-    if path == "/" || OF_ITSELF.iter().any(|own| path.starts_with(own)) {
+    if path == "/" || ALWAYS_SERVED.iter().any(|prefix| path.starts_with(prefix)) {
         return next.run(request).await;
     }
-    if !zone.start.has_begun() {
-        return too_early().into_response();
+    if !zone.start.is_open() {
+        return not_ready().into_response();
     }
-    if zone.is_cut_off() {
-        return ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Cut off", CUT_OFF).into_response();
+    if zone.is_partitioned() {
+        return ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Partitioned", PARTITIONED)
+            .into_response();
     }
     next.run(request).await
 }
 
-pub(crate) fn too_early() -> ApiError {
-    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Not ready", TOO_EARLY)
+pub(crate) fn not_ready() -> ApiError {
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Not ready", NOT_SYNCED)
 }

@@ -1,87 +1,92 @@
-//! The state as configurations are generated from it: indexed once per change, for all proxies.
+//! The indexed state from which configuration is generated. It is updated once per change, for all
+//! proxies.
 
 use std::sync::Arc;
 
 use higuma_model::{Loopback, Snapshot};
-use higuma_xds::{Hosts, Touched, World};
+use higuma_xds::{Affected, Hosts, World};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::replica::acks::Acks;
 use crate::replica::fanout::Fanout;
-use crate::replica::roster::Roster;
+use crate::replica::proxy_index::ProxyIndex;
 
 /// A snapshot and its world.
 #[derive(Debug)]
 pub(crate) struct View {
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) world: World,
-    pub(crate) roster: Roster,
+    pub(crate) proxy_index: ProxyIndex,
 }
 
 impl View {
     pub(crate) fn new(zone: &str, loopback: Loopback, snapshot: Arc<Snapshot>) -> Self {
         let world = World::new(zone, loopback, &snapshot);
-        let (mut roster, empty) = (Roster::default(), Snapshot::new(snapshot.cluster()));
-        roster.update(zone, (&empty, &snapshot), snapshot.iter().map(|resource| &resource.key));
-        Self { snapshot, world, roster }
+        let (mut proxy_index, empty) = (ProxyIndex::default(), Snapshot::new(snapshot.cluster()));
+        proxy_index.update(
+            zone,
+            (&empty, &snapshot),
+            snapshot.iter().map(|resource| &resource.key),
+        );
+        Self { snapshot, world, proxy_index }
     }
 
-    /// The view of a later snapshot and of newer answers of DNS, if either is new, and whom the change
-    /// concerns; its cost follows the change.
-    fn follow(&self, snapshot: Arc<Snapshot>, hosts: Arc<Hosts>) -> Option<(Self, Touched)> {
-        let is_later = self.snapshot.version() != snapshot.version()
+    /// Incrementally applies a newer snapshot and DNS answers. Returns the new view and what it
+    /// affects, or `None` if neither changed.
+    fn advance(&self, snapshot: Arc<Snapshot>, hosts: Arc<Hosts>) -> Option<(Self, Affected)> {
+        let is_newer = self.snapshot.version() != snapshot.version()
             || self.snapshot.cluster_version() != snapshot.cluster_version();
         let is_resolved = Arc::ptr_eq(self.world.hosts(), &hosts);
-        if !is_later && is_resolved {
+        if !is_newer && is_resolved {
             return None;
         }
-        let (mut world, mut touched) = (self.world.clone(), Touched::default());
-        let mut roster = self.roster.clone();
-        if is_later {
+        let (mut world, mut affected) = (self.world.clone(), Affected::default());
+        let mut proxy_index = self.proxy_index.clone();
+        if is_newer {
             let delta = snapshot.since(&self.snapshot);
-            touched.and(world.update(&snapshot, &delta));
-            roster.update(world.zone(), (&self.snapshot, &snapshot), delta.keys());
+            affected.merge(world.update(&snapshot, &delta));
+            proxy_index.update(world.zone(), (&self.snapshot, &snapshot), delta.keys());
         }
         if !is_resolved {
-            touched.and(world.resolve(hosts, &snapshot));
+            affected.merge(world.resolve(hosts, &snapshot));
         }
-        Some((Self { snapshot, world, roster }, touched))
+        Some((Self { snapshot, world, proxy_index }, affected))
     }
 }
 
-/// Who is to know of a new view.
-pub(crate) struct Followers {
+/// Publisher of new views.
+pub(crate) struct ViewPublisher {
     pub(crate) views: watch::Sender<Arc<View>>,
     pub(crate) fanout: Fanout,
     pub(crate) acks: Acks,
 }
 
-impl Followers {
-    /// First the view, then those whom it concerns: who looks then finds it.
-    fn take(&self, next: View, touched: &Touched) {
+impl ViewPublisher {
+    /// Publishes the view before waking the affected streams, so that they see it.
+    fn publish(&self, next: View, affected: &Affected) {
         let versions = next.world.versions();
         let before = self.views.send_replace(Arc::new(next));
-        self.fanout.deliver(touched, versions, |concerned| {
-            self.acks.hand_out(concerned.iter().copied(), versions);
+        self.fanout.deliver(affected, versions, |keys| {
+            self.acks.dispatch(keys.iter().copied(), versions);
         });
-        warn_of_unused(&before.world, &self.views.borrow().world);
+        warn_unused_ingresses(&before.world, &self.views.borrow().world);
     }
 }
 
-/// Keeps the views up with the store and with DNS.
-pub(crate) async fn follow(
+/// Keeps the view in sync with the store and DNS.
+pub(crate) async fn run(
     mut snapshots: watch::Receiver<Arc<Snapshot>>,
     mut hosts: watch::Receiver<Arc<Hosts>>,
-    followers: Followers,
+    publisher: ViewPublisher,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     loop {
         let snapshot = snapshots.borrow_and_update().clone();
         let answers = hosts.borrow_and_update().clone();
-        let next = followers.views.borrow().follow(snapshot, answers);
-        if let Some((next, touched)) = next {
-            followers.take(next, &touched);
+        let next = publisher.views.borrow().advance(snapshot, answers);
+        if let Some((next, affected)) = next {
+            publisher.publish(next, &affected);
         }
         let changed = tokio::select! {
             () = stop.cancelled() => return Ok(()),
@@ -95,10 +100,10 @@ pub(crate) async fn follow(
     }
 }
 
-/// No proxy of this zone is at fault where another's ingress can't be used, so the log says it too.
-fn warn_of_unused(before: &World, now: &World) {
+/// Logs unusable ingresses of other zones, which are not a fault of any local proxy.
+fn warn_unused_ingresses(before: &World, after: &World) {
     let known: Vec<_> = before.unused_ingresses().collect();
-    for problem in now.unused_ingresses().filter(|problem| !known.contains(problem)) {
-        tracing::warn!(%problem, "traffic to another zone lacks an ingress");
+    for problem in after.unused_ingresses().filter(|problem| !known.contains(problem)) {
+        tracing::warn!(%problem, "ingress of another zone is unusable");
     }
 }

@@ -1,6 +1,6 @@
-//! Transactions that the zone's control plane makes itself.
+//! Transactions issued by the zone control plane itself.
 
-use higuma_model::{Check, Operation, Owner, Terms, Transaction};
+use higuma_model::{Check, Operation, Owner, Transaction, WriteOptions};
 use higuma_store::WriteError;
 
 use crate::zone::{Zone, now, random};
@@ -17,10 +17,10 @@ impl Zone {
             id: self.store.snapshot().request_id(at, random()),
             at,
             writer: Owner::Zone(self.name.clone()),
-            demands: Vec::new(),
+            preconditions: Vec::new(),
             checks,
             operations,
-            terms: Terms::default(),
+            options: WriteOptions::default(),
         };
         self.store.write(&transaction).await
     }

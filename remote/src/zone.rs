@@ -1,30 +1,30 @@
-//! What every part of a zone's control plane shares.
+//! State shared by all parts of a zone control plane.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use higuma_model::{Key, Loopback, Role, Snapshot, Timestamp};
 use higuma_store::{Consistency, Store};
-use higuma_tokens::{OfflineKeys, Trust};
+use higuma_tokens::{OfflineKeys, TrustedKeys};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::progress::Rejected;
 use crate::replica::acks::Acks;
-use crate::replica::admission::Places;
+use crate::replica::admission::AddressIndex;
+use crate::replica::authn::DataplaneAuth;
+use crate::replica::connected::ConnectedProxies;
 use crate::replica::expiries::Expiries;
 use crate::replica::fanout::Fanout;
 use crate::replica::limits::Limits;
-use crate::replica::live::Live;
 use crate::replica::metrics::XdsMetrics;
-use crate::replica::others::{Replicas, Standing};
-use crate::replica::proof::DataplaneAuth;
-use crate::start::Start;
+use crate::replica::peers::{QuorumStatus, Replicas};
+use crate::start::StartLatch;
 use crate::view::View;
 
-/// Between two questions to other replicas whether their proxies have followed.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+/// Poll interval while waiting for the proxies of other replicas to apply a version.
+const PEER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One replica of a zone's control plane.
 pub(crate) struct Zone {
@@ -34,106 +34,109 @@ pub(crate) struct Zone {
     pub(crate) loopback: Loopback,
     /// Whether its proxies need tokens.
     pub(crate) auth: DataplaneAuth,
-    /// For tokens that no control plane signed.
+    /// Public keys for tokens signed offline.
     pub(crate) offline_keys: OfflineKeys,
-    /// What all resources may take, in bytes.
+    /// Maximum total size of all resources, in bytes.
     pub(crate) quota: u64,
     /// Each client's share of streams, memory and the quota.
     pub(crate) limits: Limits,
-    /// When the proxies' credentials expire.
+    /// Expiry times of the proxies' credentials.
     pub(crate) expiries: Expiries,
     pub(crate) rejected: watch::Sender<Rejected>,
     pub(crate) store: Store,
-    /// Nobody is served before.
-    pub(crate) start: Start,
-    /// The zone's other replicas; none: this is the only one.
+    /// Latch that opens once the zone can serve.
+    pub(crate) start: StartLatch,
+    /// The zone's other replicas; `None` in a single-replica zone.
     pub(crate) replicas: Option<Replicas>,
-    /// Where its proxies are reached.
-    pub(crate) places: Places,
-    /// Since when this replica leads the zone; none: another one does.
-    pub(crate) leads: watch::Receiver<Option<Instant>>,
+    /// Addresses of the registered proxies.
+    pub(crate) addresses: AddressIndex,
+    /// The time at which this replica became leader; `None` on a follower.
+    pub(crate) leader_since: watch::Receiver<Option<Instant>>,
     /// The state, indexed for generating configurations.
     pub(crate) views: watch::Receiver<Arc<View>>,
     /// The proxies whose streams are open.
-    pub(crate) live: Live,
-    /// Who of them is told of a change.
+    pub(crate) connected: ConnectedProxies,
+    /// Routing of changes to the affected streams.
     pub(crate) fanout: Fanout,
-    /// What each of them runs.
+    /// The versions that each proxy has acknowledged.
     pub(crate) acks: Acks,
     pub(crate) metrics: XdsMetrics,
-    /// PEM of the CA that proxies check this control plane with, as the file has it now.
+    /// Returns the current PEM of the CA with which proxies verify this control plane.
     pub(crate) ca_pem: Box<dyn Fn() -> String + Send + Sync>,
-    /// Its zone's names in the certificate of this control plane, which all replicas have.
+    /// The zone's URIs in the control plane certificate, common to all replicas.
     pub(crate) uris: Vec<String>,
-    /// Tells this process from an earlier one in insights.
+    /// Instance ID that distinguishes this process from earlier ones in insights.
     pub(crate) instance: Arc<str>,
     pub(crate) stop: CancellationToken,
 }
 
-/// Why a replica turns a proxy away that another one serves better.
-pub(crate) const CUT_OFF: &str = "this replica has lost the others of its zone: ask one of them";
+/// Message for requests to a partitioned replica.
+pub(crate) const PARTITIONED: &str =
+    "this replica cannot reach the zone's other replicas; connect to one of them";
 
 impl Zone {
-    /// Whether this replica has no quorum.
+    /// Returns whether this replica has no quorum.
     pub(crate) fn is_degraded(&self) -> bool {
-        self.replicas.as_ref().is_some_and(|all| *all.standing().borrow() != Standing::Together)
+        self.replicas
+            .as_ref()
+            .is_some_and(|replicas| *replicas.quorum().borrow() != QuorumStatus::Healthy)
     }
 
-    /// Makes sure that what a proxy is about to get is no older than what another replica gave it.
+    /// Ensures that this replica's state is at least as new as any that another replica has served.
     ///
     /// # Errors
-    /// The proxy is better off with another replica.
+    /// Fails if the proxy should connect to another replica.
     pub(crate) async fn catch_up(&self) -> Result<(), &'static str> {
         let Some(replicas) = &self.replicas else { return Ok(()) };
-        let standing = *replicas.standing().borrow();
-        match standing {
-            Standing::Last => Ok(()),
-            Standing::CutOff => Err(CUT_OFF),
-            Standing::Together => {
+        let quorum = *replicas.quorum().borrow();
+        match quorum {
+            QuorumStatus::LastResort => Ok(()),
+            QuorumStatus::Partitioned => Err(PARTITIONED),
+            QuorumStatus::Healthy => {
                 let read = self.store.read(Consistency::Linearizable).await;
-                read.map(drop).map_err(|_| CUT_OFF)
+                read.map(drop).map_err(|_| PARTITIONED)
             }
         }
     }
 
-    /// Whether this replica does not know, now, what the others have.
-    pub(crate) fn is_cut_off(&self) -> bool {
-        let standing = self.replicas.as_ref().map(|replicas| *replicas.standing().borrow());
-        standing == Some(Standing::CutOff)
+    /// Returns whether this replica is partitioned from its peers.
+    pub(crate) fn is_partitioned(&self) -> bool {
+        let quorum = self.replicas.as_ref().map(|replicas| *replicas.quorum().borrow());
+        quorum == Some(QuorumStatus::Partitioned)
     }
 
-    /// Resolves when this replica's proxies are better off with another one.
-    pub(crate) async fn cut_off(&self) {
+    /// Waits until this replica is partitioned from its peers.
+    pub(crate) async fn wait_partitioned(&self) {
         match &self.replicas {
-            Some(replicas) => replicas.cut_off().await,
+            Some(replicas) => replicas.wait_partitioned().await,
             None => std::future::pending().await,
         }
     }
 
-    /// Resolves when the zone's proxies, but for one, run what concerns them up to a version of its store.
-    pub(crate) async fn all_run(&self, local: u64, but: &Key) {
-        self.acks.all_run(local, but).await;
+    /// Waits until all proxies in the zone other than `except` have applied version `local`.
+    pub(crate) async fn wait_all_applied(&self, local: u64, except: &Key) {
+        self.acks.wait_all_applied(local, except).await;
         if let Some(replicas) = &self.replicas {
-            while !replicas.all_run(local) {
-                replicas.ask(&self.store).await;
-                tokio::time::sleep(ASK_AGAIN).await;
+            while !replicas.all_applied(local) {
+                replicas.poll_peers(&self.store).await;
+                tokio::time::sleep(PEER_POLL_INTERVAL).await;
             }
         }
     }
 
-    /// What judges the tokens of proxies.
-    pub(crate) fn trust<'a>(&'a self, snapshot: &'a Snapshot) -> Trust<'a> {
-        Trust { snapshot, offline: &self.offline_keys }
+    /// Returns the keys and revocations used to verify proxy tokens.
+    pub(crate) fn trust<'a>(&'a self, snapshot: &'a Snapshot) -> TrustedKeys<'a> {
+        TrustedKeys { snapshot, offline: &self.offline_keys }
     }
 }
 
-/// This node's clock, at the edge: stamps what is written, decides nothing about safety.
+/// Returns the current wall-clock time.
 pub(crate) fn now() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }
 
-/// A number that is not used twice, for ids of requests and instances.
+/// Returns a random number for request and instance IDs.
 pub(crate) fn random() -> u64 {
-    getrandom::u64().expect("invariant: the kernel's random source answers")
+    getrandom::u64().expect("invariant: the OS random source is available")
 }

@@ -1,14 +1,14 @@
-//! Writes the durable log until it is killed, for `scripts/power-cut`.
+//! Appends to the Raft log until it is killed. Used by `scripts/power-cut`.
 //!
-//!   log_writer FOLDER SEED [verify]
+//! Usage: `log_writer DIR SEED [verify]`
 //!
-//! Opens the log, checks every entry in it and says `opened LENGTH`; with `verify` that is all.
-//! Then it appends, in groups drawn from SEED, and says `acked LENGTH` once they are durable.
+//! Opens the log, verifies every entry and prints `opened LENGTH`. Unless `verify` is passed, it
+//! then appends groups of random size and prints `acked LENGTH` after each is durable.
 
 use std::io::{Write as _, stdout};
 use std::path::PathBuf;
 
-use higuma_store::testing::KnownLog;
+use higuma_store::testing::TestLog;
 
 /// Small, so that a short run rotates often.
 const SEGMENT_BYTES: u32 = 1 << 20;
@@ -16,13 +16,13 @@ const SEGMENT_BYTES: u32 = 1 << 20;
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let (Some(folder), Some(seed)) = (arguments.next(), arguments.next()) else {
-        anyhow::bail!("log_writer FOLDER SEED [verify]");
+    let (Some(dir), Some(seed)) = (arguments.next(), arguments.next()) else {
+        anyhow::bail!("usage: log_writer DIR SEED [verify]");
     };
-    let (folder, mut seed) = (PathBuf::from(folder), seed.parse::<u64>()?);
+    let (dir, mut seed) = (PathBuf::from(dir), seed.parse::<u64>()?);
     let verify = arguments.next().is_some();
-    let mut log = KnownLog::open(&folder, SEGMENT_BYTES).await?;
-    say("opened", log.length())?;
+    let mut log = TestLog::open(&dir, SEGMENT_BYTES).await?;
+    report("opened", log.length())?;
     if verify {
         return Ok(log.close()?);
     }
@@ -30,13 +30,13 @@ async fn main() -> anyhow::Result<()> {
         // The high bits of a linear congruential generator.
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         log.append(1 + (seed >> 33) % 24).await?;
-        say("acked", log.length())?;
+        report("acked", log.length())?;
     }
 }
 
-/// One line, written at once.
-fn say(what: &str, length: u64) -> std::io::Result<()> {
+/// Prints and flushes one line.
+fn report(event: &str, length: u64) -> std::io::Result<()> {
     let mut out = stdout().lock();
-    writeln!(out, "{what} {length}")?;
+    writeln!(out, "{event} {length}")?;
     out.flush()
 }

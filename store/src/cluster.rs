@@ -1,4 +1,4 @@
-//! What the members of a cluster say of themselves.
+//! Cluster status, as reported by the members.
 
 use std::collections::BTreeMap;
 
@@ -6,40 +6,40 @@ use higuma_model::{ClusterId, SecretsKeyId};
 
 use crate::options::NodeId;
 use crate::proto;
-use crate::upgrade::Supported;
+use crate::upgrade::SupportedVersions;
 
-/// A cluster as one of its members sees it.
+/// One member's view of the cluster.
 #[derive(Debug, Clone)]
 pub struct Cluster {
     pub id: ClusterId,
-    /// Who says this.
+    /// The reporting node.
     pub node: NodeId,
     pub leader: Option<NodeId>,
     pub term: u64,
     pub members: Vec<Member>,
 }
 
-/// One member; its state is what it answered, or why it did not.
+/// A cluster member and the result of querying its state.
 #[derive(Debug, Clone)]
 pub struct Member {
     pub id: NodeId,
-    /// Its Raft address.
+    /// The member's Raft address.
     pub address: String,
-    /// A learner gets the log and has no vote.
-    pub votes: bool,
-    pub state: Result<MemberState, Unanswered>,
+    /// False for a learner, which receives the log but does not vote.
+    pub is_voter: bool,
+    pub state: Result<MemberState, MemberStateError>,
 }
 
-/// Why a member's state is not known.
+/// The reason a member's state is unavailable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unanswered {
+pub enum MemberStateError {
     #[error("{0}")]
     Failed(String),
-    #[error("it became a member just now")]
-    New,
+    #[error("the member was just added")]
+    JustAdded,
 }
 
-/// How far a member is.
+/// A member's replication progress and storage status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberState {
     pub term: u64,
@@ -48,37 +48,37 @@ pub struct MemberState {
     pub version: u64,
     pub epoch: u64,
     pub resources: u64,
-    /// The hash of what its resources say at `version`; none from a node that knows of none.
-    pub content: Option<u128>,
-    /// The last entry in the newest snapshot; 0: there is none.
+    /// Hash of the resources at `version`, or `None` if the node reports no hash.
+    pub content_hash: Option<u128>,
+    /// Index of the last entry in the latest snapshot, or 0 if there is no snapshot.
     pub snapshot_index: u64,
-    /// The last entry that is no longer in the log; 0: the log is whole.
+    /// Index of the last purged log entry, or 0 if nothing has been purged.
     pub purged_index: u64,
-    /// Bytes that it may still write to its disk.
+    /// Available disk space in bytes.
     pub disk_free: u64,
-    /// Its disk is nearly full.
+    /// Whether the disk is nearly full.
     pub disk_low: bool,
-    /// The newest snapshot holds all versions up to this one; 0: there is none.
+    /// Store version of the latest snapshot, or 0 if there is no snapshot.
     pub snapshot_version: u64,
-    /// Its size.
+    /// Size of the latest snapshot.
     pub snapshot_bytes: u64,
-    /// The cluster versions that its program supports.
-    pub supports: Supported,
-    /// The keys that it was given for secrets, the one first that it would encrypt with.
+    /// The cluster versions that the member's binary supports.
+    pub supported_versions: SupportedVersions,
+    /// The configured secrets keys, starting with the one the member would encrypt with.
     pub secrets_keys: Vec<SecretsKeyId>,
-    /// Its log, and one of its snapshots, hold secrets as they were stored before the key that is in use.
-    pub former_secrets_in_log: bool,
-    pub former_secrets_in_snapshots: bool,
+    /// Whether the log or a snapshot contains secrets written before the active key took effect.
+    pub stale_secrets_in_log: bool,
+    pub stale_secrets_in_snapshots: bool,
 }
 
 impl MemberState {
-    /// Whether it needs more than the key that is in use, or holds secrets in plain yet.
-    pub fn holds_former_secrets(&self) -> bool {
-        self.former_secrets_in_log || self.former_secrets_in_snapshots
+    /// Returns whether the member still stores secrets in plaintext or under a previous key.
+    pub fn has_stale_secrets(&self) -> bool {
+        self.stale_secrets_in_log || self.stale_secrets_in_snapshots
     }
 }
 
-/// Members that are at one version and not of one content: a defect, or memory that fails.
+/// Members with different content at the same version, which indicates a bug or faulty memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Divergence {
     pub version: u64,
@@ -94,7 +94,7 @@ impl From<&proto::StatusReply> for MemberState {
             version: status.version,
             epoch: status.epoch,
             resources: status.resources,
-            content: status.content.as_ref().try_into().ok().map(u128::from_be_bytes),
+            content_hash: status.content.as_ref().try_into().ok().map(u128::from_be_bytes),
             snapshot_index: status.snapshot_index,
             purged_index: status.purged_index,
             disk_free: status.disk_free,
@@ -102,34 +102,40 @@ impl From<&proto::StatusReply> for MemberState {
             snapshot_version: status.snapshot_version,
             snapshot_bytes: status.snapshot_bytes,
             secrets_keys: status.secrets_keys.iter().copied().map(SecretsKeyId).collect(),
-            former_secrets_in_log: status.former_secrets_in_log,
-            former_secrets_in_snapshots: status.former_secrets_in_snapshots,
-            supports: Supported::told(status.oldest_supported, status.newest_supported),
+            stale_secrets_in_log: status.former_secrets_in_log,
+            stale_secrets_in_snapshots: status.former_secrets_in_snapshots,
+            supported_versions: SupportedVersions::from_wire(
+                status.oldest_supported,
+                status.newest_supported,
+            ),
         }
     }
 }
 
 impl Cluster {
-    /// The versions at which members have different contents, and who is at them.
+    /// Returns the versions at which content hashes differ, with the members at each version.
     pub fn divergences(&self) -> Vec<Divergence> {
-        let mut at: BTreeMap<u64, Vec<(NodeId, u128)>> = BTreeMap::new();
+        let mut by_version: BTreeMap<u64, Vec<(NodeId, u128)>> = BTreeMap::new();
         for member in &self.members {
-            if let Ok(MemberState { version, content: Some(content), .. }) = member.state {
-                at.entry(version).or_default().push((member.id, content));
+            if let Ok(MemberState { version, content_hash: Some(content_hash), .. }) = member.state
+            {
+                by_version.entry(version).or_default().push((member.id, content_hash));
             }
         }
-        let differ =
-            |here: &[(NodeId, u128)]| here.iter().any(|(_, content)| *content != here[0].1);
-        at.into_iter()
-            .filter(|(_, here)| differ(here))
-            .map(|(version, here)| Divergence {
+        let differ = |hashes: &[(NodeId, u128)]| {
+            hashes.iter().any(|(_, content_hash)| *content_hash != hashes[0].1)
+        };
+        by_version
+            .into_iter()
+            .filter(|(_, hashes)| differ(hashes))
+            .map(|(version, hashes)| Divergence {
                 version,
-                members: here.into_iter().map(|(id, _)| id).collect(),
+                members: hashes.into_iter().map(|(id, _)| id).collect(),
             })
             .collect()
     }
 
-    /// Entries that the member furthest ahead has in its log.
+    /// Returns the highest last log index of any member.
     pub fn last_index(&self) -> u64 {
         let states = self.members.iter().filter_map(|member| member.state.as_ref().ok());
         states.map(|state| state.last_index).max().unwrap_or_default()
@@ -141,11 +147,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_differ_only_where_they_are_at_one_version() {
-        let member = |id, version, content| Member {
+    fn detects_divergence_only_at_same_version() {
+        let member = |id, version, content_hash| Member {
             id,
             address: String::new(),
-            votes: true,
+            is_voter: true,
             state: Ok(MemberState {
                 term: 1,
                 last_index: 9,
@@ -153,18 +159,23 @@ mod tests {
                 version,
                 epoch: 1,
                 resources: 1,
-                content,
+                content_hash,
                 ..MemberState::from(&proto::StatusReply::default())
             }),
         };
-        let (address, state) = (String::new(), Err(Unanswered::New));
-        let gone = Member { id: 4, address, votes: true, state };
+        let (address, state) = (String::new(), Err(MemberStateError::JustAdded));
+        let unreachable = Member { id: 4, address, is_voter: true, state };
         for (members, expected) in [
-            (vec![member(1, 7, Some(5)), member(2, 7, Some(5)), gone.clone()], vec![]),
+            (vec![member(1, 7, Some(5)), member(2, 7, Some(5)), unreachable.clone()], vec![]),
             (vec![member(1, 7, Some(5)), member(2, 8, Some(6))], vec![]),
             (vec![member(1, 7, Some(5)), member(2, 7, None)], vec![]),
             (
-                vec![member(1, 7, Some(5)), member(2, 7, Some(5)), member(3, 7, Some(6)), gone],
+                vec![
+                    member(1, 7, Some(5)),
+                    member(2, 7, Some(5)),
+                    member(3, 7, Some(6)),
+                    unreachable,
+                ],
                 vec![Divergence { version: 7, members: vec![1, 2, 3] }],
             ),
         ] {

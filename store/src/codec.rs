@@ -1,140 +1,143 @@
-//! Transactions and outcomes as bytes: prost in a frame with a format byte and a CRC.
+//! Encoding of transactions and outcomes: protobuf, framed with a format byte and a CRC.
 
 mod encryption;
 mod request;
 mod resource;
 
-pub(crate) use encryption::{Encrypt, encode_encrypt, encryption_in};
+pub(crate) use encryption::{Encrypt, encode_encrypt, peek_encrypt};
 pub(crate) use request::{digest, digest_bytes};
-pub(crate) use resource::some_position;
+pub(crate) use resource::required_position;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use higuma_model::{
-    Check, ClusterId, ClusterVersion, Key, Kind, MAX_ENTRY_BYTES, Operation, Origin, Outcome,
-    Owner, Refusal, RequestId, Terms, Timestamp, Transaction,
+    ApplyRejection, Check, ClusterId, ClusterVersion, Key, Kind, MAX_ENTRY_BYTES, Operation,
+    Origin, Outcome, Owner, RequestId, Timestamp, Transaction, WriteOptions,
 };
 use prost::Message;
 
 use crate::proto;
-use crate::secrets::Unopened;
+use crate::secrets::DecryptError;
 
-/// The format of a framed command. A node refuses a format that it does not know.
+/// Format version of a framed command. Nodes reject unknown formats.
 const FORMAT: u8 = 1;
 
-/// What the message of an upgrade begins with: field 4, with a length.
+/// First protobuf tag of an upgrade command: field 4, length-delimited.
 const UPGRADE_TAG: u8 = 4 << 3 | 2;
 
-/// Format byte and CRC-32 (IEEE, little endian) of what follows.
-const FRAME_BYTES: usize = 5;
+/// Format byte, then the CRC-32 (IEEE, little-endian) of the body.
+const FRAME_HEADER_BYTES: usize = 5;
 
 /// A transaction that is too large for one entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the change takes {bytes} bytes, more than the {MAX_ENTRY_BYTES} that one transaction may \
-     take; split it"
+    "the change is {bytes} bytes, which exceeds the transaction limit of {MAX_ENTRY_BYTES} \
+     bytes; split it"
 )]
-pub struct TooLarge {
+pub struct EntryTooLarge {
     pub bytes: usize,
 }
 
-/// Bytes that are no command of this version.
+/// An error decoding a command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Undecodable {
-    #[error("format {0} is not known to this version; upgrade this node")]
+pub enum DecodeError {
+    #[error("unsupported format {0}; upgrade this node")]
     Format(u8),
-    #[error("its checksum is wrong: the bytes are damaged")]
-    Damaged,
+    #[error("checksum mismatch: the data is corrupt")]
+    Corrupt,
     #[error("unknown command or field value ({0}); upgrade this node")]
     Unknown(&'static str),
     #[error(transparent)]
-    Secret(#[from] Unopened),
+    Secret(#[from] DecryptError),
 }
 
-/// What an entry asks for.
+/// The command in a log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Command {
     Transaction(Box<Transaction>, Origin),
-    /// The history before this version is given up.
+    /// Discards the history before this version.
     Compact(u64),
     Encrypt(Encrypt),
-    /// Every member understands what this version adds.
+    /// Raises the cluster version to one that every member supports.
     Upgrade(ClusterVersion),
 }
 
-/// A transaction and where it came from.
-pub(crate) fn encode_from(transaction: &Transaction, origin: &Origin) -> Result<Bytes, TooLarge> {
+/// Encodes a transaction and its origin.
+pub(crate) fn encode_with_origin(
+    transaction: &Transaction,
+    origin: &Origin,
+) -> Result<Bytes, EntryTooLarge> {
     let kind = proto::command::Kind::Transaction(transaction.into());
-    let known = (*origin != Origin::default()).then(|| origin.into());
-    framed(&proto::Command { kind: Some(kind), origin: known })
+    let known_origin = (*origin != Origin::default()).then(|| origin.into());
+    encode_frame(&proto::Command { kind: Some(kind), origin: known_origin })
 }
 
-pub(crate) fn encode_compact(version: u64) -> Result<Bytes, TooLarge> {
+pub(crate) fn encode_compact(version: u64) -> Result<Bytes, EntryTooLarge> {
     let kind = proto::command::Kind::Compact(proto::Compact { version });
-    framed(&proto::Command { kind: Some(kind), origin: None })
+    encode_frame(&proto::Command { kind: Some(kind), origin: None })
 }
 
-pub(crate) fn encode_upgrade(to: ClusterVersion) -> Result<Bytes, TooLarge> {
+pub(crate) fn encode_upgrade(to: ClusterVersion) -> Result<Bytes, EntryTooLarge> {
     let kind = proto::command::Kind::Upgrade(proto::Upgrade { cluster_version: to.0 });
-    framed(&proto::Command { kind: Some(kind), origin: None })
+    encode_frame(&proto::Command { kind: Some(kind), origin: None })
 }
 
-/// The cluster version that a command leads to, if it is an upgrade. Reads no other command.
-pub(crate) fn upgrade_in(framed: &Bytes) -> Option<ClusterVersion> {
-    let begins = framed.get(FRAME_BYTES).copied();
-    match begins.filter(|tag| *tag == UPGRADE_TAG).map(|_| decode_command(framed)) {
+/// Returns the target cluster version of an upgrade command. Other commands are not decoded.
+pub(crate) fn peek_upgrade(framed: &Bytes) -> Option<ClusterVersion> {
+    let first_tag = framed.get(FRAME_HEADER_BYTES).copied();
+    match first_tag.filter(|tag| *tag == UPGRADE_TAG).map(|_| decode_command(framed)) {
         Some(Ok(Command::Upgrade(to))) => Some(to),
         _ => None,
     }
 }
 
-fn framed(command: &proto::Command) -> Result<Bytes, TooLarge> {
+fn encode_frame(command: &proto::Command) -> Result<Bytes, EntryTooLarge> {
     let length = command.encoded_len();
     if length > MAX_ENTRY_BYTES {
-        return Err(TooLarge { bytes: length });
+        return Err(EntryTooLarge { bytes: length });
     }
     let body = command.encode_to_vec();
-    let mut framed = BytesMut::with_capacity(FRAME_BYTES + length);
+    let mut framed = BytesMut::with_capacity(FRAME_HEADER_BYTES + length);
     framed.put_u8(FORMAT);
     framed.put_u32_le(crc32fast::hash(&body));
     framed.put_slice(&body);
     Ok(framed.freeze())
 }
 
-/// As [`encode_from`], of an unknown origin.
+/// Encodes a transaction with an unknown origin.
 #[cfg(test)]
-pub(crate) fn encode(transaction: &Transaction) -> Result<Bytes, TooLarge> {
-    encode_from(transaction, &Origin::default())
+pub(crate) fn encode(transaction: &Transaction) -> Result<Bytes, EntryTooLarge> {
+    encode_with_origin(transaction, &Origin::default())
 }
 
-/// The transaction of a command.
+/// Decodes a command that must be a transaction.
 #[cfg(test)]
-pub(crate) fn decode(framed: &Bytes) -> Result<Transaction, Undecodable> {
+pub(crate) fn decode(framed: &Bytes) -> Result<Transaction, DecodeError> {
     match decode_command(framed)? {
         Command::Transaction(transaction, _) => Ok(*transaction),
         Command::Compact(_) | Command::Upgrade(_) | Command::Encrypt(_) => {
-            Err(Undecodable::Unknown("transaction"))
+            Err(DecodeError::Unknown("transaction"))
         }
     }
 }
 
-/// Whether a framed command came whole and fits an entry.
-pub(crate) fn check(framed: &Bytes) -> Result<(), Undecodable> {
+/// Verifies the format, size and checksum of a framed command.
+pub(crate) fn verify_frame(framed: &Bytes) -> Result<(), DecodeError> {
     match framed.first() {
-        Some(&FORMAT) if framed.len() >= FRAME_BYTES => {}
-        Some(&format) if format != FORMAT => return Err(Undecodable::Format(format)),
-        _ => return Err(Undecodable::Damaged),
+        Some(&FORMAT) if framed.len() >= FRAME_HEADER_BYTES => {}
+        Some(&format) if format != FORMAT => return Err(DecodeError::Format(format)),
+        _ => return Err(DecodeError::Corrupt),
     }
-    let (head, body) = framed.split_at(FRAME_BYTES);
-    if body.len() > MAX_ENTRY_BYTES || crc32fast::hash(body).to_le_bytes() != head[1..] {
-        return Err(Undecodable::Damaged);
+    let (header, body) = framed.split_at(FRAME_HEADER_BYTES);
+    if body.len() > MAX_ENTRY_BYTES || crc32fast::hash(body).to_le_bytes() != header[1..] {
+        return Err(DecodeError::Corrupt);
     }
     Ok(())
 }
 
-pub(crate) fn decode_command(framed: &Bytes) -> Result<Command, Undecodable> {
-    check(framed)?;
-    let body = framed.slice(FRAME_BYTES..);
-    let command = proto::Command::decode(body).map_err(|_| Undecodable::Unknown("message"))?;
+pub(crate) fn decode_command(framed: &Bytes) -> Result<Command, DecodeError> {
+    verify_frame(framed)?;
+    let body = framed.slice(FRAME_HEADER_BYTES..);
+    let command = proto::Command::decode(body).map_err(|_| DecodeError::Unknown("message"))?;
     match command.kind {
         Some(proto::command::Kind::Transaction(transaction)) => {
             let origin = command.origin.map(Into::into).unwrap_or_default();
@@ -145,12 +148,12 @@ pub(crate) fn decode_command(framed: &Bytes) -> Result<Command, Undecodable> {
         Some(proto::command::Kind::Upgrade(upgrade)) => {
             Ok(Command::Upgrade(ClusterVersion(upgrade.cluster_version)))
         }
-        None => Err(Undecodable::Unknown("command")),
+        None => Err(DecodeError::Unknown("command")),
     }
 }
 
-/// Whether a command takes next to no room, or gives some: taken even where the disk is nearly full.
-pub(crate) fn only_frees(framed: &Bytes) -> bool {
+/// Returns whether a command frees space or uses almost none, so a nearly full disk can accept it.
+pub(crate) fn is_allowed_on_low_disk(framed: &Bytes) -> bool {
     let transaction = match decode_command(framed) {
         Ok(Command::Transaction(transaction, _)) => transaction,
         Ok(Command::Compact(_) | Command::Upgrade(_)) => return true,
@@ -166,13 +169,13 @@ pub(crate) fn only_frees(framed: &Bytes) -> bool {
     })
 }
 
-/// A cluster's id as it is kept and sent: 16 bytes, big endian.
+/// Encodes a cluster ID for storage and transport: 16 bytes, big-endian.
 pub(crate) fn cluster_bytes(cluster: ClusterId) -> Bytes {
     Bytes::copy_from_slice(&cluster.0.to_be_bytes())
 }
 
-pub(crate) fn cluster_id(bytes: &Bytes) -> Result<ClusterId, Undecodable> {
-    let bytes = bytes.as_ref().try_into().map_err(|_| Undecodable::Unknown("cluster id"))?;
+pub(crate) fn cluster_id(bytes: &Bytes) -> Result<ClusterId, DecodeError> {
+    let bytes = bytes.as_ref().try_into().map_err(|_| DecodeError::Unknown("cluster id"))?;
     Ok(ClusterId(u128::from_be_bytes(bytes)))
 }
 
@@ -182,27 +185,27 @@ impl From<&Transaction> for proto::Transaction {
             id: Some((&transaction.id).into()),
             at_ms: transaction.at.0,
             writer: Some((&transaction.writer).into()),
-            demands: transaction.demands.iter().map(Into::into).collect(),
+            demands: transaction.preconditions.iter().map(Into::into).collect(),
             checks: transaction.checks.iter().map(Into::into).collect(),
             operations: transaction.operations.iter().map(Into::into).collect(),
-            idempotency: transaction.terms.idempotency.as_ref().map(Into::into),
-            quota: transaction.terms.quota,
+            idempotency: transaction.options.idempotency.as_ref().map(Into::into),
+            quota: transaction.options.quota,
         }
     }
 }
 
 impl TryFrom<proto::Transaction> for Transaction {
-    type Error = Undecodable;
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::Transaction) -> Result<Self, Undecodable> {
+    fn try_from(wire: proto::Transaction) -> Result<Self, DecodeError> {
         Ok(Self {
             id: request_id(wire.id)?,
             at: Timestamp(wire.at_ms),
-            writer: wire.writer.ok_or(Undecodable::Unknown("writer"))?.into(),
-            demands: all(wire.demands)?,
-            checks: all(wire.checks)?,
-            operations: all(wire.operations)?,
-            terms: Terms {
+            writer: wire.writer.ok_or(DecodeError::Unknown("writer"))?.into(),
+            preconditions: decode_all(wire.demands)?,
+            checks: decode_all(wire.checks)?,
+            operations: decode_all(wire.operations)?,
+            options: WriteOptions {
                 idempotency: wire.idempotency.map(TryInto::try_into).transpose()?,
                 quota: wire.quota,
             },
@@ -216,14 +219,14 @@ impl From<&RequestId> for proto::RequestId {
     }
 }
 
-pub(crate) fn request_id(wire: Option<proto::RequestId>) -> Result<RequestId, Undecodable> {
-    let id = wire.ok_or(Undecodable::Unknown("request id"))?;
+pub(crate) fn request_id(wire: Option<proto::RequestId>) -> Result<RequestId, DecodeError> {
+    let id = wire.ok_or(DecodeError::Unknown("request id"))?;
     Ok(RequestId { at: Timestamp(id.at_ms), random: id.random })
 }
 
-pub(crate) fn all<W, T: TryFrom<W, Error = Undecodable>>(
+pub(crate) fn decode_all<W, T: TryFrom<W, Error = DecodeError>>(
     wire: Vec<W>,
-) -> Result<Vec<T>, Undecodable> {
+) -> Result<Vec<T>, DecodeError> {
     wire.into_iter().map(T::try_from).collect()
 }
 
@@ -238,15 +241,15 @@ impl From<&Key> for proto::Key {
 }
 
 impl TryFrom<proto::Key> for Key {
-    type Error = Undecodable;
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::Key) -> Result<Self, Undecodable> {
-        Ok(Self::new(kind(&wire.kind)?, &wire.mesh, &wire.name))
+    fn try_from(wire: proto::Key) -> Result<Self, DecodeError> {
+        Ok(Self::new(parse_kind(&wire.kind)?, &wire.mesh, &wire.name))
     }
 }
 
-pub(crate) fn kind(name: &str) -> Result<Kind, Undecodable> {
-    name.parse().map_err(|_| Undecodable::Unknown("kind"))
+pub(crate) fn parse_kind(name: &str) -> Result<Kind, DecodeError> {
+    name.parse().map_err(|_| DecodeError::Unknown("kind"))
 }
 
 impl From<&Owner> for proto::Owner {
@@ -284,25 +287,27 @@ impl From<&Check> for proto::Check {
 }
 
 impl TryFrom<proto::Check> for Check {
-    type Error = Undecodable;
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::Check) -> Result<Self, Undecodable> {
+    fn try_from(wire: proto::Check) -> Result<Self, DecodeError> {
         use proto::check::Kind as Wire;
-        Ok(match wire.kind.ok_or(Undecodable::Unknown("check"))? {
+        Ok(match wire.kind.ok_or(DecodeError::Unknown("check"))? {
             Wire::Unchanged(unchanged) => Self::Unchanged {
-                key: some_key(unchanged.key)?,
+                key: required_key(unchanged.key)?,
                 modified_at: unchanged.modified_at,
             },
             Wire::Absent(key) => Self::Absent(key.try_into()?),
             Wire::Exists(key) => Self::Exists(key.try_into()?),
-            Wire::Empty(empty) => Self::Empty { kind: kind(&empty.kind)?, mesh: empty.mesh.into() },
+            Wire::Empty(empty) => {
+                Self::Empty { kind: parse_kind(&empty.kind)?, mesh: empty.mesh.into() }
+            }
             Wire::Epoch(epoch) => Self::Epoch(epoch),
         })
     }
 }
 
-fn some_key(wire: Option<proto::Key>) -> Result<Key, Undecodable> {
-    wire.ok_or(Undecodable::Unknown("key"))?.try_into()
+fn required_key(wire: Option<proto::Key>) -> Result<Key, DecodeError> {
+    wire.ok_or(DecodeError::Unknown("key"))?.try_into()
 }
 
 impl From<&Operation> for proto::Operation {
@@ -322,11 +327,11 @@ impl From<&Operation> for proto::Operation {
 }
 
 impl TryFrom<proto::Operation> for Operation {
-    type Error = Undecodable;
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::Operation) -> Result<Self, Undecodable> {
+    fn try_from(wire: proto::Operation) -> Result<Self, DecodeError> {
         use proto::operation::Kind as Wire;
-        Ok(match wire.kind.ok_or(Undecodable::Unknown("operation"))? {
+        Ok(match wire.kind.ok_or(DecodeError::Unknown("operation"))? {
             Wire::Put(draft) => Self::Put(draft.try_into()?),
             Wire::Delete(key) => Self::Delete(key.try_into()?),
             Wire::DeleteMesh(mesh) => Self::DeleteMesh(mesh.into()),
@@ -342,26 +347,28 @@ impl From<&Outcome> for proto::Outcome {
     fn from(outcome: &Outcome) -> Self {
         use proto::outcome::refused::Why;
         use proto::outcome::{Demand, Foreign, Full, Kind as Wire, OtherStore, Refused};
-        let refused = |why| Wire::Refused(Refused { why: Some(why) });
+        let rejected = |reason| Wire::Refused(Refused { why: Some(reason) });
         let kind = match outcome {
-            Outcome::Done { version } => Wire::Done(*version),
-            Outcome::Refused(Refusal::Demand { key, have }) => {
-                refused(Why::Demand(Demand { key: Some(key.into()), have: *have }))
+            Outcome::Applied { version } => Wire::Done(*version),
+            Outcome::Rejected(ApplyRejection::Precondition { key, current }) => {
+                rejected(Why::Demand(Demand { key: Some(key.into()), have: *current }))
             }
-            Outcome::Refused(Refusal::Stale { what }) => refused(Why::Stale(what.clone())),
-            Outcome::Refused(Refusal::Foreign { key, owner }) => {
-                refused(Why::Foreign(Foreign { key: Some(key.into()), owner: Some(owner.into()) }))
+            Outcome::Rejected(ApplyRejection::Stale { detail }) => {
+                rejected(Why::Stale(detail.clone()))
             }
-            Outcome::Refused(Refusal::OtherStore { sent, bound }) => {
-                refused(Why::OtherStore(OtherStore {
-                    sent: cluster_bytes(*sent),
+            Outcome::Rejected(ApplyRejection::NotOwner { key, owner }) => {
+                rejected(Why::Foreign(Foreign { key: Some(key.into()), owner: Some(owner.into()) }))
+            }
+            Outcome::Rejected(ApplyRejection::StoreMismatch { sender, bound }) => {
+                rejected(Why::OtherStore(OtherStore {
+                    sent: cluster_bytes(*sender),
                     bound: cluster_bytes(*bound),
                 }))
             }
-            Outcome::Refused(Refusal::Expired) => refused(Why::Expired(true)),
-            Outcome::Refused(Refusal::KeyReused) => refused(Why::KeyReused(true)),
-            Outcome::Refused(Refusal::Full { bytes, quota }) => {
-                refused(Why::Full(Full { bytes: *bytes, quota: *quota }))
+            Outcome::Rejected(ApplyRejection::Expired) => rejected(Why::Expired(true)),
+            Outcome::Rejected(ApplyRejection::KeyReused) => rejected(Why::KeyReused(true)),
+            Outcome::Rejected(ApplyRejection::QuotaExceeded { bytes, quota }) => {
+                rejected(Why::Full(Full { bytes: *bytes, quota: *quota }))
             }
         };
         Self { kind: Some(kind) }
@@ -369,31 +376,34 @@ impl From<&Outcome> for proto::Outcome {
 }
 
 impl TryFrom<proto::Outcome> for Outcome {
-    type Error = Undecodable;
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::Outcome) -> Result<Self, Undecodable> {
+    fn try_from(wire: proto::Outcome) -> Result<Self, DecodeError> {
         use proto::outcome::Kind as Wire;
         use proto::outcome::refused::Why;
-        let refused = match wire.kind.ok_or(Undecodable::Unknown("outcome"))? {
-            Wire::Done(version) => return Ok(Self::Done { version }),
-            Wire::Refused(refused) => refused.why.ok_or(Undecodable::Unknown("refusal"))?,
+        let rejected = match wire.kind.ok_or(DecodeError::Unknown("outcome"))? {
+            Wire::Done(version) => return Ok(Self::Applied { version }),
+            Wire::Refused(rejected) => rejected.why.ok_or(DecodeError::Unknown("refusal"))?,
         };
-        Ok(Self::Refused(match refused {
-            Why::Demand(demand) => {
-                Refusal::Demand { key: some_key(demand.key)?, have: demand.have }
-            }
-            Why::Stale(what) => Refusal::Stale { what },
-            Why::Foreign(foreign) => Refusal::Foreign {
-                key: some_key(foreign.key)?,
-                owner: foreign.owner.ok_or(Undecodable::Unknown("owner"))?.into(),
+        Ok(Self::Rejected(match rejected {
+            Why::Demand(demand) => ApplyRejection::Precondition {
+                key: required_key(demand.key)?,
+                current: demand.have,
             },
-            Why::OtherStore(other) => Refusal::OtherStore {
-                sent: cluster_id(&other.sent)?,
+            Why::Stale(detail) => ApplyRejection::Stale { detail },
+            Why::Foreign(foreign) => ApplyRejection::NotOwner {
+                key: required_key(foreign.key)?,
+                owner: foreign.owner.ok_or(DecodeError::Unknown("owner"))?.into(),
+            },
+            Why::OtherStore(other) => ApplyRejection::StoreMismatch {
+                sender: cluster_id(&other.sent)?,
                 bound: cluster_id(&other.bound)?,
             },
-            Why::Expired(_) => Refusal::Expired,
-            Why::KeyReused(_) => Refusal::KeyReused,
-            Why::Full(full) => Refusal::Full { bytes: full.bytes, quota: full.quota },
+            Why::Expired(_) => ApplyRejection::Expired,
+            Why::KeyReused(_) => ApplyRejection::KeyReused,
+            Why::Full(full) => {
+                ApplyRejection::QuotaExceeded { bytes: full.bytes, quota: full.quota }
+            }
         }))
     }
 }

@@ -1,7 +1,7 @@
-//! What a store uses of the machine that it runs on: threads, a folder and a network.
+//! Host facilities used by the store: threads, a directory and the network.
 //!
-//! A process that simulates has its own of each, so that what happens when is of its seed alone
-//! (`docs/adr/0086-a-process-is-simulated-as-a-whole.md`). Programs for users are built without that.
+//! A simulated process replaces all three, so execution depends only on its seed
+//! (`docs/adr/0086-a-process-is-simulated-as-a-whole.md`). Release binaries exclude simulation.
 
 #[cfg(feature = "simulation")]
 pub mod simulated;
@@ -15,11 +15,11 @@ use tonic::service::Routes;
 use tonic::transport::{Channel, Endpoint};
 
 #[cfg(not(feature = "simulation"))]
-pub(crate) use crate::log::disk::Folder;
+pub(crate) use crate::log::disk::Directory;
 #[cfg(feature = "simulation")]
-pub(crate) use simulated::Folder;
+pub(crate) use simulated::Directory;
 
-/// Whether this process simulates.
+/// Returns whether this process is running a simulation.
 pub(crate) fn is_simulated() -> bool {
     #[cfg(feature = "simulation")]
     return simulated::machine().is_some();
@@ -27,9 +27,9 @@ pub(crate) fn is_simulated() -> bool {
     false
 }
 
-/// Does work that waits for files on a thread for such work. In a simulation it is done here: nobody
-/// says when another thread comes to it.
-pub(crate) fn blocking<T: Send + 'static>(
+/// Runs blocking file I/O on the blocking pool. A simulation runs it as an ordinary task, because
+/// thread scheduling is not deterministic.
+pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
     if is_simulated() {
@@ -38,29 +38,29 @@ pub(crate) fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work)
 }
 
-/// As [`blocking`], with each thing that comes, until nothing more does or `work` fails.
-pub(crate) fn blocking_each<S: Send + 'static, T: Send + 'static>(
+/// Runs blocking `work` on each received item until the channel closes or `work` fails.
+pub(crate) fn spawn_blocking_consumer<S: Send + 'static, T: Send + 'static>(
     mut state: S,
-    mut waiting: mpsc::Receiver<T>,
+    mut receiver: mpsc::Receiver<T>,
     work: fn(&mut S, T) -> io::Result<()>,
 ) -> JoinHandle<io::Result<S>> {
     if is_simulated() {
         return tokio::runtime::Handle::current().spawn(async move {
-            while let Some(next) = waiting.recv().await {
-                work(&mut state, next)?;
+            while let Some(item) = receiver.recv().await {
+                work(&mut state, item)?;
             }
             Ok(state)
         });
     }
     tokio::task::spawn_blocking(move || {
-        while let Some(next) = waiting.blocking_recv() {
-            work(&mut state, next)?;
+        while let Some(item) = receiver.blocking_recv() {
+            work(&mut state, item)?;
         }
         Ok(state)
     })
 }
 
-/// Serves the other members at this host, where the network is simulated.
+/// Serves peer RPCs on the simulated network. Does nothing outside a simulation.
 pub(crate) async fn serve(routes: Routes, stop: CancellationToken) {
     #[cfg(feature = "simulation")]
     if let Some(machine) = simulated::machine() {
@@ -69,7 +69,7 @@ pub(crate) async fn serve(routes: Routes, stop: CancellationToken) {
     drop((routes, stop));
 }
 
-/// A connection that is made when it is first used, and again after each failure.
+/// Returns a channel that connects on first use and reconnects after each failure.
 pub(crate) fn connect_lazily(endpoint: &Endpoint) -> Channel {
     #[cfg(feature = "simulation")]
     if let Some(machine) = simulated::machine() {

@@ -1,10 +1,10 @@
-//! Whose data a folder holds: one cluster, one node.
+//! Data directory ownership: each directory belongs to one node of one cluster.
 //!
-//! The `identity` file is written before the log exists and never changes owner; every segment of
-//! the log repeats it. A lock keeps a second process out. This module knows nothing of what the
-//! log says: it refuses a folder that belongs to somebody else, and one whose log has gone.
+//! The `identity` file is written before the log exists and its owner never changes. Every log
+//! segment repeats the identity, and a lock excludes other processes. This module does not read the
+//! log. It rejects a directory that belongs to another node or whose log is missing.
 
-mod incoming;
+mod staging;
 
 use std::fmt;
 use std::fs::{self, File};
@@ -17,26 +17,26 @@ use higuma_model::ClusterId;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use incoming::occupant;
+pub(crate) use staging::find_existing_entry;
 
-/// The version of the `identity` file that this program reads and writes.
+/// Format version of the `identity` file.
 const FORMAT: u32 = 1;
 
-/// The file has some hundred bytes; a later format may say more.
-const IDENTITY_BYTES_MAX: u64 = 64 << 10;
+/// The file is a few hundred bytes; the limit leaves space for future formats.
+const MAX_IDENTITY_BYTES: u64 = 64 << 10;
 
 const IDENTITY: &str = "identity";
-const IDENTITY_ASIDE: &str = "identity.tmp";
+const IDENTITY_TMP: &str = "identity.tmp";
 const LOCK: &str = "lock";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
 const HISTORY: &str = "history";
-/// What a restore, or a `force-new`, is about to make the folder's contents.
+/// Staging directory for a restore or `force-new`.
 const INCOMING: &str = "incoming";
-/// In `incoming`, once all of it is there; says where what it replaces goes.
+/// Marker written to `incoming` when staging is complete. Contains the path for the old contents.
 const COMPLETE: &str = "complete";
 
-/// The owner of a data folder.
+/// The owner of a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     pub(crate) cluster: ClusterId,
@@ -49,108 +49,108 @@ impl fmt::Display for Identity {
     }
 }
 
-/// Why a data folder cannot be used. None of these passes by itself.
+/// An error opening or using a data directory. None of these errors is transient.
 #[derive(Debug, thiserror::Error)]
-pub enum FolderError {
-    #[error("cannot {doing} {}: {source}", path.display())]
-    Io { doing: &'static str, path: PathBuf, source: io::Error },
+pub enum DataDirError {
+    #[error("failed to {action} {}: {source}", path.display())]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error(
-        "the data folder {} is in use: another process holds its lock. Stop that process, or give \
-         this one a folder of its own",
+        "the data directory {} is in use: another process holds its lock. Stop that \
+         process, or use a different directory",
         path.display()
     )]
     Locked { path: PathBuf },
     #[error(
-        "the data folder {} belongs to {found}, but this process is {expected}. Start it with the \
-         folder of its own node, or with an empty folder if it never had one",
+        "the data directory {} belongs to {found}, but this process is {expected}. Start it \
+         with its own directory, or with an empty one if the node is new",
         path.display()
     )]
-    Foreign { path: PathBuf, found: Identity, expected: String },
+    WrongOwner { path: PathBuf, found: Identity, expected: String },
     #[error(
-        "{} has format {found}, this program knows format {FORMAT}: a newer version wrote it. \
-         Start that version again",
+        "{} has format {found}, but this binary supports format {FORMAT}. Run the newer \
+         version that wrote it",
         path.display()
     )]
     Format { path: PathBuf, found: u64 },
     #[error(
-        "{} cannot be read as an identity ({why}). Put it back from a copy; or replace this node \
-         in its cluster first, and only then remove its data folder",
+        "invalid identity file {} ({reason}). Restore it from a copy, or replace this node \
+         in the cluster and only then delete its data directory",
         path.display()
     )]
-    Damaged { path: PathBuf, why: String },
+    Corrupt { path: PathBuf, reason: String },
     #[error(
-        "{} holds a log but no identity file: part of the folder is missing. Put the file back; or \
-         replace this node in its cluster first, and only then remove its data folder",
+        "{} contains a log but no identity file. Restore the file, or replace this node in \
+         the cluster and only then delete its data directory",
         path.display()
     )]
     NoIdentity { path: PathBuf },
     #[error(
-        "a `higuma restore` or a `higuma cluster force-new` was cut short in the data folder {}. \
-         Give `higuma cluster force-new` again: it ends what it began, or begins anew. After a \
-         restore remove the folder, and restore again",
+        "`higuma restore` or `higuma cluster force-new` was interrupted in the data \
+         directory {}. Run `higuma cluster force-new` again to resume or restart it. For a \
+         restore, delete the directory and restore again",
         path.display()
     )]
     Unfinished { path: PathBuf },
 }
 
-/// The `identity` file as it is written.
+/// The serialized `identity` file.
 #[derive(Serialize, Deserialize)]
-struct Page {
+struct IdentityFile {
     format: u32,
     cluster: String,
     node: u64,
-    /// The log was created: from then on its absence is damage, not a first start.
+    /// Whether the log was created. If so, a missing log means corruption, not a first start.
     log: bool,
-    /// The node has the state that its cluster begins with, and the other members do not know the
-    /// cluster yet.
+    /// Whether this node has the cluster's initial state and has yet to send the cluster ID to its
+    /// peers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     hand_out: bool,
-    /// A running cluster gave the node its id: it begins no log by itself.
+    /// Whether a running cluster added this node, in which case it never initializes a log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     added: bool,
 }
 
-/// What the `identity` file says.
+/// The parsed `identity` file.
 #[derive(Debug, Clone, Copy)]
-struct Owned {
+struct Metadata {
     identity: Identity,
-    log: bool,
-    hand_out: bool,
+    has_log: bool,
+    distribute_id: bool,
     added: bool,
 }
 
-impl Owned {
+impl Metadata {
     fn new(identity: Identity) -> Self {
-        Self { identity, log: false, hand_out: false, added: false }
+        Self { identity, has_log: false, distribute_id: false, added: false }
     }
 }
 
-/// A data folder, locked by this process until the last clone is dropped.
+/// A data directory, locked by this process until the last clone is dropped.
 #[derive(Debug, Clone)]
-pub(crate) struct DataFolder {
+pub(crate) struct DataDir {
     path: PathBuf,
     _lock: Arc<File>,
 }
 
-impl DataFolder {
-    /// Locks the folder, creating it where it does not exist.
-    pub(crate) fn lock(path: &Path) -> Result<Self, FolderError> {
-        // Secrets are in it, not encrypted in this version: for this user alone.
+impl DataDir {
+    /// Locks the directory, creating it if necessary.
+    pub(crate) fn lock(path: &Path) -> Result<Self, DataDirError> {
+        // Owner-only, because it may contain unencrypted secrets.
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-        created.map_err(failed("create the data folder", path))?;
-        // Whoever can write it decides what the cluster's state is. To read it shows names and sizes
-        // only: every file in it is for this user alone.
-        higuma_files::exposure(path).map_err(failed("use the data folder", path))?;
+        created.map_err(io_error("create the data directory", path))?;
+        // Write access gives control over the cluster state. Read access only reveals names and
+        // sizes, because every file is owner-only.
+        higuma_files::check_permissions(path).map_err(io_error("use the data directory", path))?;
         let name = path.join(LOCK);
-        // Open for both, a FIFO in its place is not waited for.
-        let file = private().create(true).truncate(false).read(true).open(&name);
-        let file = file.map_err(failed("open the lock file", &name))?;
+        // Open read-write so that a FIFO at this path does not block.
+        let file = private_file().create(true).truncate(false).read(true).open(&name);
+        let file = file.map_err(io_error("open the lock file", &name))?;
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Self { path: path.to_owned(), _lock: Arc::new(file) }),
             Err(rustix::io::Errno::WOULDBLOCK) => {
-                Err(FolderError::Locked { path: path.to_owned() })
+                Err(DataDirError::Locked { path: path.to_owned() })
             }
-            Err(errno) => Err(failed("lock", &name)(errno.into())),
+            Err(errno) => Err(io_error("lock", &name)(errno.into())),
         }
     }
 
@@ -158,179 +158,188 @@ impl DataFolder {
         &self.path
     }
 
-    /// Whose folder this is; none for one that was never claimed. Refuses another node's.
-    pub(crate) fn identity(&self, node: u64) -> Result<Option<Identity>, FolderError> {
+    /// Returns the owner, or `None` if unclaimed. Fails if the directory belongs to another node.
+    pub(crate) fn identity(&self, node: u64) -> Result<Option<Identity>, DataDirError> {
         if self.path.join(INCOMING).exists() {
-            return Err(FolderError::Unfinished { path: self.path.clone() });
+            return Err(DataDirError::Unfinished { path: self.path.clone() });
         }
         match self.owner()? {
             Some(found) if found.node != node => {
-                Err(self.foreign(found, format!("configured as node {node}")))
+                Err(self.wrong_owner(found, format!("configured as node {node}")))
             }
             Some(found) => Ok(Some(found)),
             None if self.has_segments()? => {
-                Err(FolderError::NoIdentity { path: self.path.clone() })
+                Err(DataDirError::NoIdentity { path: self.path.clone() })
             }
             None => Ok(None),
         }
     }
 
-    /// Whose folder this is, whoever it is.
-    pub(crate) fn owner(&self) -> Result<Option<Identity>, FolderError> {
-        Ok(self.read()?.map(|page| page.identity))
+    /// Returns the owner without validating it.
+    pub(crate) fn owner(&self) -> Result<Option<Identity>, DataDirError> {
+        Ok(self.read()?.map(|metadata| metadata.identity))
     }
 
-    /// Makes the folder `identity`'s, durably, before anything else is written into it. Does
-    /// nothing where it already is; refuses a folder of another node or cluster.
-    pub(crate) fn claim(&self, identity: &Identity) -> Result<(), FolderError> {
+    /// Durably claims the directory for `identity`, before anything else is written to it.
+    /// Idempotent. Fails if it belongs to another node or cluster.
+    pub(crate) fn claim(&self, identity: &Identity) -> Result<(), DataDirError> {
         match self.identity(identity.node)? {
             Some(found) if found == *identity => Ok(()),
-            Some(found) => Err(self.foreign(found, identity.to_string())),
-            None => self.write(Owned::new(*identity)),
+            Some(found) => Err(self.wrong_owner(found, identity.to_string())),
+            None => self.write(Metadata::new(*identity)),
         }
     }
 
-    /// As [`claim`](Self::claim), for a node that a running cluster adds.
-    pub(crate) fn claim_added(&self, identity: &Identity) -> Result<(), FolderError> {
+    /// Claims the directory for a node that a running cluster is adding.
+    pub(crate) fn claim_added(&self, identity: &Identity) -> Result<(), DataDirError> {
         match self.identity(identity.node)? {
-            None => self.write(Owned { added: true, ..Owned::new(*identity) }),
+            None => self.write(Metadata { added: true, ..Metadata::new(*identity) }),
             Some(_) => self.claim(identity),
         }
     }
 
-    /// Whether a running cluster was to add this node.
-    pub(crate) fn was_added(&self) -> Result<bool, FolderError> {
-        Ok(self.read()?.is_some_and(|page| page.added))
+    /// Returns whether a running cluster started adding this node.
+    pub(crate) fn was_added(&self) -> Result<bool, DataDirError> {
+        Ok(self.read()?.is_some_and(|metadata| metadata.added))
     }
 
-    /// The folder of the log's segments, created if need be.
-    pub(crate) fn log_path(&self) -> Result<PathBuf, FolderError> {
-        self.within(LOG)
+    /// Returns the log directory, creating it if necessary.
+    pub(crate) fn log_path(&self) -> Result<PathBuf, DataDirError> {
+        self.subdir(LOG)
     }
 
-    /// The folder of the snapshots, created if need be.
-    pub(crate) fn snapshots_path(&self) -> Result<PathBuf, FolderError> {
-        self.within(SNAPSHOTS)
+    /// Returns the snapshot directory, creating it if necessary.
+    pub(crate) fn snapshots_path(&self) -> Result<PathBuf, DataDirError> {
+        self.subdir(SNAPSHOTS)
     }
 
-    fn within(&self, name: &str) -> Result<PathBuf, FolderError> {
+    fn subdir(&self, name: &str) -> Result<PathBuf, DataDirError> {
         let path = self.path.join(name);
         match fs::DirBuilder::new().mode(0o700).create(&path) {
             Ok(()) => self.sync()?,
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
-            Err(e) => return Err(failed("create", &path)(e)),
+            Err(e) => return Err(io_error("create", &path)(e)),
         }
         Ok(path)
     }
 
-    /// Where the history is; made by whoever opens it.
+    /// Returns the path of the history database without creating it.
     pub(crate) fn history_path(&self) -> PathBuf {
         self.path.join(HISTORY)
     }
 
-    /// Whether a log was ever created here, so that an empty one is damage.
-    pub(crate) fn had_log(&self) -> Result<bool, FolderError> {
-        Ok(self.read()?.is_some_and(|page| page.log))
+    /// Returns whether a log was ever created here, in which case a missing log is corruption.
+    pub(crate) fn had_log(&self) -> Result<bool, DataDirError> {
+        Ok(self.read()?.is_some_and(|metadata| metadata.has_log))
     }
 
-    /// Notes, durably, that the log exists.
-    pub(crate) fn note_log(&self, identity: &Identity) -> Result<(), FolderError> {
+    /// Durably records that the log exists.
+    pub(crate) fn mark_log_created(&self, identity: &Identity) -> Result<(), DataDirError> {
         let added = self.was_added()?;
-        let page = Owned { log: true, added, ..Owned::new(*identity) };
-        if self.had_log()? { Ok(()) } else { self.write(page) }
+        let metadata = Metadata { has_log: true, added, ..Metadata::new(*identity) };
+        if self.had_log()? { Ok(()) } else { self.write(metadata) }
     }
 
-    /// Whether the other members are still to be told which cluster they belong to.
-    pub(crate) fn hands_out(&self) -> Result<bool, FolderError> {
-        Ok(self.read()?.is_some_and(|page| page.hand_out))
+    /// Returns whether the cluster ID still has to be sent to the peers.
+    pub(crate) fn must_distribute_id(&self) -> Result<bool, DataDirError> {
+        Ok(self.read()?.is_some_and(|metadata| metadata.distribute_id))
     }
 
-    /// Notes, durably, that every member knows the cluster.
-    pub(crate) fn handed_out(&self) -> Result<(), FolderError> {
+    /// Durably records that every member has the cluster ID.
+    pub(crate) fn mark_id_distributed(&self) -> Result<(), DataDirError> {
         match self.read()? {
-            Some(page) => self.write(Owned { hand_out: false, ..page }),
+            Some(metadata) => self.write(Metadata { distribute_id: false, ..metadata }),
             None => Ok(()),
         }
     }
 
-    fn foreign(&self, found: Identity, expected: String) -> FolderError {
-        FolderError::Foreign { path: self.path.clone(), found, expected }
+    fn wrong_owner(&self, found: Identity, expected: String) -> DataDirError {
+        DataDirError::WrongOwner { path: self.path.clone(), found, expected }
     }
 
-    fn has_segments(&self) -> Result<bool, FolderError> {
+    fn has_segments(&self) -> Result<bool, DataDirError> {
         let path = self.path.join(LOG);
         match fs::read_dir(&path) {
             Ok(mut names) => Ok(names.next().is_some()),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(e) => Err(failed("list", &path)(e)),
+            Err(e) => Err(io_error("list", &path)(e)),
         }
     }
 
-    fn read(&self) -> Result<Option<Owned>, FolderError> {
+    fn read(&self) -> Result<Option<Metadata>, DataDirError> {
         let path = self.path.join(IDENTITY);
-        let text = match higuma_files::read(&path, IDENTITY_BYTES_MAX) {
+        let text = match higuma_files::read(&path, MAX_IDENTITY_BYTES) {
             Ok(text) => text,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(e) => return Err(failed("read", &path)(e)),
+            Err(e) => return Err(io_error("read", &path)(e)),
         };
-        let damaged = |why: String| FolderError::Damaged { path: path.clone(), why };
-        // The format first: a later one may hold other fields.
-        let page: serde_json::Value =
-            serde_json::from_slice(&text).map_err(|e| damaged(e.to_string()))?;
-        match page.get("format").and_then(serde_json::Value::as_u64) {
+        let corrupt = |reason: String| DataDirError::Corrupt { path: path.clone(), reason };
+        // Check the format first, because a newer format may have different fields.
+        let file: serde_json::Value =
+            serde_json::from_slice(&text).map_err(|e| corrupt(e.to_string()))?;
+        match file.get("format").and_then(serde_json::Value::as_u64) {
             Some(format) if format == u64::from(FORMAT) => {}
-            Some(found) => return Err(FolderError::Format { path, found }),
-            None => return Err(damaged("no format".into())),
+            Some(found) => return Err(DataDirError::Format { path, found }),
+            None => return Err(corrupt("missing format".into())),
         }
-        let page: Page = serde_json::from_value(page).map_err(|e| damaged(e.to_string()))?;
-        let cluster = u128::from_str_radix(&page.cluster, 16)
-            .map_err(|_| damaged(format!("`{}` is no cluster id", page.cluster)))?;
-        let identity = Identity { cluster: ClusterId(cluster), node: page.node };
-        let Page { log, hand_out, added, .. } = page;
-        Ok(Some(Owned { identity, log, hand_out, added }))
+        let file: IdentityFile =
+            serde_json::from_value(file).map_err(|e| corrupt(e.to_string()))?;
+        let cluster = u128::from_str_radix(&file.cluster, 16)
+            .map_err(|_| corrupt(format!("invalid cluster ID `{}`", file.cluster)))?;
+        let identity = Identity { cluster: ClusterId(cluster), node: file.node };
+        let IdentityFile { log: has_log, hand_out: distribute_id, added, .. } = file;
+        Ok(Some(Metadata { identity, has_log, distribute_id, added }))
     }
 
-    /// Written aside, synced, renamed, and the folder synced: after a power cut the old page or the
-    /// new one is there, never half of one.
-    fn write(&self, owned: Owned) -> Result<(), FolderError> {
-        let (aside, path) = (self.path.join(IDENTITY_ASIDE), self.path.join(IDENTITY));
-        let Owned { identity: Identity { cluster, node }, log, hand_out, added } = owned;
+    /// Atomically replaces the `identity` file: writes and syncs a temporary file, renames it, and
+    /// syncs the directory.
+    fn write(&self, metadata: Metadata) -> Result<(), DataDirError> {
+        let (tmp, path) = (self.path.join(IDENTITY_TMP), self.path.join(IDENTITY));
+        let Metadata { identity: Identity { cluster, node }, has_log, distribute_id, added } =
+            metadata;
         let cluster = cluster.to_string();
-        let page = Page { format: FORMAT, cluster, node, log, hand_out, added };
-        let mut text = serde_json::to_vec(&page).expect("invariant: a page of plain fields");
+        let file = IdentityFile {
+            format: FORMAT,
+            cluster,
+            node,
+            log: has_log,
+            hand_out: distribute_id,
+            added,
+        };
+        let mut text = serde_json::to_vec(&file).expect("invariant: plain fields serialize");
         text.push(b'\n');
-        let written = private().create(true).truncate(true).open(&aside).and_then(|mut file| {
+        let result = private_file().create(true).truncate(true).open(&tmp).and_then(|mut file| {
             file.write_all(&text)?;
             file.sync_all()
         });
-        written.map_err(failed("write", &aside))?;
-        fs::rename(&aside, &path).map_err(failed("rename to", &path))?;
+        result.map_err(io_error("write", &tmp))?;
+        fs::rename(&tmp, &path).map_err(io_error("rename to", &path))?;
         self.sync()
     }
 
-    /// Syncs the folder and its parent: the folder itself may be new.
-    fn sync(&self) -> Result<(), FolderError> {
-        sync_folder(&self.path).map_err(failed("sync", &self.path))?;
-        match self.path.canonicalize().map_err(failed("find", &self.path))?.parent() {
-            Some(parent) => sync_folder(parent).map_err(failed("sync", parent)),
+    /// Syncs the directory and, because the directory may be new, its parent.
+    fn sync(&self) -> Result<(), DataDirError> {
+        sync_dir(&self.path).map_err(io_error("sync", &self.path))?;
+        match self.path.canonicalize().map_err(io_error("find", &self.path))?.parent() {
+            Some(parent) => sync_dir(parent).map_err(io_error("sync", parent)),
             None => Ok(()),
         }
     }
 }
 
-/// To write a file that no other user reads.
-fn private() -> fs::OpenOptions {
+/// Returns options for writing an owner-only file.
+fn private_file() -> fs::OpenOptions {
     let mut options = File::options();
     options.write(true).mode(0o600);
     options
 }
 
-fn sync_folder(path: &Path) -> io::Result<()> {
+fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FolderError {
-    move |source| FolderError::Io { doing, path: path.to_owned(), source }
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
+    move |source| DataDirError::Io { action, path: path.to_owned(), source }
 }
 
 #[cfg(test)]

@@ -1,14 +1,15 @@
-//! The replicated, versioned snapshot: openraft over a durable log, and the state machine that
-//! turns its entries into versions. The only user of openraft.
+//! The replicated, versioned resource store: openraft on a durable log, and the state machine that
+//! turns log entries into versioned snapshots. No other crate uses openraft.
 //!
 //! ```text
 //! Store::write(Transaction) ──(leader)──► log, fdatasync on a majority ──► machine ──► Snapshot
 //! Store::watch() ◄──────────────────────────────────────────── watch::Receiver<Arc<Snapshot>>
 //! ```
 
+mod bootstrap;
 mod cluster;
 mod codec;
-mod forming;
+mod disk_space;
 mod history;
 mod host;
 mod identity;
@@ -19,18 +20,19 @@ mod metrics;
 mod open;
 mod options;
 mod raft;
-mod room;
 mod secrets;
 mod seed;
 mod snapshot;
 mod store;
 mod upgrade;
 
-pub use cluster::{Cluster, Divergence, Member, MemberState, Unanswered};
-pub use codec::TooLarge;
-pub use forming::FormError;
-pub use history::{Change, Edit, Filter, History, HistoryError, Page, Seen, Watcher, keeps};
-pub use identity::FolderError;
+pub use bootstrap::BootstrapError;
+pub use cluster::{Cluster, Divergence, Member, MemberState, MemberStateError};
+pub use codec::EntryTooLarge;
+pub use history::{
+    Change, Edit, Filter, History, HistoryError, Page, WatchEvent, Watcher, has_history,
+};
+pub use identity::DataDirError;
 pub use latency::LatencyCounts;
 pub use machine::preview;
 pub use metrics::StoreCollector;
@@ -40,15 +42,16 @@ pub use raft::log_counters::LogCounts;
 pub use raft::log_storage::OpenLogError;
 pub use raft::network::{PING_INTERVAL, PING_TIMEOUT};
 pub use raft::retention::Retention;
-pub use secrets::{BadSecretsKeys, SecretsKeys, Unopened};
-pub use seed::{Remains, RestoreError, SeedError, Survivor, SurvivorError, restore};
+pub use secrets::{DecryptError, ParseKeysError, SecretsKeys};
+pub use seed::{RestoreError, SeedError, Survivor, SurvivorError, SurvivorSummary, restore};
 pub use snapshot::{
-    Backup, BackupError, Counts as SnapshotCounts, Passing, SnapshotError, Stamp, write_backup,
+    Backup, BackupError, BackupMetadata, BackupVerifier, Counts as SnapshotCounts, SnapshotError,
+    write_backup,
 };
 pub use store::{
-    Consistency, OrderError, ReadError, Rotated, Stopped, Store, WRITE_LIMIT, WriteError,
+    AdminError, Consistency, KeyRotation, ReadError, Stopped, Store, WRITE_TIMEOUT, WriteError,
 };
-pub use upgrade::{Supported, Unsupported};
+pub use upgrade::{SupportedVersions, UnsupportedVersion};
 
 #[cfg(feature = "simulation")]
 pub use host::simulated;

@@ -1,41 +1,41 @@
-//! The state machine: what each entry of the log does to the state. Pure: no IO, no clock, no
-//! random number; the same log gives the same bytes on every node.
+//! The state machine that applies log entries. It is deterministic (no I/O, clock or randomness),
+//! so the same log produces identical state on every node.
 
 use std::sync::Arc;
 
 use higuma_model::{
-    Adopted, ClusterId, ClusterVersion, Draft, Epoch, Key, Kind, MAX_ENTRY_BYTES, Operation,
-    Outcome, Owner, Received, Refusal, Resource, Scope, Snapshot, Transaction,
+    Adoption, ApplyRejection, ClusterId, ClusterVersion, Draft, Epoch, Key, Kind, MAX_ENTRY_BYTES,
+    Operation, Outcome, Owner, Resource, Scope, Snapshot, SyncBatch, Transaction,
 };
 
 use crate::secrets::SecretsKeys;
-use checks::relied_on;
+use checks::check_preconditions;
 
 mod checks;
 mod secrets;
 mod zones;
 
-/// The applied state: the snapshot that everybody reads, and how log indexes become versions.
+/// The applied state: the current snapshot and the mapping from log indexes to versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Machine {
     snapshot: Snapshot,
-    /// `version = base + index`; jumps when a backup is restored, never else.
+    /// Offset in `version = base + index`. Changes only when a backup is restored.
     base: u64,
-    /// The term of the last epoch: only the first blank entry of a newer one begins another.
+    /// Term of the latest epoch. Only the first blank entry of a later term starts a new epoch.
     epoch_term: u64,
-    /// The history up to this version is given up.
+    /// The version up to which the history is compacted.
     compacted: u64,
-    /// With which encrypted secrets are read. Every node has those that are in use.
+    /// Keys for decrypting secrets. Every node has all keys that are in use.
     keys: SecretsKeys,
 }
 
 impl Machine {
     pub(crate) fn new(cluster: ClusterId) -> Self {
-        Self::restored(Snapshot::new(cluster), 0, 0)
+        Self::from_snapshot(Snapshot::new(cluster), 0, 0)
     }
 
-    /// A machine as it was when its state was written down.
-    pub(crate) fn restored(snapshot: Snapshot, base: u64, epoch_term: u64) -> Self {
+    /// Restores a state machine from persisted state.
+    pub(crate) fn from_snapshot(snapshot: Snapshot, base: u64, epoch_term: u64) -> Self {
         Self { snapshot, base, epoch_term, compacted: 0, keys: SecretsKeys::default() }
     }
 
@@ -43,8 +43,8 @@ impl Machine {
         Self { keys, ..self }
     }
 
-    /// The same, with the history given up to a version.
-    pub(crate) fn compacted_to(self, compacted: u64) -> Self {
+    /// Sets the version up to which the history is compacted.
+    pub(crate) fn with_compacted(self, compacted: u64) -> Self {
         Self { compacted, ..self }
     }
 
@@ -64,17 +64,17 @@ impl Machine {
         self.compacted
     }
 
-    /// Gives up the history up to a version that there is.
+    /// Compacts the history up to `version`, capped at the current version.
     pub(crate) fn compact(&mut self, version: u64) {
         self.compacted = self.compacted.max(version.min(self.snapshot.version()));
     }
 
-    /// Every member supports this version.
+    /// Raises the cluster version to one that every member supports.
     pub(crate) fn upgrade(&mut self, to: ClusterVersion) {
         self.snapshot.upgrade(to);
     }
 
-    /// A leader's blank entry.
+    /// Applies a leader's blank entry.
     pub(crate) fn begin_term(&mut self, term: u64, index: u64, nonce: u64) {
         if term > self.epoch_term {
             self.epoch_term = term;
@@ -82,78 +82,84 @@ impl Machine {
         }
     }
 
-    /// Applies a transaction whole or not at all; one that was applied before answers what it
-    /// answered then.
+    /// Applies a transaction atomically. A duplicate returns the outcome of the original.
     pub(crate) fn apply(&mut self, index: u64, transaction: &Transaction) -> Outcome {
         let version = self.base + index;
-        let is_encrypted_otherwise = self.is_encrypted_otherwise(transaction);
-        if is_encrypted_otherwise {
-            // Whatever becomes of it: the log holds it.
-            self.snapshot.held_otherwise(version);
+        let key_mismatch = self.has_key_mismatch(transaction);
+        if key_mismatch {
+            // Regardless of the outcome, the log now contains secrets not under the active key.
+            self.snapshot.record_key_mismatch(version);
         }
         if let Some(outcome) = self.snapshot.result(&transaction.id) {
             return outcome.clone();
         }
         if self.snapshot.is_expired(&transaction.id) {
-            return Outcome::Refused(Refusal::Expired);
+            return Outcome::Rejected(ApplyRejection::Expired);
         }
-        let named = transaction.terms.idempotency.as_ref();
-        if let Some((named, first)) = named.and_then(|n| Some((n, self.snapshot.keyed(n.key)?))) {
-            let outcome = match first.request == named.request {
-                true => Outcome::Done { version: first.version },
-                false => Outcome::Refused(Refusal::KeyReused),
+        let idempotency = transaction.options.idempotency.as_ref();
+        if let Some((idempotency, first)) =
+            idempotency.and_then(|n| Some((n, self.snapshot.keyed_request(n.key)?)))
+        {
+            let outcome = match first.request == idempotency.request {
+                true => Outcome::Applied { version: first.version },
+                false => Outcome::Rejected(ApplyRejection::KeyReused),
             };
-            self.snapshot.remember(transaction.id, outcome.clone(), None, transaction.at);
+            self.snapshot.record_result(transaction.id, outcome.clone(), None, transaction.at);
             return outcome;
         }
-        if is_encrypted_otherwise {
-            // Not remembered: its proposer encrypts the same request anew.
-            let what = "secrets are stored under another key by now".to_owned();
-            return Outcome::Refused(Refusal::Stale { what });
+        if key_mismatch {
+            // Do not cache the outcome: the proposer re-encrypts and retries the same request.
+            let reason = "the secrets encryption key has changed".to_owned();
+            return Outcome::Rejected(ApplyRejection::Stale { detail: reason });
         }
-        let outcome = match self.change(version, transaction) {
-            Ok(()) => Outcome::Done { version: self.snapshot.version() },
-            Err(refusal) => Outcome::Refused(refusal),
+        let outcome = match self.execute(version, transaction) {
+            Ok(()) => Outcome::Applied { version: self.snapshot.version() },
+            Err(rejection) => Outcome::Rejected(rejection),
         };
-        self.snapshot.remember(transaction.id, outcome.clone(), named, transaction.at);
+        self.snapshot.record_result(transaction.id, outcome.clone(), idempotency, transaction.at);
         outcome
     }
 
-    fn change(&mut self, version: u64, transaction: &Transaction) -> Result<(), Refusal> {
-        if is_refused_or_done(&self.snapshot, transaction) {
-            relied_on(&self.snapshot, transaction)?;
-            return operate(&mut self.snapshot, version, transaction);
+    fn execute(&mut self, version: u64, transaction: &Transaction) -> Result<(), ApplyRejection> {
+        if can_apply_in_place(&self.snapshot, transaction) {
+            check_preconditions(&self.snapshot, transaction)?;
+            return apply_operations(&mut self.snapshot, version, transaction);
         }
-        self.snapshot = applied(&self.snapshot, version, transaction)?;
+        self.snapshot = apply_to_copy(&self.snapshot, version, transaction)?;
         Ok(())
     }
 }
 
-/// Whether nothing can refuse a transaction once it has changed something: then it needs no copy of
-/// the state, which costs more than the change itself. True of one operation that can't reach the
-/// quota.
-fn is_refused_or_done(snapshot: &Snapshot, transaction: &Transaction) -> bool {
-    let alone = matches!(transaction.operations[..], [Operation::Put(_) | Operation::Delete(_)]);
-    let most = snapshot.bytes().saturating_add(MAX_ENTRY_BYTES as u64);
-    alone && transaction.terms.quota.is_none_or(|quota| most <= quota)
+/// Returns whether a transaction cannot be rejected after it has modified the state, which holds
+/// for a single operation that cannot exceed the quota. Applying it in place avoids a copy that
+/// costs more than the change itself.
+fn can_apply_in_place(snapshot: &Snapshot, transaction: &Transaction) -> bool {
+    let is_single_op =
+        matches!(transaction.operations[..], [Operation::Put(_) | Operation::Delete(_)]);
+    let max_bytes = snapshot.bytes().saturating_add(MAX_ENTRY_BYTES as u64);
+    is_single_op && transaction.options.quota.is_none_or(|quota| max_bytes <= quota)
 }
 
-fn applied(
+fn apply_to_copy(
     before: &Snapshot,
     version: u64,
     transaction: &Transaction,
-) -> Result<Snapshot, Refusal> {
-    relied_on(before, transaction)?;
+) -> Result<Snapshot, ApplyRejection> {
+    check_preconditions(before, transaction)?;
     let mut next = before.clone();
-    operate(&mut next, version, transaction)?;
-    let (bytes, quota) = (next.bytes(), transaction.terms.quota.unwrap_or(u64::MAX));
+    apply_operations(&mut next, version, transaction)?;
+    let (bytes, quota) = (next.bytes(), transaction.options.quota.unwrap_or(u64::MAX));
     if bytes > quota && bytes > before.bytes() {
-        return Err(Refusal::Full { bytes, quota });
+        return Err(ApplyRejection::QuotaExceeded { bytes, quota });
     }
     Ok(next)
 }
 
-fn operate(next: &mut Snapshot, version: u64, transaction: &Transaction) -> Result<(), Refusal> {
+fn apply_operations(
+    next: &mut Snapshot,
+    version: u64,
+    transaction: &Transaction,
+) -> Result<(), ApplyRejection> {
     for operation in &transaction.operations {
         match operation {
             Operation::Put(draft) => put(next, version, transaction, draft)?,
@@ -174,12 +180,12 @@ fn operate(next: &mut Snapshot, version: u64, transaction: &Transaction) -> Resu
     Ok(())
 }
 
-/// What a transaction would make of a snapshot if it came next.
+/// Returns the snapshot that would result from applying `transaction` next.
 ///
 /// # Errors
-/// Why it would be refused.
-pub fn preview(before: &Snapshot, transaction: &Transaction) -> Result<Snapshot, Refusal> {
-    applied(before, before.version() + 1, transaction)
+/// Returns the reason the transaction would be rejected.
+pub fn preview(before: &Snapshot, transaction: &Transaction) -> Result<Snapshot, ApplyRejection> {
+    apply_to_copy(before, before.version() + 1, transaction)
 }
 
 fn put(
@@ -187,15 +193,15 @@ fn put(
     version: u64,
     transaction: &Transaction,
     draft: &Draft,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyRejection> {
     let before = next.get(&draft.key);
     if let Some(before) = before {
-        only_owner(before, &transaction.writer)?;
-        let same = before.audience == draft.audience
+        check_owner(before, &transaction.writer)?;
+        let unchanged = before.audience == draft.audience
             && before.labels == draft.labels
             && before.spec == draft.spec
             && before.status == draft.status;
-        if same {
+        if unchanged {
             return Ok(());
         }
     }
@@ -215,9 +221,14 @@ fn put(
     Ok(())
 }
 
-fn delete(next: &mut Snapshot, version: u64, writer: &Owner, key: &Key) -> Result<(), Refusal> {
+fn delete(
+    next: &mut Snapshot,
+    version: u64,
+    writer: &Owner,
+    key: &Key,
+) -> Result<(), ApplyRejection> {
     if let Some(resource) = next.get(key) {
-        only_owner(resource, writer)?;
+        check_owner(resource, writer)?;
         next.remove(key, version);
     }
     Ok(())
@@ -228,7 +239,7 @@ fn delete_mesh(
     version: u64,
     writer: &Owner,
     mesh: &str,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyRejection> {
     let scoped = Kind::ALL.into_iter().filter(|kind| kind.scope() == Scope::Mesh);
     let owned: Vec<Key> = scoped
         .flat_map(|kind| next.in_mesh(kind, mesh))
@@ -241,80 +252,85 @@ fn delete_mesh(
     delete(next, version, writer, &Key::mesh_resource(mesh))
 }
 
-/// Writes a batch and the position it leads to. One that leads nowhere new is a replay.
+/// Applies a synced batch. A batch that does not advance the position is a replay and is ignored.
 fn receive(
     next: &mut Snapshot,
     version: u64,
     receiver: &Owner,
-    received: &Received,
-) -> Result<(), Refusal> {
+    received: &SyncBatch,
+) -> Result<(), ApplyRejection> {
     let position = received.position;
-    let stands = match &received.zone {
+    let cursor = match &received.zone {
         Some(zone) => {
-            zones::may_speak(next, zone, position.cluster)?;
+            zones::check_not_replaced(next, zone, position.cluster)?;
             next.cursor(zone)
         }
         None => next.upstream(),
     };
-    if let Some(stands) = stands {
-        if stands.cluster != position.cluster {
-            let (sent, bound) = (position.cluster, stands.cluster);
-            return Err(Refusal::OtherStore { sent, bound });
+    if let Some(cursor) = cursor {
+        if cursor.cluster != position.cluster {
+            let (sender, bound) = (position.cluster, cursor.cluster);
+            return Err(ApplyRejection::StoreMismatch { sender, bound });
         }
-        if position.version <= stands.version {
+        if position.version <= cursor.version {
             return Ok(());
         }
     }
-    let have = stands.map_or(0, |stands| stands.version);
-    if let Some(base) = received.builds_on.filter(|base| *base > have) {
-        let what = format!("the batch builds on version {base}, written is {have}");
-        return Err(Refusal::Stale { what });
+    let current = cursor.map_or(0, |cursor| cursor.version);
+    if let Some(base) = received.base_version.filter(|base| *base > current) {
+        let reason =
+            format!("the batch builds on version {base}, but the stored version is {current}");
+        return Err(ApplyRejection::Stale { detail: reason });
     }
-    follow(next, version, receiver, received)
+    apply_batch(next, version, receiver, received)
 }
 
-/// Writes what an operator adopted: a position of another history, or one that is lower, in place
-/// of the one that it names.
+/// Applies an operator's adoption, which replaces the expected upstream position with a lower one
+/// or one from a different history.
 fn adopt(
     next: &mut Snapshot,
     version: u64,
     receiver: &Owner,
-    adopted: &Adopted,
-) -> Result<(), Refusal> {
+    adopted: &Adoption,
+) -> Result<(), ApplyRejection> {
     if next.upstream() != Some(adopted.replaces) {
-        let what = "the zone no longer stands where it stood when this was decided".to_owned();
-        return Err(Refusal::Stale { what });
+        let reason = "the zone's sync position changed after the adoption was requested".to_owned();
+        return Err(ApplyRejection::Stale { detail: reason });
     }
-    if let Some(zone) = &adopted.received.zone {
-        let what = format!("what zone {zone} owns can't be adopted here");
-        return Err(Refusal::Stale { what });
+    if let Some(zone) = &adopted.batch.zone {
+        let reason = format!("cannot adopt resources owned by zone {zone}");
+        return Err(ApplyRejection::Stale { detail: reason });
     }
-    follow(next, version, receiver, &adopted.received)
+    apply_batch(next, version, receiver, &adopted.batch)
 }
 
-/// Writes a batch that is known to lead on from here, and the position that it leads to.
-fn follow(
+/// Writes a batch whose position has been validated, and stores that position.
+fn apply_batch(
     next: &mut Snapshot,
     version: u64,
     receiver: &Owner,
-    received: &Received,
-) -> Result<(), Refusal> {
+    received: &SyncBatch,
+) -> Result<(), ApplyRejection> {
     for key in &received.removed {
         if let Some(resource) = next.get(key) {
-            only_others(resource, &resource.owner, receiver)?;
-            only_senders(resource, received)?;
+            check_remote_owner(resource, &resource.owner, receiver)?;
+            check_sender_owns(resource, received)?;
             next.remove(key, version);
         }
     }
     for resource in &received.upserts {
         let before = next.get(&resource.key);
-        only_others(resource, before.map_or(&resource.owner, |before| &before.owner), receiver)?;
-        only_senders(resource, received)?;
+        check_remote_owner(
+            resource,
+            before.map_or(&resource.owner, |before| &before.owner),
+            receiver,
+        )?;
+        check_sender_owns(resource, received)?;
         let copy = Resource { modified_at: version, ..resource.clone() };
-        let same = before.is_some_and(|before| {
+        let unchanged = before.is_some_and(|before| {
             **before == Resource { modified_at: before.modified_at, ..copy.clone() }
         });
-        if !same {
+        if !unchanged {
             next.put(Arc::new(copy));
         }
     }
@@ -325,31 +341,40 @@ fn follow(
     Ok(())
 }
 
-/// A received resource has one owner, and it is not the receiver: only the owner writes it.
-fn only_others(resource: &Resource, before: &Owner, receiver: &Owner) -> Result<(), Refusal> {
-    let foreign =
-        |owner: &Owner| Refusal::Foreign { key: resource.key.clone(), owner: owner.clone() };
+/// Checks that a synced resource keeps its owner and is not owned by the receiver.
+fn check_remote_owner(
+    resource: &Resource,
+    before: &Owner,
+    receiver: &Owner,
+) -> Result<(), ApplyRejection> {
+    let wrong_owner = |owner: &Owner| ApplyRejection::NotOwner {
+        key: resource.key.clone(),
+        owner: owner.clone(),
+    };
     if *before != resource.owner {
-        return Err(foreign(before));
+        return Err(wrong_owner(before));
     }
-    if resource.owner == *receiver { Err(foreign(receiver)) } else { Ok(()) }
+    if resource.owner == *receiver { Err(wrong_owner(receiver)) } else { Ok(()) }
 }
 
-/// A zone sends what is its own; the global also passes on what other zones own.
-fn only_senders(resource: &Resource, received: &Received) -> Result<(), Refusal> {
+/// Checks that a zone sends only its own resources. The global may relay those of any zone.
+fn check_sender_owns(resource: &Resource, received: &SyncBatch) -> Result<(), ApplyRejection> {
     match &received.zone {
         Some(zone) if resource.owner != Owner::Zone(zone.clone()) => {
-            Err(Refusal::Foreign { key: resource.key.clone(), owner: resource.owner.clone() })
+            Err(ApplyRejection::NotOwner {
+                key: resource.key.clone(),
+                owner: resource.owner.clone(),
+            })
         }
         _ => Ok(()),
     }
 }
 
-fn only_owner(resource: &Resource, writer: &Owner) -> Result<(), Refusal> {
+fn check_owner(resource: &Resource, writer: &Owner) -> Result<(), ApplyRejection> {
     if resource.owner == *writer {
         return Ok(());
     }
-    Err(Refusal::Foreign { key: resource.key.clone(), owner: resource.owner.clone() })
+    Err(ApplyRejection::NotOwner { key: resource.key.clone(), owner: resource.owner.clone() })
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The store's metrics, read when they are scraped.
+//! Store metrics, collected at scrape time.
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
@@ -11,7 +11,7 @@ use crate::latency::{BOUNDS_US, LatencyCounts};
 use crate::snapshot::Counts as SnapshotCounts;
 use crate::store::Store;
 
-/// Exports a store's state and what its log did.
+/// A Prometheus collector for store and log metrics.
 pub struct StoreCollector(Store);
 
 impl std::fmt::Debug for StoreCollector {
@@ -21,7 +21,7 @@ impl std::fmt::Debug for StoreCollector {
 }
 
 impl Store {
-    /// What a metrics registry collects from this store.
+    /// Returns a collector to register with a metrics registry.
     pub fn collector(&self) -> Box<dyn Collector> {
         Box::new(StoreCollector(self.clone()))
     }
@@ -29,26 +29,26 @@ impl Store {
 
 impl Collector for StoreCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let state = self.0.own_state();
+        let state = self.0.local_state();
         let bytes = self.0.snapshot().bytes();
         let counts = self.0.log_counts();
-        let files = self.0.snapshot_counts();
-        let leads = u64::from(self.0.leader() == Some(self.0.node()));
+        let snapshots = self.0.snapshot_counts();
+        let is_leader = u64::from(self.0.leader() == Some(self.0.node()));
         for (name, help, value) in [
-            ("version", "Version of the last write applied here", state.version),
-            ("resources", "Resources in the state", state.resources),
-            ("state_bytes", "What all resources take, by the measure of the quota", bytes),
+            ("version", "Version of the last write applied on this node", state.version),
+            ("resources", "Number of stored resources", state.resources),
+            ("state_bytes", "Total size of all resources, as counted against the quota", bytes),
             ("raft_term", "Raft term", state.term),
-            ("raft_leader", "Whether this node leads its cluster", leads),
+            ("raft_leader", "Whether this node is the Raft leader", is_leader),
             ("raft_last_index", "Index of the last entry in the log", state.last_index),
             ("raft_applied_index", "Index of the last entry applied", state.applied_index),
-            (
-                "raft_purged_index",
-                "Index of the last entry no longer in the log",
-                state.purged_index,
-            ),
+            ("raft_purged_index", "Index of the last purged log entry", state.purged_index),
             ("disk_low", "Whether this node's disk is nearly full", u64::from(state.disk_low)),
-            ("snapshot_index", "Index of the last entry in the newest snapshot", files.last_index),
+            (
+                "snapshot_index",
+                "Index of the last entry in the newest snapshot",
+                snapshots.last_index,
+            ),
         ] {
             let gauge = ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
             let name = format!("higuma_store_{name}");
@@ -58,7 +58,7 @@ impl Collector for StoreCollector {
         for (name, help, unit, value) in [
             ("entries", "Entries appended to the log", None, counts.entries),
             ("written", "Bytes written to the log", Some(Unit::Bytes), counts.bytes),
-            ("syncs", "Syncs of the log", None, counts.syncs.count()),
+            ("syncs", "Number of log syncs", None, counts.syncs.count()),
         ] {
             let counter = ConstCounter::new(value);
             let name = format!("higuma_store_log_{name}");
@@ -66,11 +66,11 @@ impl Collector for StoreCollector {
                 encoder.encode_descriptor(&name, help, unit.as_ref(), counter.metric_type())?;
             counter.encode(encoder)?;
         }
-        encode_snapshots(&mut encoder, &files, state.disk_free)?;
-        let writes = self.0.writes();
+        encode_snapshots(&mut encoder, &snapshots, state.disk_free)?;
+        let writes = self.0.write_latencies();
         for (name, help, counts) in [
-            ("log_sync", "How long a sync of the log took", counts.syncs),
-            ("write", "From a write's arrival here until a majority had it", writes),
+            ("log_sync", "Log sync latency", counts.syncs),
+            ("write", "Write latency, from arrival at this node until committed", writes),
         ] {
             encode_latencies(&mut encoder, (&format!("higuma_store_{name}"), help), &counts)?;
         }
@@ -80,12 +80,12 @@ impl Collector for StoreCollector {
 
 fn encode_snapshots(
     encoder: &mut DescriptorEncoder<'_>,
-    files: &SnapshotCounts,
+    snapshots: &SnapshotCounts,
     free: u64,
 ) -> Result<(), std::fmt::Error> {
     for (name, help, value) in [
-        ("built", "Snapshots built", files.built),
-        ("installed", "Snapshots received from a leader and installed", files.installed),
+        ("built", "Snapshots built", snapshots.built),
+        ("installed", "Snapshots received from a leader and installed", snapshots.installed),
     ] {
         let counter = ConstCounter::new(value);
         let name = format!("higuma_store_snapshots_{name}");
@@ -93,20 +93,20 @@ fn encode_snapshots(
         counter.encode(encoder)?;
     }
     let free = ConstGauge::new(i64::try_from(free).unwrap_or(i64::MAX));
-    let (name, help) = ("higuma_store_disk_free", "What this node may still write to its disk");
+    let (name, help) = ("higuma_store_disk_free", "Disk space available to this node");
     let unit = Some(&Unit::Bytes);
     free.encode(encoder.encode_descriptor(name, help, unit, free.metric_type())?)?;
-    let size = ConstGauge::new(i64::try_from(files.bytes).unwrap_or(i64::MAX));
+    let size = ConstGauge::new(i64::try_from(snapshots.bytes).unwrap_or(i64::MAX));
     let (name, help) = ("higuma_store_snapshot_size", "Size of the newest snapshot");
     let unit = Some(&Unit::Bytes);
     size.encode(encoder.encode_descriptor(name, help, unit, size.metric_type())?)?;
-    let took = ConstGauge::new(seconds(files.last_build_us));
-    let (name, help) = ("higuma_store_snapshot_build", "How long the last build took");
+    let build_time = ConstGauge::new(seconds(snapshots.last_build_us));
+    let (name, help) = ("higuma_store_snapshot_build", "Duration of the last snapshot build");
     let unit = Some(&Unit::Seconds);
-    took.encode(encoder.encode_descriptor(name, help, unit, took.metric_type())?)
+    build_time.encode(encoder.encode_descriptor(name, help, unit, build_time.metric_type())?)
 }
 
-/// From counters that are not cumulative to buckets that are.
+/// Encodes per-bucket counts as a cumulative histogram.
 fn encode_latencies(
     encoder: &mut DescriptorEncoder<'_>,
     (name, help): (&str, &str),

@@ -1,4 +1,4 @@
-//! From a data folder and a member list to a store that takes part in its cluster.
+//! Store startup: opens the data directory and bootstraps or rejoins the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -9,125 +9,125 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::forming::{self, FormError, Founding};
-use crate::history::{Compactor, History, HistoryWriter, PastSeeker};
-use crate::host::{self, Folder};
-use crate::identity::{DataFolder, FolderError, Identity};
-use crate::latency::Latencies;
-use crate::log::disk::Syncs;
-use crate::log::{self, Wipes};
+use crate::bootstrap::{self, BootstrapError, BootstrapState};
+use crate::disk_space::{DiskSpace, Volume, put_rejection};
+use crate::history::{Backfiller, Compactor, History, HistoryWriter};
+use crate::host::{self, Directory};
+use crate::identity::{DataDir, DataDirError, Identity};
+use crate::latency::LatencyHistogram;
+use crate::log::disk::SyncMode;
+use crate::log::{self, RepairMode};
 use crate::options::{Mutant, NodeId, Options, Timers};
+use crate::raft::disk_monitor::{DiskMonitor, DiskStatus};
 use crate::raft::endpoint;
 use crate::raft::history_source::HistorySource;
 use crate::raft::log_storage::{LogStorage, OpenLogError};
 use crate::raft::log_writer::LogWriter;
-use crate::raft::network::{Links, LinksTls, Network};
-use crate::raft::retention::{Keeper, Retention, Watermarks};
-use crate::raft::roster::RosterWriter;
-use crate::raft::running::{Raft, Running};
+use crate::raft::membership::MembershipWatcher;
+use crate::raft::network::{Network, Transport, TransportTls};
+use crate::raft::node::{Raft, RaftNode};
+use crate::raft::retention::{LogCompactor, Retention, Watermarks};
 use crate::raft::service::Service;
-use crate::raft::state_machine::{Applied, Files, StateMachine};
-use crate::raft::thread::{RaftThread, on_thread};
+use crate::raft::state_machine::{AppliedState, SnapshotFiles, StateMachine};
+use crate::raft::thread::{RaftThread, run_on_raft_thread};
 use crate::raft::types::{LogId, Peer};
 use crate::raft::upgrade;
-use crate::raft::warden::{Sight, Warden};
-use crate::room::{Disk, Room, refusal};
-use crate::secrets::{self, SecretsKeys, Unopened};
-use crate::snapshot::{Found, SnapshotError, State};
+use crate::secrets::{self, DecryptError, SecretsKeys};
+use crate::snapshot::{SnapshotError, SnapshotScan, State};
 use crate::store::{Inner, Store};
-use crate::upgrade::{Supported, Unsupported};
+use crate::upgrade::{SupportedVersions, UnsupportedVersion};
 
-/// Entries of one append; their bytes are bounded where they are read (`Memory::read_some`).
+/// Maximum entries per append. `LogCache::read_limited` bounds their size.
 const MAX_PAYLOAD_ENTRIES: u64 = 64;
 
-/// How long a member may take to check and install a snapshot once it has it, at most; the time of
-/// the transfer comes on top. One of 100,000 resources takes a second on a busy machine.
-const INSTALL_SNAPSHOT_MS: u64 = 30_000;
+/// Time a member has to verify and install a snapshot, excluding the transfer. A snapshot of
+/// 100,000 resources takes one second on a busy machine.
+const INSTALL_SNAPSHOT_TIMEOUT_MS: u64 = 30_000;
 
-/// Why a store did not open.
+/// An error opening a store.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("the member list does not name this node, {0}; it names {1:?}")]
+    #[error("this node ({0}) is not in the member list {1:?}")]
     NotAMember(NodeId, Vec<NodeId>),
-    #[error("a cluster of several members needs an address to listen on for them")]
+    #[error("a multi-node cluster requires a Raft listen address")]
     NoListener,
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    DataDir(#[from] DataDirError),
     #[error(transparent)]
-    Form(#[from] FormError),
+    Bootstrap(#[from] BootstrapError),
     #[error(transparent)]
     Log(#[from] OpenLogError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    #[error("this node's log can't be read: {0}")]
-    Secret(#[from] Unopened),
-    #[error("cannot start Raft's thread: {0}")]
+    #[error("failed to read this node's log: {0}")]
+    Secret(#[from] DecryptError),
+    #[error("failed to start the Raft thread: {0}")]
     Thread(std::io::Error),
-    #[error("cannot start the history's thread: {0}")]
+    #[error("failed to start the history thread: {0}")]
     History(std::io::Error),
-    /// Nothing was changed on the disk.
+    /// The cluster version is unsupported. The disk was not modified.
     #[error(transparent)]
-    Version(#[from] Unsupported),
-    #[error("Raft did not start: {0}")]
+    Version(#[from] UnsupportedVersion),
+    #[error("failed to start Raft: {0}")]
     Raft(String),
 }
 
 impl Store {
-    /// Opens the store of one member and returns when it belongs to a formed cluster. While the
-    /// cluster forms for the first time that takes until every member is up.
+    /// Opens this member's store and returns once it belongs to a bootstrapped cluster. The initial
+    /// bootstrap waits until every member is up.
     pub async fn open(options: Options) -> Result<Self, OpenError> {
         Self::open_with(options, Retention::default()).await
     }
 
-    /// As [`open`](Self::open), with other sizes of what is kept of the log.
+    /// Opens the store with custom log retention.
     pub async fn open_with(options: Options, retention: Retention) -> Result<Self, OpenError> {
-        Self::open_as(options, retention, Supported::OWN).await
+        Self::open_with_versions(options, retention, SupportedVersions::CURRENT).await
     }
 
-    /// As [`open_with`](Self::open_with), as a program that supports other cluster versions.
-    pub(crate) async fn open_as(
+    /// Opens the store with a custom range of supported cluster versions.
+    pub(crate) async fn open_with_versions(
         options: Options,
         retention: Retention,
-        supports: Supported,
+        supported_versions: SupportedVersions,
     ) -> Result<Self, OpenError> {
-        let open = |thread| Self::open_on(thread, options, retention, supports);
-        on_thread(open).await.map_err(OpenError::Thread)?
+        let open = |thread| Self::open_on(thread, options, retention, supported_versions);
+        run_on_raft_thread(open).await.map_err(OpenError::Thread)?
     }
 
     async fn open_on(
         thread: RaftThread,
         mut options: Options,
         retention: Retention,
-        supports: Supported,
+        supported_versions: SupportedVersions,
     ) -> Result<Self, OpenError> {
         let node = options.node;
-        let (joins, mutant) = (options.members.is_empty(), options.mutant);
-        if !joins && !options.members.contains_key(&node) {
-            let named = options.members.keys().copied().collect();
-            return Err(OpenError::NotAMember(node, named));
+        let (joining, mutant) = (options.members.is_empty(), options.mutant);
+        if !joining && !options.members.contains_key(&node) {
+            let member_ids = options.members.keys().copied().collect();
+            return Err(OpenError::NotAMember(node, member_ids));
         }
         if options.secrets_keys.first().is_none() {
             tracing::warn!(
-                "CAs' keys, and those that sign tokens, are stored in plain: --secrets-key-file"
+                "CA keys and token signing keys are stored unencrypted; set --secrets-key-file"
             );
         }
-        let folder = DataFolder::lock(&options.folder)?;
-        let known = folder.identity(node)?.map(|identity| identity.cluster);
-        let links = Links {
+        let data_dir = DataDir::lock(&options.data_dir)?;
+        let stored_cluster = data_dir.identity(node)?.map(|identity| identity.cluster);
+        let links = Transport {
             node,
             members: options.members.clone(),
-            listens: options.listener.is_some(),
-            tls: options.tls.as_ref().map(LinksTls::new),
+            has_listener: options.listener.is_some(),
+            tls: options.tls.as_ref().map(TransportTls::new),
         };
-        let founding = Arc::new(Founding::new(folder.clone(), node, known));
-        let running = Arc::new(OnceLock::new());
+        let bootstrap_state = Arc::new(BootstrapState::new(data_dir.clone(), node, stored_cluster));
+        let raft_node = Arc::new(OnceLock::new());
         let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
         let service = Service {
             node,
-            founding: founding.clone(),
-            joins,
-            supports,
-            running: running.clone(),
+            bootstrap_state: bootstrap_state.clone(),
+            joining,
+            supported_versions,
+            raft_node: raft_node.clone(),
             stop: stop.clone(),
         };
         match options.listener.take() {
@@ -141,151 +141,165 @@ impl Store {
             }
             None => return Err(OpenError::NoListener),
         }
-        let cluster = match known {
+        let cluster = match stored_cluster {
             Some(cluster) => {
-                if folder.hands_out()? {
-                    forming::hand_out(cluster, &links, &stop).await?;
-                    folder.handed_out()?;
-                    tracing::info!(%cluster, "the members know the cluster that was restored");
+                if data_dir.must_distribute_id()? {
+                    bootstrap::distribute_cluster_id(cluster, &links, &stop).await?;
+                    data_dir.mark_id_distributed()?;
+                    tracing::info!(%cluster, "sent restored cluster ID to all members");
                 }
                 cluster
             }
-            None if joins => forming::be_added(&founding, &stop).await?,
-            None => match forming::join(&founding, &links, &stop).await {
-                Err(FormError::Wiped { cluster, .. })
-                    if Mutant::in_force(mutant) == Some(Mutant::RejoinWiped) =>
+            None if joining => bootstrap::wait_until_added(&bootstrap_state, &stop).await?,
+            None => match bootstrap::join(&bootstrap_state, &links, &stop).await {
+                Err(BootstrapError::Wiped { cluster, .. })
+                    if Mutant::active(mutant) == Some(Mutant::RejoinWiped) =>
                 {
-                    forming::rejoin(&founding, &cluster).await?
+                    bootstrap::rejoin(&bootstrap_state, &cluster).await?
                 }
-                joined => joined?,
+                result => result?,
             },
         };
         let (timers, keys) = (options.timers, options.secrets_keys);
-        let member =
-            Starting { thread, folder, cluster, links, timers, mutant, retention, keys, supports };
-        member.start(running, stop, tasks).await
+        let member = StartingNode {
+            thread,
+            data_dir,
+            cluster,
+            links,
+            timers,
+            mutant,
+            retention,
+            keys,
+            supported_versions,
+        };
+        member.start(raft_node, stop, tasks).await
     }
 }
 
 impl Store {
-    fn begun(inner: Inner) -> Self {
+    fn from_inner(inner: Inner) -> Self {
         let inner = Arc::new(inner);
         let compactor = Compactor { store: Arc::downgrade(&inner), stop: inner.stop.clone() };
-        inner.begin_task(compactor.run());
-        let seeker = PastSeeker { store: Arc::downgrade(&inner), stop: inner.stop.clone() };
-        inner.begin_task(seeker.run());
-        inner.begin_task(upgrade::rise(inner.running.clone(), inner.stop.clone()));
+        inner.spawn(compactor.run());
+        let backfiller = Backfiller { store: Arc::downgrade(&inner), stop: inner.stop.clone() };
+        inner.spawn(backfiller.run());
+        inner.spawn(upgrade::run(inner.raft_node.clone(), inner.stop.clone()));
         Self { inner }
     }
 }
 
-/// A member that knows its cluster and is about to run.
-struct Starting {
+/// A member that knows its cluster ID but has not started Raft yet.
+struct StartingNode {
     thread: RaftThread,
-    folder: DataFolder,
+    data_dir: DataDir,
     cluster: ClusterId,
-    links: Links,
+    links: Transport,
     timers: Timers,
     mutant: Option<Mutant>,
     retention: Retention,
     keys: SecretsKeys,
-    supports: Supported,
+    supported_versions: SupportedVersions,
 }
 
-/// What a member finds on its disk.
-pub(crate) struct Durable {
+/// A member's opened log and snapshots.
+pub(crate) struct Storage {
     pub(crate) log: LogStorage,
     pub(crate) writer: LogWriter,
-    pub(crate) files: Arc<Files>,
+    pub(crate) files: Arc<SnapshotFiles>,
     pub(crate) state: Option<State>,
 }
 
-/// Opens what is on the disk: the newest snapshot that serves, and the log after it.
-pub(crate) async fn durable(
-    folder: &DataFolder,
+/// Opens the newest usable snapshot and the log that follows it.
+pub(crate) async fn open_storage(
+    data_dir: &DataDir,
     identity: Identity,
     options: log::Options,
-    syncs_of_snapshots: Syncs,
+    snapshot_sync_mode: SyncMode,
     keys: &SecretsKeys,
-) -> Result<Durable, OpenError> {
-    let snapshots = Folder::new(folder.snapshots_path()?, syncs_of_snapshots);
-    // Before the log, which makes itself ready to be written: what another version left is not
-    // touched.
-    let found = Found::read(snapshots, identity.cluster, keys)?;
-    let (mut log, writer) = LogStorage::open(folder, identity, options)?;
-    let (files, state) = found.serve(log.purged().map(|id| id.index))?;
+) -> Result<Storage, OpenError> {
+    let snapshots = Directory::new(data_dir.snapshots_path()?, snapshot_sync_mode);
+    // Read the snapshots first. Opening the log writes to it, and data from an incompatible version
+    // must not be modified.
+    let candidates = SnapshotScan::read(snapshots, identity.cluster, keys)?;
+    let (mut log, writer) = LogStorage::open(data_dir, identity, options)?;
+    let (files, state) = candidates.recover(log.purged().map(|id| id.index))?;
     if let Some(state) = &state {
-        let followed = log.follow_snapshot(LogId::from(state.place.last)).await;
-        followed.map_err(|error| OpenError::Raft(error.to_string()))?;
+        let result = log.reconcile_with_snapshot(LogId::from(state.position.last)).await;
+        result.map_err(|error| OpenError::Raft(error.to_string()))?;
     }
     secrets::check_log(&log.reader(), state.as_ref(), keys)?;
-    Ok(Durable { log, writer, files: Arc::new(files), state })
+    Ok(Storage { log, writer, files: Arc::new(files), state })
 }
 
-impl Starting {
+impl StartingNode {
     async fn start(
         self,
-        running: Arc<OnceLock<Running>>,
+        raft_node: Arc<OnceLock<RaftNode>>,
         stop: CancellationToken,
         mut tasks: JoinSet<()>,
     ) -> Result<Store, OpenError> {
         let node = self.links.node;
-        let (disk, room) = self.room();
+        let (disk, disk_status) = self.check_disk();
         let identity = Identity { cluster: self.cluster, node };
-        let Durable { log, writer, files, state } = self.durable(identity).await?;
-        if let Some(found) = upgrade::found(state.as_ref(), &log.reader()) {
-            self.supports.check(found)?;
+        let Storage { log, writer, files, state } = self.open_storage(identity).await?;
+        if let Some(found) = upgrade::stored_version(state.as_ref(), &log.reader()) {
+            self.supported_versions.check(found)?;
         }
-        let (failure, counters, raise) = (log.failure(), log.counters(), log.raise());
+        let (failure, counters, fatal) = (log.failure(), log.counters(), log.fatal_signal());
         let watermarks = Watermarks::default();
         let source = HistorySource::new(log.reader(), files.clone(), watermarks.clone());
-        let (history, history_writer) = self.history(source)?;
+        let (history, history_writer) = self.start_history(source)?;
         let (outputs, applied, snapshots) = outputs(self.cluster);
         self.links.revocations().read_from(snapshots.clone());
         let start = (self.cluster, state);
-        let follows = (history.clone(), self.supports);
-        let machine = StateMachine::new(start, outputs, files.clone(), raise.clone(), follows)
+        let context = (history.clone(), self.supported_versions);
+        let machine = StateMachine::new(start, outputs, files.clone(), fatal.clone(), context)
             .map_err(|error| OpenError::Raft(error.to_string()))?
-            .skipping(Mutant::in_force(self.mutant) == Some(Mutant::SkipEntries) && node == 1);
-        let logged = (log.reader(), counters.clone());
-        let raft = self.raft(log, machine).await?;
-        let needed = (watermarks, applied.clone());
-        let keeper = Keeper::new(raft.clone(), files.clone(), logged, self.retention, needed);
-        tasks.spawn(keeper.run(stop.clone()));
-        let (writer_of_roster, roster) = RosterWriter::new(self.links.clone(), self.cluster)?;
-        tasks.spawn(writer_of_roster.run(raft.clone(), stop.clone()));
-        let (sight, seen) = watch::channel(room);
-        let warden = Warden {
+            .with_skip_entries(
+                Mutant::active(self.mutant) == Some(Mutant::SkipEntries) && node == 1,
+            );
+        let log_handles = (log.reader(), counters.clone());
+        let raft = self.start_raft(log, machine).await?;
+        let progress = (watermarks, applied.clone());
+        let compactor =
+            LogCompactor::new(raft.clone(), files.clone(), log_handles, self.retention, progress);
+        tasks.spawn(compactor.run(stop.clone()));
+        let (membership_watcher, membership) =
+            MembershipWatcher::new(self.links.clone(), self.cluster)?;
+        tasks.spawn(membership_watcher.run(raft.clone(), stop.clone()));
+        let (status_tx, status_rx) = watch::channel(disk_status);
+        let monitor = DiskMonitor {
             node,
             raft: raft.clone(),
             files: files.clone(),
             disk: Arc::new(Mutex::new(disk)),
-            roster: roster.clone(),
-            raise: raise.clone(),
-            changing: None,
-            asked: 0,
-            least: self.retention.room,
-            sight,
+            membership: membership.clone(),
+            fatal: fatal.clone(),
+            pending_change: None,
+            last_probed: 0,
+            min_free_bytes: self.retention.min_free_bytes,
+            status: status_tx,
         };
-        tasks.spawn(warden.run(stop.clone()));
-        let raft = (raft, raise, self.timers.election_max * 2);
-        let cluster = (self.cluster, self.supports);
-        let found = (files, history.clone(), roster, self.links.clone());
-        let mut member = Running::new(raft, cluster, (applied, seen), found, (&stop, &mut tasks));
+        tasks.spawn(monitor.run(stop.clone()));
+        let raft = (raft, fatal, self.timers.election_max * 2);
+        let cluster = (self.cluster, self.supported_versions);
+        let found = (files, history.clone(), membership, self.links.clone());
+        let mut member =
+            RaftNode::new(raft, cluster, (applied, status_rx), found, (&stop, &mut tasks));
         member.mutant = self.mutant;
-        self.begin(&member, &stop).await?;
-        // Set once: `open` made this cell.
-        let _ = running.set(member);
-        Ok(Store::begun(Inner {
+        self.initialize_if_founder(&member, &stop).await?;
+        // Cannot fail: `open` created this cell and nothing else sets it.
+        let _ = raft_node.set(member);
+        Ok(Store::from_inner(Inner {
             node,
-            running,
+            raft_node,
             snapshots,
             failure,
             counters,
-            writes: Latencies::default(),
+            write_latencies: LatencyHistogram::default(),
             stop,
             tasks: Mutex::new(tasks),
-            reads_stale: Mutant::in_force(self.mutant) == Some(Mutant::StaleRead),
+            force_stale_reads: Mutant::active(self.mutant) == Some(Mutant::StaleRead),
             writer: Mutex::new(Some(writer)),
             history,
             history_writer: Mutex::new(Some(history_writer)),
@@ -293,86 +307,90 @@ impl Starting {
         }))
     }
 
-    async fn raft(&self, log: LogStorage, machine: StateMachine) -> Result<Raft, OpenError> {
+    async fn start_raft(&self, log: LogStorage, machine: StateMachine) -> Result<Raft, OpenError> {
         let config = Arc::new(config(&self.timers)?);
-        let network = Network { links: self.links.clone(), cluster: self.cluster };
+        let network = Network { transport: self.links.clone(), cluster: self.cluster };
         let raft = Raft::new(self.links.node, config, network, log, machine).await;
         raft.map_err(|error| OpenError::Raft(error.to_string()))
     }
 
-    async fn durable(&self, identity: Identity) -> Result<Durable, OpenError> {
-        let (syncs, of_snapshots) = match Mutant::in_force(self.mutant) {
-            Some(Mutant::AckBeforeSync) => (Syncs::Skipped, Syncs::Skipped),
-            Some(Mutant::IgnoreSyncErrors) => (Syncs::Unheeded, Syncs::Unheeded),
-            Some(Mutant::UnsyncedSnapshot) => (Syncs::Done, Syncs::Skipped),
-            _ => (Syncs::Done, Syncs::Done),
+    async fn open_storage(&self, identity: Identity) -> Result<Storage, OpenError> {
+        let (sync_mode, snapshot_sync_mode) = match Mutant::active(self.mutant) {
+            Some(Mutant::AckBeforeSync) => (SyncMode::Skip, SyncMode::Skip),
+            Some(Mutant::IgnoreSyncErrors) => (SyncMode::IgnoreErrors, SyncMode::IgnoreErrors),
+            Some(Mutant::UnsyncedSnapshot) => (SyncMode::Normal, SyncMode::Skip),
+            _ => (SyncMode::Normal, SyncMode::Normal),
         };
-        let wipes = match Mutant::in_force(self.mutant) {
-            Some(Mutant::CutDamage) => Wipes::Damaged,
-            Some(Mutant::RefuseTorn) => Wipes::Nothing,
-            _ => Wipes::Torn,
+        let repair = match Mutant::active(self.mutant) {
+            Some(Mutant::TruncateCorruption) => RepairMode::AllCorruption,
+            Some(Mutant::RejectTorn) => RepairMode::Never,
+            _ => RepairMode::TornWrites,
         };
-        let segment_bytes = self.retention.file;
-        let options = log::Options { syncs, segment_bytes, wipes, ..log::Options::default() };
-        durable(&self.folder, identity, options, of_snapshots, &self.keys).await
+        let segment_bytes = self.retention.segment_bytes;
+        let options = log::Options { sync_mode, segment_bytes, repair, ..log::Options::default() };
+        open_storage(&self.data_dir, identity, options, snapshot_sync_mode, &self.keys).await
     }
 
-    /// Looks at the disk before anything is written: a full one gives its reserve free, so that a
-    /// start has room.
-    fn room(&self) -> (Disk, Sight) {
-        let mut disk = Disk::new(self.folder.path());
-        let own = disk.look(self.retention.room).unwrap_or_else(|error| {
-            tracing::warn!(%error, "can't tell how much room is on the disk");
-            Room::default()
+    /// Checks disk space before the first write. On a full disk this releases the reserve so that
+    /// the node can start.
+    fn check_disk(&self) -> (Volume, DiskStatus) {
+        let mut disk = Volume::new(self.data_dir.path());
+        let local = disk.check(self.retention.min_free_bytes).unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to check free disk space");
+            DiskSpace::default()
         });
-        // Of a single member nobody else need be asked.
-        let alone = self.links.members.len() == 1;
-        let refusal = refusal(&[(self.links.node, Some(own))]).filter(|_| alone);
-        (disk, Sight { own, refusal: refusal.map(Into::into) })
+        // A single node can decide without querying peers.
+        let is_single_node = self.links.members.len() == 1;
+        let rejection = put_rejection(&[(self.links.node, Some(local))]).filter(|_| is_single_node);
+        (disk, DiskStatus { local, rejection: rejection.map(Into::into) })
     }
 
-    /// Begins to write the history behind what will be applied.
-    fn history(&self, source: HistorySource) -> Result<(History, HistoryWriter), OpenError> {
-        let history = History::new(self.folder.history_path(), self.cluster);
+    /// Starts the history writer.
+    fn start_history(&self, source: HistorySource) -> Result<(History, HistoryWriter), OpenError> {
+        let history = History::new(self.data_dir.history_path(), self.cluster);
         let writer = HistoryWriter::start(&history, Box::new(source));
         Ok((history, writer.map_err(OpenError::History)?))
     }
 
-    /// The founder begins the log, once every member has the cluster's id on its disk.
-    async fn begin(&self, member: &Running, stop: &CancellationToken) -> Result<(), OpenError> {
-        let founder = self.links.members.keys().next() == Some(&self.links.node);
-        let formed = member.is_formed().await;
-        if !founder || formed.map_err(|error| OpenError::Raft(error.to_string()))? {
+    /// On the founder, initializes the log once every member has persisted the cluster ID.
+    async fn initialize_if_founder(
+        &self,
+        member: &RaftNode,
+        stop: &CancellationToken,
+    ) -> Result<(), OpenError> {
+        let is_founder = self.links.members.keys().next() == Some(&self.links.node);
+        let initialized = member.is_initialized().await;
+        if !is_founder || initialized.map_err(|error| OpenError::Raft(error.to_string()))? {
             return Ok(());
         }
-        if self.folder.was_added()? {
+        if self.data_dir.was_added()? {
             let (node, cluster) = (self.links.node, self.cluster);
-            return Err(FormError::NeverAdded { node, cluster }.into());
+            return Err(BootstrapError::NeverAdded { node, cluster }.into());
         }
-        forming::hand_out(self.cluster, &self.links, stop).await?;
+        bootstrap::distribute_cluster_id(self.cluster, &self.links, stop).await?;
         let members: BTreeMap<NodeId, Peer> = self
             .links
             .members
             .iter()
             .map(|(id, address)| (*id, Peer { address: address.clone() }))
             .collect();
-        let begun = member.raft.initialize(members).await;
-        begun.map_err(|error| OpenError::Raft(error.to_string()))?;
-        tracing::info!(cluster = %self.cluster, "cluster formed");
+        let result = member.raft.initialize(members).await;
+        result.map_err(|error| OpenError::Raft(error.to_string()))?;
+        tracing::info!(cluster = %self.cluster, "cluster bootstrapped");
         Ok(())
     }
 }
 
-type Outputs = (watch::Sender<Applied>, watch::Sender<Arc<Snapshot>>);
+type Outputs = (watch::Sender<AppliedState>, watch::Sender<Arc<Snapshot>>);
 
-/// Where the state machine publishes, and where that is seen.
+/// Creates the channels on which the state machine publishes its state.
 fn outputs(
     cluster: ClusterId,
-) -> (Outputs, watch::Receiver<Applied>, watch::Receiver<Arc<Snapshot>>) {
+) -> (Outputs, watch::Receiver<AppliedState>, watch::Receiver<Arc<Snapshot>>) {
     let empty = Arc::new(Snapshot::new(cluster));
-    let (applied_out, applied) = watch::channel(Applied::nothing(empty.clone()));
-    let (snapshots_out, snapshots) = watch::channel(empty);
-    ((applied_out, snapshots_out), applied, snapshots)
+    let (applied_tx, applied) = watch::channel(AppliedState::initial(empty.clone()));
+    let (snapshots_tx, snapshots) = watch::channel(empty);
+    ((applied_tx, snapshots_tx), applied, snapshots)
 }
 
 fn config(timers: &Timers) -> Result<openraft::Config, OpenError> {
@@ -383,15 +401,15 @@ fn config(timers: &Timers) -> Result<openraft::Config, OpenError> {
         election_timeout_min: millis(timers.election_min),
         election_timeout_max: millis(timers.election_max),
         max_payload_entries: MAX_PAYLOAD_ENTRIES,
-        // Both are the keeper's, which knows of more than openraft does.
+        // `LogCompactor` handles snapshots and purging, under constraints unknown to openraft.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        install_snapshot_timeout: INSTALL_SNAPSHOT_MS,
+        install_snapshot_timeout: INSTALL_SNAPSHOT_TIMEOUT_MS,
         enable_pre_vote: Some(true),
-        // A restored leader would confirm reads with the committed index that its disk has, which
-        // lags behind what it acknowledged. An election appends an entry that reads wait for.
+        // A restored leader would confirm reads with its persisted commit index, which lags behind
+        // what it acknowledged. An election appends an entry that reads wait for.
         enable_leader_restore: Some(false),
-        // A member whose disk forgot what it had confirmed gets it again.
+        // Replicate again to a member whose disk lost acknowledged entries.
         allow_log_reversion: Some(true),
         ..openraft::Config::default()
     };

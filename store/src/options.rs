@@ -1,4 +1,4 @@
-//! What a store is opened with.
+//! Store configuration.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,106 +15,107 @@ use tonic::service::Routes;
 
 use crate::secrets::SecretsKeys;
 
-/// A member's number in its cluster, from 1; never used twice.
+/// A member's ID within its cluster. IDs start at 1 and are never reused.
 pub type NodeId = u64;
 
-/// How one member opens its store.
+/// Options for opening one member's store.
 #[derive(Debug)]
 pub struct Options {
-    pub folder: PathBuf,
+    pub data_dir: PathBuf,
     pub node: NodeId,
-    /// Every member's Raft address, `host:port`, this node's own included. One member: a store
-    /// without peers, which needs no listener. None: a running cluster adds this node
-    /// ([`Store::add_learner`](crate::Store::add_learner)), and the log names the others.
+    /// Raft addresses (`host:port`) of all members, including this node. A single member needs no
+    /// listener. If empty, the node waits for a running cluster to add it
+    /// ([`Store::add_learner`](crate::Store::add_learner)) and learns its peers from the log.
     pub members: BTreeMap<NodeId, String>,
-    /// Where the other members reach this one; none for a single member.
+    /// Listener for peer connections. Optional for a single member.
     pub listener: Option<TcpListener>,
-    /// None: plaintext, for the caller to refuse off loopback.
+    /// Peer TLS. `None` means plaintext, which the caller must allow only on loopback.
     pub tls: Option<Tls>,
     pub timers: Timers,
-    /// With which secrets are encrypted in the folder; none: they are in plain there.
+    /// Keys for encrypting secrets at rest. If empty, secrets are stored in plaintext.
     pub secrets_keys: SecretsKeys,
-    /// None, but in a process that is broken on purpose.
+    /// A deliberate defect to inject. `None` outside mutation tests.
     pub mutant: Option<Mutant>,
 }
 
-/// A deliberate defect, for the tests that must find it.
+/// A deliberate defect that the tests must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mutant {
-    /// Entries are called durable without a sync.
+    /// Acknowledges entries without syncing them.
     AckBeforeSync,
-    /// Whether the disk could sync is not looked at.
+    /// Ignores sync errors.
     IgnoreSyncErrors,
-    /// A linearizable read is answered without the leader.
+    /// Serves linearizable reads without contacting the leader.
     StaleRead,
-    /// Snapshots are not synced, and the log is purged behind them.
+    /// Purges the log without syncing the snapshot.
     UnsyncedSnapshot,
-    /// A node may be added under a number that another had.
-    ReuseNumbers,
-    /// A member that was removed is not told, and goes on.
+    /// Allows adding a node with a previously used ID.
+    ReuseNodeIds,
+    /// Lets a removed member keep running without notifying it.
     KeepRemoved,
-    /// A wiped member comes back under its number.
+    /// Lets a wiped member rejoin with its old ID.
     RejoinWiped,
-    /// A damaged log is cut off where the damage is, and taken for whole.
-    CutDamage,
-    /// A write that a crash cut short is taken for damage.
-    RefuseTorn,
-    /// Node 1 leaves out what the others apply.
+    /// Truncates a corrupt log at the corruption and treats it as intact.
+    TruncateCorruption,
+    /// Treats a torn write as corruption.
+    RejectTorn,
+    /// Makes node 1 skip entries that the other nodes apply.
     SkipEntries,
-    /// A leader acknowledges what every member has on its disk, not what a majority has.
+    /// Acknowledges writes only after every member has them, instead of a majority.
     WaitForAll,
 }
 
 impl Mutant {
-    /// As people name them.
+    /// The names used to select mutants.
     pub const NAMES: &[(&str, Self)] = &[
         ("ack-before-sync", Self::AckBeforeSync),
         ("ignore-sync-errors", Self::IgnoreSyncErrors),
         ("stale-read", Self::StaleRead),
         ("unsynced-snapshot", Self::UnsyncedSnapshot),
-        ("reuse-numbers", Self::ReuseNumbers),
+        ("reuse-numbers", Self::ReuseNodeIds),
         ("keep-removed", Self::KeepRemoved),
         ("rejoin-wiped", Self::RejoinWiped),
-        ("cut-damage", Self::CutDamage),
-        ("refuse-torn", Self::RefuseTorn),
+        ("cut-damage", Self::TruncateCorruption),
+        ("refuse-torn", Self::RejectTorn),
         ("skip-entries", Self::SkipEntries),
         ("wait-for-all", Self::WaitForAll),
     ];
 
-    /// The defect that a process was given. Only debug builds with the feature `mutants` have any.
-    pub(crate) fn in_force(given: Option<Self>) -> Option<Self> {
-        given.filter(|_| cfg!(all(feature = "mutants", debug_assertions)))
+    /// Returns the configured mutant in debug builds with the `mutants` feature, otherwise `None`.
+    pub(crate) fn active(configured: Option<Self>) -> Option<Self> {
+        configured.filter(|_| cfg!(all(feature = "mutants", debug_assertions)))
     }
 }
 
-/// Serves the other members on a listener until the token is cancelled, and bounds what strangers can
-/// take of it. Each request's extensions hold its caller's verified certificate, a `CertificateDer<'static>`.
-/// It must close a connection as soon as the [`RevocationCheck`] reports its certificate.
+/// A function that serves peers on a listener until the token is cancelled, and limits the
+/// resources that unauthenticated clients can use. It must add the caller's verified
+/// `CertificateDer<'static>` to each request's extensions, and close a connection as soon as the
+/// [`RevocationCheck`] reports its certificate.
 pub type Serve = Box<
     dyn FnOnce(TcpListener, Routes, RevocationCheck, CancellationToken) -> BoxFuture<'static, ()>
         + Send,
 >;
 
-/// Given a peer's verified certificate, returns a function that tells whether it is revoked now.
+/// Maps a peer's verified certificate to a function that returns whether it is currently revoked.
 pub type RevocationCheck =
     Arc<dyn Fn(&CertificateDer<'_>) -> Box<dyn FnMut() -> bool + Send> + Send + Sync>;
 
-/// Mutual TLS of the Raft endpoint. What it shows and trusts is asked at each connection, so the
-/// certificates may change while the store is open.
+/// Mutual TLS for the Raft endpoint. Certificates and trust roots are resolved per connection, so
+/// they can be rotated while the store is open.
 pub struct Tls {
     pub serve: Serve,
-    /// With HTTP/2 by ALPN.
+    /// Client configuration. Must offer HTTP/2 through ALPN.
     pub client: Arc<rustls::ClientConfig>,
-    /// What every member's certificate has to carry; none: any certificate that `serve` lets in will do.
+    /// The URI required in member certificates. `None` allows any certificate that `serve` accepts.
     pub names: Option<MemberNames>,
 }
 
-/// By which URI in its certificate a member is known.
+/// The certificate URI that identifies a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberNames {
-    /// Each has its own: the cluster's name with its number ([`ClusterName::node_uri`]).
+    /// One URI per member, from the cluster name and node ID ([`ClusterName::node_uri`]).
     Nodes(ClusterName),
-    /// All have the same, such as that of the zone whose replicas they are.
+    /// One URI for all members, such as the zone's URI for zone replicas.
     Shared(Arc<str>),
 }
 
@@ -133,8 +134,8 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// Raft's timers. After a leader's death the next one takes `election_max` plus a random time
-/// between `election_min` and `election_max`.
+/// Raft timers. Failover takes `election_max` plus a random duration between `election_min` and
+/// `election_max`.
 #[derive(Debug, Clone, Copy)]
 pub struct Timers {
     pub heartbeat: Duration,
@@ -143,7 +144,7 @@ pub struct Timers {
 }
 
 impl Default for Timers {
-    /// Chosen for disks whose fsync may take 100 ms now and then (votes are synced).
+    /// Tolerates an occasional 100 ms fsync, since votes are synced to disk.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(100),

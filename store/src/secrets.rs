@@ -1,12 +1,11 @@
-//! The keys that secrets are encrypted with where they are stored. The proposer of a transaction
-//! encrypts them, so that log and snapshots have the same bytes on all nodes; each node opens them
-//! where it applies the transaction.
+//! Encryption of secrets at rest. The proposer encrypts a transaction's secrets, so the log and
+//! snapshots are identical on all nodes. Each node decrypts them when it applies the transaction.
 
 use std::fmt;
 use std::sync::Arc;
 
 use higuma_model::{
-    Contents, Encrypted, Key, Operation, Resource, SecretBytes, SecretsKeyId, Spec, Transaction,
+    Ciphertext, Contents, Key, Operation, Resource, SecretBytes, SecretsKeyId, Spec, Transaction,
 };
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use sha2::{Digest as _, Sha256};
@@ -18,13 +17,13 @@ use crate::snapshot::State;
 
 const KEY_BYTES: usize = 32;
 
-/// The key in use, the one before and the next are three; more are forgotten ones.
+/// Rotation needs three keys (previous, active and next); any more are leftovers.
 const MAX_KEYS: usize = 16;
 
-/// What a key's id is the beginning of the SHA-256 of, with the key after it.
+/// Domain separator. A key's ID is a prefix of the SHA-256 of this string followed by the key.
 const ID_DOMAIN: &[u8] = b"higuma secrets key";
 
-/// A key ring. Its first key is the one that secrets shall be encrypted with.
+/// A key ring. The first key is the preferred encryption key.
 #[derive(Clone, Default)]
 pub struct SecretsKeys(Arc<[SecretsKey]>);
 
@@ -33,81 +32,76 @@ struct SecretsKey {
     cipher: LessSafeKey,
 }
 
-/// Why a text is no key ring. Nothing of a key is in it.
+/// An error parsing a key ring. It never contains key material.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BadSecretsKeys {
-    #[error("there is no key in it: `higuma generate secrets-key` makes one")]
+pub enum ParseKeysError {
+    #[error("no secrets key found: create one with `higuma generate secrets-key`")]
     Empty,
     #[error(
-        "line {0} is no secrets key: one is ID:KEY, 16 and 64 hexadecimal digits, as `higuma generate \
-         secrets-key` writes it"
+        "invalid secrets key on line {0}: expected ID:KEY with 16 and 64 hexadecimal \
+         digits, as written by `higuma generate secrets-key`"
     )]
-    Form(usize),
-    #[error("the key in line {line} was altered: it is not the one that its ID, {id}, names")]
-    Altered { line: usize, id: SecretsKeyId },
-    #[error("secrets key {0} is there twice")]
-    Twice(SecretsKeyId),
-    #[error(
-        "there are more than {MAX_KEYS} keys: `higuma cluster status` says which are not needed"
-    )]
+    Malformed(usize),
+    #[error("the key on line {line} was altered: it does not match its ID {id}")]
+    IdMismatch { line: usize, id: SecretsKeyId },
+    #[error("duplicate secrets key {0}")]
+    Duplicate(SecretsKeyId),
+    #[error("more than {MAX_KEYS} keys: `higuma cluster status` shows which are no longer needed")]
     TooMany,
 }
 
-/// Why an encrypted secret can't be read.
+/// An error decrypting a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unopened {
+pub enum DecryptError {
     #[error(
-        "secrets here are encrypted with secrets key {key}, and {}. Put the line that begins with {key} \
-         into the file of --secrets-key-file (or into HIGUMA_SECRETS_KEYS): it is in that of every \
-         other node, and wherever the key is kept",
-        listed(have)
+        "secrets are encrypted with secrets key {key}, but {}. Copy the line that starts \
+         with {key} from another node or from your key backup to the --secrets-key-file (or \
+         HIGUMA_SECRETS_KEYS)",
+        describe_keys(have)
     )]
-    NoKey { key: SecretsKeyId, have: Vec<SecretsKeyId> },
-    #[error(
-        "{secret} is damaged: secrets key {key}, which it is encrypted with, is the right one and does \
-         not open it"
-    )]
-    Damaged { secret: Key, key: SecretsKeyId },
+    MissingKey { key: SecretsKeyId, available: Vec<SecretsKeyId> },
+    #[error("{secret} is corrupt: decryption failed although secrets key {key} is the correct key")]
+    Corrupt { secret: Key, key: SecretsKeyId },
 }
 
-/// Keys in words.
-fn listed(have: &[SecretsKeyId]) -> String {
-    if have.is_empty() {
-        return "this program was given no such key".to_owned();
+/// Describes the configured keys for an error message.
+fn describe_keys(available: &[SecretsKeyId]) -> String {
+    if available.is_empty() {
+        return "no secrets key is configured".to_owned();
     }
-    let ids: Vec<String> = have.iter().map(ToString::to_string).collect();
-    format!("this program was given {} only", ids.join(", "))
+    let ids: Vec<String> = available.iter().map(ToString::to_string).collect();
+    format!("this process only has {}", ids.join(", "))
 }
 
 impl SecretsKeys {
-    /// The keys in a text: one a line or between commas, `ID:KEY`; `#` begins a comment.
+    /// Parses `ID:KEY` entries separated by newlines or commas. `#` starts a comment.
     ///
     /// # Errors
-    /// What is wrong with which line.
-    pub fn parse(text: &str) -> Result<Self, BadSecretsKeys> {
+    /// Fails on an invalid or duplicate key, or if there are no keys or too many.
+    pub fn parse(text: &str) -> Result<Self, ParseKeysError> {
         let mut keys: Vec<SecretsKey> = Vec::new();
         for (line, text) in (1..).zip(text.lines()) {
             let text = text.split('#').next().unwrap_or_default();
-            for one in text.split(',').map(str::trim).filter(|one| !one.is_empty()) {
-                let key = SecretsKey::parse(one, line)?;
-                if keys.iter().any(|known| known.id == key.id) {
-                    return Err(BadSecretsKeys::Twice(key.id));
+            for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
+                let key = SecretsKey::parse(entry, line)?;
+                if keys.iter().any(|existing| existing.id == key.id) {
+                    return Err(ParseKeysError::Duplicate(key.id));
                 }
                 keys.push(key);
             }
         }
         match keys.len() {
-            0 => Err(BadSecretsKeys::Empty),
+            0 => Err(ParseKeysError::Empty),
             1..=MAX_KEYS => Ok(Self(keys.into())),
-            _ => Err(BadSecretsKeys::TooMany),
+            _ => Err(ParseKeysError::TooMany),
         }
     }
 
-    /// Draws a key: its id, and the line that holds it.
+    /// Generates a random key and returns its ID and its `ID:KEY` line.
     pub fn generate() -> (SecretsKeyId, String) {
         let mut key = [0; KEY_BYTES];
-        getrandom::fill(&mut key).expect("invariant: the kernel's random source answers");
-        let id = id(&key);
+        getrandom::fill(&mut key).expect("invariant: the OS random source is available");
+        let id = key_id(&key);
         (id, format!("{id}:{}", hex::encode(key)))
     }
 
@@ -115,79 +109,83 @@ impl SecretsKeys {
         self.0.iter().map(|key| key.id)
     }
 
-    /// The key that secrets shall be encrypted with; none: in plain.
+    /// Returns the preferred encryption key, or `None` if the ring is empty.
     pub fn first(&self) -> Option<SecretsKeyId> {
         self.ids().next()
     }
 
-    /// Whether a key is here.
-    ///
-    /// # Errors
-    /// It is not.
-    pub(crate) fn check(&self, key: SecretsKeyId) -> Result<(), Unopened> {
+    /// Checks that the ring contains `key`.
+    pub(crate) fn check(&self, key: SecretsKeyId) -> Result<(), DecryptError> {
         self.get(key).map(drop)
     }
 
-    /// A secret's bytes under a key.
+    /// Encrypts the secret of `resource` with `key`.
     ///
     /// # Errors
-    /// The key is not here.
+    /// Fails if the ring does not contain the key.
     pub(crate) fn encrypt(
         &self,
-        of: &Key,
+        resource: &Key,
         key: SecretsKeyId,
-        plain: &[u8],
-    ) -> Result<Encrypted, Unopened> {
+        plaintext: &[u8],
+    ) -> Result<Ciphertext, DecryptError> {
         let cipher = &self.get(key)?.cipher;
-        // 96 random bits: a key may encrypt 2^32 secrets before two of them are likely to be equal.
+        // With random 96-bit nonces, a key can safely encrypt 2^32 secrets.
         let mut nonce = [0; NONCE_LEN];
-        getrandom::fill(&mut nonce).expect("invariant: the kernel's random source answers");
+        getrandom::fill(&mut nonce).expect("invariant: the OS random source is available");
         let mut encrypted = nonce.to_vec();
-        let mut text = plain.to_vec();
+        let mut buffer = plaintext.to_vec();
         cipher
-            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), bound_to(of), &mut text)
-            .expect("invariant: a secret is shorter than AES-GCM's 64 GiB");
-        encrypted.append(&mut text);
-        let encrypted = Encrypted { key, bytes: encrypted.into() };
-        // Every member stops at one that it can't open: a flipped bit in memory must not get there.
-        match self.open(of, &encrypted)?[..] == *plain {
+            .seal_in_place_append_tag(
+                Nonce::assume_unique_for_key(nonce),
+                associated_data(resource),
+                &mut buffer,
+            )
+            .expect("invariant: a secret is below AES-GCM's 64 GiB limit");
+        encrypted.append(&mut buffer);
+        let encrypted = Ciphertext { key, bytes: encrypted.into() };
+        // Verify the round trip: a ciphertext corrupted in memory would stop every member.
+        match self.decrypt(resource, &encrypted)?[..] == *plaintext {
             true => Ok(encrypted),
-            false => Err(Unopened::Damaged { secret: of.clone(), key }),
+            false => Err(DecryptError::Corrupt { secret: resource.clone(), key }),
         }
     }
 
-    fn open(&self, of: &Key, encrypted: &Encrypted) -> Result<Arc<[u8]>, Unopened> {
+    fn decrypt(&self, resource: &Key, encrypted: &Ciphertext) -> Result<Arc<[u8]>, DecryptError> {
         let key = encrypted.key;
         let cipher = &self.get(key)?.cipher;
-        let damaged = || Unopened::Damaged { secret: of.clone(), key };
-        let (nonce, text) = encrypted.bytes.split_first_chunk::<NONCE_LEN>().ok_or_else(damaged)?;
-        let mut text = text.to_vec();
+        let corrupt = || DecryptError::Corrupt { secret: resource.clone(), key };
+        let (nonce, buffer) =
+            encrypted.bytes.split_first_chunk::<NONCE_LEN>().ok_or_else(corrupt)?;
+        let mut buffer = buffer.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
-        let plain = cipher.open_in_place(nonce, bound_to(of), &mut text).map_err(|_| damaged())?;
-        Ok((&*plain).into())
+        let plaintext = cipher
+            .open_in_place(nonce, associated_data(resource), &mut buffer)
+            .map_err(|_| corrupt())?;
+        Ok((&*plaintext).into())
     }
 
-    /// Fills in the plain bytes of what was decoded.
-    fn open_spec(&self, of: &Key, spec: &mut Spec) -> Result<(), Unopened> {
+    /// Fills in the plaintext of a decoded secret.
+    fn decrypt_spec(&self, resource: &Key, spec: &mut Spec) -> Result<(), DecryptError> {
         if let Spec::Secret(SecretBytes { bytes, encrypted: Some(encrypted) }) = spec {
-            *bytes = self.open(of, encrypted)?;
+            *bytes = self.decrypt(resource, encrypted)?;
         }
         Ok(())
     }
 
-    /// The same for all secrets that a transaction writes.
-    pub(crate) fn open_all(&self, transaction: &mut Transaction) -> Result<(), Unopened> {
-        each_spec(transaction, &mut |key, spec| self.open_spec(key, spec))
+    /// Decrypts all secrets that a transaction writes.
+    pub(crate) fn decrypt_all(&self, transaction: &mut Transaction) -> Result<(), DecryptError> {
+        for_each_spec(transaction, &mut |key, spec| self.decrypt_spec(key, spec))
     }
 
-    /// The same for all secrets of a state that was read from a file; also checks that the key is here which new
-    /// ones would be encrypted with.
-    pub(crate) fn open_contents(&self, contents: &mut Contents) -> Result<(), Unopened> {
+    /// Decrypts all secrets in a state read from a file, and checks that the ring contains the
+    /// active key.
+    pub(crate) fn decrypt_contents(&self, contents: &mut Contents) -> Result<(), DecryptError> {
         contents.encryption.map_or(Ok(()), |encryption| self.check(encryption.key))?;
         for resource in &mut contents.resources {
             if resource.secret().is_some() {
                 let resource = Arc::make_mut(resource);
-                self.open_spec(&resource.key, &mut resource.spec)?;
+                self.decrypt_spec(&resource.key, &mut resource.spec)?;
             }
         }
         Ok(())
@@ -198,28 +196,28 @@ impl SecretsKeys {
         &self,
         transaction: &mut Transaction,
         key: SecretsKeyId,
-    ) -> Result<(), Unopened> {
-        each_spec(transaction, &mut |of, spec| {
+    ) -> Result<(), DecryptError> {
+        for_each_spec(transaction, &mut |resource, spec| {
             if let Spec::Secret(secret) = spec {
-                secret.encrypted = Some(self.encrypt(of, key, &secret.bytes)?);
+                secret.encrypted = Some(self.encrypt(resource, key, &secret.bytes)?);
             }
             Ok(())
         })
     }
 
-    fn get(&self, key: SecretsKeyId) -> Result<&SecretsKey, Unopened> {
-        let found = self.0.iter().find(|known| known.id == key);
-        found.ok_or_else(|| Unopened::NoKey { key, have: self.ids().collect() })
+    fn get(&self, key: SecretsKeyId) -> Result<&SecretsKey, DecryptError> {
+        let found = self.0.iter().find(|existing| existing.id == key);
+        found.ok_or_else(|| DecryptError::MissingKey { key, available: self.ids().collect() })
     }
 }
 
-/// The keys that a transaction's secrets are stored under; none: in plain.
-pub(crate) fn keys_of(transaction: &Transaction) -> impl Iterator<Item = Option<SecretsKeyId>> {
+/// Returns the key ID of each secret in a transaction, or `None` for plaintext.
+pub(crate) fn key_ids(transaction: &Transaction) -> impl Iterator<Item = Option<SecretsKeyId>> {
     let specs = transaction.operations.iter().flat_map(|operation| {
         let (draft, received) = match operation {
             Operation::Put(draft) => (Some(&draft.spec), &[][..]),
             Operation::Receive(received) => (None, &received.upserts[..]),
-            Operation::Adopt(adopted) => (None, &adopted.received.upserts[..]),
+            Operation::Adopt(adopted) => (None, &adopted.batch.upserts[..]),
             Operation::Delete(_)
             | Operation::DeleteMesh(_)
             | Operation::DeleteZone(_)
@@ -233,21 +231,21 @@ pub(crate) fn keys_of(transaction: &Transaction) -> impl Iterator<Item = Option<
     })
 }
 
-/// Looks whether the keys are here that the log after `state` goes on with: a node that lacks one says
-/// so before it takes part in anything.
+/// Checks that the ring contains every key activated in the log after `state`, so a missing key is
+/// reported before the node starts Raft.
 pub(crate) fn check_log(
     log: &LogReader,
     state: Option<&State>,
     keys: &SecretsKeys,
-) -> Result<(), Unopened> {
-    let mut next = state.map_or(0, |state| state.place.last.index + 1);
+) -> Result<(), DecryptError> {
+    let mut next = state.map_or(0, |state| state.position.last.index + 1);
     loop {
-        let entries = log.some(next, u64::MAX);
+        let entries = log.read_limited(next, u64::MAX);
         let Some(last) = entries.last() else { return Ok(()) };
         next = last.log_id.index + 1;
         for entry in &entries {
             if let Payload::Command(command) = &entry.payload
-                && let Some(encrypt) = codec::encryption_in(&command.0)
+                && let Some(encrypt) = codec::peek_encrypt(&command.0)
             {
                 keys.check(encrypt.key)?;
             }
@@ -255,56 +253,56 @@ pub(crate) fn check_log(
     }
 }
 
-fn each_spec(
+fn for_each_spec(
     transaction: &mut Transaction,
-    act: &mut dyn FnMut(&Key, &mut Spec) -> Result<(), Unopened>,
-) -> Result<(), Unopened> {
+    f: &mut dyn FnMut(&Key, &mut Spec) -> Result<(), DecryptError>,
+) -> Result<(), DecryptError> {
     for operation in &mut transaction.operations {
         let received = match operation {
             Operation::Put(draft) => {
-                act(&draft.key, &mut draft.spec)?;
+                f(&draft.key, &mut draft.spec)?;
                 continue;
             }
             Operation::Receive(received) => received,
-            Operation::Adopt(adopted) => &mut adopted.received,
+            Operation::Adopt(adopted) => &mut adopted.batch,
             Operation::Delete(_)
             | Operation::DeleteMesh(_)
             | Operation::DeleteZone(_)
             | Operation::ReplaceStore(_) => continue,
         };
         for resource in &mut received.upserts {
-            act(&resource.key, &mut resource.spec)?;
+            f(&resource.key, &mut resource.spec)?;
         }
     }
     Ok(())
 }
 
 impl SecretsKey {
-    fn parse(text: &str, line: usize) -> Result<Self, BadSecretsKeys> {
-        let form = || BadSecretsKeys::Form(line);
-        let (named, key) = text.split_once(':').ok_or_else(form)?;
+    fn parse(text: &str, line: usize) -> Result<Self, ParseKeysError> {
+        let malformed = || ParseKeysError::Malformed(line);
+        let (id_hex, key) = text.split_once(':').ok_or_else(malformed)?;
         let mut bytes = [0; KEY_BYTES];
-        hex::decode_to_slice(key.trim(), &mut bytes).map_err(|_| form())?;
-        let mut given = [0; 8];
-        hex::decode_to_slice(named.trim(), &mut given).map_err(|_| form())?;
-        let id = SecretsKeyId(u64::from_be_bytes(given));
-        if id != self::id(&bytes) {
-            return Err(BadSecretsKeys::Altered { line, id });
+        hex::decode_to_slice(key.trim(), &mut bytes).map_err(|_| malformed())?;
+        let mut id_bytes = [0; 8];
+        hex::decode_to_slice(id_hex.trim(), &mut id_bytes).map_err(|_| malformed())?;
+        let id = SecretsKeyId(u64::from_be_bytes(id_bytes));
+        if id != self::key_id(&bytes) {
+            return Err(ParseKeysError::IdMismatch { line, id });
         }
         let key = UnboundKey::new(&AES_256_GCM, &bytes);
-        Ok(Self { id, cipher: LessSafeKey::new(key.expect("invariant: a key of 32 bytes")) })
+        Ok(Self { id, cipher: LessSafeKey::new(key.expect("invariant: the key is 32 bytes")) })
     }
 }
 
-fn id(key: &[u8; KEY_BYTES]) -> SecretsKeyId {
+fn key_id(key: &[u8; KEY_BYTES]) -> SecretsKeyId {
     let digest: [u8; 32] =
         Sha256::new().chain_update(ID_DOMAIN).chain_update(key).finalize().into();
     let (id, _) = digest.split_first_chunk().expect("invariant: 32 bytes");
     SecretsKeyId(u64::from_be_bytes(*id))
 }
 
-/// Binds a secret to the resource that it is of: in the place of another one it does not open.
-fn bound_to(key: &Key) -> Aad<Vec<u8>> {
+/// Returns the AAD that binds a ciphertext to its resource, so it cannot be moved to another.
+fn associated_data(key: &Key) -> Aad<Vec<u8>> {
     Aad::from([key.kind().name(), key.mesh(), key.name()].join("\0").into_bytes())
 }
 
@@ -314,7 +312,7 @@ impl fmt::Debug for SecretsKeys {
     }
 }
 
-/// Two rings are equal if they have the same keys; an id follows from its key.
+/// Compares key IDs, which are derived from the keys.
 impl PartialEq for SecretsKeys {
     fn eq(&self, other: &Self) -> bool {
         self.ids().eq(other.ids())

@@ -1,10 +1,10 @@
-//! The replicated state as the rest of a control plane uses it: write, read, watch.
+//! The public interface of the replicated store: write, read and watch.
 
+mod admin;
 mod cluster_version;
 mod encryption;
 mod error;
 mod leader;
-mod orders;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -12,53 +12,52 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use higuma_model::{ClusterId, Origin, Outcome, Refusal, Snapshot, Transaction};
+use higuma_model::{ApplyRejection, ClusterId, Origin, Outcome, Snapshot, Transaction};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::{Cluster, Member, MemberState, Unanswered};
+use crate::cluster::{Cluster, Member, MemberState, MemberStateError};
 use crate::history::{History, HistoryWriter};
-use crate::latency::{Latencies, LatencyCounts};
+use crate::latency::{LatencyCounts, LatencyHistogram};
 use crate::options::NodeId;
 use crate::raft::log_counters::{LogCounters, LogCounts};
 use crate::raft::log_writer::LogWriter;
-use crate::raft::running::{Proposed, Running};
+use crate::raft::node::{ProposalResult, RaftNode};
 use crate::raft::thread::RaftThread;
 use crate::snapshot::Counts as SnapshotCounts;
 use crate::{codec, host, upgrade};
 
-pub use encryption::Rotated;
-pub use error::{OrderError, ReadError, Stopped, WriteError};
+pub use encryption::KeyRotation;
+pub use error::{AdminError, ReadError, Stopped, WriteError};
 
-/// How long a write is tried before its fate is called unknown. Longer than an election with the
-/// default timers (at most 1.2 s), twice over.
-pub const WRITE_LIMIT: Duration = Duration::from_secs(5);
+/// Time for which a write is retried before its outcome is reported as unknown. More than twice an
+/// election with the default timers (at most 1.2 s).
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a write or a linearizable read waits for a leader to be known.
-const LEADER_LIMIT: Duration = Duration::from_millis(1500);
+/// Time that a write or linearizable read waits for a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// How long the other members have to let go of their connections when this node stops: a paused
-/// one never does.
-const ENDPOINT_LIMIT: Duration = Duration::from_secs(1);
+/// Time for peers to close their connections during shutdown. A paused peer never does.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the way to another member and back may take, on top of what it works.
-const STATUS_LIMIT: Duration = Duration::from_millis(500);
+/// Allowance for the network round trip, on top of a peer's own timeout.
+const ROUND_TRIP_MARGIN: Duration = Duration::from_millis(500);
 
-/// How fresh a read is.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Consistency {
-    /// Everything acknowledged anywhere before the read began.
+    /// Reflects every write acknowledged by any node before the read started.
     Linearizable,
-    /// At least this version.
+    /// Reflects at least this version.
     AtLeast(u64),
-    /// What this node has.
+    /// Returns this node's local state, which may be outdated.
     Stale,
 }
 
-/// One node's end of the replicated state. Cheap to clone.
+/// One node's handle to the replicated state. Cheap to clone.
 #[derive(Clone)]
 pub struct Store {
     pub(crate) inner: Arc<Inner>,
@@ -66,28 +65,28 @@ pub struct Store {
 
 pub(crate) struct Inner {
     pub(crate) node: NodeId,
-    pub(crate) running: Arc<OnceLock<Running>>,
+    pub(crate) raft_node: Arc<OnceLock<RaftNode>>,
     pub(crate) snapshots: watch::Receiver<Arc<Snapshot>>,
     pub(crate) failure: watch::Receiver<Option<Arc<str>>>,
     pub(crate) counters: Arc<LogCounters>,
-    pub(crate) writes: Latencies,
+    pub(crate) write_latencies: LatencyHistogram,
     pub(crate) stop: CancellationToken,
-    /// Ended with the store: the endpoint of the members.
+    /// Background tasks, including the peer endpoint, that stop with the store.
     pub(crate) tasks: Mutex<JoinSet<()>>,
-    /// A deliberate defect: no read asks the leader.
-    pub(crate) reads_stale: bool,
-    /// Writes the log until openraft drops it.
+    /// Whether linearizable reads skip the leader. Set only by a mutant.
+    pub(crate) force_stale_reads: bool,
+    /// The log writer, which runs until openraft drops the storage.
     pub(crate) writer: Mutex<Option<LogWriter>>,
     pub(crate) history: History,
     pub(crate) history_writer: Mutex<Option<HistoryWriter>>,
-    /// Where the tasks of this member run.
+    /// The thread that runs this member's tasks.
     pub(crate) _thread: RaftThread,
 }
 
 impl Inner {
-    /// A task that ends with the store.
-    pub(crate) fn begin_task(&self, task: impl Future<Output = ()> + Send + 'static) {
-        owned(&self.tasks).spawn(task);
+    /// Spawns a task that stops with the store.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        lock(&self.tasks).spawn(task);
     }
 }
 
@@ -97,161 +96,164 @@ impl Store {
     }
 
     pub fn cluster_id(&self) -> ClusterId {
-        self.running().cluster
+        self.raft_node().cluster
     }
 
-    /// The state as it changes; a slow reader skips versions and misses no net change.
+    /// Subscribes to the state. A slow reader skips versions but misses no net change.
     pub fn watch(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.inner.snapshots.clone()
     }
 
-    /// What this node has now.
+    /// Returns this node's current state.
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.inner.snapshots.borrow().clone()
     }
 
-    /// Who leads, as far as this node knows.
+    /// Returns the leader known to this node.
     pub fn leader(&self) -> Option<NodeId> {
-        self.running().leader()
+        self.raft_node().leader()
     }
 
-    /// Resolves with who leads once that is no longer `known`. The answer is what was seen then:
-    /// asked again, it may be `known` once more.
+    /// Waits until the leader differs from `current` and returns the observed value, which may
+    /// already have changed again.
     ///
     /// # Errors
-    /// Raft has stopped: nobody will be known to lead.
-    pub async fn leader_is_not(&self, known: Option<NodeId>) -> Result<Option<NodeId>, Stopped> {
-        // The same channel is looked at and waited on: another one may tell the change earlier.
-        let mut metrics = self.running().raft.server_metrics();
+    /// Fails if Raft has stopped.
+    pub async fn leader_changed(&self, current: Option<NodeId>) -> Result<Option<NodeId>, Stopped> {
+        // Read and wait on the same channel, because another one may see the change earlier.
+        let mut metrics = self.raft_node().raft.server_metrics();
         loop {
             let leader = metrics.borrow_watched().current_leader;
-            if leader != known {
+            if leader != current {
                 return Ok(leader);
             }
             metrics.changed().await.map_err(|_| Stopped)?;
         }
     }
 
-    /// How far this node is.
-    pub fn own_state(&self) -> MemberState {
-        MemberState::from(&self.running().status())
+    /// Returns this node's replication progress and storage status.
+    pub fn local_state(&self) -> MemberState {
+        MemberState::from(&self.raft_node().status())
     }
 
-    /// What the log wrote and how long its syncs took.
+    /// Returns the log's write counters and sync latencies.
     pub fn log_counts(&self) -> LogCounts {
         self.inner.counters.counts()
     }
 
-    /// How long acknowledged writes took that came to this node.
-    pub fn writes(&self) -> LatencyCounts {
-        self.inner.writes.counts()
+    /// Returns the latencies of acknowledged writes that this node received.
+    pub fn write_latencies(&self) -> LatencyCounts {
+        self.inner.write_latencies.counts()
     }
 
-    /// What became of this node's snapshots.
+    /// Returns this node's snapshot statistics.
     pub fn snapshot_counts(&self) -> SnapshotCounts {
-        self.running().files.counts()
+        self.raft_node().files.counts()
     }
 
-    /// Resolves when the store can't go on, with the reason: the process must end.
+    /// Waits for a fatal error and returns its message. The process must then exit.
     pub async fn failed(&self) -> Arc<str> {
         let mut failure = self.inner.failure.clone();
         match failure.wait_for(Option::is_some).await {
             Ok(reason) => reason.clone().unwrap_or_else(|| "unknown".into()),
-            Err(_) => "its log's writer ended".into(),
+            Err(_) => "the log writer exited".into(),
         }
     }
 
     /// Applies a transaction: returns its version once it is durable on a majority and visible
     /// in this node's [`watch`](Self::watch).
     pub async fn write(&self, transaction: &Transaction) -> Result<u64, WriteError> {
-        let who = Some(transaction.writer.to_string().into());
-        let origin = Origin { who, node: self.inner.node, ..Origin::default() };
-        self.write_from(transaction, &origin).await
+        let actor = Some(transaction.writer.to_string().into());
+        let origin = Origin { actor, node: self.inner.node, ..Origin::default() };
+        self.write_with_origin(transaction, &origin).await
     }
 
-    /// As [`write`](Self::write), for somebody else: who asked for it, and why, is kept with it.
-    pub async fn write_from(
+    /// Applies a transaction like [`write`](Self::write), recording who requested it and why.
+    pub async fn write_with_origin(
         &self,
         transaction: &Transaction,
         origin: &Origin,
     ) -> Result<u64, WriteError> {
-        let needed = upgrade::needed(transaction, &self.snapshot());
-        self.understands(needed).await?;
-        let mut written = self.encrypted(transaction, origin).await?;
+        let required = upgrade::required_version(transaction, &self.snapshot());
+        self.require_cluster_version(required).await?;
+        let mut encoded = self.encode_write(transaction, origin).await?;
         let started = Instant::now();
         let mut unknown = None;
         loop {
-            let left = WRITE_LIMIT.saturating_sub(started.elapsed());
-            match self.propose(written.command.clone(), left).await {
-                Proposed::Applied { index, outcome } => {
-                    self.running().wait_applied(index, left).await;
-                    if self.is_outdated(&written, &outcome) {
-                        // The same request, under the key that secrets are stored under by now.
-                        written = self.encrypted(transaction, origin).await?;
+            let remaining = WRITE_TIMEOUT.saturating_sub(started.elapsed());
+            match self.propose(encoded.command.clone(), remaining).await {
+                ProposalResult::Applied { index, outcome } => {
+                    self.raft_node().wait_applied(index, remaining).await;
+                    if self.used_stale_key(&encoded, &outcome) {
+                        // Retry the same request with the new secrets key.
+                        encoded = self.encode_write(transaction, origin).await?;
                         continue;
                     }
-                    let decided = decided(outcome, unknown);
-                    if decided.is_ok() {
-                        self.inner.writes.count(started.elapsed());
+                    let result = write_result(outcome, unknown);
+                    if result.is_ok() {
+                        self.inner.write_latencies.observe(started.elapsed());
                     }
-                    return decided;
+                    return result;
                 }
-                // The same id again: if it was applied after all, that result is answered.
-                Proposed::Unknown(why) => unknown = Some(why),
-                Proposed::Busy(why) if unknown.is_none() => return Err(WriteError::Busy(why)),
-                Proposed::Busy(_) | Proposed::NotLeader(_) => {}
+                // Retry with the same ID. If the write was applied, the original result is
+                // returned.
+                ProposalResult::Unknown(reason) => unknown = Some(reason),
+                ProposalResult::Busy(reason) if unknown.is_none() => {
+                    return Err(WriteError::Busy(reason));
+                }
+                ProposalResult::Busy(_) | ProposalResult::NotLeader(_) => {}
             }
-            let limit = if unknown.is_some() { WRITE_LIMIT } else { LEADER_LIMIT };
-            if started.elapsed() >= limit {
+            let timeout = if unknown.is_some() { WRITE_TIMEOUT } else { LEADER_TIMEOUT };
+            if started.elapsed() >= timeout {
                 return Err(match unknown {
-                    Some(why) => WriteError::Unknown(why),
-                    None => WriteError::NoLeader(self.missing().await),
+                    Some(reason) => WriteError::Unknown(reason),
+                    None => WriteError::NoLeader(self.describe_unreachable().await),
                 });
             }
-            self.leader_changes(limit.saturating_sub(started.elapsed())).await;
+            self.wait_before_retry(timeout.saturating_sub(started.elapsed())).await;
         }
     }
 
-    /// Every version of what operators wrote, as far as it is kept.
+    /// Returns the change history of operator-managed resources.
     pub fn history(&self) -> &History {
         &self.inner.history
     }
 
-    /// Gives up the history up to a version, on every node.
+    /// Compacts the history up to `version` on every node.
     pub(crate) async fn compact(&self, version: u64) -> Result<(), String> {
         let command = codec::encode_compact(version).map_err(|error| error.to_string())?;
-        match self.propose(command, WRITE_LIMIT).await {
-            Proposed::Applied { .. } => Ok(()),
-            Proposed::NotLeader(_) => Err("this node no longer leads".to_owned()),
-            Proposed::Busy(why) | Proposed::Unknown(why) => Err(why),
+        match self.propose(command, WRITE_TIMEOUT).await {
+            ProposalResult::Applied { .. } => Ok(()),
+            ProposalResult::NotLeader(_) => Err("this node is no longer the leader".to_owned()),
+            ProposalResult::Busy(reason) | ProposalResult::Unknown(reason) => Err(reason),
         }
     }
 
-    /// The state, at least as fresh as asked.
+    /// Returns the state at the requested consistency level.
     pub async fn read(&self, consistency: Consistency) -> Result<Arc<Snapshot>, ReadError> {
         match consistency {
             Consistency::Stale => Ok(self.snapshot()),
-            Consistency::AtLeast(version) => self.at_least(version).await,
-            Consistency::Linearizable if self.inner.reads_stale => Ok(self.snapshot()),
-            Consistency::Linearizable => self.linearizable().await,
+            Consistency::AtLeast(version) => self.read_at_least(version).await,
+            Consistency::Linearizable if self.inner.force_stale_reads => Ok(self.snapshot()),
+            Consistency::Linearizable => self.read_linearizable().await,
         }
     }
 
-    /// Every member as it says it is, with what this node knows of the leader.
+    /// Queries every member's status and combines it with this node's view of the leader.
     pub async fn cluster(&self) -> Cluster {
-        let own = self.running().status();
-        let (leader, term) = (Some(own.leader).filter(|leader| *leader != 0), own.term);
-        let mut states = self.running().roster.ask().await;
-        states.insert(self.inner.node, Ok(own));
-        let members = self.running().roster.members();
-        let members = members.iter().map(|(id, known)| Member {
+        let local = self.raft_node().status();
+        let (leader, term) = (Some(local.leader).filter(|leader| *leader != 0), local.term);
+        let mut states = self.raft_node().membership.peer_statuses().await;
+        states.insert(self.inner.node, Ok(local));
+        let members = self.raft_node().membership.members();
+        let members = members.iter().map(|(id, member)| Member {
             id: *id,
-            address: known.address.clone(),
-            votes: known.votes,
+            address: member.address.clone(),
+            is_voter: member.is_voter,
             state: match states.remove(id) {
                 Some(Ok(status)) => Ok(MemberState::from(&status)),
-                Some(Err(status)) => Err(Unanswered::Failed(status.message().to_owned())),
-                None => Err(Unanswered::New),
+                Some(Err(status)) => Err(MemberStateError::Failed(status.message().to_owned())),
+                None => Err(MemberStateError::JustAdded),
             },
         });
         Cluster {
@@ -263,101 +265,104 @@ impl Store {
         }
     }
 
-    /// Where the members reach each other, as far as this node knows.
+    /// Returns the members' Raft addresses, as known to this node.
     pub fn members(&self) -> BTreeMap<NodeId, String> {
-        let members = self.running().roster.members();
-        members.iter().map(|(id, known)| (*id, known.address.clone())).collect()
+        let members = self.raft_node().membership.members();
+        members.iter().map(|(id, member)| (*id, member.address.clone())).collect()
     }
 
-    /// Has this node answer others that ask what it knows and no log holds, or have a question of their own. Immediate, since it is
-    /// asked often; at most once for each store.
-    pub fn tell(&self, tells: impl Fn(&[u8]) -> Bytes + Send + Sync + 'static) {
-        if self.running().tells.set(Box::new(tells)).is_err() {
-            tracing::error!("a store was told twice what to tell; the first counts");
+    /// Sets the handler for peer queries about state that is not replicated. The handler is called
+    /// often and must not block. It can be set only once.
+    pub fn set_query_handler(&self, handler: impl Fn(&[u8]) -> Bytes + Send + Sync + 'static) {
+        if self.raft_node().query_handler.set(Box::new(handler)).is_err() {
+            tracing::error!("query handler was set twice; keeping the first");
         }
     }
 
-    /// What the other members that can be reached tell. One whose program is older tells nothing.
-    pub async fn ask_others(&self, question: Bytes) -> BTreeMap<NodeId, Bytes> {
-        let told = self.running().roster.ask_known(question).await;
-        told.into_iter().filter_map(|(id, told)| Some((id, told.ok()?.known))).collect()
+    /// Queries all peers and returns their responses, omitting unreachable or older ones.
+    pub async fn query_peers(&self, query: Bytes) -> BTreeMap<NodeId, Bytes> {
+        let response = self.raft_node().membership.query_peers(query).await;
+        response.into_iter().filter_map(|(id, response)| Some((id, response.ok()?.known))).collect()
     }
 
-    /// Hands leadership over if this node has it, then stops taking part.
+    /// Transfers leadership if this node is the leader, then stops the store.
     pub async fn shutdown(&self) {
-        self.hand_over().await;
-        if let Err(error) = self.running().raft.shutdown().await {
+        self.step_down().await;
+        if let Err(error) = self.raft_node().raft.shutdown().await {
             tracing::warn!(%error, "Raft did not stop cleanly");
         }
         self.inner.stop.cancel();
-        let mut tasks = std::mem::take(&mut *owned(&self.inner.tasks));
-        let ended = async { while tasks.join_next().await.is_some() {} };
-        if tokio::time::timeout(ENDPOINT_LIMIT, ended).await.is_err() {
-            tracing::warn!("a member keeps its connection open; cutting it");
+        let mut tasks = std::mem::take(&mut *lock(&self.inner.tasks));
+        let join = async { while tasks.join_next().await.is_some() {} };
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, join).await.is_err() {
+            tracing::warn!("peer connection still open at shutdown; closing it");
             tasks.shutdown().await;
         }
-        let files = self.running().files.clone();
-        if let Err(error) = host::blocking(move || files.close()).await {
-            tracing::error!(%error, "the snapshots did not end cleanly");
+        let files = self.raft_node().files.clone();
+        if let Err(error) = host::spawn_blocking(move || files.close()).await {
+            tracing::error!(%error, "failed to close the snapshot store");
         }
-        let history = owned(&self.inner.history_writer).take();
+        let history = lock(&self.inner.history_writer).take();
         if let Some(history) = history
-            && let Err(error) = host::blocking(move || history.join()).await
+            && let Err(error) = host::spawn_blocking(move || history.join()).await
         {
-            tracing::error!(%error, "the history's thread did not end cleanly");
+            tracing::error!(%error, "history writer did not stop cleanly");
         }
-        let writer = owned(&self.inner.writer).take();
+        let writer = lock(&self.inner.writer).take();
         if let Some(writer) = writer {
-            // Its queue closed with Raft, so it ends once what it has is synced.
-            let ended = host::blocking(move || writer.join()).await;
-            if let Err(error) = ended {
-                tracing::error!(%error, "the log's writer did not end cleanly");
+            // Raft's shutdown closed the queue, so the writer exits after syncing pending writes.
+            let join = host::spawn_blocking(move || writer.join()).await;
+            if let Err(error) = join {
+                tracing::error!(%error, "log writer did not stop cleanly");
             }
         }
     }
 
-    fn running(&self) -> &Running {
-        self.inner.running.get().expect("invariant: a store is handed out once it runs")
+    fn raft_node(&self) -> &RaftNode {
+        self.inner.raft_node.get().expect("invariant: Raft starts before the store is returned")
     }
 
-    async fn at_least(&self, version: u64) -> Result<Arc<Snapshot>, ReadError> {
+    async fn read_at_least(&self, version: u64) -> Result<Arc<Snapshot>, ReadError> {
         let mut snapshots = self.watch();
         let reached = snapshots.wait_for(|snapshot| snapshot.version() >= version);
-        if let Ok(Ok(snapshot)) = tokio::time::timeout(WRITE_LIMIT, reached).await {
+        if let Ok(Ok(snapshot)) = tokio::time::timeout(WRITE_TIMEOUT, reached).await {
             return Ok(snapshot.clone());
         }
-        Err(ReadError::Behind { have: self.snapshot().version(), want: version })
+        Err(ReadError::Behind { current: self.snapshot().version(), requested: version })
     }
 
-    /// The members that don't answer, in words.
-    async fn missing(&self) -> String {
+    /// Describes the unreachable members for an error message.
+    async fn describe_unreachable(&self) -> String {
         let cluster = self.cluster().await;
-        let missing: Vec<String> = cluster
+        let unreachable: Vec<String> = cluster
             .members
             .iter()
             .filter_map(|m| {
                 m.state.as_ref().err().map(|_| format!("node {} ({})", m.id, m.address))
             })
             .collect();
-        if missing.is_empty() {
-            return "the members are about to elect one".to_owned();
+        if unreachable.is_empty() {
+            return "an election is in progress".to_owned();
         }
-        format!("not reached: {}", missing.join(", "))
+        format!("unreachable: {}", unreachable.join(", "))
     }
 }
 
-/// What a write's outcome is to its caller. `unknown`: an earlier attempt may have been applied.
-fn decided(outcome: Outcome, unknown: Option<String>) -> Result<u64, WriteError> {
+/// Converts an outcome for the caller. `unknown` is set if an earlier attempt may have been
+/// applied.
+fn write_result(outcome: Outcome, unknown: Option<String>) -> Result<u64, WriteError> {
     match (outcome, unknown) {
-        (Outcome::Done { version }, _) => Ok(version),
-        // Only this attempt was refused: what the earlier one did was kept, and dropped since.
-        (Outcome::Refused(Refusal::Expired), Some(why)) => Err(WriteError::Unknown(why)),
-        (Outcome::Refused(refusal), _) => Err(WriteError::Refused(refusal)),
+        (Outcome::Applied { version }, _) => Ok(version),
+        // Only this attempt was rejected. The earlier attempt's result may have been evicted.
+        (Outcome::Rejected(ApplyRejection::Expired), Some(reason)) => {
+            Err(WriteError::Unknown(reason))
+        }
+        (Outcome::Rejected(rejection), _) => Err(WriteError::Rejected(rejection)),
     }
 }
 
-pub(crate) fn owned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("invariant: nothing panics while it holds this lock")
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("invariant: the lock is not poisoned")
 }
 
 #[cfg(test)]

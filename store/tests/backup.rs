@@ -1,4 +1,4 @@
-//! A cluster is backed up and restored, or loses its majority and goes on from its survivor.
+//! Tests for disaster recovery from a backup or from a surviving node.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::BTreeMap;
@@ -9,26 +9,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::{
-    Audience, Contents, Draft, Key, Labels, Operation, Owner, RequestId, Snapshot, Spec, Terms,
-    Timestamp, Transaction,
+    Audience, Contents, Draft, Key, Labels, Operation, Owner, RequestId, Snapshot, Spec, Timestamp,
+    Transaction, WriteOptions,
 };
 use higuma_store::{
-    Backup, Consistency, FormError, OpenError, Options, SecretsKeys, Stamp, Store, Survivor,
-    SurvivorError, Timers, WriteError, restore, write_backup,
+    Backup, BackupMetadata, BootstrapError, Consistency, OpenError, Options, SecretsKeys, Store,
+    Survivor, SurvivorError, Timers, WriteError, restore, write_backup,
 };
 use higuma_testkit::poll_until;
 use tokio::net::TcpListener;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-/// What a new cluster leaves out of the old one's versions; see ADR 0036.
-const LEFT_OUT: u64 = 1_000_000_000;
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of versions that a restored cluster skips; see ADR 0036.
+const VERSION_GAP: u64 = 1_000_000_000;
 
 fn put(number: u64) -> Transaction {
     Transaction {
         id: RequestId { at: Timestamp(1_000), random: number },
         at: Timestamp(1_000),
         writer: Owner::Global,
-        demands: vec![],
+        preconditions: vec![],
         checks: vec![],
         operations: vec![Operation::Put(Draft {
             key: Key::mesh_resource(&format!("m{number}")),
@@ -37,37 +37,37 @@ fn put(number: u64) -> Transaction {
             spec: Spec::Json(format!("{{\"v\":\"{}\"}}", "x".repeat(3_000)).into()),
             status: None,
         })],
-        terms: Terms::default(),
+        options: WriteOptions::default(),
     }
 }
 
-struct Lab {
-    folder: tempfile::TempDir,
+struct TestCluster {
+    dir: tempfile::TempDir,
     members: BTreeMap<u64, String>,
 }
 
-impl Lab {
+impl TestCluster {
     async fn new(ids: &[u64]) -> Self {
         let mut members = BTreeMap::new();
-        let mut held = Vec::new();
+        let mut listeners = Vec::new();
         for id in ids {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             members.insert(*id, listener.local_addr().unwrap().to_string());
-            held.push(listener);
+            listeners.push(listener);
         }
-        Self { folder: tempfile::tempdir().unwrap(), members }
+        Self { dir: tempfile::tempdir().unwrap(), members }
     }
 
     fn path(&self, id: u64) -> PathBuf {
-        self.folder.path().join(id.to_string())
+        self.dir.path().join(id.to_string())
     }
 
     async fn open(&self, id: u64) -> Result<Store, OpenError> {
         let address: SocketAddr = self.members[&id].parse().unwrap();
-        let bound = async || TcpListener::bind(address).await;
-        let listener = poll_until("its address", PATIENCE, bound, Result::is_ok).await;
+        let bind = async || TcpListener::bind(address).await;
+        let listener = poll_until("the address to be free", TIMEOUT, bind, Result::is_ok).await;
         let options = Options {
-            folder: self.path(id),
+            data_dir: self.path(id),
             node: id,
             members: self.members.clone(),
             listener: Some(listener.unwrap().unwrap()),
@@ -87,12 +87,12 @@ impl Lab {
 
 async fn write(store: &Store, number: u64) -> u64 {
     let transaction = put(number);
-    let written = async || store.write(&transaction).await;
-    let done = |written: &Result<u64, WriteError>| match written {
-        Err(WriteError::Refused(refusal)) => panic!("refused: {refusal}"),
-        written => written.is_ok(),
+    let attempt = async || store.write(&transaction).await;
+    let done = |attempt: &Result<u64, WriteError>| match attempt {
+        Err(WriteError::Rejected(rejection)) => panic!("rejected: {rejection}"),
+        attempt => attempt.is_ok(),
     };
-    poll_until("a write", PATIENCE, written, done).await.unwrap().unwrap()
+    poll_until("a write", TIMEOUT, attempt, done).await.unwrap().unwrap()
 }
 
 async fn write_all(store: &Store, numbers: std::ops::Range<u64>) {
@@ -101,15 +101,19 @@ async fn write_all(store: &Store, numbers: std::ops::Range<u64>) {
 
 async fn read(store: &Store) -> Arc<Snapshot> {
     let read = async || store.read(Consistency::Linearizable).await;
-    poll_until("a read", PATIENCE, read, Result::is_ok).await.unwrap().unwrap()
+    poll_until("a read", TIMEOUT, read, Result::is_ok).await.unwrap().unwrap()
 }
 
 async fn back_up(store: &Store, path: &Path) -> Arc<Snapshot> {
     let state = read(store).await;
-    let stamp = Stamp { made: Timestamp(9), node: store.node(), program: "test".to_owned() };
+    let stamp = BackupMetadata {
+        created_at: Timestamp(9),
+        node: store.node(),
+        binary_version: "test".to_owned(),
+    };
     let mut bytes = Vec::new();
-    let mut sink = |more: &[u8]| {
-        bytes.extend_from_slice(more);
+    let mut sink = |chunk: &[u8]| {
+        bytes.extend_from_slice(chunk);
         Ok(())
     };
     write_backup(&state, &stamp, &mut sink).unwrap();
@@ -117,9 +121,9 @@ async fn back_up(store: &Store, path: &Path) -> Arc<Snapshot> {
     state
 }
 
-/// A state as if it were still of the cluster that it came from.
-fn as_before(state: &Snapshot) -> Snapshot {
-    let mut contents = Contents::of(state);
+/// Returns the state with its predecessor's cluster ID, so that content hashes are comparable.
+fn with_previous_id(state: &Snapshot) -> Snapshot {
+    let mut contents = Contents::from_snapshot(state);
     contents.cluster = contents.predecessors.pop().unwrap().cluster;
     Snapshot::from(contents)
 }
@@ -129,11 +133,11 @@ async fn shut_down(stores: BTreeMap<u64, Store>) {
 }
 
 #[tokio::test]
-async fn a_cluster_of_three_goes_on_from_a_backup() {
-    let old = Lab::new(&[1, 2, 3]).await;
+async fn restores_three_node_cluster_from_backup() {
+    let old = TestCluster::new(&[1, 2, 3]).await;
     let stores = old.open_all().await;
     write_all(&stores[&2], 0..120).await;
-    let file = old.folder.path().join("backup");
+    let file = old.dir.path().join("backup");
     let state = back_up(&stores[&2], &file).await;
     write_all(&stores[&2], 120..130).await;
     let old_cluster = stores[&1].cluster_id();
@@ -141,18 +145,18 @@ async fn a_cluster_of_three_goes_on_from_a_backup() {
 
     let backup = Backup::read(&file, &SecretsKeys::default()).unwrap();
     assert_eq!((backup.cluster(), &backup.state), (old_cluster, &*state));
-    let new = Lab::new(&[1, 2, 3]).await;
+    let new = TestCluster::new(&[1, 2, 3]).await;
     let cluster = restore(&backup, &new.path(1), 1, &new.members).unwrap();
     let stores = new.open_all().await;
     for store in stores.values() {
         assert_eq!(store.cluster_id(), cluster);
-        let seen = read(store).await;
-        let before = as_before(&seen);
-        assert_eq!(before.content(), state.content());
+        let restored = read(store).await;
+        let before = with_previous_id(&restored);
+        assert_eq!(before.content_hash(), state.content_hash());
         assert!(before.iter().eq(state.iter()) && before.version() == state.version());
     }
     let version = write(&stores[&3], 200).await;
-    assert!(version > state.version() + LEFT_OUT, "{version}");
+    assert!(version > state.version() + VERSION_GAP, "{version}");
     write_all(&stores[&1], 201..260).await;
     shut_down(stores).await;
 
@@ -165,87 +169,96 @@ async fn a_cluster_of_three_goes_on_from_a_backup() {
 }
 
 #[tokio::test]
-async fn a_restored_node_takes_no_member_of_another_cluster() {
-    let old = Lab::new(&[1, 2]).await;
+async fn restored_node_rejects_member_of_old_cluster() {
+    let old = TestCluster::new(&[1, 2]).await;
     let stores = old.open_all().await;
     write(&stores[&1], 1).await;
-    let file = old.folder.path().join("backup");
+    let file = old.dir.path().join("backup");
     back_up(&stores[&1], &file).await;
     stores[&1].shutdown().await;
     fs::remove_dir_all(old.path(1)).unwrap();
     restore(&Backup::read(&file, &SecretsKeys::default()).unwrap(), &old.path(1), 1, &old.members)
         .unwrap();
-    let Err(error) = old.open(1).await else { panic!("node 2 is of the old cluster") };
-    assert!(matches!(error, OpenError::Form(FormError::Refused { peer: 2, .. })), "{error}");
-    let said = error.to_string();
-    assert!(said.contains("remove its data folder only if that cluster is gone"), "{said}");
+    let Err(error) = old.open(1).await else { panic!("node 2 belongs to the old cluster") };
+    assert!(
+        matches!(error, OpenError::Bootstrap(BootstrapError::Rejected { peer: 2, .. })),
+        "{error}"
+    );
+    let message = error.to_string();
+    assert!(
+        message.contains("delete its data directory only if that cluster no longer exists"),
+        "{message}"
+    );
     stores[&2].shutdown().await;
 }
 
 #[tokio::test]
-async fn the_survivor_of_a_lost_majority_begins_a_new_cluster() {
-    let mut lab = Lab::new(&[1, 2, 3]).await;
-    let stores = lab.open_all().await;
+async fn survivor_forms_new_cluster_after_quorum_loss() {
+    let mut env = TestCluster::new(&[1, 2, 3]).await;
+    let stores = env.open_all().await;
     write_all(&stores[&1], 0..40).await;
     let state = read(&stores[&3]).await;
-    let path = lab.path(3);
-    let running = Survivor::open(&path, &SecretsKeys::default()).await.unwrap_err();
-    assert!(running.to_string().contains("another process holds its lock"), "{running}");
+    let path = env.path(3);
+    let locked = Survivor::open(&path, &SecretsKeys::default()).await.unwrap_err();
+    assert!(locked.to_string().contains("another process holds its lock"), "{locked}");
     shut_down(stores).await;
     for lost in [1, 2] {
-        fs::remove_dir_all(lab.path(lost)).unwrap();
+        fs::remove_dir_all(env.path(lost)).unwrap();
     }
 
     let survivor = Survivor::open(&path, &SecretsKeys::default()).await.unwrap();
-    let remains = survivor.remains().clone();
-    assert_eq!((remains.node, remains.is_voter, remains.resources), (3, true, state.len()));
-    assert_eq!((remains.version, remains.cluster), (state.version(), state.cluster()));
-    assert_eq!((&remains.members, remains.newest), (&lab.members, Some(Timestamp(1_000))));
-    assert!(remains.committed_index <= remains.last_index && remains.last_term > 0);
-    let refused = survivor.force_new(&lab.members).unwrap_err().to_string();
-    assert!(refused.contains("lowest number, 1, not to node 3"), "{refused}");
+    let summary = survivor.summary().clone();
+    assert_eq!((summary.node, summary.is_voter, summary.resources), (3, true, state.len()));
+    assert_eq!((summary.version, summary.cluster), (state.version(), state.cluster()));
+    assert_eq!((&summary.members, summary.last_request_at), (&env.members, Some(Timestamp(1_000))));
+    assert!(summary.committed_index <= summary.last_index && summary.last_term > 0);
+    let error = survivor.force_new(&env.members).unwrap_err().to_string();
+    assert!(error.contains("lowest ID, 1, not on node 3"), "{error}");
 
-    // Under numbers of their own, nobody is taken for one of the lost.
-    let more = Lab::new(&[4, 5]).await;
-    lab.members.retain(|id, _| *id == 3);
-    lab.members.extend(more.members);
-    let cluster = survivor.force_new(&lab.members).unwrap();
-    let aside = path.join(survivor.aside());
-    assert!(aside.join("log").exists() && aside.join("identity").exists());
+    // Use new node IDs, so that no replacement is mistaken for a lost node.
+    let replacements = TestCluster::new(&[4, 5]).await;
+    env.members.retain(|id, _| *id == 3);
+    env.members.extend(replacements.members);
+    let cluster = survivor.force_new(&env.members).unwrap();
+    let quarantine = path.join(survivor.archive_name());
+    assert!(quarantine.join("log").exists() && quarantine.join("identity").exists());
     drop(survivor);
-    let stores = lab.open_all().await;
+    let stores = env.open_all().await;
     for store in stores.values() {
-        let seen = read(store).await;
-        assert_eq!((seen.cluster(), as_before(&seen).content()), (cluster, state.content()));
+        let restored = read(store).await;
+        assert_eq!(
+            (restored.cluster(), with_previous_id(&restored).content_hash()),
+            (cluster, state.content_hash())
+        );
     }
-    assert!(write(&stores[&5], 100).await > state.version() + LEFT_OUT);
+    assert!(write(&stores[&5], 100).await > state.version() + VERSION_GAP);
     shut_down(stores).await;
 }
 
 #[tokio::test]
-async fn a_survivor_alone_is_a_cluster_of_one() {
-    let mut lab = Lab::new(&[1, 2, 3]).await;
-    let stores = lab.open_all().await;
+async fn survivor_forms_single_node_cluster() {
+    let mut env = TestCluster::new(&[1, 2, 3]).await;
+    let stores = env.open_all().await;
     write_all(&stores[&1], 0..40).await;
     let state = read(&stores[&2]).await;
     shut_down(stores).await;
-    let alone: BTreeMap<_, _> =
-        lab.members.clone().into_iter().filter(|(id, _)| *id == 2).collect();
-    let survivor = Survivor::open(&lab.path(2), &SecretsKeys::default()).await.unwrap();
-    let cluster = survivor.force_new(&alone).unwrap();
+    let members: BTreeMap<_, _> =
+        env.members.clone().into_iter().filter(|(id, _)| *id == 2).collect();
+    let survivor = Survivor::open(&env.path(2), &SecretsKeys::default()).await.unwrap();
+    let cluster = survivor.force_new(&members).unwrap();
     drop(survivor);
-    lab.members = alone;
-    let store = lab.open(2).await.unwrap();
-    let seen = read(&store).await;
-    assert_eq!(as_before(&seen).content(), state.content());
+    env.members = members;
+    let store = env.open(2).await.unwrap();
+    let restored = read(&store).await;
+    assert_eq!(with_previous_id(&restored).content_hash(), state.content_hash());
     write(&store, 100).await;
     store.shutdown().await;
-    match Survivor::open(&lab.path(2), &SecretsKeys::default()).await {
-        Err(SurvivorError::Alone { node: 2, cluster: found }) => assert_eq!(found, cluster),
+    match Survivor::open(&env.path(2), &SecretsKeys::default()).await {
+        Err(SurvivorError::SingleNode { node: 2, cluster: actual }) => assert_eq!(actual, cluster),
         other => panic!("{other:?}"),
     }
-    let nothing =
-        Survivor::open(&lab.path(7), &SecretsKeys::default()).await.unwrap_err().to_string();
-    assert!(nothing.contains("holds no data of a node"), "{nothing}");
-    assert!(!lab.path(7).exists());
+    let error =
+        Survivor::open(&env.path(7), &SecretsKeys::default()).await.unwrap_err().to_string();
+    assert!(error.contains("contains no node data"), "{error}");
+    assert!(!env.path(7).exists());
 }

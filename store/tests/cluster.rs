@@ -1,4 +1,4 @@
-//! Clusters of several members in one process: real sockets, real files.
+//! Tests for multi-node clusters in one process, with real sockets and files.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[path = "cluster/members.rs"]
@@ -12,24 +12,24 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use higuma_model::{
-    Audience, Check, Draft, Key, Kind, Operation, Owner, Refusal, RequestId, Spec, Terms,
-    Timestamp, Transaction,
+    ApplyRejection, Audience, Check, Draft, Key, Kind, Operation, Owner, RequestId, Spec,
+    Timestamp, Transaction, WriteOptions,
 };
 use higuma_store::{
-    Consistency, FormError, Mutant, OpenError, Options, SecretsKeys, Store, Timers, WriteError,
+    BootstrapError, Consistency, Mutant, OpenError, Options, SecretsKeys, Store, Timers, WriteError,
 };
 use higuma_testkit::poll_until;
 use tokio::net::TcpListener;
 
-/// Long enough for an election with the default timers on a busy machine, many times over.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Long enough for many elections with the default timers on a loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn put(random: u64, name: &str, spec: &str) -> Transaction {
     Transaction {
         id: RequestId { at: Timestamp(1_000), random },
         at: Timestamp(1_000),
         writer: Owner::Global,
-        demands: vec![],
+        preconditions: vec![],
         checks: vec![],
         operations: vec![Operation::Put(Draft {
             key: Key::mesh_resource(name),
@@ -38,42 +38,42 @@ fn put(random: u64, name: &str, spec: &str) -> Transaction {
             spec: Spec::Json(spec.into()),
             status: None,
         })],
-        terms: Terms::default(),
+        options: WriteOptions::default(),
     }
 }
 
-struct Lab {
-    folder: tempfile::TempDir,
+struct TestCluster {
+    dir: tempfile::TempDir,
     members: BTreeMap<u64, String>,
     mutant: Option<Mutant>,
     timers: Timers,
 }
 
-impl Lab {
-    /// Addresses for `size` members; each listener is bound again by its member.
+impl TestCluster {
+    /// Picks free addresses for `size` members, which bind them again when they start.
     async fn new(size: u64) -> Self {
         let mut members = BTreeMap::new();
         for id in 1..=size {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             members.insert(id, listener.local_addr().unwrap().to_string());
         }
-        let folder = tempfile::tempdir().unwrap();
-        Self { folder, members, mutant: None, timers: Timers::default() }
+        let dir = tempfile::tempdir().unwrap();
+        Self { dir, members, mutant: None, timers: Timers::default() }
     }
 
     fn path(&self, id: u64) -> std::path::PathBuf {
-        self.folder.path().join(id.to_string())
+        self.dir.path().join(id.to_string())
     }
 
     async fn open(&self, id: u64) -> Result<Store, OpenError> {
         self.open_in(id, &self.path(id)).await
     }
 
-    async fn open_in(&self, id: u64, folder: &Path) -> Result<Store, OpenError> {
+    async fn open_in(&self, id: u64, dir: &Path) -> Result<Store, OpenError> {
         let address: SocketAddr = self.members[&id].parse().unwrap();
         let listener = bind(address).await;
         Store::open(Options {
-            folder: folder.to_owned(),
+            data_dir: dir.to_owned(),
             node: id,
             members: self.members.clone(),
             listener: Some(listener),
@@ -89,14 +89,14 @@ impl Lab {
         let opened = futures::future::join_all(self.members.keys().map(|id| self.open(*id))).await;
         let stores: Vec<Store> = opened.into_iter().map(Result::unwrap).collect();
         let ids: Vec<_> = stores.iter().map(Store::cluster_id).collect();
-        assert!(ids.windows(2).all(|pair| pair[0] == pair[1]), "one cluster id: {ids:?}");
+        assert!(ids.windows(2).all(|pair| pair[0] == pair[1]), "cluster IDs differ: {ids:?}");
         self.members.keys().copied().zip(stores).collect()
     }
 }
 
-/// Binds as soon as the endpoint of a store that did not open is gone.
+/// Binds `address`, retrying until a store that failed to open has released it.
 async fn bind(address: SocketAddr) -> TcpListener {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => return listener,
@@ -107,7 +107,7 @@ async fn bind(address: SocketAddr) -> TcpListener {
 }
 
 async fn leader(stores: &BTreeMap<u64, Store>) -> u64 {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         for store in stores.values() {
             if let Some(leader) = store.cluster().await.leader
@@ -121,81 +121,85 @@ async fn leader(stores: &BTreeMap<u64, Store>) -> u64 {
     }
 }
 
-/// Writes until it is acknowledged, as a client does that knows nothing was changed.
+/// Retries a write until it is acknowledged.
 async fn write(store: &Store, transaction: &Transaction) -> u64 {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         match store.write(transaction).await {
             Ok(version) => return version,
-            Err(WriteError::Refused(refusal)) => panic!("refused: {refusal}"),
+            Err(WriteError::Rejected(rejection)) => panic!("rejected: {rejection}"),
             Err(error) => assert!(tokio::time::Instant::now() < deadline, "{error}"),
         }
     }
 }
 
-/// On one thread with its callers, the members would miss each other's heartbeats.
+/// Members would miss heartbeats if Raft ran on the caller's thread.
 #[tokio::test]
-async fn callers_that_keep_their_threads_busy_cost_no_leader() {
+async fn blocked_caller_thread_does_not_trigger_election() {
     let timers = Timers::default();
-    // More patient than a busy machine is slow.
+    // Use longer election timeouts to tolerate a loaded machine.
     let timers = Timers {
         election_min: timers.election_max,
         election_max: timers.election_max * 2,
         ..timers
     };
-    let lab = Lab { timers, ..Lab::new(3).await };
-    let stores = lab.open_all().await;
+    let env = TestCluster { timers, ..TestCluster::new(3).await };
+    let stores = env.open_all().await;
     write(&stores[&1], &put(1, "before", "{}")).await;
-    let terms = || stores.values().map(|store| store.own_state().term).collect::<Vec<_>>();
-    // A majority acknowledged the write: one member may not have heard of the leader yet.
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let terms = || stores.values().map(|store| store.local_state().term).collect::<Vec<_>>();
+    // The write needed only a quorum, so one member may not know the leader yet.
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while terms().windows(2).any(|pair| pair[0] != pair[1]) {
         assert!(tokio::time::Instant::now() < deadline, "no common term: {:?}", terms());
         tokio::task::yield_now().await;
     }
     let before = terms();
     let busy_until = Instant::now() + 3 * timers.election_max;
-    while let Some(left) = busy_until.checked_duration_since(Instant::now()) {
-        std::thread::park_timeout(left);
+    while let Some(remaining) = busy_until.checked_duration_since(Instant::now()) {
+        std::thread::park_timeout(remaining);
     }
     write(&stores[&1], &put(2, "after", "{}")).await;
     assert_eq!(terms(), before);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_forms_and_any_member_writes_and_reads() {
-    let lab = Lab::new(3).await;
-    let stores = lab.open_all().await;
+async fn every_member_serves_writes_and_reads() {
+    let env = TestCluster::new(3).await;
+    let stores = env.open_all().await;
     leader(&stores).await;
     let mut last = 0;
     for (id, store) in &stores {
         let version = write(store, &put(*id, &format!("m{id}"), "{}")).await;
-        assert!(version > last, "versions rise");
+        assert!(version > last, "versions must increase");
         last = version;
-        let here = store.snapshot();
-        assert!(here.get(&Key::mesh_resource(&format!("m{id}"))).is_some(), "reads its own write");
+        let local = store.snapshot();
+        assert!(local.get(&Key::mesh_resource(&format!("m{id}"))).is_some(), "reads its own write");
     }
     for store in stores.values() {
         let snapshot = store.read(Consistency::Linearizable).await.unwrap();
         assert_eq!((snapshot.version(), snapshot.len()), (last, 3));
         assert!(store.read(Consistency::AtLeast(last)).await.is_ok());
-        // A new leader begins an epoch, which is no version of its own.
+        // Poll, because a new leader starts an epoch without advancing the version.
         let both = async || (store.snapshot(), stores[&1].snapshot());
-        let same = poll_until("one state on every member", PATIENCE, both, |(a, b)| a == b);
-        same.await.unwrap();
+        let converged = poll_until("all members to converge", TIMEOUT, both, |(a, b)| a == b);
+        converged.await.unwrap();
     }
     let cluster = stores[&2].cluster().await;
     assert!(cluster.members.iter().all(|member| member.state.is_ok()), "{cluster:?}");
 
-    stores[&1].tell(|question| [b"one", question].concat().into());
-    let told = stores[&2].ask_others("?".into()).await;
-    assert_eq!(told, [(1, "one?".into()), (3, bytes::Bytes::new())].into(), "3 tells nothing");
+    stores[&1].set_query_handler(|request| [b"one", request].concat().into());
+    let responses = stores[&2].query_peers("?".into()).await;
+    assert_eq!(
+        responses,
+        [(1, "one?".into()), (3, bytes::Bytes::new())].into(),
+        "node 3 has no query handler"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_acknowledged_write_survives_the_restart_of_all_and_the_loss_of_the_leader() {
-    let lab = Lab::new(3).await;
-    let stores = lab.open_all().await;
+async fn write_survives_full_restart_and_leader_loss() {
+    let env = TestCluster::new(3).await;
+    let stores = env.open_all().await;
     let version = write(&stores[&1], &put(1, "before", r#"{"a":1}"#)).await;
     let before = stores[&1].read(Consistency::Linearizable).await.unwrap();
     for store in stores.values() {
@@ -203,7 +207,7 @@ async fn an_acknowledged_write_survives_the_restart_of_all_and_the_loss_of_the_l
     }
     drop(stores);
 
-    let mut stores = lab.open_all().await;
+    let mut stores = env.open_all().await;
     let snapshot = stores[&2].read(Consistency::Linearizable).await.unwrap();
     assert_eq!(snapshot.version(), version);
     let key = Key::mesh_resource("before");
@@ -216,61 +220,61 @@ async fn an_acknowledged_write_survives_the_restart_of_all_and_the_loss_of_the_l
     let after = write(survivor, &put(2, "after", "{}")).await;
     assert!(after > version);
 
-    let back = lab.open(lost).await.unwrap();
-    let caught_up = back.read(Consistency::AtLeast(after)).await.unwrap();
-    assert_eq!(caught_up.len(), 2, "a member that was away catches up from the others");
+    let restarted = env.open(lost).await.unwrap();
+    let caught_up = restarted.read(Consistency::AtLeast(after)).await.unwrap();
+    assert_eq!(caught_up.len(), 2, "the restarted member catches up");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_was_restarted_leads_only_after_an_election() {
-    let lab = Lab::new(3).await;
-    let mut stores = lab.open_all().await;
+async fn restarted_leader_needs_new_election() {
+    let env = TestCluster::new(3).await;
+    let mut stores = env.open_all().await;
     write(&stores[&1], &put(1, "kept", "{}")).await;
     let last = leader(&stores).await;
-    // The others first, so that there is nobody to hand leadership to.
-    let others: Vec<u64> = stores.keys().copied().filter(|id| *id != last).collect();
-    for id in others {
+    // Stop the followers first, so that the leader cannot transfer leadership.
+    let followers: Vec<u64> = stores.keys().copied().filter(|id| *id != last).collect();
+    for id in followers {
         stores.remove(&id).unwrap().shutdown().await;
     }
     stores.remove(&last).unwrap().shutdown().await;
-    let alone = lab.open(last).await.unwrap();
-    // Nobody votes for it. One that took itself for the leader would say so at once.
-    let led = tokio::time::timeout(Duration::from_secs(1), alone.leader_is_not(None)).await;
-    assert!(led.is_err(), "{led:?}");
+    let isolated = env.open(last).await.unwrap();
+    // It cannot win an election. If it resumed as leader, it would report that immediately.
+    let elected = tokio::time::timeout(Duration::from_secs(1), isolated.leader_changed(None)).await;
+    assert!(elected.is_err(), "{elected:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_majority_writes_are_refused_fast_and_stale_reads_go_on() {
-    let lab = Lab::new(3).await;
-    let mut stores = lab.open_all().await;
+async fn quorum_loss_rejects_writes_and_allows_stale_reads() {
+    let env = TestCluster::new(3).await;
+    let mut stores = env.open_all().await;
     let version = write(&stores[&1], &put(1, "kept", "{}")).await;
     let last = leader(&stores).await;
-    let others: Vec<u64> = stores.keys().copied().filter(|id| *id != last).collect();
-    for id in others {
+    let followers: Vec<u64> = stores.keys().copied().filter(|id| *id != last).collect();
+    for id in followers {
         stores.remove(&id).unwrap().shutdown().await;
     }
-    let alone = &stores[&last];
-    let deadline = tokio::time::Instant::now() + PATIENCE;
-    let refused = loop {
-        match alone.write(&put(2, "lost", "{}")).await {
+    let isolated = &stores[&last];
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    let rejection = loop {
+        match isolated.write(&put(2, "lost", "{}")).await {
             Err(error @ (WriteError::NoLeader(_) | WriteError::Busy(_))) => break error,
-            // Proposed before the leader noticed that it is alone.
+            // The write was proposed before the leader detected the quorum loss.
             Err(WriteError::Unknown(_)) => {}
             other => panic!("acknowledged without a majority: {other:?}"),
         }
         assert!(tokio::time::Instant::now() < deadline);
     };
-    assert!(refused.to_string().contains("Nothing was changed"), "{refused}");
-    let error = alone.read(Consistency::Linearizable).await.unwrap_err().to_string();
-    assert!(error.contains("not reached: node"), "names the missing: {error}");
-    assert_eq!(alone.read(Consistency::Stale).await.unwrap().version(), version);
+    assert!(rejection.to_string().contains("Nothing was changed"), "{rejection}");
+    let error = isolated.read(Consistency::Linearizable).await.unwrap_err().to_string();
+    assert!(error.contains("unreachable: node"), "should name the unreachable nodes: {error}");
+    assert_eq!(isolated.read(Consistency::Stale).await.unwrap().version(), version);
 }
 
-/// What the test above asks for fails with the defect: so it would be found.
+/// Shows that the previous test would catch the `StaleRead` mutant.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_mutant_answers_linearizable_reads_without_a_majority() {
-    let lab = Lab { mutant: Some(Mutant::StaleRead), ..Lab::new(3).await };
-    let mut stores = lab.open_all().await;
+async fn stale_read_mutant_serves_reads_without_quorum() {
+    let env = TestCluster { mutant: Some(Mutant::StaleRead), ..TestCluster::new(3).await };
+    let mut stores = env.open_all().await;
     let version = write(&stores[&1], &put(1, "kept", "{}")).await;
     for id in [2, 3] {
         stores.remove(&id).unwrap().shutdown().await;
@@ -280,20 +284,22 @@ async fn the_mutant_answers_linearizable_reads_without_a_majority() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_is_applied_once_and_a_failed_check_changes_nothing() {
-    let lab = Lab::new(1).await;
-    let store = lab.open(1).await.unwrap();
+async fn deduplicates_requests_and_enforces_preconditions() {
+    let env = TestCluster::new(1).await;
+    let store = env.open(1).await.unwrap();
     let first = put(7, "once", "{}");
     let version = write(&store, &first).await;
     write(&store, &put(8, "other", "{}")).await;
-    assert_eq!(write(&store, &first).await, version, "a repeated id answers what it answered");
+    assert_eq!(write(&store, &first).await, version, "a retry returns the original result");
 
     let mut stale = put(9, "once", r#"{"b":2}"#);
     let key = Key::mesh_resource("once");
-    stale.demands = vec![Check::Unchanged { key: key.clone(), modified_at: version - 1 }];
+    stale.preconditions = vec![Check::Unchanged { key: key.clone(), modified_at: version - 1 }];
     let before = store.snapshot();
     match store.write(&stale).await {
-        Err(WriteError::Refused(Refusal::Demand { have, .. })) => assert_eq!(have, Some(version)),
+        Err(WriteError::Rejected(ApplyRejection::Precondition { current, .. })) => {
+            assert_eq!(current, Some(version))
+        }
         other => panic!("{other:?}"),
     }
     assert_eq!(store.snapshot().get(&key), before.get(&key));
@@ -306,88 +312,92 @@ async fn a_request_is_applied_once_and_a_failed_check_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_node_and_a_wrong_address_are_refused() {
-    let lab = Lab::new(3).await;
-    let mut stores = lab.open_all().await;
+async fn rejects_wiped_node_and_wrong_data_dir() {
+    let env = TestCluster::new(3).await;
+    let mut stores = env.open_all().await;
     write(&stores[&1], &put(1, "kept", "{}")).await;
     stores.remove(&3).unwrap().shutdown().await;
 
-    let empty = lab.folder.path().join("empty");
-    match lab.open_in(3, &empty).await {
-        Err(OpenError::Form(error @ FormError::Wiped { .. })) => {
-            assert!(error.to_string().contains("must not come back under its old id"), "{error}");
+    let empty = env.dir.path().join("empty");
+    match env.open_in(3, &empty).await {
+        Err(OpenError::Bootstrap(error @ BootstrapError::Wiped { .. })) => {
+            assert!(error.to_string().contains("must not rejoin with its old ID"), "{error}");
         }
         other => panic!("a wiped node joined: {:?}", other.err()),
     }
-    let Err(error) = lab.open_in(3, &lab.path(2)).await else {
-        panic!("two processes, one folder")
+    let Err(error) = env.open_in(3, &env.path(2)).await else {
+        panic!("opened a locked data directory")
     };
     assert!(error.to_string().contains("another process holds its lock"), "{error}");
 
     stores.remove(&2).unwrap().shutdown().await;
-    let deadline = tokio::time::Instant::now() + PATIENCE;
-    let refused = loop {
-        let Err(error) = lab.open_in(3, &lab.path(2)).await else {
-            panic!("took another's folder")
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    let rejection = loop {
+        let Err(error) = env.open_in(3, &env.path(2)).await else {
+            panic!("opened another node's data directory")
         };
-        // The lock of the store that was shut down goes with its last connection.
+        // The stopped store releases its lock when its last connection closes.
         if !error.to_string().contains("holds its lock") {
             break error;
         }
         assert!(tokio::time::Instant::now() < deadline, "{error}");
     };
-    assert!(refused.to_string().contains("belongs to node 2"), "{refused}");
+    assert!(rejection.to_string().contains("belongs to node 2"), "{rejection}");
 }
 
-/// As a disk does that says too early that it has synced, or an operator who puts an older copy back.
+/// Simulates a disk that acknowledges fsync too early, or an operator who restores an old copy.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_disk_forgot_gets_it_again_and_costs_no_leader() {
-    let lab = Lab::new(3).await;
-    let mut stores = lab.open_all().await;
+async fn rolled_back_follower_catches_up_without_election() {
+    let env = TestCluster::new(3).await;
+    let mut stores = env.open_all().await;
     let leader = leader(&stores).await;
     let follower = if leader == 1 { 2 } else { 1 };
     write(&stores[&leader], &put(1, "before", "{}")).await;
     stores.remove(&follower).unwrap().shutdown().await;
-    let copy = lab.folder.path().join("copy");
-    copy_folder(&lab.path(follower), &copy);
-    let store = lab.open(follower).await.unwrap();
+    let copy = env.dir.path().join("copy");
+    copy_dir(&env.path(follower), &copy);
+    let store = env.open(follower).await.unwrap();
     let version = write(&store, &put(2, "confirmed", "{}")).await;
     store.shutdown().await;
-    std::fs::remove_dir_all(lab.path(follower)).unwrap();
-    std::fs::rename(&copy, lab.path(follower)).unwrap();
-    let term = stores[&leader].own_state().term;
-    let store = lab.open(follower).await.unwrap();
-    let has_all =
+    std::fs::remove_dir_all(env.path(follower)).unwrap();
+    std::fs::rename(&copy, env.path(follower)).unwrap();
+    let term = stores[&leader].local_state().term;
+    let store = env.open(follower).await.unwrap();
+    let caught_up =
         async { store.watch().wait_for(|state| state.version() >= version).await.is_ok() };
-    assert!(tokio::time::timeout(PATIENCE, has_all).await.expect("it gets what it forgot"));
+    assert!(
+        tokio::time::timeout(TIMEOUT, caught_up)
+            .await
+            .expect("the follower recovers the lost entries")
+    );
     write(&store, &put(3, "after", "{}")).await;
-    assert_eq!((store.leader(), store.own_state().term), (Some(leader), term));
+    assert_eq!((store.leader(), store.local_state().term), (Some(leader), term));
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let path = entry.unwrap().path();
         let to = to.join(path.file_name().unwrap());
         match path.is_dir() {
-            true => copy_folder(&path, &to),
+            true => copy_dir(&path, &to),
             false => drop(std::fs::copy(&path, &to).unwrap()),
         }
     }
 }
 
 #[tokio::test]
-async fn whoever_waits_for_a_leader_is_told_who_it_is_and_when_raft_has_stopped() {
-    let lab = Lab::new(1).await;
-    let store = lab.open(1).await.unwrap();
-    let leader = tokio::time::timeout(PATIENCE, store.leader_is_not(None)).await.unwrap();
+async fn leader_watch_reports_leader_and_shutdown() {
+    let env = TestCluster::new(1).await;
+    let store = env.open(1).await.unwrap();
+    let leader = tokio::time::timeout(TIMEOUT, store.leader_changed(None)).await.unwrap();
     assert_eq!(leader, Ok(Some(1)));
     store.shutdown().await;
-    let mut known = leader;
+    let mut current = leader;
     let stopped = async {
-        while let Ok(leader) = known {
-            known = store.leader_is_not(leader).await;
+        while let Ok(leader) = current {
+            current = store.leader_changed(leader).await;
         }
     };
-    tokio::time::timeout(PATIENCE, stopped).await.expect("a stopped member says so");
+    tokio::time::timeout(TIMEOUT, stopped).await.expect("the watch fails after shutdown");
 }

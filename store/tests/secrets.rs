@@ -1,4 +1,4 @@
-//! Secrets on the disks of a cluster: in plain, encrypted, and under another key while it is written to.
+//! Tests for the encryption of secrets at rest and for key rotation under writes.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::BTreeMap;
@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use higuma_model::{
     Audience, ClusterVersion, Draft, Key, Kind, Labels, Operation, Owner, RequestId, SecretBytes,
-    Spec, Terms, Timestamp, Transaction,
+    Spec, Timestamp, Transaction, WriteOptions,
 };
 use higuma_store::{
-    Backup, Consistency, OpenError, Options, OrderError, RestoreError, Retention, SecretsKeys,
-    Stamp, Store, Supported, Timers, WriteError, restore, write_backup,
+    AdminError, Backup, BackupMetadata, Consistency, OpenError, Options, RestoreError, Retention,
+    SecretsKeys, Store, SupportedVersions, Timers, WriteError, restore, write_backup,
 };
 use higuma_testkit::poll_until;
 use tokio::net::TcpListener;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-/// What every secret here begins with.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The prefix of every test secret.
 const PATTERN: &str = "-----BEGIN PRIVATE KEY of";
 
 fn key(number: u64) -> Key {
@@ -40,7 +40,7 @@ fn put(number: u64) -> Transaction {
         id: RequestId { at: Timestamp(1_000), random: number },
         at: Timestamp(1_000),
         writer: Owner::Global,
-        demands: vec![],
+        preconditions: vec![],
         checks: vec![],
         operations: vec![Operation::Put(Draft {
             key: key(number),
@@ -49,52 +49,52 @@ fn put(number: u64) -> Transaction {
             spec: Spec::Secret(SecretBytes::plain(&secret(number))),
             status: None,
         })],
-        terms: Terms::default(),
+        options: WriteOptions::default(),
     }
 }
 
 async fn write(store: &Store, number: u64) {
     let transaction = put(number);
-    let written = async || match store.write(&transaction).await {
-        Err(WriteError::Refused(refusal)) => panic!("refused: {refusal}"),
-        written => written.is_ok(),
+    let attempt = async || match store.write(&transaction).await {
+        Err(WriteError::Rejected(rejection)) => panic!("rejected: {rejection}"),
+        attempt => attempt.is_ok(),
     };
-    poll_until("a write", PATIENCE, written, |done| *done).await.unwrap();
+    poll_until("a write", TIMEOUT, attempt, |done| *done).await.unwrap();
 }
 
-struct Lab {
-    folder: tempfile::TempDir,
+struct TestCluster {
+    dir: tempfile::TempDir,
     members: BTreeMap<u64, String>,
 }
 
-impl Lab {
+impl TestCluster {
     async fn new(size: u64) -> Self {
         let mut members = BTreeMap::new();
-        let mut held = Vec::new();
+        let mut listeners = Vec::new();
         for id in 1..=size {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             members.insert(id, listener.local_addr().unwrap().to_string());
-            held.push(listener);
+            listeners.push(listener);
         }
-        Self { folder: tempfile::tempdir().unwrap(), members }
+        Self { dir: tempfile::tempdir().unwrap(), members }
     }
 
     fn path(&self, id: u64) -> PathBuf {
-        self.folder.path().join(id.to_string())
+        self.dir.path().join(id.to_string())
     }
 
     async fn open(&self, id: u64, lines: &[&str]) -> Result<Store, OpenError> {
         let address: SocketAddr = self.members[&id].parse().unwrap();
-        let bound = async || TcpListener::bind(address).await;
-        let listener = poll_until("its address", PATIENCE, bound, Result::is_ok).await;
+        let bind = async || TcpListener::bind(address).await;
+        let listener = poll_until("the address to be free", TIMEOUT, bind, Result::is_ok).await;
         Store::open(Options {
-            folder: self.path(id),
+            data_dir: self.path(id),
             node: id,
             members: self.members.clone(),
             listener: Some(listener.unwrap().unwrap()),
             tls: None,
             timers: Timers::default(),
-            secrets_keys: ring(lines),
+            secrets_keys: keyring(lines),
             mutant: None,
         })
         .await
@@ -105,43 +105,43 @@ impl Lab {
         futures::future::join_all(opened).await.into_iter().map(Result::unwrap).collect()
     }
 
-    /// The files of each node that hold a secret in plain.
-    fn plain(&self) -> Vec<Vec<PathBuf>> {
-        let of_node = |id: &u64| {
+    /// Returns, for each node, the files that contain a plaintext secret.
+    fn plaintext_files(&self) -> Vec<Vec<PathBuf>> {
+        let scan_node = |id: &u64| {
             let mut found = Vec::new();
             search(&self.path(*id), &mut found);
             found
         };
-        self.members.keys().map(of_node).collect()
+        self.members.keys().map(scan_node).collect()
     }
 }
 
-fn ring(lines: &[&str]) -> SecretsKeys {
+fn keyring(lines: &[&str]) -> SecretsKeys {
     if lines.is_empty() {
         return SecretsKeys::default();
     }
     SecretsKeys::parse(&lines.join("\n")).unwrap()
 }
 
-/// What everybody on this host could read in a folder that they may enter.
-fn open_to_all(folder: &Path) -> Vec<PathBuf> {
-    let all = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    // A closed folder closes what is in it.
+/// Returns the entries of `dir` that other users can access.
+fn world_accessible(dir: &Path) -> Vec<PathBuf> {
+    let all = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    // No recursion is needed, because a private directory protects its contents.
     all.filter(|path| path.metadata().unwrap().permissions().mode() & 0o007 != 0).collect()
 }
 
-fn search(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn search(dir: &Path, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             search(&path, found);
-        } else if holds(&fs::read(&path).unwrap()) {
+        } else if contains_plaintext(&fs::read(&path).unwrap()) {
             found.push(path);
         }
     }
 }
 
-fn holds(bytes: &[u8]) -> bool {
+fn contains_plaintext(bytes: &[u8]) -> bool {
     String::from_utf8_lossy(bytes).contains(PATTERN)
 }
 
@@ -153,17 +153,21 @@ async fn shutdown(stores: Vec<Store>) {
 
 async fn backup(store: &Store) -> Vec<u8> {
     let state = store.read(Consistency::Linearizable).await.unwrap();
-    let stamp = Stamp { made: Timestamp(1), node: store.node(), program: "test".to_owned() };
+    let stamp = BackupMetadata {
+        created_at: Timestamp(1),
+        node: store.node(),
+        binary_version: "test".to_owned(),
+    };
     let mut bytes = Vec::new();
-    let mut sink = |more: &[u8]| {
-        bytes.extend_from_slice(more);
+    let mut sink = |chunk: &[u8]| {
+        bytes.extend_from_slice(chunk);
         Ok(())
     };
     write_backup(&state, &stamp, &mut sink).unwrap();
     bytes
 }
 
-async fn has_all(store: &Store, numbers: std::ops::Range<u64>) {
+async fn assert_secrets(store: &Store, numbers: std::ops::Range<u64>) {
     let state = store.read(Consistency::Linearizable).await.unwrap();
     for number in numbers {
         let found = state.get(&key(number)).unwrap().secret().unwrap();
@@ -172,37 +176,40 @@ async fn has_all(store: &Store, numbers: std::ops::Range<u64>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn encryption_is_turned_on_and_no_file_holds_a_secret_in_plain_afterwards() {
-    let lab = Lab::new(3).await;
-    let stores = lab.open_all(&[]).await;
+async fn enabling_encryption_removes_all_plaintext() {
+    let env = TestCluster::new(3).await;
+    let stores = env.open_all(&[]).await;
     for number in 0..6 {
         write(&stores[usize::try_from(number % 3).unwrap()], number).await;
     }
-    let refused = stores[0].rotate_secrets_key().await.unwrap_err();
-    assert!(refused.to_string().contains("was given no secrets key"), "{refused}");
-    assert!(holds(&backup(&stores[0]).await), "what is searched for is found");
+    let error = stores[0].rotate_secrets_key().await.unwrap_err();
+    assert!(error.to_string().contains("has no secrets key"), "{error}");
+    assert!(contains_plaintext(&backup(&stores[0]).await), "the scan detects plaintext");
     shutdown(stores).await;
-    assert!(lab.plain().iter().all(|files| !files.is_empty()), "what is searched for is found");
+    assert!(
+        env.plaintext_files().iter().all(|files| !files.is_empty()),
+        "the scan detects plaintext"
+    );
 
     let (_, line) = SecretsKeys::generate();
-    let stores = lab.open_all(&[&line]).await;
+    let stores = env.open_all(&[&line]).await;
     write(&stores[1], 6).await;
-    assert!(stores[1].snapshot().encryption().is_none(), "it is turned on by its operator");
-    let done = stores[2].rotate_secrets_key().await.unwrap();
-    assert_eq!((done.before, done.secrets), (None, 7));
-    assert_eq!((done.unsettled, done.silent), (vec![], vec![]));
+    assert!(stores[1].snapshot().encryption().is_none(), "encryption must be enabled explicitly");
+    let rotation = stores[2].rotate_secrets_key().await.unwrap();
+    assert_eq!((rotation.previous_key, rotation.secrets), (None, 7));
+    assert_eq!((rotation.pending, rotation.unreachable), (vec![], vec![]));
     write(&stores[0], 7).await;
-    has_all(&stores[1], 0..8).await;
-    assert!(!holds(&backup(&stores[1]).await));
+    assert_secrets(&stores[1], 0..8).await;
+    assert!(!contains_plaintext(&backup(&stores[1]).await));
     shutdown(stores).await;
-    assert_eq!(lab.plain(), vec![Vec::<PathBuf>::new(); 3]);
+    assert_eq!(env.plaintext_files(), vec![Vec::<PathBuf>::new(); 3]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_with_a_key_never_stores_a_secret_in_plain() {
-    let lab = Lab::new(3).await;
+async fn new_cluster_with_key_never_stores_plaintext() {
+    let env = TestCluster::new(3).await;
     let (id, line) = SecretsKeys::generate();
-    let stores = lab.open_all(&[&line]).await;
+    let stores = env.open_all(&[&line]).await;
     for number in 0..6 {
         write(&stores[usize::try_from(number % 3).unwrap()], number).await;
     }
@@ -212,27 +219,27 @@ async fn a_new_cluster_with_a_key_never_stores_a_secret_in_plain() {
         Some((id, Some(0)))
     );
     for member in stores[0].cluster().await.members {
-        assert!(!member.state.unwrap().holds_former_secrets());
+        assert!(!member.state.unwrap().has_stale_secrets());
     }
     let bytes = backup(&stores[2]).await;
-    assert!(!holds(&bytes));
+    assert!(!contains_plaintext(&bytes));
     shutdown(stores).await;
-    assert_eq!(lab.plain(), vec![Vec::<PathBuf>::new(); 3]);
+    assert_eq!(env.plaintext_files(), vec![Vec::<PathBuf>::new(); 3]);
 
-    let file = lab.folder.path().join("backup");
+    let file = env.dir.path().join("backup");
     fs::write(&file, bytes).unwrap();
-    let folder = lab.folder.path().join("restored");
+    let dir = env.dir.path().join("restored");
     let members = BTreeMap::from([(1, "127.0.0.1:1".to_owned())]);
-    let without = Backup::read(&file, &SecretsKeys::default()).unwrap();
-    assert_eq!(without.secrets_keys, [id].into());
-    let refused = restore(&without, &folder, 1, &members).unwrap_err();
-    assert!(matches!(refused, RestoreError::Secret(_)), "{refused}");
-    assert!(refused.to_string().contains(&id.to_string()) && !folder.exists(), "{refused}");
-    let with = Backup::read(&file, &ring(&[&line])).unwrap();
-    assert_eq!(with.unopened, None);
-    restore(&with, &folder, 1, &members).unwrap();
+    let without_key = Backup::read(&file, &SecretsKeys::default()).unwrap();
+    assert_eq!(without_key.secrets_keys, [id].into());
+    let error = restore(&without_key, &dir, 1, &members).unwrap_err();
+    assert!(matches!(error, RestoreError::Secret(_)), "{error}");
+    assert!(error.to_string().contains(&id.to_string()) && !dir.exists(), "{error}");
+    let with_key = Backup::read(&file, &keyring(&[&line])).unwrap();
+    assert_eq!(with_key.decrypt_error, None);
+    restore(&with_key, &dir, 1, &members).unwrap();
     let options = |keys| Options {
-        folder: folder.clone(),
+        data_dir: dir.clone(),
         node: 1,
         members: members.clone(),
         listener: None,
@@ -241,119 +248,124 @@ async fn a_new_cluster_with_a_key_never_stores_a_secret_in_plain() {
         secrets_keys: keys,
         mutant: None,
     };
-    let refused = Store::open(options(SecretsKeys::default())).await.err().unwrap().to_string();
-    assert!(refused.contains(&id.to_string()), "{refused}");
-    let store = Store::open(options(ring(&[&line]))).await.unwrap();
-    has_all(&store, 0..6).await;
+    let error = Store::open(options(SecretsKeys::default())).await.err().unwrap().to_string();
+    assert!(error.contains(&id.to_string()), "{error}");
+    let store = Store::open(options(keyring(&[&line]))).await.unwrap();
+    assert_secrets(&store, 0..6).await;
     store.shutdown().await;
 }
 
 #[tokio::test]
-async fn all_in_a_data_folder_is_closed_to_other_users_whatever_the_folder_is() {
-    let lab = Lab::new(1).await;
-    fs::create_dir(lab.path(1)).unwrap();
-    fs::set_permissions(lab.path(1), fs::Permissions::from_mode(0o755)).unwrap();
-    let store = lab.open(1, &[]).await.unwrap();
+async fn data_files_are_private_in_world_readable_dir() {
+    let env = TestCluster::new(1).await;
+    fs::create_dir(env.path(1)).unwrap();
+    fs::set_permissions(env.path(1), fs::Permissions::from_mode(0o755)).unwrap();
+    let store = env.open(1, &[]).await.unwrap();
     write(&store, 0).await;
     store.shutdown().await;
-    assert!(!lab.plain()[0].is_empty(), "there is a secret in it");
-    assert_eq!(open_to_all(&lab.path(1)), Vec::<PathBuf>::new());
+    assert!(!env.plaintext_files()[0].is_empty(), "the directory contains a secret");
+    assert_eq!(world_accessible(&env.path(1)), Vec::<PathBuf>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_that_a_node_lacks_is_told_to_who_writes_a_secret() {
-    let lab = Lab::new(3).await;
+async fn secret_write_reports_node_without_key() {
+    let env = TestCluster::new(3).await;
     let (id, line) = SecretsKeys::generate();
-    let (has, lacks) = ([&*line], []);
-    let opened = tokio::join!(lab.open(1, &has), lab.open(2, &lacks), lab.open(3, &has));
+    let (with_key, without_key) = ([&*line], []);
+    let opened =
+        tokio::join!(env.open(1, &with_key), env.open(2, &without_key), env.open(3, &with_key));
     let stores = [opened.0, opened.1, opened.2].map(Result::unwrap);
-    let leads = async || stores[0].leader();
-    poll_until("a leader", PATIENCE, leads, Option::is_some).await.unwrap();
-    let why = loop {
+    let leader = async || stores[0].leader();
+    poll_until("a leader", TIMEOUT, leader, Option::is_some).await.unwrap();
+    let reason = loop {
         match stores[0].write(&put(0)).await.unwrap_err() {
-            WriteError::NoSecretsKey(why) => break why,
+            WriteError::NoSecretsKey(reason) => break reason,
             WriteError::NoLeader(_) => {}
             other => panic!("{other}"),
         }
     };
-    assert!(why.starts_with(&format!("node 2 lacks secrets key {id}. Put its line")), "{why}");
+    assert!(reason.starts_with(&format!("node 2 lacks secrets key {id}. Add it")), "{reason}");
     assert!(stores[2].read(Consistency::Linearizable).await.unwrap().secrets().next().is_none());
     shutdown(stores.into()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_key_changes_under_writes_and_the_old_one_is_needed_no_more() {
-    let lab = Lab::new(3).await;
+async fn rotates_key_under_writes() {
+    let env = TestCluster::new(3).await;
     let ((old, old_line), (new, new_line)) = (SecretsKeys::generate(), SecretsKeys::generate());
-    let stores = lab.open_all(&[&old_line]).await;
+    let stores = env.open_all(&[&old_line]).await;
     write(&stores[0], 0).await;
     shutdown(stores).await;
 
-    // One node after the other gets the new key; meanwhile the old one goes on to be used.
+    // Roll out the new key one node at a time. The old key stays active.
     let (both, old_only) = ([&*new_line, &*old_line], [&*old_line]);
-    let opened = tokio::join!(lab.open(1, &both), lab.open(3, &both));
+    let opened = tokio::join!(env.open(1, &both), env.open(3, &both));
     let mut stores = vec![opened.0.unwrap(), opened.1.unwrap()];
     write(&stores[0], 1).await;
-    // One that does not answer yet, and lacks the key, would stop.
-    let (refused, late) = tokio::join!(stores[0].rotate_secrets_key(), lab.open(2, &old_only));
+    // Rotation must account for a node that is still starting, because it would stop without the
+    // key.
+    let (error, late) = tokio::join!(stores[0].rotate_secrets_key(), env.open(2, &old_only));
     stores.insert(1, late.unwrap());
-    let refused = refused.unwrap_err();
-    assert!(matches!(refused, OrderError::NoSecretsKey(_)), "{refused}");
-    assert!(refused.to_string().contains(&format!("node 2 lacks secrets key {new}")), "{refused}");
+    let error = error.unwrap_err();
+    assert!(matches!(error, AdminError::NoSecretsKey(_)), "{error}");
+    assert!(error.to_string().contains(&format!("node 2 lacks secrets key {new}")), "{error}");
     stores.remove(1).shutdown().await;
-    stores.insert(1, lab.open(2, &both).await.unwrap());
+    stores.insert(1, env.open(2, &both).await.unwrap());
 
     let (next, stop) = (AtomicU64::new(2), AtomicU64::new(0));
     let writes = async |store: &Store| {
-        // Few a second, but steadily: what is rare must not keep the old key in use.
-        let mut pace = tokio::time::interval(Duration::from_millis(50));
+        // A slow but steady write rate must not keep the old key in use.
+        let mut interval = tokio::time::interval(Duration::from_millis(50));
         while stop.load(Ordering::Relaxed) == 0 {
-            pace.tick().await;
+            interval.tick().await;
             write(store, next.fetch_add(1, Ordering::Relaxed)).await;
         }
     };
     let rotated = async {
-        let done = stores[1].rotate_secrets_key().await;
+        let rotation = stores[1].rotate_secrets_key().await;
         stop.store(1, Ordering::Relaxed);
-        done.unwrap()
+        rotation.unwrap()
     };
-    let (done, ..) =
+    let (rotation, ..) =
         tokio::join!(rotated, writes(&stores[0]), writes(&stores[1]), writes(&stores[2]));
     let written = next.load(Ordering::Relaxed);
-    assert_eq!((done.key, done.before), (new, Some(old)));
-    assert_eq!((done.unsettled, done.silent), (vec![], vec![]));
-    assert!(written > 5, "it was written to meanwhile: {written}");
+    assert_eq!((rotation.key, rotation.previous_key), (new, Some(old)));
+    assert_eq!((rotation.pending, rotation.unreachable), (vec![], vec![]));
+    assert!(written > 5, "too few writes during the rotation: {written}");
     shutdown(stores).await;
 
-    for (lines, have) in [(vec![], "no such key"), (vec![&*old_line], "given")] {
-        let why = lab.open(1, &lines).await.err().unwrap().to_string();
-        assert!(why.contains(&new.to_string()) && why.contains(have), "{why}");
+    for (lines, expected) in
+        [(vec![], "no secrets key is configured"), (vec![&*old_line], "only has")]
+    {
+        let reason = env.open(1, &lines).await.err().unwrap().to_string();
+        assert!(reason.contains(&new.to_string()) && reason.contains(expected), "{reason}");
     }
-    let stores = lab.open_all(&[&new_line]).await;
-    has_all(&stores[0], 0..written).await;
+    let stores = env.open_all(&[&new_line]).await;
+    assert_secrets(&stores[0], 0..written).await;
     shutdown(stores).await;
 }
 
 #[tokio::test]
-async fn nothing_is_encrypted_before_every_member_understands_it() {
-    let folder = tempfile::tempdir().unwrap();
+async fn encryption_requires_cluster_version() {
+    let dir = tempfile::tempdir().unwrap();
     let (_, line) = SecretsKeys::generate();
     let options = || Options {
-        folder: folder.path().to_owned(),
+        data_dir: dir.path().to_owned(),
         node: 1,
         members: BTreeMap::from([(1, "127.0.0.1:1".to_owned())]),
         listener: None,
         tls: None,
         timers: Timers::default(),
-        secrets_keys: ring(&[&line]),
+        secrets_keys: keyring(&[&line]),
         mutant: None,
     };
-    let previous = Supported { oldest: ClusterVersion::FIRST, newest: ClusterVersion::FIRST };
+    let previous =
+        SupportedVersions { oldest: ClusterVersion::FIRST, newest: ClusterVersion::FIRST };
     let store = Store::open_supporting(options(), Retention::default(), previous).await.unwrap();
-    let refused = store.write(&put(0)).await.unwrap_err();
-    assert!(matches!(refused, WriteError::TooNew { .. }), "{refused}");
-    let refused = store.rotate_secrets_key().await.unwrap_err();
-    assert!(refused.to_string().contains("cluster version"), "{refused}");
+    let error = store.write(&put(0)).await.unwrap_err();
+    assert!(matches!(error, WriteError::UpgradeRequired { .. }), "{error}");
+    let error = store.rotate_secrets_key().await.unwrap_err();
+    assert!(error.to_string().contains("cluster version"), "{error}");
     store.shutdown().await;
     let store = Store::open(options()).await.unwrap();
     write(&store, 0).await;

@@ -1,5 +1,5 @@
-//! Generates messages without a protoc: Higuma's from its own files, and the few that are used here of
-//! etcd's and Envoy's.
+//! Protobuf code generation without `protoc`, for Higuma's messages and a subset of etcd's and
+//! Envoy's.
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     println!("cargo:rerun-if-changed=../../store/proto");
@@ -7,14 +7,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ["raft.proto", "etcd.proto", "ads.proto", "config.proto", "kds.proto"],
         ["../../store/proto", "proto"],
     )?;
-    // What stands in snapshot files, and in the history's own, is nobody's to send.
-    let is_kept = |name: &str| {
+    // Skip messages that appear only in snapshot and history files.
+    let is_storage_only = |name: &str| {
         name.starts_with("Snapshot")
             || ["HistoryStored", "HistoryIndex", "HistoryMark"].contains(&name)
     };
     for file in files.file.iter_mut().filter(|file| file.name() != "raft.proto") {
-        file.message_type.retain(|message| !is_kept(message.name()));
-        // Comments are found by a message's place, which changed.
+        file.message_type.retain(|message| !is_storage_only(message.name()));
+        // Comments are indexed by message position, which the filter changed.
         file.source_code_info = None;
     }
     tonic_prost_build::configure().build_server(false).bytes(".").compile_fds(files)?;

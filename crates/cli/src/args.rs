@@ -1,8 +1,8 @@
-//! The command line.
+//! Command-line definitions.
 
 mod cluster;
-mod disaster;
-mod past;
+mod history;
+mod recovery;
 mod resources;
 mod token;
 mod wait;
@@ -17,19 +17,21 @@ use crate::{demo_app, generate, lab};
 pub(crate) use cluster::{
     AddArgs, ClusterCommand, RemoveArgs, ReplaceArgs, RotateArgs, StatusArgs, TransferArgs,
 };
-pub(crate) use disaster::{BackupArgs, ForceNewArgs, RestoreArgs};
-pub(crate) use past::{DiffArgs, HistoryArgs, Reason, RollbackArgs, WatchArgs};
-pub(crate) use resources::{ApplyArgs, DeleteArgs, GetArgs, ImportArgs, InspectArgs, Inspected};
-pub(crate) use token::{
-    DataplaneTokenArgs, Family, OfflineKey, TokenArgs, TokenCommand, UserTokenArgs, ZoneTokenArgs,
-    tag,
+pub(crate) use history::{DiffArgs, HistoryArgs, ReasonFlag, RollbackArgs, WatchArgs};
+pub(crate) use recovery::{BackupArgs, ForceNewArgs, RestoreArgs};
+pub(crate) use resources::{
+    ApplyArgs, DeleteArgs, GetArgs, ImportArgs, InspectArgs, InspectTarget,
 };
-pub(crate) use wait::{Receivers, WaitArgs, Waiting};
+pub(crate) use token::{
+    DataplaneTokenArgs, OfflineKey, TokenArgs, TokenCommand, TokenKindFlags, UserTokenArgs,
+    ZoneTokenArgs, parse_tag,
+};
+pub(crate) use wait::{WaitArgs, WaitFlags, WaitTarget};
 pub(crate) use zone::{
     AdoptArgs, DrainArgs, ReplaceZoneArgs, RevokeZoneArgs, RotateCasArgs, UndrainArgs, ZoneCommand,
 };
 
-/// Higuma: a service mesh control plane for many zones that needs no database.
+/// Higuma: a multi-zone service mesh control plane that needs no external database.
 #[derive(Debug, Parser)]
 #[command(name = "higuma", version, arg_required_else_help = true, after_help = TOP_EXAMPLES)]
 pub(crate) struct Arguments {
@@ -39,85 +41,91 @@ pub(crate) struct Arguments {
 
 const TOP_EXAMPLES: &str = "\
 Examples:
-  higuma lab up                                     globals and two zones on this machine
+  # Start a local global control plane and two zones, then use them
+  higuma lab up
   export HIGUMA_SERVER=127.77.0.1,127.77.0.2,127.77.0.3
   higuma apply -f mesh.yaml
   higuma get traffic-permissions
   higuma inspect cluster
 
-Exit codes: 0 done, 1 refused, invalid or not found, 2 wrong command line, 3 no server could do \
-it, 4 it is not known whether a write was done, 5 it was done and has not arrived everywhere yet, \
-6 a proxy, replica or zone is silent, so the result is unknown there.";
+Exit codes:
+  0  Success
+  1  Request rejected, invalid input, or resource not found
+  2  Invalid command line
+  3  Control plane unavailable
+  4  Outcome of a write unknown
+  5  Change committed, but not yet fully propagated
+  6  Propagation unconfirmed: a proxy, replica or zone is not responding";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create or change resources
+    /// Create or update resources
     Apply(ApplyArgs),
-    /// Take over what a Kuma has
+    /// Import resources from Kuma
     Import(ImportArgs),
-    /// Show resources
+    /// Display one or more resources
     Get(GetArgs),
     /// Delete a resource
     Delete(DeleteArgs),
-    /// Show who changed what, when and why
+    /// Show the change history
     History(HistoryArgs),
-    /// Show what differs between two versions
+    /// Show the differences between two versions
     Diff(DiffArgs),
-    /// Write again what was there at a version
+    /// Roll back to an earlier version
     Rollback(RollbackArgs),
-    /// Show changes as they happen
+    /// Watch resources for changes
     Watch(WatchArgs),
-    /// Wait until a change has arrived everywhere
+    /// Wait for a change to propagate
     Wait(WaitArgs),
-    /// Show how the system is doing
+    /// Show the status of the cluster, zones or proxies
     Inspect(InspectArgs),
-    /// Write the state of a running global into a file
+    /// Back up the global control plane to a file
     Backup(BackupArgs),
-    /// Make a new global of a backup, or check one
+    /// Restore a global cluster from a backup, or verify one
     Restore(RestoreArgs),
-    /// The nodes of the global control plane, and who leads
+    /// Manage cluster membership and leadership
     Cluster {
         #[command(subcommand)]
         command: ClusterCommand,
     },
-    /// What the operator of a zone decides
+    /// Manage zones
     Zone {
         #[command(subcommand)]
         command: ZoneCommand,
     },
-    /// Show the versions of this program and of the servers
+    /// Print the client and server versions
     Version(VersionArgs),
-    /// Name sets of servers, to choose from with --context
+    /// Manage contexts (named servers and credentials)
     Config(ConfigArgs),
-    /// The global control plane
+    /// Run the global control plane
     Global {
         #[command(subcommand)]
         command: GlobalCommand,
     },
-    /// The control plane of a zone
+    /// Run a zone control plane
     Remote {
         #[command(subcommand)]
         command: RemoteCommand,
     },
-    /// The Envoy beside a workload
+    /// Run a data plane proxy
     Dp {
         #[command(subcommand)]
         command: DpCommand,
     },
-    /// The Envoy through which other zones come in
+    /// Run a zone ingress proxy
     Ingress {
         #[command(subcommand)]
         command: IngressCommand,
     },
-    /// Make what a system is given: certificates, tokens
+    /// Generate certificates, keys and tokens
     Generate(generate::GenerateArgs),
-    /// End tokens, and change the keys that they are signed with
+    /// Revoke tokens and rotate signing keys
     Token(TokenArgs),
-    /// A whole system on this machine, to try things with
+    /// Run a local multi-zone test environment
     Lab(lab::LabArgs),
-    /// Write a script that completes commands in a shell
+    /// Print a shell completion script
     Completion(CompletionArgs),
-    /// A small HTTP service that calls others, for the lab
+    /// Run the demo HTTP service used by the lab
     DemoApp(demo_app::DemoAppArgs),
 }
 
@@ -126,7 +134,7 @@ pub(crate) enum Command {
     after_help = "Example:\n  higuma global run --node-id 1 --members 1=127.0.0.1:5684 --data-dir data"
 )]
 pub(crate) enum GlobalCommand {
-    /// Run one node of the global control plane
+    /// Run a global control plane node
     Run(Box<higuma_global::RunArgs>),
 }
 
@@ -135,16 +143,16 @@ pub(crate) enum GlobalCommand {
     after_help = "Example:\n  higuma remote run --zone east --global 127.0.0.1:5685 --data-dir east"
 )]
 pub(crate) enum RemoteCommand {
-    /// Run the control plane of one zone
+    /// Run a zone control plane replica
     Run(Box<higuma_remote::RunArgs>),
 }
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Example:\n  higuma dp run --dataplane-file web.yaml")]
 pub(crate) enum DpCommand {
-    /// Run one Envoy beside a workload
+    /// Run an Envoy sidecar for a workload
     Run(Box<higuma_dp::RunArgs>),
-    /// What `run` starts Envoy through, so that it ends with its parent
+    /// Exec Envoy so that it exits with its parent (internal)
     #[command(hide = true)]
     ExecEnvoy(higuma_dp::ExecEnvoyArgs),
 }
@@ -152,33 +160,39 @@ pub(crate) enum DpCommand {
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Example:\n  higuma ingress run --ingress-file ingress.yaml")]
 pub(crate) enum IngressCommand {
-    /// Run the ingress of a zone
+    /// Run a zone ingress proxy
     Run(Box<higuma_ingress::RunArgs>),
 }
 
-/// Which servers, and how long to wait for them.
+/// Flags for connecting to the control plane.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Servers")]
+#[command(next_help_heading = "Connection options")]
 pub(crate) struct Connection {
-    /// Servers of the control plane, tried in order: host:port, or https://host:port
-    /// [env: HIGUMA_SERVER] [default: 127.0.0.1:5681]
+    /// Control plane addresses, tried in order
+    ///
+    /// Each address is host:port or https://host:port. [env: HIGUMA_SERVER] [default:
+    /// 127.0.0.1:5681]
     #[arg(long, value_name = "ADDR,ADDR", value_delimiter = ',')]
     pub(crate) server: Vec<String>,
-    /// A context of the configuration file [env: HIGUMA_CONTEXT]
+    /// Context to use [env: HIGUMA_CONTEXT]
     #[arg(long, value_name = "NAME")]
     pub(crate) context: Option<String>,
-    /// The configuration file [env: HIGUMA_CONFIG] [default: ~/.config/higuma/config.yaml]
+    /// Path to the client configuration file
+    ///
+    /// [env: HIGUMA_CONFIG] [default: ~/.config/higuma/config.yaml]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// PEM file of the CA that the certificates of https servers are of [default: the context's, or
-    /// whom the system trusts]
+    /// CA certificate (PEM) for verifying HTTPS servers
+    ///
+    /// Defaults to the CA of the context, or the system trust store.
     #[arg(long, value_name = "FILE", env = "HIGUMA_CA_FILE")]
     pub(crate) ca_file: Option<PathBuf>,
-    /// A file that holds a user token to be sent; HIGUMA_TOKEN may hold the token itself [default: the
-    /// context's]
+    /// File containing the user token
+    ///
+    /// Alternatively, set HIGUMA_TOKEN to the token itself. Defaults to the token of the context.
     #[arg(long, value_name = "FILE", env = "HIGUMA_TOKEN_FILE")]
     pub(crate) token_file: Option<PathBuf>,
-    /// How long one request may take, over all servers (500ms, 10s, 1m)
+    /// Request timeout across all servers (500ms, 10s, 1m)
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     pub(crate) api_timeout: Duration,
 }
@@ -189,7 +203,7 @@ Examples:
   higuma version
   higuma version --client")]
 pub(crate) struct VersionArgs {
-    /// Only this program's
+    /// Print only the client version
     #[arg(long)]
     pub(crate) client: bool,
     #[command(flatten)]
@@ -203,7 +217,9 @@ Examples:
   higuma config use-context lab
   higuma config view")]
 pub(crate) struct ConfigArgs {
-    /// The configuration file [env: HIGUMA_CONFIG] [default: ~/.config/higuma/config.yaml]
+    /// Path to the client configuration file
+    ///
+    /// [env: HIGUMA_CONFIG] [default: ~/.config/higuma/config.yaml]
     #[arg(long, value_name = "FILE", global = true)]
     pub(crate) config: Option<PathBuf>,
     #[command(subcommand)]
@@ -212,7 +228,7 @@ pub(crate) struct ConfigArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Make a context, or replace it
+    /// Create or replace a context
     #[command(
         after_help = "Examples:\n  higuma config set-context lab --server 127.77.0.1,127.77.0.2\n  \
         higuma config set-context prod --server https://10.0.0.1,https://10.0.0.2 --ca-file ca.pem \
@@ -220,26 +236,28 @@ pub(crate) enum ConfigCommand {
     )]
     SetContext {
         name: String,
-        /// Servers of the control plane, tried in order
+        /// Control plane addresses, tried in order
         #[arg(long, value_name = "ADDR,ADDR", value_delimiter = ',', required = true)]
         server: Vec<String>,
-        /// PEM file of the CA that their certificates are of
+        /// CA certificate (PEM) for verifying HTTPS servers
         #[arg(long, value_name = "FILE")]
         ca_file: Option<PathBuf>,
-        /// A file that holds the user token to send to them; it is copied into the configuration file
+        /// File containing the user token
+        ///
+        /// The token is copied into the configuration file.
         #[arg(long, value_name = "FILE")]
         token_file: Option<PathBuf>,
-        /// The mesh of commands that name none
+        /// Default mesh for this context
         #[arg(short, long)]
         mesh: Option<String>,
     },
-    /// Choose the context of commands that name none
+    /// Set the current context
     #[command(after_help = "Example:\n  higuma config use-context lab")]
     UseContext { name: String },
-    /// Remove a context
+    /// Delete a context
     #[command(after_help = "Example:\n  higuma config delete-context lab")]
     DeleteContext { name: String },
-    /// Show the file and where it is
+    /// Print the configuration file and its path
     #[command(after_help = "Example:\n  higuma config view")]
     View,
 }
@@ -247,29 +265,29 @@ pub(crate) enum ConfigCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  bash:  higuma completion bash > ~/.local/share/bash-completion/completions/higuma
-  zsh:   higuma completion zsh > \"${fpath[1]}/_higuma\"      then start a new shell
-  fish:  higuma completion fish > ~/.config/fish/completions/higuma.fish
-  once:  source <(higuma completion bash)")]
+  higuma completion bash > ~/.local/share/bash-completion/completions/higuma
+  higuma completion zsh > \"${fpath[1]}/_higuma\"   # then start a new shell
+  higuma completion fish > ~/.config/fish/completions/higuma.fish
+  source <(higuma completion bash)                # current shell only")]
 pub(crate) struct CompletionArgs {
     #[arg(value_enum)]
     pub(crate) shell: clap_complete::Shell,
 }
 
-/// `250ms`, `10s`, `2m`.
+/// Parses a duration such as `250ms`, `10s` or `2m`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || "use a time such as 500ms, 10s or 1m".to_owned();
-    let end = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
-    let number: u64 = text[..end].parse().map_err(|_| wrong())?;
+    let invalid = || "expected a duration such as 500ms, 10s or 1m".to_owned();
+    let end = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
+    let number: u64 = text[..end].parse().map_err(|_| invalid())?;
     let unit = match &text[end..] {
         "ms" => 1,
         "s" => 1_000,
         "m" => 60_000,
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
     match number.checked_mul(unit) {
         Some(1..=3_600_000) => Ok(Duration::from_millis(number * unit)),
-        _ => Err("must be more than zero and at most 60m".to_owned()),
+        _ => Err("must be greater than zero and at most 60m".to_owned()),
     }
 }
 
@@ -280,23 +298,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent_and_every_verb_has_examples() {
+    fn every_command_is_valid_and_has_examples() {
         let command = Arguments::command();
         command.clone().debug_assert();
-        let mut all = vec![("higuma".to_owned(), &command)];
-        let mut without = Vec::new();
-        while let Some((words, verb)) = all.pop() {
-            if !verb.get_after_help().is_some_and(|text| text.to_string().contains("Example")) {
-                without.push(words.clone());
+        let mut pending = vec![("higuma".to_owned(), &command)];
+        let mut missing = Vec::new();
+        while let Some((path, subcommand)) = pending.pop() {
+            if !subcommand.get_after_help().is_some_and(|text| text.to_string().contains("Example"))
+            {
+                missing.push(path.clone());
             }
-            let below = verb.get_subcommands().filter(|verb| !verb.is_hide_set());
-            all.extend(below.map(|verb| (format!("{words} {}", verb.get_name()), verb)));
+            let children =
+                subcommand.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+            pending.extend(
+                children
+                    .map(|subcommand| (format!("{path} {}", subcommand.get_name()), subcommand)),
+            );
         }
-        assert!(without.is_empty(), "these have no examples in --help: {without:?}");
+        assert!(missing.is_empty(), "commands without examples in --help: {missing:?}");
     }
 
     #[test]
-    fn times_have_a_unit_and_a_bound() {
+    fn durations_require_unit_and_are_bounded() {
         for (text, expected) in [("500ms", 500), ("10s", 10_000), ("1m", 60_000)] {
             assert_eq!(duration(text), Ok(Duration::from_millis(expected)));
         }

@@ -1,6 +1,7 @@
-//! `higuma demo-app`: a service that says who it is and calls others through its outbounds.
+//! `higuma demo-app`: a service that reports its identity and calls other services through its
+//! outbounds.
 //!
-//! It knows nothing of the mesh, as an application should; it is for the lab and the demo.
+//! Like a real application, it is unaware of the mesh. The lab and the demo use it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,22 +20,22 @@ use reqwest::Url;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-/// One call to another service. Longer than any timeout of a proxy in the lab.
+/// Timeout for an upstream call. Longer than any proxy timeout in the lab.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// An answer of another demo-app is some hundred bytes.
-const MAX_ANSWER_BYTES: usize = 64 << 10;
+/// Maximum upstream response size. A demo-app response is a few hundred bytes.
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// The demo's load is tens of connections.
 const MAX_CONNECTIONS: usize = 512;
-/// As long as a call may take to end in order.
-const DRAIN: Duration = Duration::from_secs(5);
+/// Time allowed for in-flight calls to finish at shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "\
 Example:
   higuma demo-app --bind 127.77.1.10:8080 --service web --version v1 --zone east --instance web-1 \\
     --upstream backend=http://127.77.1.10:10001
-  curl http://127.77.1.10:8080/                 who am I
-  curl http://127.77.1.10:8080/call/backend     what backend answers")]
+  curl http://127.77.1.10:8080/                 # show this instance's identity
+  curl http://127.77.1.10:8080/call/backend     # call backend")]
 pub(crate) struct DemoAppArgs {
     #[arg(long, value_name = "ADDR:PORT")]
     bind: SocketAddr,
@@ -46,7 +47,7 @@ pub(crate) struct DemoAppArgs {
     zone: String,
     #[arg(long, value_name = "NAME")]
     instance: String,
-    /// Another service and the outbound that leads to it; repeatable
+    /// Upstream service and its outbound URL (repeatable)
     #[arg(long, value_name = "NAME=http://ADDR:PORT")]
     upstream: Vec<Upstream>,
 }
@@ -61,11 +62,11 @@ impl FromStr for Upstream {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is not of the form NAME=http://ADDR:PORT");
-        let (name, url) = text.split_once('=').ok_or_else(wrong)?;
-        let url = Url::parse(url).ok().filter(|url| url.scheme() == "http").ok_or_else(wrong)?;
+        let invalid = || format!("invalid upstream {text:?}: expected NAME=http://ADDR:PORT");
+        let (name, url) = text.split_once('=').ok_or_else(invalid)?;
+        let url = Url::parse(url).ok().filter(|url| url.scheme() == "http").ok_or_else(invalid)?;
         if name.is_empty() || name.contains('/') {
-            return Err(wrong());
+            return Err(invalid());
         }
         Ok(Self { name: name.to_owned(), url })
     }
@@ -77,7 +78,7 @@ struct App {
     http: reqwest::Client,
 }
 
-/// Runs until a signal.
+/// Serves until a shutdown signal arrives.
 pub(crate) async fn run(args: DemoAppArgs) -> anyhow::Result<()> {
     let bind = args.bind;
     let router = router(args)?;
@@ -86,33 +87,37 @@ pub(crate) async fn run(args: DemoAppArgs) -> anyhow::Result<()> {
     let mut tasks = Tasks::new();
     let server = HttpServer::new(listener, router).max_connections(MAX_CONNECTIONS);
     tasks.spawn("HTTP", server.run(tasks.token()));
-    tasks.run_until_signal(DRAIN).await
+    tasks.run_until_signal(DRAIN_TIMEOUT).await
 }
 
 fn router(args: DemoAppArgs) -> anyhow::Result<Router> {
-    let upstreams: BTreeMap<_, _> =
-        args.upstream.iter().map(|one| (one.name.clone(), one.url.clone())).collect();
+    let upstreams: BTreeMap<_, _> = args
+        .upstream
+        .iter()
+        .map(|upstream| (upstream.name.clone(), upstream.url.clone()))
+        .collect();
     if upstreams.len() < args.upstream.len() {
-        anyhow::bail!("--upstream names a service twice");
+        anyhow::bail!("duplicate service name in --upstream");
     }
     let http = reqwest::Client::builder()
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
         .timeout(CALL_TIMEOUT)
         .build()
-        .context("cannot make an HTTP client")?;
+        .context("failed to create HTTP client")?;
     let app = Arc::new(App { args, upstreams, http });
     Ok(Router::new()
         .route("/call/{name}", get(call))
         .route("/call/{name}/{*path}", get(call_path))
-        .fallback(any(who))
+        .fallback(any(identity))
         .with_state(app))
 }
 
-/// Who answers. Headers only when asked for (`?headers`): they show what proxies add.
-async fn who(State(app): State<Arc<App>>, uri: Uri, headers: HeaderMap) -> Json<Value> {
+/// Returns this instance's identity. With `?headers`, also returns the request headers, including
+/// those added by proxies.
+async fn identity(State(app): State<Arc<App>>, uri: Uri, headers: HeaderMap) -> Json<Value> {
     let args = &app.args;
-    let mut answer = json!({
+    let mut reply = json!({
         "service": args.service,
         "version": args.version,
         "zone": args.zone,
@@ -120,14 +125,14 @@ async fn who(State(app): State<Arc<App>>, uri: Uri, headers: HeaderMap) -> Json<
         "path": uri.path(),
     });
     if uri.query().is_some_and(|query| query.split('&').any(|part| part == "headers")) {
-        let shown = |value: &higuma_serve::axum::http::HeaderValue| {
+        let to_text = |value: &higuma_serve::axum::http::HeaderValue| {
             String::from_utf8_lossy(value.as_bytes()).into_owned()
         };
         let headers: BTreeMap<_, _> =
-            headers.iter().map(|(name, value)| (name.to_string(), shown(value))).collect();
-        answer["headers"] = json!(headers);
+            headers.iter().map(|(name, value)| (name.to_string(), to_text(value))).collect();
+        reply["headers"] = json!(headers);
     }
-    Json(answer)
+    Json(reply)
 }
 
 async fn call(State(app): State<Arc<App>>, Path(name): Path<String>) -> impl IntoResponse {
@@ -142,38 +147,38 @@ async fn call_path(
 }
 
 impl App {
-    /// 200 when the other service answered, whatever it said; 502 when it did not.
+    /// Returns 200 if the upstream responded with any status, and 502 otherwise.
     async fn call(&self, name: &str, path: &str) -> (StatusCode, Json<Value>) {
         let Some(upstream) = self.upstreams.get(name) else {
             let known: Vec<_> = self.upstreams.keys().collect();
-            let error = format!("no upstream {name:?}; known: {known:?}");
+            let error = format!("upstream {name:?} not found; available: {known:?}");
             return (StatusCode::NOT_FOUND, Json(json!({ "error": error })));
         };
         let mut url = upstream.clone();
         url.set_path(path);
         let started = Instant::now();
-        let answered = self.fetch(url).await;
+        let result = self.fetch(url).await;
         let duration_ms = started.elapsed().as_secs_f64() * 1_000.0;
-        match answered {
+        match result {
             Ok((status, body)) => {
-                let answer = json!({"status": status, "body": body, "duration_ms": duration_ms});
-                (StatusCode::OK, Json(answer))
+                let reply = json!({"status": status, "body": body, "duration_ms": duration_ms});
+                (StatusCode::OK, Json(reply))
             }
             Err(error) => {
-                let answer = json!({"status": 0, "error": error, "duration_ms": duration_ms});
-                (StatusCode::BAD_GATEWAY, Json(answer))
+                let reply = json!({"status": 0, "error": error, "duration_ms": duration_ms});
+                (StatusCode::BAD_GATEWAY, Json(reply))
             }
         }
     }
 
     async fn fetch(&self, url: Url) -> Result<(u16, Value), String> {
-        let why = |error: &reqwest::Error| crate::client::call::reason(error);
-        let mut response = self.http.get(url).send().await.map_err(|error| why(&error))?;
+        let root_cause = |error: &reqwest::Error| crate::client::call::reason(error);
+        let mut response = self.http.get(url).send().await.map_err(|error| root_cause(&error))?;
         let status = response.status().as_u16();
         let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(|error| why(&error))? {
-            if body.len() + chunk.len() > MAX_ANSWER_BYTES {
-                return Err(format!("the answer is over {MAX_ANSWER_BYTES} bytes"));
+        while let Some(chunk) = response.chunk().await.map_err(|error| root_cause(&error))? {
+            if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
+                return Err(format!("response exceeds {MAX_RESPONSE_BYTES} bytes"));
             }
             body.extend_from_slice(&chunk);
         }
@@ -199,15 +204,15 @@ mod tests {
     }
 
     #[test]
-    fn upstreams_are_names_with_urls() {
+    fn parses_upstreams() {
         assert_eq!("a=http://127.0.0.1:1".parse::<Upstream>().unwrap().name, "a");
-        for wrong in ["a", "=http://x", "a=b", "a=https://x", "a/b=http://x"] {
-            assert!(wrong.parse::<Upstream>().unwrap_err().contains("NAME=http"), "{wrong}");
+        for invalid in ["a", "=http://x", "a=b", "a=https://x", "a/b=http://x"] {
+            assert!(invalid.parse::<Upstream>().unwrap_err().contains("NAME=http"), "{invalid}");
         }
     }
 
     #[tokio::test]
-    async fn one_app_calls_another_and_says_when_it_cannot() {
+    async fn calls_upstream_and_reports_failures() {
         higuma_serve::install_crypto_provider();
         let upstream = |name: &str, addr: SocketAddr| {
             format!("{name}=http://{addr}").parse::<Upstream>().unwrap()
@@ -221,27 +226,27 @@ mod tests {
         let stop = tokio_util::sync::CancellationToken::new();
         tasks.spawn(HttpServer::new(listener, router(app).unwrap()).run(stop.clone()));
 
-        let ask = |path: &str| {
+        let fetch = |path: &str| {
             let url = format!("http://{addr}{path}");
             async move {
                 let response = reqwest::get(url).await.unwrap();
                 (response.status().as_u16(), response.json::<Value>().await.unwrap())
             }
         };
-        let (status, answer) = ask("/a/b").await;
+        let (status, reply) = fetch("/a/b").await;
         assert_eq!(
-            (status, &answer["service"], &answer["path"]),
+            (status, &reply["service"], &reply["path"]),
             (200, &json!("web"), &json!("/a/b"))
         );
-        assert!(answer.get("headers").is_none());
-        assert_eq!(ask("/?headers").await.1["headers"]["host"], json!(addr.to_string()));
-        let (status, answer) = ask("/call/me/x/y").await;
-        assert_eq!((status, &answer["status"]), (200, &json!(200)));
-        assert_eq!(answer["body"]["path"], "/x/y");
-        assert!(answer["duration_ms"].as_f64().unwrap() > 0.0);
-        let (status, answer) = ask("/call/dead").await;
-        assert_eq!((status, &answer["error"]), (502, &json!("connection refused")));
-        assert_eq!(ask("/call/nobody").await.0, 404);
+        assert!(reply.get("headers").is_none());
+        assert_eq!(fetch("/?headers").await.1["headers"]["host"], json!(addr.to_string()));
+        let (status, reply) = fetch("/call/me/x/y").await;
+        assert_eq!((status, &reply["status"]), (200, &json!(200)));
+        assert_eq!(reply["body"]["path"], "/x/y");
+        assert!(reply["duration_ms"].as_f64().unwrap() > 0.0);
+        let (status, reply) = fetch("/call/dead").await;
+        assert_eq!((status, &reply["error"]), (502, &json!("connection refused")));
+        assert_eq!(fetch("/call/nobody").await.0, 404);
         stop.cancel();
         while tasks.join_next().await.is_some() {}
     }

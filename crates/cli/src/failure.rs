@@ -1,22 +1,22 @@
-//! How a command ends when it does not succeed: one message, one exit code.
+//! Command failures and their exit codes.
 
 use std::fmt;
 
-/// Why a command failed, as its exit code says it. 2 is clap's, for a wrong command line.
+/// The exit code of a failed command. Code 2 matches clap's usage errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exit {
-    /// Nobody reads what is written; not an error.
-    Closed = 0,
-    /// Refused, invalid or not found.
-    Refused = 1,
+    /// The reader closed standard output. Not an error.
+    BrokenPipe = 0,
+    /// The request was rejected, the input was invalid, or a resource was not found.
+    Failed = 1,
     Usage = 2,
-    /// No server could be reached, or none could do it. Nothing was changed.
+    /// No server was reachable or able to serve the request. Nothing was changed.
     Unavailable = 3,
     /// A write may or may not have happened.
-    FateUnknown = 4,
-    /// A write was done, and has not arrived everywhere.
-    Late = 5,
-    /// A proxy, replica or zone is silent, so the result is unknown there.
+    OutcomeUnknown = 4,
+    /// A write was committed but has not fully propagated.
+    Lagging = 5,
+    /// A proxy, replica or zone is not responding, so propagation is unconfirmed.
     Unconfirmed = 6,
 }
 
@@ -24,7 +24,7 @@ pub(crate) enum Exit {
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
-    /// For the user: what, where, what to do next.
+    /// User-facing description of the problem and how to fix it.
     pub(crate) message: String,
 }
 
@@ -33,8 +33,8 @@ impl Failure {
         Self { exit, message: message.into() }
     }
 
-    pub(crate) fn refused(message: impl Into<String>) -> Self {
-        Self::new(Exit::Refused, message)
+    pub(crate) fn error(message: impl Into<String>) -> Self {
+        Self::new(Exit::Failed, message)
     }
 
     pub(crate) fn usage(message: impl Into<String>) -> Self {
@@ -54,20 +54,20 @@ impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
         match error.downcast::<Self>() {
             Ok(failure) => failure,
-            Err(error) => Self::refused(in_words(&error)),
+            Err(error) => Self::error(format_chain(&error)),
         }
     }
 }
 
-/// An error and its causes, but those whose words the one before has said already.
-fn in_words(error: &anyhow::Error) -> String {
-    let mut words: Vec<String> = Vec::new();
+/// Formats an error chain, skipping causes that the preceding message already contains.
+fn format_chain(error: &anyhow::Error) -> String {
+    let mut messages: Vec<String> = Vec::new();
     for cause in error.chain().map(ToString::to_string) {
-        if words.last().is_none_or(|before| !before.contains(&cause)) {
-            words.push(cause);
+        if messages.last().is_none_or(|previous| !previous.contains(&cause)) {
+            messages.push(cause);
         }
     }
-    words.join(": ")
+    messages.join(": ")
 }
 
 #[cfg(test)]
@@ -77,19 +77,19 @@ mod tests {
     use super::*;
 
     #[derive(Debug, thiserror::Error)]
-    #[error("cannot sync /data/1.wal: {source}. Mend the disk")]
-    struct Told {
+    #[error("failed to sync /data/1.wal: {source}. Check the disk")]
+    struct SyncError {
         source: std::io::Error,
     }
 
     #[test]
-    fn a_cause_that_was_told_is_not_told_again() {
-        let told = Told { source: std::io::Error::other("no such device") };
-        let error = Err::<(), _>(told).context("the log failed").unwrap_err();
+    fn does_not_repeat_causes() {
+        let inner = SyncError { source: std::io::Error::other("no such device") };
+        let error = Err::<(), _>(inner).context("the log failed").unwrap_err();
         let message = Failure::from(error).message;
         assert_eq!(
             message,
-            "the log failed: cannot sync /data/1.wal: no such device. Mend the disk"
+            "the log failed: failed to sync /data/1.wal: no such device. Check the disk"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! `higuma generate`: certificates and keys, made on this machine, and tokens, made by a server.
+//! `higuma generate`: creates certificates and keys locally, and requests tokens from a server.
 
 mod cluster_tls;
 mod dataplane_tls;
@@ -8,8 +8,8 @@ pub(crate) mod signing_key;
 use clap::{Args, Subcommand};
 
 use crate::args::{DataplaneTokenArgs, UserTokenArgs, ZoneTokenArgs};
+use crate::commands;
 use crate::failure::Failure;
-use crate::verbs;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -25,19 +25,21 @@ pub(crate) struct GenerateArgs {
 
 #[derive(Debug, Subcommand)]
 enum GenerateCommand {
-    /// Make a CA and certificates for a cluster's nodes and zones, or renew them
+    /// Create or renew the CA, node and zone certificates
     ClusterTls(cluster_tls::ClusterTlsArgs),
-    /// Make a key that secrets are encrypted with on disks and in backups
+    /// Create a key that encrypts secrets at rest
     SecretsKey(secrets_key::SecretsKeyArgs),
-    /// Make a key that signs dataplane tokens without a control plane
+    /// Create a key for signing dataplane tokens offline
     SigningKey(signing_key::SigningKeyArgs),
-    /// Make a token by which a user is known to REST
+    /// Create an API token for a user
     UserToken(UserTokenArgs),
-    /// Make a token by which a proxy proves who it is
+    /// Create an authentication token for a proxy
     DataplaneToken(DataplaneTokenArgs),
-    /// Make a certificate by which a proxy proves who it is, in place of a token
+    /// Create a client certificate for a proxy
+    ///
+    /// The proxy can authenticate with this certificate instead of a token.
     DataplaneTls(dataplane_tls::DataplaneTlsArgs),
-    /// Make a token by which an ingress proves that it is of its zone
+    /// Create an authentication token for a zone ingress
     ZoneToken(ZoneTokenArgs),
 }
 
@@ -47,8 +49,8 @@ pub(crate) async fn generate(args: &GenerateArgs) -> Result<(), Failure> {
         GenerateCommand::DataplaneTls(args) => dataplane_tls::dataplane_tls(args),
         GenerateCommand::SecretsKey(args) => secrets_key::secrets_key(args),
         GenerateCommand::SigningKey(args) => signing_key::signing_key(args),
-        GenerateCommand::UserToken(args) => verbs::generate_user_token(args).await,
-        GenerateCommand::DataplaneToken(args) => verbs::generate_dataplane_token(args).await,
-        GenerateCommand::ZoneToken(args) => verbs::generate_zone_token(args).await,
+        GenerateCommand::UserToken(args) => commands::generate_user_token(args).await,
+        GenerateCommand::DataplaneToken(args) => commands::generate_dataplane_token(args).await,
+        GenerateCommand::ZoneToken(args) => commands::generate_zone_token(args).await,
     }
 }

@@ -1,18 +1,20 @@
-//! Kinds as people type them: `mesh`, `meshes`, `TrafficPermission`, `traffic-permissions`.
+//! Parser for resource type arguments: `mesh`, `meshes`, `TrafficPermission`,
+//! `traffic-permissions`.
 
 use higuma_model::{Kind, UnknownKind};
 
-/// Reads a kind from any of its forms: name or path, any case, singular or plural, with or
-/// without hyphens.
-pub(crate) fn parse(given: &str) -> Result<Kind, String> {
-    let wanted = plain(given);
-    let named = |kind: &Kind| forms(*kind).contains(&wanted);
-    if let Some(kind) = Kind::ALL.into_iter().find(named) {
+/// Parses a kind from its name or REST path, singular or plural, ignoring case and hyphens.
+pub(crate) fn parse(input: &str) -> Result<Kind, String> {
+    let normalized = normalize(input);
+    let matches = |kind: &Kind| spellings(*kind).contains(&normalized);
+    if let Some(kind) = Kind::ALL.into_iter().find(matches) {
         return Ok(kind);
     }
-    match given.parse::<Kind>() {
+    match input.parse::<Kind>() {
         Ok(kind) => Ok(kind),
-        Err(known @ (UnknownKind::NotYet(_) | UnknownKind::Kongs(_))) => Err(known.to_string()),
+        Err(known @ (UnknownKind::Unsupported(_) | UnknownKind::KongMesh(_))) => {
+            Err(known.to_string())
+        }
         Err(UnknownKind::Unknown { .. }) => {
             let known: Vec<_> = Kind::ALL.iter().map(|kind| kind.path()).collect();
             Err(format!("unknown type; use one of {}", known.join(", ")))
@@ -20,12 +22,12 @@ pub(crate) fn parse(given: &str) -> Result<Kind, String> {
     }
 }
 
-fn forms(kind: Kind) -> [String; 3] {
-    let name = plain(kind.name());
-    [plain(kind.path()), format!("{name}s"), name]
+fn spellings(kind: Kind) -> [String; 3] {
+    let name = normalize(kind.name());
+    [normalize(kind.path()), format!("{name}s"), name]
 }
 
-fn plain(text: &str) -> String {
+fn normalize(text: &str) -> String {
     text.chars().filter(|c| !matches!(c, '-' | '_')).map(|c| c.to_ascii_lowercase()).collect()
 }
 
@@ -34,8 +36,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_read_from_all_their_forms() {
-        for (given, expected) in [
+    fn parses_all_spellings() {
+        for (input, expected) in [
             ("mesh", Kind::Mesh),
             ("Mesh", Kind::Mesh),
             ("meshes", Kind::Mesh),
@@ -50,7 +52,7 @@ mod tests {
             ("dataplane", Kind::Dataplane),
             ("DataplaneInsights", Kind::DataplaneInsight),
         ] {
-            assert_eq!(parse(given), Ok(expected), "{given}");
+            assert_eq!(parse(input), Ok(expected), "{input}");
         }
         for kind in Kind::ALL {
             assert_eq!(parse(kind.name()), Ok(kind));
@@ -59,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn other_words_are_refused_with_what_is_known() {
+    fn unknown_type_error_lists_valid_types() {
         let error = parse("pods").unwrap_err();
         assert!(error.starts_with("unknown type; use one of meshes, "), "{error}");
         let error = parse("MeshRetry").unwrap_err();

@@ -1,11 +1,12 @@
-//! The `higuma` binary: the operator's verbs, the processes, and the lab.
+//! The `higuma` binary: client commands, server and agent entry points, and the lab.
 //!
-//! What a verb means to the system is decided by the control plane; this talks to it and shows
-//! what it says. The processes themselves are in their own crates.
+//! Client commands call the control plane's REST API and print the result. The servers and agents
+//! are implemented in their own crates.
 
 mod args;
 mod certificates;
 mod client;
+mod commands;
 mod config_file;
 mod demo_app;
 mod failure;
@@ -15,7 +16,6 @@ mod lab;
 mod manifest;
 mod output;
 mod run;
-mod verbs;
 
 use std::process::ExitCode;
 
@@ -27,8 +27,8 @@ use crate::failure::{Exit, Failure};
 
 fn main() -> ExitCode {
     let mut command = config_file::with_flag(Arguments::command());
-    let words = std::env::args_os().collect();
-    let parsed = config_file::matches(command.clone(), words).and_then(|matches| {
+    let argv = std::env::args_os().collect();
+    let parsed = config_file::matches(command.clone(), argv).and_then(|matches| {
         Arguments::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
     });
     let arguments = match parsed {
@@ -40,7 +40,7 @@ fn main() -> ExitCode {
     match start(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            if failure.exit != Exit::Closed {
+            if failure.exit != Exit::BrokenPipe {
                 output::note(format!("error: {}", failure.message));
             }
             ExitCode::from(failure.exit as u8)
@@ -53,11 +53,11 @@ fn start(arguments: Arguments) -> Result<(), Failure> {
         return Err(lab::become_leader(argv));
     }
     if let Command::Dp { command: DpCommand::ExecEnvoy(args) } = &arguments.command {
-        // Before any thread is started: this process becomes Envoy.
+        // Exec Envoy before starting any threads.
         return run::exec_envoy(args);
     }
     higuma_serve::install_crypto_provider();
-    if run::is_process(&arguments.command) {
+    if run::is_daemon(&arguments.command) {
         higuma_serve::logging::init(higuma_serve::logging::Format::Auto)
             .map_err(|error| Failure::usage(error.to_string()))?;
     }
@@ -69,6 +69,6 @@ fn start(arguments: Arguments) -> Result<(), Failure> {
     let runtime = builder
         .enable_all()
         .build()
-        .map_err(|error| Failure::refused(format!("cannot start threads: {error}")))?;
+        .map_err(|error| Failure::error(format!("failed to start the async runtime: {error}")))?;
     runtime.block_on(run::run(arguments.command))
 }

@@ -1,7 +1,7 @@
-//! Writing to the terminal: results to stdout, remarks to stderr, tables without borders.
+//! Terminal output: results on stdout, diagnostics on stderr, and borderless tables.
 //!
-//! Much of what is shown was written by others: proxies, other users, servers. None of it steers the
-//! terminal.
+//! Much of the output comes from proxies, servers or other users, so terminal control characters
+//! are always escaped.
 
 use std::io::{self, ErrorKind, IsTerminal as _, Write as _};
 
@@ -13,7 +13,7 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::failure::{Exit, Failure};
 
-/// The form of a result.
+/// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
     Table,
@@ -21,113 +21,116 @@ pub(crate) enum Format {
     Json,
 }
 
-/// The form of resources that can be applied again.
+/// Output format for resources that can be reapplied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum DocumentFormat {
     Table,
     Yaml,
     Json,
-    /// YAML of Kuma's resources on Kubernetes
+    /// YAML in Kuma's Kubernetes format
     Kubernetes,
 }
 
-/// Writes a line (or lines) of the result.
+/// Prints text and a newline to stdout.
 ///
 /// # Errors
-/// [`Exit::Closed`] when the reader of a pipe is gone, so that the command ends quietly.
+/// Returns [`Exit::BrokenPipe`] if the reader closed the pipe, so that the command exits quietly.
 pub(crate) fn print(text: impl AsRef<str>) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     let text = printable_lines(text.as_ref().trim_end_matches('\n'));
-    writeln!(stdout, "{text}").and_then(|()| stdout.flush()).map_err(unwritten)
+    writeln!(stdout, "{text}").and_then(|()| stdout.flush()).map_err(write_failure)
 }
 
-/// Writes bytes of a result that is no text.
+/// Writes binary output to stdout.
 ///
 /// # Errors
-/// As [`print()`].
+/// Same as [`print()`].
 pub(crate) fn bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
-    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(unwritten)
+    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(write_failure)
 }
 
-fn unwritten(error: io::Error) -> Failure {
+fn write_failure(error: io::Error) -> Failure {
     match error.kind() {
-        ErrorKind::BrokenPipe => Failure::new(Exit::Closed, ""),
-        _ => Failure::refused(format!("cannot write the result: {error}")),
+        ErrorKind::BrokenPipe => Failure::new(Exit::BrokenPipe, ""),
+        _ => Failure::error(format!("failed to write output: {error}")),
     }
 }
 
-/// Writes a remark that is no part of the result.
+/// Prints a diagnostic message to stderr.
 pub(crate) fn note(text: impl AsRef<str>) {
-    // Nobody is left to be told that stderr is gone.
+    // A failure to write to stderr cannot be reported anywhere.
     let text = printable_lines(text.as_ref().trim_end_matches('\n'));
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
-/// Whether JSON has to escape a character, so that it steers no terminal.
-fn is_escaped(c: char) -> bool {
+/// Returns whether a character must be escaped in JSON that is printed to a terminal.
+fn needs_escape(c: char) -> bool {
     c != '\n' && is_unprintable(c)
 }
 
-/// JSON that steers no terminal and stays the same value: such characters stand in strings alone.
-fn harmless_json(json: &str) -> String {
-    let mut shown = String::with_capacity(json.len());
+/// Escapes control characters. They occur only inside strings, so the JSON value is unchanged.
+fn escape_json(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {
-        match is_escaped(c) {
+        match needs_escape(c) {
             true => {
                 let mut units = [0; 2];
-                shown
+                escaped
                     .extend(c.encode_utf16(&mut units).iter().map(|unit| format!("\\u{unit:04x}")));
             }
-            false => shown.push(c),
+            false => escaped.push(c),
         }
     }
-    shown
+    escaped
 }
 
-/// Asks whoever sits at the terminal; anything but yes is no.
+/// Prompts for confirmation. Any input other than yes declines.
 ///
 /// # Errors
-/// Refused with `otherwise` where nobody sits there: what to do instead.
-pub(crate) fn ask(question: &str, otherwise: &str) -> Result<bool, Failure> {
+/// Fails with `hint` if standard input is not a terminal.
+pub(crate) fn confirm(question: &str, hint: &str) -> Result<bool, Failure> {
     if !io::stdin().is_terminal() {
-        let text = format!("nothing was changed: there is no terminal to ask. {otherwise}");
-        return Err(Failure::refused(text));
+        let text = format!(
+            "confirmation required, but stdin is not a terminal; nothing was changed. {hint}"
+        );
+        return Err(Failure::error(text));
     }
     note(format!("{question} [y/N]"));
     let mut answer = String::new();
-    io::stdin().read_line(&mut answer).map_err(|error| Failure::refused(error.to_string()))?;
+    io::stdin().read_line(&mut answer).map_err(|error| Failure::error(error.to_string()))?;
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-/// One value as YAML or JSON.
+/// Serializes a value as YAML or JSON.
 pub(crate) fn value(value: &Value, format: Format) -> Result<String, Failure> {
-    let failed = |error: String| Failure::refused(format!("cannot write the answer: {error}"));
+    let to_failure = |error: String| Failure::error(format!("failed to serialize output: {error}"));
     if format == Format::Yaml {
-        let text = serde_saphyr::to_string(value).map_err(|error| failed(error.to_string()))?;
-        if !text.contains(is_escaped) {
+        let text = serde_saphyr::to_string(value).map_err(|error| to_failure(error.to_string()))?;
+        if !text.contains(needs_escape) {
             return Ok(text);
         }
-        // JSON is YAML, and has a way to write them all.
+        // Fall back to JSON, which is valid YAML and can escape any character.
     }
-    let text = serde_json::to_string_pretty(value).map_err(|error| failed(error.to_string()))?;
-    Ok(harmless_json(&text))
+    let text =
+        serde_json::to_string_pretty(value).map_err(|error| to_failure(error.to_string()))?;
+    Ok(escape_json(&text))
 }
 
-/// A value as one line of JSON.
+/// Serializes a value as one line of JSON.
 pub(crate) fn json_line(value: &Value) -> String {
-    harmless_json(&value.to_string())
+    escape_json(&value.to_string())
 }
 
-/// Rows under a heading, aligned by spaces.
-pub(crate) fn table(heading: &[&str], rows: &[Vec<String>]) -> String {
+/// Formats a table with space-aligned columns.
+pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
-    // A pipe has no width, and wrapped cells cannot be cut by columns.
+    // Never wrap cells: pipes have no width, and wrapping breaks column-based tools.
     table.set_content_arrangement(ContentArrangement::Disabled);
-    table.set_header(heading.iter().copied());
+    table.set_header(header.iter().copied());
     for row in rows {
-        // A cell is one line: no text by others looks like a row.
+        // Keep each cell on one line so that untrusted text cannot forge a row.
         table.add_row(row.iter().map(|cell| printable(cell)));
     }
     for column in table.column_iter_mut() {
@@ -137,13 +140,13 @@ pub(crate) fn table(heading: &[&str], rows: &[Vec<String>]) -> String {
     text.lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
 }
 
-/// How long ago an RFC 3339 time was, in the largest unit: `42s`, `5m`, `3h`, `2d`.
-pub(crate) fn age(at: &str, now: OffsetDateTime) -> String {
-    let Ok(at) = OffsetDateTime::parse(at, &Rfc3339) else { return "-".to_owned() };
-    if at.year() <= 1 {
+/// Formats the age of an RFC 3339 timestamp in a single unit: `42s`, `5m`, `3h`, `2d`.
+pub(crate) fn age(timestamp: &str, now: OffsetDateTime) -> String {
+    let Ok(timestamp) = OffsetDateTime::parse(timestamp, &Rfc3339) else { return "-".to_owned() };
+    if timestamp.year() <= 1 {
         return "-".to_owned();
     }
-    match (now - at).whole_seconds().max(0) {
+    match (now - timestamp).whole_seconds().max(0) {
         seconds @ 0..120 => format!("{seconds}s"),
         seconds @ 120..7_200 => format!("{}m", seconds / 60),
         seconds @ 7_200..172_800 => format!("{}h", seconds / 3_600),
@@ -163,22 +166,22 @@ mod tests {
         assert_eq!(table(&["NODE", "ROLE"], &rows), "NODE   ROLE\n1      leader\n22     x");
     }
 
-    /// A title, the clipboard, a C1 control, a turned text, a false row.
+    /// Title and clipboard escapes, a C1 control, a bidi override and a forged row.
     const HOSTILE: &str = "\u{1b}]0;x\u{7}\u{1b}]52;c;eA==\u{7}\u{9b}2J\u{202e}\nweb-1   Online";
 
     fn is_printable_lines(text: &str) -> bool {
-        let steers = |c: char| (c.is_control() && c != '\n') || c == '\u{202e}';
-        !text.contains(steers) && !text.contains("\nweb-1")
+        let is_control = |c: char| (c.is_control() && c != '\n') || c == '\u{202e}';
+        !text.contains(is_control) && !text.contains("\nweb-1")
     }
 
     #[test]
-    fn text_by_others_steers_no_terminal() {
+    fn escapes_untrusted_text() {
         let cells = table(&["REASON"], &[vec![HOSTILE.to_owned()]]);
         assert!(is_printable_lines(&cells) && cells.lines().count() == 2, "{cells:?}");
-        let shown = printable_lines(HOSTILE);
+        let escaped = printable_lines(HOSTILE);
         assert!(
-            is_printable_lines(&shown.replace('\n', " ")) && shown.lines().count() == 2,
-            "{shown:?}"
+            is_printable_lines(&escaped.replace('\n', " ")) && escaped.lines().count() == 2,
+            "{escaped:?}"
         );
         assert_eq!(printable_lines("größer\n→ 日本"), "größer\n→ 日本");
 
@@ -186,8 +189,8 @@ mod tests {
         for format in [Format::Yaml, Format::Json] {
             let text = value(&document, format).expect("text");
             assert!(is_printable_lines(&text), "{text:?}");
-            let read: Value = serde_saphyr::from_str(&text).expect("YAML");
-            assert_eq!(read["reason"], HOSTILE, "{text}");
+            let decoded: Value = serde_saphyr::from_str(&text).expect("YAML");
+            assert_eq!(decoded["reason"], HOSTILE, "{text}");
         }
         let line = json_line(&document);
         assert!(is_printable_lines(&line) && line.lines().count() == 1, "{line:?}");
@@ -195,9 +198,9 @@ mod tests {
     }
 
     #[test]
-    fn ages_are_in_the_largest_unit() {
+    fn formats_age_in_largest_unit() {
         let now = datetime!(2026-01-03 00:00:00 UTC);
-        for (at, expected) in [
+        for (timestamp, expected) in [
             ("2026-01-02T23:59:18.5Z", "41s"),
             ("2026-01-02T23:55:00Z", "5m"),
             ("2026-01-02T20:00:00Z", "4h"),
@@ -206,7 +209,7 @@ mod tests {
             ("0001-01-01T00:00:00Z", "-"),
             ("yesterday", "-"),
         ] {
-            assert_eq!(age(at, now), expected, "{at}");
+            assert_eq!(age(timestamp, now), expected, "{timestamp}");
         }
     }
 }

@@ -1,35 +1,41 @@
-//! Dispatch: which crate does what the command line says.
+//! Command dispatch.
 
 use crate::args::{Command, DpCommand, GlobalCommand, IngressCommand, RemoteCommand, ZoneCommand};
 use crate::failure::Failure;
-use crate::{demo_app, generate, lab, verbs};
+use crate::{commands, demo_app, generate, lab};
 
 pub(crate) async fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Apply(args) => verbs::apply(&args).await,
-        Command::Import(args) => verbs::import(&args).await,
-        Command::Get(args) => verbs::get(&args).await,
-        Command::Delete(args) => verbs::delete(&args).await,
-        Command::History(args) => verbs::history(&args).await,
-        Command::Diff(args) => verbs::diff(&args).await,
-        Command::Rollback(args) => verbs::rollback(&args).await,
-        Command::Watch(args) => verbs::watch(&args).await,
-        Command::Wait(args) => verbs::wait(&args).await,
-        Command::Inspect(args) => verbs::inspect(&args).await,
-        Command::Backup(args) => verbs::backup(&args).await,
-        Command::Restore(args) => verbs::restore(&args),
-        Command::Cluster { command } => verbs::cluster(&command).await,
-        Command::Zone { command: ZoneCommand::Adopt(args) } => verbs::adopt(&args).await,
-        Command::Zone { command: ZoneCommand::Drain(args) } => verbs::drain_zone(&args).await,
-        Command::Zone { command: ZoneCommand::Undrain(args) } => verbs::undrain_zone(&args).await,
-        Command::Zone { command: ZoneCommand::Replace(args) } => verbs::replace_zone(&args).await,
-        Command::Zone { command: ZoneCommand::Revoke(args) } => verbs::revoke_zone(&args).await,
-        Command::Zone { command: ZoneCommand::RotateCas(args) } => verbs::rotate_cas(&args).await,
-        Command::Completion(args) => verbs::completion(&args),
-        Command::Version(args) => verbs::version(&args).await,
-        Command::Config(args) => verbs::config(&args),
+        Command::Apply(args) => commands::apply(&args).await,
+        Command::Import(args) => commands::import(&args).await,
+        Command::Get(args) => commands::get(&args).await,
+        Command::Delete(args) => commands::delete(&args).await,
+        Command::History(args) => commands::history(&args).await,
+        Command::Diff(args) => commands::diff(&args).await,
+        Command::Rollback(args) => commands::rollback(&args).await,
+        Command::Watch(args) => commands::watch(&args).await,
+        Command::Wait(args) => commands::wait(&args).await,
+        Command::Inspect(args) => commands::inspect(&args).await,
+        Command::Backup(args) => commands::backup(&args).await,
+        Command::Restore(args) => commands::restore(&args),
+        Command::Cluster { command } => commands::cluster(&command).await,
+        Command::Zone { command: ZoneCommand::Adopt(args) } => commands::adopt(&args).await,
+        Command::Zone { command: ZoneCommand::Drain(args) } => commands::drain_zone(&args).await,
+        Command::Zone { command: ZoneCommand::Undrain(args) } => {
+            commands::undrain_zone(&args).await
+        }
+        Command::Zone { command: ZoneCommand::Replace(args) } => {
+            commands::replace_zone(&args).await
+        }
+        Command::Zone { command: ZoneCommand::Revoke(args) } => commands::revoke_zone(&args).await,
+        Command::Zone { command: ZoneCommand::RotateCas(args) } => {
+            commands::rotate_cas(&args).await
+        }
+        Command::Completion(args) => commands::completion(&args),
+        Command::Version(args) => commands::version(&args).await,
+        Command::Config(args) => commands::config(&args),
         Command::Generate(args) => generate::generate(&args).await,
-        Command::Token(args) => verbs::user_tokens(&args).await,
+        Command::Token(args) => commands::user_tokens(&args).await,
         Command::Lab(args) => lab::lab(&args).await,
         Command::Global { command: GlobalCommand::Run(args) } => {
             Ok(higuma_global::run(*args).await?)
@@ -46,8 +52,8 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
     }
 }
 
-/// Processes log what they do; verbs print their result.
-pub(crate) fn is_process(command: &Command) -> bool {
+/// Returns whether the command is long-running, and so logs instead of printing a result.
+pub(crate) fn is_daemon(command: &Command) -> bool {
     matches!(
         command,
         Command::Global { .. }
@@ -58,7 +64,7 @@ pub(crate) fn is_process(command: &Command) -> bool {
     )
 }
 
-/// Becomes Envoy; returns only when that fails.
+/// Replaces this process with Envoy. Returns only on failure.
 pub(crate) fn exec_envoy(args: &higuma_dp::ExecEnvoyArgs) -> Result<(), Failure> {
     match higuma_dp::exec_envoy(args) {
         Ok(never) => match never {},

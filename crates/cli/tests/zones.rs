@@ -171,7 +171,7 @@ impl Drop for Lab {
 async fn a_zone_comes_with_a_certificate_that_names_it() {
     let mut lab = Lab::start(&[]).await;
     lab.run_zone("west", "zone-east", &[]);
-    lab.until_said("west", "its certificate must carry higuma://cluster/prod/zone/west").await;
+    lab.until_said("west", "must contain higuma://cluster/prod/zone/west").await;
     assert!(lab.log("west").contains("higuma generate cluster-tls"), "{}", lab.log("west"));
     assert!(!lab.ok(&["get", "zones"]).contains("west"), "no zone was made for it");
 }
@@ -180,7 +180,7 @@ async fn a_zone_comes_with_a_certificate_that_names_it() {
 async fn zones_with_older_certificates_are_let_in_where_that_is_said() {
     let mut lab = Lab::start(&["--zone-auth=optional"]).await;
     lab.run_zone("west", "zone-east", &[]);
-    lab.until_said("global", "a zone does not prove who it is").await;
+    lab.until_said("global", "zone authentication failed").await;
     let zones = async || lab.ok(&["get", "zones"]);
     let is_there = poll_until("zone west", PATIENCE, zones, |zones| zones.contains("west")).await;
     is_there.unwrap_or_else(|late| panic!("{late:?}\n{}", lab.log("west")));
@@ -404,7 +404,7 @@ async fn nobody_takes_a_proxys_name_while_its_control_plane_is_away() {
     // Before the real one is back.
     for token in [None, Some(&*another)] {
         let mut stranger = lab.stream(token, "b").await.expect("a stream");
-        let why = stranger.ended().await.to_string();
+        let why = stranger.closed().await.to_string();
         assert!(why.contains("--dataplane-token-file"), "{why}");
     }
     let mut envoy = lab.stream(Some(&own), "a").await.expect("a stream");
@@ -441,7 +441,7 @@ async fn a_renewed_zone_rejects_its_old_certificates_and_tells_its_proxies() {
 
     lab.ok(&["zone", "revoke", "east"]);
     let new = renew(&lab);
-    let serial = higuma_serve::pki::Described::of_pem(&used).expect("a certificate").serial_text();
+    let serial = higuma_serve::pki::CertInfo::from_pem(&used).expect("a certificate").serial_hex();
     let listed = async || lab.bootstrap(None).await.1["revokedCertificates"].take();
     poll_until("the list", PATIENCE, listed, |list| *list == json!([serial]))
         .await

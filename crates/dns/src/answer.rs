@@ -1,4 +1,4 @@
-//! What a query is answered. Pure.
+//! Pure query resolution.
 
 use std::net::Ipv4Addr;
 
@@ -6,37 +6,37 @@ use higuma_model::vip::DOMAIN;
 
 use crate::NameTable;
 
-/// A question.
+/// A DNS query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Query<'a> {
-    /// In any case, with or without the last dot.
+    /// Case-insensitive, with an optional trailing dot.
     pub name: &'a str,
     pub query_type: QueryType,
 }
 
-/// What of a name is asked for.
+/// The requested record type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueryType {
-    /// IPv4 addresses, or anything there is (`ANY`).
+    /// IPv4 addresses. Also used for `ANY`.
     A,
     /// IPv6 addresses.
     Aaaa,
-    /// What no name of `.mesh` has.
+    /// Any other type. `.mesh` names have no such records.
     Other,
 }
 
-/// What to say.
+/// The result of resolving a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
     Address(Ipv4Addr),
-    /// The name exists and has nothing of the type asked for: `NOERROR`, no records. An `NXDOMAIN`
-    /// to an AAAA query would make resolvers drop the A of the same name too.
+    /// The name exists but has no records of this type (NODATA). Answering an AAAA query with
+    /// `NXDOMAIN` would make resolvers discard the A record too.
     Empty,
     /// `NXDOMAIN`.
     NoSuchName,
-    /// Of `.mesh`, whose names are not known yet: `SERVFAIL`.
-    NotKnown,
-    /// Not of `.mesh`: other name servers know.
+    /// The `.mesh` names are not loaded yet: `SERVFAIL`.
+    NotReady,
+    /// The name is outside `.mesh` and must be forwarded upstream.
     Forward,
 }
 
@@ -51,11 +51,11 @@ pub enum Answer {
 /// ```
 pub fn answer(names: &NameTable, query: &Query<'_>) -> Answer {
     let name = query.name.strip_suffix('.').unwrap_or(query.name).to_ascii_lowercase();
-    if name != DOMAIN && !name.strip_suffix(DOMAIN).is_some_and(|above| above.ends_with('.')) {
+    if name != DOMAIN && !name.strip_suffix(DOMAIN).is_some_and(|prefix| prefix.ends_with('.')) {
         return Answer::Forward;
     }
-    if names.is_unknown() {
-        return Answer::NotKnown;
+    if names.is_unloaded() {
+        return Answer::NotReady;
     }
     match names.address(&name) {
         Some(address) if query.query_type == QueryType::A => Answer::Address(address),
@@ -75,20 +75,24 @@ mod tests {
 
     use super::*;
 
-    /// A state with these services in the zone, the last in another; with their addresses.
+    /// Builds a snapshot with VIPs for `services`. The last service is in another zone.
     fn state(services: &[&str]) -> Snapshot {
-        let (there, here) = services.split_last().unwrap();
+        let (remote, local) = services.split_last().unwrap();
         let mut state = snapshot([zone_ingress("west-1")
-            .available("default", &[(SERVICE_TAG, there)], 1)
+            .available("default", &[(SERVICE_TAG, remote)], 1)
             .resource(Owner::zone("west"), 1)]);
-        for service in here {
+        for service in local {
             let proxy = dataplane(&format!("{}-1", service.to_ascii_lowercase()));
             let proxy = proxy.tag(SERVICE_TAG, service).inbound(80);
             state.put(Arc::new(proxy.resource(Owner::zone("east"), 2)));
         }
-        let none = std::iter::empty();
-        for (hostname, vip) in
-            vip::changes(none, &Claims::of(&vip::Services::of(&state)), |_, _| true).puts
+        let existing = std::iter::empty();
+        for (hostname, vip) in vip::changes(
+            existing,
+            &Claims::from_services(&vip::Services::from_snapshot(&state)),
+            |_, _| true,
+        )
+        .puts
         {
             state.put(Arc::new(testing::vip(&hostname, vip.address, "east", 3)));
         }
@@ -96,10 +100,10 @@ mod tests {
     }
 
     #[test]
-    fn answers() {
+    fn resolves_names() {
         struct Case(&'static str, QueryType, &'static str);
         let state = state(&["web", "Shop", "demo_default_svc_80", "a_b.c", "a.b_c", "billing"]);
-        let names = NameTable::of(&state);
+        let names = NameTable::from_snapshot(&state);
         for Case(name, query_type, expected) in [
             Case("web.mesh", QueryType::A, "address of web.mesh"),
             Case("web.mesh.", QueryType::A, "address of web.mesh"),
@@ -116,8 +120,8 @@ mod tests {
             Case("a.b.c.mesh", QueryType::A, "address of a.b.c.mesh"),
             Case("mesh", QueryType::A, "empty"),
             Case("mesh.", QueryType::Other, "empty"),
-            Case("nobody.mesh", QueryType::A, "no such name"),
-            Case("nobody.mesh.", QueryType::Aaaa, "no such name"),
+            Case("unknown.mesh", QueryType::A, "no such name"),
+            Case("unknown.mesh.", QueryType::Aaaa, "no such name"),
             Case("x.web.mesh", QueryType::A, "no such name"),
             Case(".mesh", QueryType::A, "no such name"),
             Case("web", QueryType::A, "forward"),
@@ -127,30 +131,34 @@ mod tests {
             Case("webmesh", QueryType::Aaaa, "forward"),
             Case("web.mesh..", QueryType::A, "forward"),
         ] {
-            let given = match answer(&names, &Query { name, query_type }) {
+            let actual = match answer(&names, &Query { name, query_type }) {
                 Answer::Address(address) => {
-                    let of = vip::addresses(&state).find(|(_, vip)| *vip == address);
-                    format!("address of {}", of.map_or("nobody", |(name, _)| name))
+                    let owner = vip::addresses(&state).find(|(_, vip)| *vip == address);
+                    format!("address of {}", owner.map_or("unknown", |(name, _)| name))
                 }
                 Answer::Empty => "empty".to_owned(),
                 Answer::NoSuchName => "no such name".to_owned(),
-                Answer::NotKnown => "not known".to_owned(),
+                Answer::NotReady => "not ready".to_owned(),
                 Answer::Forward => "forward".to_owned(),
             };
-            assert_eq!(given, expected, "{name} {query_type:?}");
+            assert_eq!(actual, expected, "{name} {query_type:?}");
         }
     }
 
     #[test]
-    fn before_names_are_known_none_is_denied() {
-        let of = |name| answer(&NameTable::not_known(), &Query { name, query_type: QueryType::A });
-        assert_eq!((of("web.mesh"), of("example.org")), (Answer::NotKnown, Answer::Forward));
+    fn unloaded_table_never_returns_nxdomain() {
+        let resolve =
+            |name| answer(&NameTable::unloaded(), &Query { name, query_type: QueryType::A });
+        assert_eq!(
+            (resolve("web.mesh"), resolve("example.org")),
+            (Answer::NotReady, Answer::Forward)
+        );
     }
 
     #[test]
-    fn a_service_without_an_address_has_no_name_yet() {
+    fn service_without_vip_has_no_name() {
         let web = dataplane("web-1").tag(SERVICE_TAG, "web").inbound(80);
         let state = snapshot([web.resource(Owner::zone("east"), 1)]);
-        assert!(NameTable::of(&state).is_empty());
+        assert!(NameTable::from_snapshot(&state).is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! Names of other domains: what other name servers say.
+//! Forwarding of queries outside `.mesh` to upstream name servers.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -13,130 +13,141 @@ use hickory_resolver::system_conf::read_system_conf;
 use hickory_resolver::{Resolver, TokioResolver};
 use tokio::time::timeout;
 
-use crate::shares::{Share, Shares};
+use crate::limiter::{Limiter, Permit};
 
-/// How long one name server has to answer, and how often it is asked again.
-const ATTEMPT: Duration = Duration::from_millis(1_500);
-const REPEATS: usize = 1;
+/// Timeout for one attempt on one upstream server.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_500);
+const RETRIES: usize = 1;
 
-/// How long a query waits in all. Below the 5 s after which resolvers ask anew (glibc's default),
-/// so that they get a `SERVFAIL` and queries do not pile up here.
-const DEADLINE: Duration = Duration::from_secs(4);
+/// Below glibc's default 5 s retry timeout, so that clients get `SERVFAIL` and retries do not pile
+/// up.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Answers kept, each no longer than its TTL: some hundreds of bytes each.
-const CACHED: u64 = 4_096;
+/// Cached responses take a few hundred bytes each and expire with their TTL.
+const CACHE_SIZE: u64 = 4_096;
 
-/// Queries that wait for other name servers at one time. With the 4 s that each waits at most,
-/// a dead upstream leaves room for 128 new ones a second, of which one client gets a quarter; more are told
-/// `SERVFAIL` at once. Queries for `.mesh` wait for nothing and are not bounded.
+/// Maximum concurrent forwarded queries, of which one client may use a quarter. Further queries get
+/// `SERVFAIL` immediately. With the 4 s timeout, a dead upstream still admits 128 queries per
+/// second. `.mesh` queries never wait and are not limited.
 pub const MAX_FORWARDS: usize = 512;
 
-/// Asks other name servers, and keeps their answers for as long as they allow.
+/// A caching client for upstream name servers.
 #[derive(Clone)]
 pub struct Forwarder {
     resolver: TokioResolver,
-    room: Arc<Shares>,
+    limiter: Arc<Limiter>,
 }
 
-/// There is nobody to forward to.
+/// No usable upstream name server was found.
 #[derive(Debug, thiserror::Error)]
-pub enum NoResolver {
-    #[error("/etc/resolv.conf: {0}")]
+pub enum ForwarderError {
+    #[error("failed to read /etc/resolv.conf: {0}")]
     Unreadable(String),
-    #[error("/etc/resolv.conf names no other name server than this one, {0}")]
-    OnlyOneself(SocketAddr),
-    #[error("the name servers can't be used: {0}")]
+    #[error("/etc/resolv.conf lists no name server other than this one ({0})")]
+    OnlySelf(SocketAddr),
+    #[error("invalid name server configuration: {0}")]
     Unusable(String),
 }
 
-/// What a name server said.
+/// The response of an upstream name server.
 #[derive(Debug, Default)]
-pub(crate) struct Forwarded {
+pub(crate) struct UpstreamResponse {
     pub(crate) code: ResponseCode,
     pub(crate) answers: Vec<Record>,
     pub(crate) authorities: Vec<Record>,
 }
 
-/// A name server, over UDP, and over TCP where an answer does not fit a datagram.
+/// Configures a name server for UDP with TCP fallback.
 pub(crate) fn name_server(address: &SocketAddr) -> NameServerConfig {
     let mut connections = vec![ConnectionConfig::udp(), ConnectionConfig::tcp()];
-    connections.iter_mut().for_each(|to| to.port = address.port());
+    connections.iter_mut().for_each(|connection| connection.port = address.port());
     NameServerConfig::new(address.ip(), true, connections)
 }
 
 impl Forwarder {
-    /// To the name servers of `/etc/resolv.conf`, but for `own`, this server itself.
+    /// Creates a forwarder for the servers in `/etc/resolv.conf`, excluding `own_address`.
     ///
     /// # Errors
-    /// The file has none, or can't be read.
-    pub fn system(own: SocketAddr) -> Result<Self, NoResolver> {
-        let read = read_system_conf().map_err(|error| NoResolver::Unreadable(error.to_string()))?;
-        let mut name_servers = read.0.name_servers;
+    /// Fails if the file is unreadable or lists no other server.
+    pub fn system(own_address: SocketAddr) -> Result<Self, ForwarderError> {
+        let config =
+            read_system_conf().map_err(|error| ForwarderError::Unreadable(error.to_string()))?;
+        let mut name_servers = config.0.name_servers;
         for server in &mut name_servers {
             let address = server.ip;
-            server.connections.retain(|to| SocketAddr::new(address, to.port) != own);
+            server
+                .connections
+                .retain(|connection| SocketAddr::new(address, connection.port) != own_address);
         }
         name_servers.retain(|server| !server.connections.is_empty());
         if name_servers.is_empty() {
-            return Err(NoResolver::OnlyOneself(own));
+            return Err(ForwarderError::OnlySelf(own_address));
         }
-        Self::with(name_servers)
+        Self::from_configs(name_servers)
     }
 
-    /// To these name servers, over UDP, and over TCP where an answer does not fit a datagram.
+    /// Creates a forwarder for `servers`, using UDP with TCP fallback.
     ///
     /// # Errors
-    /// They can't be used.
-    pub fn to(servers: &[SocketAddr]) -> Result<Self, NoResolver> {
-        Self::with(servers.iter().map(name_server).collect())
+    /// Fails if the resolver cannot be built.
+    pub fn new(servers: &[SocketAddr]) -> Result<Self, ForwarderError> {
+        Self::from_configs(servers.iter().map(name_server).collect())
     }
 
-    fn with(name_servers: Vec<NameServerConfig>) -> Result<Self, NoResolver> {
+    fn from_configs(name_servers: Vec<NameServerConfig>) -> Result<Self, ForwarderError> {
         let config = ResolverConfig::from_parts(None, Vec::new(), name_servers);
         let mut builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
         let options = builder.options_mut();
-        options.timeout = ATTEMPT;
-        options.attempts = REPEATS;
-        options.cache_size = CACHED;
+        options.timeout = ATTEMPT_TIMEOUT;
+        options.attempts = RETRIES;
+        options.cache_size = CACHE_SIZE;
         options.ndots = 0;
-        // The host's own table is the host's: who asks here is another machine.
+        // Clients run on other machines, so this host's hosts file does not apply.
         options.use_hosts_file = ResolveHosts::Never;
         let resolver = builder.build();
-        let resolver = resolver.map_err(|error| NoResolver::Unusable(error.to_string()))?;
-        Ok(Self { resolver, room: Shares::new(MAX_FORWARDS) })
+        let resolver = resolver.map_err(|error| ForwarderError::Unusable(error.to_string()))?;
+        Ok(Self { resolver, limiter: Limiter::new(MAX_FORWARDS) })
     }
 
-    /// Another bound than [`MAX_FORWARDS`].
+    /// Overrides [`MAX_FORWARDS`].
     #[must_use]
     pub fn max_forwards(mut self, max: usize) -> Self {
-        self.room = Shares::new(max);
+        self.limiter = Limiter::new(max);
         self
     }
 
-    /// Room for one query of a client, until it is dropped; none where as many wait as may.
-    pub(crate) fn room(&self, client: IpAddr) -> Option<Share> {
-        self.room.take(client)
+    /// Acquires a permit for one query, or returns `None` if a limit is reached.
+    pub(crate) fn try_acquire(&self, client: IpAddr) -> Option<Permit> {
+        self.limiter.try_acquire(client)
     }
 
-    /// Looks up a full name; `None` without an answer in time.
-    pub(crate) async fn lookup(&self, name: Name, record_type: RecordType) -> Option<Forwarded> {
-        match timeout(DEADLINE, self.resolver.lookup(name.clone(), record_type)).await {
-            Ok(Ok(lookup)) => Some(Forwarded {
+    /// Looks up a fully qualified name. Returns `None` on failure or timeout.
+    pub(crate) async fn lookup(
+        &self,
+        name: Name,
+        record_type: RecordType,
+    ) -> Option<UpstreamResponse> {
+        match timeout(LOOKUP_TIMEOUT, self.resolver.lookup(name.clone(), record_type)).await {
+            Ok(Ok(lookup)) => Some(UpstreamResponse {
                 code: lookup.message().metadata.response_code,
                 answers: lookup.answers().to_vec(),
                 authorities: Vec::new(),
             }),
-            Ok(Err(NetError::Dns(DnsError::NoRecordsFound(none)))) => Some(Forwarded {
-                code: none.response_code,
+            Ok(Err(NetError::Dns(DnsError::NoRecordsFound(negative)))) => Some(UpstreamResponse {
+                code: negative.response_code,
                 answers: Vec::new(),
-                authorities: none.soa.map(|soa| soa.into_record_of_rdata()).into_iter().collect(),
+                authorities: negative
+                    .soa
+                    .map(|soa| soa.into_record_of_rdata())
+                    .into_iter()
+                    .collect(),
             }),
             Ok(Err(error)) => {
                 tracing::debug!(%name, %record_type, %error, "forwarding failed");
                 None
             }
             Err(_) => {
-                tracing::debug!(%name, %record_type, "forwarding took too long");
+                tracing::debug!(%name, %record_type, "forwarding timed out");
                 None
             }
         }

@@ -1,4 +1,4 @@
-//! Host names that stand for addresses of proxies, as this host resolves them.
+//! Resolution of host names that are used as proxy addresses.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -13,65 +13,65 @@ use tokio::time::timeout;
 
 use crate::forward::name_server;
 
-/// How long one question may take, whatever `/etc/resolv.conf` says of timeouts and attempts.
-const DEADLINE: Duration = Duration::from_secs(5);
+/// Applies regardless of the timeouts and attempts in `/etc/resolv.conf`.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Addresses that are taken of one name.
+/// Maximum addresses used per name.
 const MAX_ADDRESSES: usize = 16;
 
-/// What there is for a name. Without addresses: there is no such name, or it has none.
+/// The addresses of a host. Empty if the name does not exist or has no address records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostAddresses {
-    /// In their order, whatever that of the answer is.
+    /// Sorted, regardless of their order in the response.
     pub ips: Vec<IpAddr>,
-    /// How long this may be taken for true.
+    /// The time for which the result may be cached.
     pub ttl: Duration,
 }
 
 /// Looks up the addresses of hosts.
 #[derive(Debug, Clone)]
 pub enum HostResolver {
-    /// As `/etc/hosts` and `/etc/resolv.conf` are at that time.
+    /// Uses the current `/etc/hosts` and `/etc/resolv.conf`.
     System,
-    /// By these name servers alone.
+    /// Uses only these name servers.
     Servers(Vec<SocketAddr>),
 }
 
-/// Why nobody says whether a name has addresses.
+/// A lookup that produced neither a positive nor a negative answer.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum LookupError {
-    #[error("no answer within {} s", DEADLINE.as_secs())]
+    #[error("lookup timed out after {} s", QUERY_TIMEOUT.as_secs())]
     Timeout,
     #[error(transparent)]
     Resolver(#[from] NetError),
 }
 
 impl HostResolver {
-    /// IPv4 addresses, or IPv6 ones where there are none.
+    /// Returns the host's IPv4 addresses, or its IPv6 addresses if it has none.
     ///
     /// # Errors
-    /// Nobody says whether the name has any.
+    /// Fails on a timeout or a resolver error.
     pub async fn lookup(&self, host: &str) -> Result<HostAddresses, LookupError> {
         let resolver = self.resolver()?;
-        // As it is, and with the domains of the system's search list: either may be what is meant, and
-        // that one of them fails says nothing of the other.
+        // Query both the absolute name and the search list. Either may be intended, and they can
+        // fail independently.
         let absolute = format!("{}.", host.trim_end_matches('.'));
-        let mut none = HostAddresses { ips: Vec::new(), ttl: Duration::ZERO };
+        let mut negative = HostAddresses { ips: Vec::new(), ttl: Duration::ZERO };
         for record_type in [RecordType::A, RecordType::AAAA] {
             let (first, second) = tokio::join!(
-                ask(&resolver, &absolute, record_type),
-                ask(&resolver, host, record_type)
+                query(&resolver, &absolute, record_type),
+                query(&resolver, host, record_type)
             );
             match (first, second) {
                 (Ok(found), _) | (_, Ok(found)) if !found.ips.is_empty() => return Ok(found),
-                (Err(why), _) | (_, Err(why)) => return Err(why),
-                (Ok(empty), Ok(_)) => none = empty,
+                (Err(error), _) | (_, Err(error)) => return Err(error),
+                (Ok(empty), Ok(_)) => negative = empty,
             }
         }
-        Ok(none)
+        Ok(negative)
     }
 
-    /// Made anew for each question: the system's files may have changed, and who asks keeps answers.
+    /// Builds a resolver per lookup, because the system files may change and callers cache results.
     fn resolver(&self) -> Result<TokioResolver, NetError> {
         let Self::Servers(servers) = self else { return Resolver::builder_tokio()?.build() };
         let servers = servers.iter().map(name_server).collect();
@@ -82,19 +82,21 @@ impl HostResolver {
     }
 }
 
-async fn ask(
+async fn query(
     resolver: &TokioResolver,
     name: &str,
     record_type: RecordType,
 ) -> Result<HostAddresses, LookupError> {
-    let (records, ttl) = match timeout(DEADLINE, resolver.lookup(name, record_type)).await {
+    let (records, ttl) = match timeout(QUERY_TIMEOUT, resolver.lookup(name, record_type)).await {
         Err(_) => return Err(LookupError::Timeout),
         Ok(Ok(found)) => {
             let ttl = found.answers().iter().map(|record| record.ttl).min();
             (found.answers().to_vec(), ttl)
         }
-        Ok(Err(NetError::Dns(DnsError::NoRecordsFound(no)))) if is_no(no.response_code) => {
-            (Vec::new(), no.negative_ttl)
+        Ok(Err(NetError::Dns(DnsError::NoRecordsFound(negative))))
+            if is_negative_answer(negative.response_code) =>
+        {
+            (Vec::new(), negative.negative_ttl)
         }
         Ok(Err(error)) => return Err(error.into()),
     };
@@ -105,8 +107,8 @@ async fn ask(
     Ok(HostAddresses { ips, ttl: Duration::from_secs(ttl.unwrap_or(0).into()) })
 }
 
-/// Whether a name server says that there is nothing; others fail to say anything.
-fn is_no(code: ResponseCode) -> bool {
+/// Returns whether the code means that no records exist, as opposed to a server failure.
+fn is_negative_answer(code: ResponseCode) -> bool {
     matches!(code, ResponseCode::NoError | ResponseCode::NXDomain)
 }
 

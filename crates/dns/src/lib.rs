@@ -1,27 +1,27 @@
-//! DNS for `.mesh`: what a zone answers for the host names of its services.
+//! DNS server for the `.mesh` host names of a zone's services.
 //!
 //! ```text
 //! Snapshot ──► NameTable ──┐
-//! query ──────────────────►├─ answer ──► address | empty | no such name
+//! query ──────────────────►├─ answer ──► address | NODATA | NXDOMAIN
 //!                          └─ any other domain ──► Forwarder ──► the system's name servers
 //! ```
 //!
-//! [`NameTable`] and [`answer`] are pure; [`serve`] brings them to a UDP and a TCP socket, with the
-//! same answers. One that does not fit a datagram is cut there, marked as truncated, and whole over
-//! TCP. [`HostResolver`] asks the other way: what other names stand for. Not here: who allocates addresses (`model::vip`, written by the zone's registrar).
+//! [`NameTable`] and [`answer`] are pure; [`serve`] exposes them over UDP and TCP, truncating
+//! responses that do not fit a datagram. [`HostResolver`] is a client for external host names. The
+//! zone's registrar allocates the addresses (`model::vip`).
 
 mod answer;
 mod forward;
 mod hosts;
+mod limiter;
 mod metrics;
 mod names;
 mod reply;
 mod server;
-mod shares;
 mod tcp;
 
 pub use answer::{Answer, Query, QueryType, answer};
-pub use forward::{Forwarder, MAX_FORWARDS, NoResolver};
+pub use forward::{Forwarder, ForwarderError, MAX_FORWARDS};
 pub use hosts::{HostAddresses, HostResolver, LookupError};
 pub use metrics::QueryCounts;
 pub use names::NameTable;

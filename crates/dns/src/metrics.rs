@@ -1,28 +1,28 @@
-//! How many queries were answered, by result.
+//! Query counters by result.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 
-/// What became of a query.
+/// The result label of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum QueryResult {
-    /// An address of `.mesh`.
+    /// Answered with a `.mesh` address.
     Answered,
-    /// A name of `.mesh` without the type asked for.
+    /// The `.mesh` name has no records of the requested type.
     Empty,
-    /// Not a name of `.mesh` that is known.
+    /// The `.mesh` name does not exist.
     NoSuchName,
-    /// A name of `.mesh` before the zone knows any.
-    NotKnown,
-    /// Another name server's answer, be it negative.
+    /// The zone has not loaded its names yet.
+    NotReady,
+    /// Answered by an upstream server, possibly negatively.
     Forwarded,
-    /// No other name server answered in time.
+    /// No upstream server answered in time.
     ForwardFailed,
-    /// Too many queries waited for other name servers.
+    /// Too many forwarded queries were in flight.
     Busy,
-    /// Malformed, or something that is not done here.
+    /// The query was malformed or unsupported.
     Refused,
 }
 
@@ -32,7 +32,7 @@ impl QueryResult {
             Self::Answered => "answered",
             Self::Empty => "empty",
             Self::NoSuchName => "no_such_name",
-            Self::NotKnown => "not_known",
+            Self::NotReady => "not_known",
             Self::Forwarded => "forwarded",
             Self::ForwardFailed => "forward_failed",
             Self::Busy => "busy",
@@ -46,14 +46,14 @@ struct Labels {
     result: &'static str,
 }
 
-/// Counters of queries; clones share them.
+/// Query counters, shared between clones.
 #[derive(Debug, Clone, Default)]
 pub struct QueryCounts(Family<Labels, Counter>);
 
 impl QueryCounts {
-    /// Registers them as `higuma_dns_queries`, with the label `result`.
+    /// Registers the counters as `higuma_dns_queries` with a `result` label.
     pub fn register(&self, registry: &mut Registry) {
-        let help = "Queries by what became of them";
+        let help = "DNS queries by result";
         registry.register("higuma_dns_queries", help, self.0.clone());
     }
 

@@ -1,4 +1,4 @@
-//! A response as records, and what of it fits.
+//! Construction and truncation of DNS responses.
 
 use std::net::Ipv4Addr;
 use std::sync::LazyLock;
@@ -8,24 +8,23 @@ use hickory_proto::rr::rdata::{A, SOA};
 use hickory_proto::rr::{Name, RData, Record};
 use higuma_model::vip::DOMAIN;
 
-use crate::forward::Forwarded;
+use crate::forward::UpstreamResponse;
 use crate::metrics::QueryResult;
 
-/// How long clients may keep an address. Addresses never move, so this decides only how long the
-/// name of a service that is gone still leads somewhere; Kuma's proxies say the same.
+/// Addresses never change, so the TTL only bounds how long a deleted service still resolves. Kuma's
+/// proxies use the same value.
 const TTL_S: u32 = 30;
 
-/// How long clients may keep that there is no such name: it may be asked for just before its
-/// service starts.
+/// Short, because a name may be queried just before its service starts.
 const NEGATIVE_TTL_S: u32 = 5;
 
-/// Bytes of a datagram without EDNS (RFC 1035, section 2.3.4).
-const PLAIN_PAYLOAD: u16 = 512;
+/// Maximum UDP payload without EDNS (RFC 1035, section 2.3.4).
+const DEFAULT_PAYLOAD: u16 = 512;
 
-/// Bytes of a datagram that pass any network unfragmented (DNS flag day 2020).
+/// Maximum UDP payload that avoids fragmentation (DNS flag day 2020).
 const MAX_PAYLOAD: u16 = 1_232;
 
-/// A response to a query, without what the query itself decides.
+/// The parts of a response that are not copied from the query.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) result: QueryResult,
@@ -37,11 +36,11 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    fn of_mesh(result: QueryResult, code: ResponseCode) -> Self {
+    fn authoritative(result: QueryResult, code: ResponseCode) -> Self {
         Self { authoritative: true, ..Self::failure(result, code) }
     }
 
-    /// No records.
+    /// Creates a reply without records.
     pub(crate) fn failure(result: QueryResult, code: ResponseCode) -> Self {
         let (answers, authorities) = (Vec::new(), Vec::new());
         Self { result, code, authoritative: false, truncated: false, answers, authorities }
@@ -49,33 +48,38 @@ impl Reply {
 
     pub(crate) fn address(name: Name, address: Ipv4Addr) -> Self {
         let answers = vec![Record::from_rdata(name, TTL_S, RData::A(A(address)))];
-        Self { answers, ..Self::of_mesh(QueryResult::Answered, ResponseCode::NoError) }
+        Self { answers, ..Self::authoritative(QueryResult::Answered, ResponseCode::NoError) }
     }
 
     pub(crate) fn empty() -> Self {
-        let authorities = vec![SOA_OF_MESH.clone()];
-        Self { authorities, ..Self::of_mesh(QueryResult::Empty, ResponseCode::NoError) }
+        let authorities = vec![MESH_SOA.clone()];
+        Self { authorities, ..Self::authoritative(QueryResult::Empty, ResponseCode::NoError) }
     }
 
     pub(crate) fn no_such_name() -> Self {
-        let authorities = vec![SOA_OF_MESH.clone()];
-        Self { authorities, ..Self::of_mesh(QueryResult::NoSuchName, ResponseCode::NXDomain) }
+        let authorities = vec![MESH_SOA.clone()];
+        Self { authorities, ..Self::authoritative(QueryResult::NoSuchName, ResponseCode::NXDomain) }
     }
 
-    pub(crate) fn forwarded(forwarded: Forwarded) -> Self {
-        let Forwarded { code, answers, authorities } = forwarded;
+    pub(crate) fn forwarded(forwarded: UpstreamResponse) -> Self {
+        let UpstreamResponse { code, answers, authorities } = forwarded;
         Self { answers, authorities, ..Self::failure(QueryResult::Forwarded, code) }
     }
 
-    /// Drops all records if the response would be over `room` bytes: the client learns that there
-    /// is more than it gets, and asks over TCP. Part of them would leave no room for the EDNS record.
-    pub(crate) fn fit(&mut self, query: Option<&Query>, edns: Option<&Edns>, room: u16) {
+    /// Drops all records and sets TC if the response exceeds `max_size`, so that the client retries
+    /// over TCP. Keeping some records could leave no space for the EDNS record.
+    pub(crate) fn truncate_to(
+        &mut self,
+        query: Option<&Query>,
+        edns: Option<&Edns>,
+        max_size: u16,
+    ) {
         let mut message = Message::new(0, MessageType::Response, hickory_proto::op::OpCode::Query);
         message.queries.extend(query.cloned());
         message.answers.clone_from(&self.answers);
         message.authorities.clone_from(&self.authorities);
         message.edns = edns.cloned();
-        if message.to_vec().is_ok_and(|bytes| bytes.len() <= usize::from(room)) {
+        if message.to_vec().is_ok_and(|bytes| bytes.len() <= usize::from(max_size)) {
             return;
         }
         self.truncated = true;
@@ -84,28 +88,28 @@ impl Reply {
     }
 }
 
-/// The EDNS record of the response to a query that has one: version 0, the size of a response
-/// that both ends take, no options.
-pub(crate) fn edns(asked: Option<&Edns>) -> Option<Edns> {
-    asked.map(|asked| {
+/// Returns the EDNS record for a query that has one: version 0, a payload size that both ends
+/// support, and no options.
+pub(crate) fn edns(requested: Option<&Edns>) -> Option<Edns> {
+    requested.map(|requested| {
         let mut edns = Edns::new();
-        edns.set_max_payload(asked.max_payload().min(MAX_PAYLOAD));
+        edns.set_max_payload(requested.max_payload().min(MAX_PAYLOAD));
         edns
     })
 }
 
-/// Bytes of a response that fit a datagram, by the EDNS record of the response. Others choose what their
-/// domains answer, and a datagram's sender may be forged: a long answer is for who connects.
-pub(crate) fn datagram(edns: Option<&Edns>, result: QueryResult) -> u16 {
+/// Returns the UDP size limit for a response. Forwarded responses are capped to limit
+/// amplification, since third parties control their content and source addresses can be spoofed.
+pub(crate) fn max_udp_size(edns: Option<&Edns>, result: QueryResult) -> u16 {
     match result {
-        QueryResult::Forwarded => PLAIN_PAYLOAD,
-        _ => edns.map_or(PLAIN_PAYLOAD, Edns::max_payload),
+        QueryResult::Forwarded => DEFAULT_PAYLOAD,
+        _ => edns.map_or(DEFAULT_PAYLOAD, Edns::max_payload),
     }
 }
 
-/// Tells for how long a negative answer holds (RFC 2308). The rest means nothing: nobody copies
-/// the zone.
-static SOA_OF_MESH: LazyLock<Record> = LazyLock::new(|| {
+/// Carries the negative caching TTL (RFC 2308). The other fields are unused, as there are no zone
+/// transfers.
+static MESH_SOA: LazyLock<Record> = LazyLock::new(|| {
     let name = |labels: &[&str]| {
         let mut name = Name::from_labels(labels.iter().map(|label| label.as_bytes()))
             .expect("invariant: these labels are short");

@@ -1,4 +1,4 @@
-//! The name server: queries over UDP and TCP, answered from the table or by other name servers.
+//! The name server, which answers UDP and TCP queries from the name table or by forwarding.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,23 +23,23 @@ use crate::names::NameTable;
 use crate::reply::{self, Reply};
 use crate::tcp;
 
-/// A socket is lost.
+/// A fatal socket error.
 #[derive(Debug, thiserror::Error)]
-#[error("DNS can't go on: {0}")]
+#[error("DNS server failed: {0}")]
 pub struct ServeError(String);
 
-/// Where a name server listens: one address and port for both.
+/// The server's UDP and TCP sockets, bound to the same address and port.
 #[derive(Debug)]
 pub struct Sockets {
     pub udp: UdpSocket,
     pub tcp: TcpListener,
 }
 
-/// Serves both sockets until `stop` is cancelled. Each query is answered from the newest table.
-/// Without a forwarder, names of other domains are refused.
+/// Serves both sockets from the latest name table until `stop` is cancelled. Without a forwarder,
+/// queries for other domains get `REFUSED`.
 ///
 /// # Errors
-/// A socket fails.
+/// Fails on a socket error.
 pub async fn serve(
     sockets: Sockets,
     names: watch::Receiver<Arc<NameTable>>,
@@ -48,14 +48,14 @@ pub async fn serve(
     stop: CancellationToken,
 ) -> Result<(), ServeError> {
     let name_server = Arc::new(NameServer { names, forwarder, counts });
-    let mut server = Server::new(Datagrams(name_server.clone()));
+    let mut server = Server::new(UdpHandler(name_server.clone()));
     server.register_socket(sockets.udp);
-    let served = tokio::select! {
-        served = server.block_until_done() => served,
+    let result = tokio::select! {
+        result = server.block_until_done() => result,
         never = tcp::serve(sockets.tcp, name_server) => match never {},
         () = stop.cancelled() => server.shutdown_gracefully().await,
     };
-    served.map_err(|error| ServeError(error.to_string()))
+    result.map_err(|error| ServeError(error.to_string()))
 }
 
 pub(crate) struct NameServer {
@@ -64,23 +64,23 @@ pub(crate) struct NameServer {
     counts: QueryCounts,
 }
 
-/// The name server behind a UDP socket.
-struct Datagrams(Arc<NameServer>);
+/// Request handler for the UDP socket.
+struct UdpHandler(Arc<NameServer>);
 
 #[async_trait::async_trait]
-impl RequestHandler for Datagrams {
+impl RequestHandler for UdpHandler {
     async fn handle_request<R: ResponseHandler, T: Time>(
         &self,
         request: &Request,
-        mut response: R,
+        mut handler: R,
     ) -> ResponseInfo {
-        let said = self.0.respond(request).await;
-        match response.send_response(said.message(request)).await {
+        let response = self.0.respond(request).await;
+        match response.send_response(response.message(request)).await {
             Ok(info) => info,
             Err(error) => {
-                tracing::debug!(%error, to = %request.src(), "a response was not sent");
+                tracing::debug!(%error, to = %request.src(), "failed to send DNS response");
                 ResponseInfo::from(Header {
-                    metadata: said.metadata,
+                    metadata: response.metadata,
                     counts: HeaderCounts::default(),
                 })
             }
@@ -88,7 +88,7 @@ impl RequestHandler for Datagrams {
     }
 }
 
-/// All of a response but the question, which is repeated from the request.
+/// A response without its question section, which is copied from the request.
 pub(crate) struct Response {
     metadata: Metadata,
     edns: Option<Edns>,
@@ -111,8 +111,8 @@ impl Response {
 
 type Records<'a> = std::slice::Iter<'a, Record>;
 
-/// The one question of a request that asks for what is done here; else what to say.
-fn refused<'a>(
+/// Returns the single question of a supported request, or the error code to respond with.
+fn validate<'a>(
     request: &Metadata,
     edns: Option<&Edns>,
     question: Option<&'a Question>,
@@ -132,22 +132,22 @@ fn refused<'a>(
 }
 
 impl NameServer {
-    /// What is said to a request, and counts it.
+    /// Builds the response to a request and updates the metrics.
     pub(crate) async fn respond(&self, request: &Request) -> Response {
         let edns = reply::edns(request.edns.as_ref());
         let question = match request.queries.queries() {
             [question] => Some(question.original()),
             _ => None,
         };
-        let mut reply = match refused(&request.metadata, request.edns.as_ref(), question) {
+        let mut reply = match validate(&request.metadata, request.edns.as_ref(), question) {
             Err(code) => Reply::failure(QueryResult::Refused, code),
             Ok(question) => self.reply(question, request.src().ip()).await,
         };
-        let room = match request.protocol() {
-            Protocol::Udp => reply::datagram(edns.as_ref(), reply.result),
+        let max_size = match request.protocol() {
+            Protocol::Udp => reply::max_udp_size(edns.as_ref(), reply.result),
             _ => u16::MAX,
         };
-        reply.fit(question, edns.as_ref(), room);
+        reply.truncate_to(question, edns.as_ref(), max_size);
         self.counts.count(reply.result);
         let mut metadata = Metadata::response_from_request(&request.metadata);
         metadata.response_code = reply.code;
@@ -163,14 +163,14 @@ impl NameServer {
             RecordType::AAAA => QueryType::Aaaa,
             _ => QueryType::Other,
         };
-        // Its `Display` would turn `xn--` labels into other letters.
+        // `Display` would decode `xn--` labels to Unicode.
         let name = question.name().to_ascii();
         let answer = answer(&self.names.borrow(), &Query { name: &name, query_type });
         match answer {
             Answer::Address(address) => Reply::address(question.name().clone(), address),
             Answer::Empty => Reply::empty(),
             Answer::NoSuchName => Reply::no_such_name(),
-            Answer::NotKnown => Reply::failure(QueryResult::NotKnown, ResponseCode::ServFail),
+            Answer::NotReady => Reply::failure(QueryResult::NotReady, ResponseCode::ServFail),
             Answer::Forward => self.forward(question, client).await,
         }
     }
@@ -179,7 +179,7 @@ impl NameServer {
         let Some(forwarder) = &self.forwarder else {
             return Reply::failure(QueryResult::Refused, ResponseCode::Refused);
         };
-        let Some(_room) = forwarder.room(client) else {
+        let Some(_permit) = forwarder.try_acquire(client) else {
             return Reply::failure(QueryResult::Busy, ResponseCode::ServFail);
         };
         match forwarder.lookup(question.name().clone(), question.query_type()).await {

@@ -1,7 +1,6 @@
-//! Queries over TCP: each message after its length in two bytes (RFC 1035, section 4.2.2).
+//! DNS over TCP, with a two-byte length prefix on each message (RFC 1035, section 4.2.2).
 //!
-//! The library's own listener bounds neither connections nor how long a client may take to read,
-//! hence this one.
+//! Replaces Hickory's listener, which limits neither connections nor slow readers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -18,22 +17,22 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
+use crate::limiter::client_key;
 use crate::server::{NameServer, Response};
-use crate::shares::network;
 
-/// Connections at one time, of which one client gets a quarter; when all are taken, the client
-/// with the most loses its oldest. Only answers that do
-/// not fit a datagram need one, and each costs at most a query and an answer: 128 KiB.
+/// Maximum concurrent connections, of which one client may use a quarter. At the limit, the oldest
+/// connection of the busiest client is closed. Only truncated responses require TCP, and each
+/// connection buffers at most one query and one response (128 KiB).
 pub const MAX_CONNECTIONS: usize = 256;
 
-/// How long a client may take to send its next query whole, and to take an answer. Resolvers reuse
-/// a connection within a few seconds or not at all (RFC 7766, section 6.2.3).
+/// Time allowed to send a complete query or read a response. Resolvers reuse a connection within a
+/// few seconds or not at all (RFC 7766, section 6.2.3).
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pause after a failed accept (out of file descriptors), so that the loop does not spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Keeps the accept loop from spinning on errors such as file descriptor exhaustion.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Accepts connections for as long as it is polled; dropping it cuts them.
+/// Accepts connections forever. Dropping the future closes all of them.
 pub(crate) async fn serve(listener: TcpListener, name_server: Arc<NameServer>) -> Infallible {
     let mut by_client = BTreeMap::<IpAddr, VecDeque<AbortHandle>>::new();
     let mut connections = JoinSet::new();
@@ -41,8 +40,8 @@ pub(crate) async fn serve(listener: TcpListener, name_server: Arc<NameServer>) -
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::debug!(%error, "a DNS connection was not accepted");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tracing::debug!(%error, "failed to accept DNS connection");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
@@ -51,7 +50,7 @@ pub(crate) async fn serve(listener: TcpListener, name_server: Arc<NameServer>) -
             open.retain(|task| !task.is_finished());
             !open.is_empty()
         });
-        let client = network(from.ip());
+        let client = client_key(from.ip());
         if by_client.get(&client).is_some_and(|open| open.len() >= MAX_CONNECTIONS / 4) {
             continue;
         }
@@ -63,53 +62,54 @@ pub(crate) async fn serve(listener: TcpListener, name_server: Arc<NameServer>) -
         }
         let name_server = name_server.clone();
         let task = connections.spawn(async move {
-            let ended = connection(stream, from, &name_server).await;
-            tracing::trace!(%from, ?ended, "a DNS connection ended");
+            let result = serve_connection(stream, from, &name_server).await;
+            tracing::trace!(%from, ?result, "DNS connection closed");
         });
         by_client.entry(client).or_default().push_back(task);
     }
 }
 
-/// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-enum End {
-    #[error("the client was silent, or did not read")]
+enum CloseReason {
+    #[error("idle timeout")]
     Idle,
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    #[error("what it sent is no query")]
-    NoQuery,
-    #[error("the response is not encoded: {0}")]
+    #[error("invalid query")]
+    InvalidQuery,
+    #[error("failed to encode response: {0}")]
     Encode(#[from] hickory_proto::ProtoError),
 }
 
-/// Answers one query after the other. A client that sends several before it reads gets their
-/// answers in order, and waits in its own socket's buffer, not here.
-async fn connection(
+/// Answers queries sequentially. Pipelined queries wait in the socket buffer and are answered in
+/// order.
+async fn serve_connection(
     mut stream: TcpStream,
     from: SocketAddr,
     name_server: &NameServer,
-) -> Result<(), End> {
-    // The answer goes out at once: the client waits for nothing else.
+) -> Result<(), CloseReason> {
+    // Send each response immediately.
     stream.set_nodelay(true)?;
     loop {
-        let query = timeout(IDLE_TIMEOUT, receive(&mut stream)).await.map_err(|_| End::Idle)??;
-        let request = Request::from_bytes(query, from, Protocol::Tcp).map_err(|_| End::NoQuery)?;
+        let query =
+            timeout(IDLE_TIMEOUT, receive(&mut stream)).await.map_err(|_| CloseReason::Idle)??;
+        let request = Request::from_bytes(query, from, Protocol::Tcp)
+            .map_err(|_| CloseReason::InvalidQuery)?;
         if request.metadata.message_type != MessageType::Query {
-            return Err(End::NoQuery);
+            return Err(CloseReason::InvalidQuery);
         }
         let response = name_server.respond(&request).await;
-        let framed = framed(&response, &request)?;
-        timeout(IDLE_TIMEOUT, stream.write_all(&framed)).await.map_err(|_| End::Idle)??;
+        let frame = encode_frame(&response, &request)?;
+        timeout(IDLE_TIMEOUT, stream.write_all(&frame)).await.map_err(|_| CloseReason::Idle)??;
     }
 }
 
-/// A response after its length, to be written at once: a segment of two bytes would wait.
-fn framed(response: &Response, request: &Request) -> Result<Vec<u8>, End> {
+/// Encodes a response and its length prefix into one buffer, to avoid a separate two-byte segment.
+fn encode_frame(response: &Response, request: &Request) -> Result<Vec<u8>, CloseReason> {
     let mut message = Vec::new();
     let mut encoder = BinEncoder::new(&mut message);
     response.message(request).destructive_emit(&mut encoder)?;
-    let length = u16::try_from(message.len()).expect("invariant: the encoder's own bound");
+    let length = u16::try_from(message.len()).expect("invariant: encoder limits the size");
     Ok([&length.to_be_bytes()[..], &message].concat())
 }
 

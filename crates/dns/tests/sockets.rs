@@ -1,4 +1,4 @@
-//! The name server over real sockets, with another name server on the loopback address.
+//! Tests of the name server over real sockets, with a fake upstream on loopback.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::BTreeSet;
@@ -22,8 +22,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// Far above what an answer takes, the forwarder's own limit included.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Well above the longest response time, including the forwarder's timeout.
+const TIMEOUT: Duration = Duration::from_secs(10);
 const WEB: Ipv4Addr = Ipv4Addr::new(240, 1, 2, 3);
 
 fn zone(services: &[&str]) -> Snapshot {
@@ -36,69 +36,69 @@ fn zone(services: &[&str]) -> Snapshot {
     state
 }
 
-/// A name server under test and a client of it.
-struct World {
+/// The server under test and a UDP client.
+struct Fixture {
     client: UdpSocket,
     tables: watch::Sender<Arc<NameTable>>,
     registry: Registry,
     stop: CancellationToken,
-    running: JoinSet<Result<(), ServeError>>,
+    tasks: JoinSet<Result<(), ServeError>>,
 }
 
 async fn socket() -> UdpSocket {
     UdpSocket::bind("127.0.0.1:0").await.unwrap()
 }
 
-/// A TCP and a UDP socket of one port.
+/// Binds a TCP and a UDP socket to the same port.
 async fn sockets() -> Sockets {
     loop {
         let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        // Taken for UDP by someone else: another one.
+        // Retry if the UDP port is in use.
         if let Ok(udp) = UdpSocket::bind(tcp.local_addr().unwrap()).await {
             return Sockets { udp, tcp };
         }
     }
 }
 
-impl World {
+impl Fixture {
     async fn new(forwarder: Option<Forwarder>) -> Self {
         let (server, client) = (sockets().await, socket().await);
         client.connect(server.udp.local_addr().unwrap()).await.unwrap();
-        let (tables, names) = watch::channel(Arc::new(NameTable::of(&zone(&["web"]))));
+        let (tables, names) = watch::channel(Arc::new(NameTable::from_snapshot(&zone(&["web"]))));
         let (counts, stop, mut registry) =
             (QueryCounts::default(), CancellationToken::new(), Registry::default());
         counts.register(&mut registry);
-        let mut running = JoinSet::new();
-        running.spawn(serve(server, names, forwarder, counts, stop.clone()));
-        Self { client, tables, registry, stop, running }
+        let mut tasks = JoinSet::new();
+        tasks.spawn(serve(server, names, forwarder, counts, stop.clone()));
+        Self { client, tables, registry, stop, tasks }
     }
 
     async fn with_upstream() -> Self {
         let upstream = sockets().await;
-        let forwarder = Forwarder::to(&[upstream.udp.local_addr().unwrap()]).unwrap();
-        let mut world = Self::new(Some(forwarder)).await;
-        world.running.spawn(upstream_serves(upstream.udp));
-        world.running.spawn(upstream_serves_tcp(upstream.tcp));
-        world
+        let forwarder = Forwarder::new(&[upstream.udp.local_addr().unwrap()]).unwrap();
+        let mut fixture = Self::new(Some(forwarder)).await;
+        fixture.tasks.spawn(serve_upstream_udp(upstream.udp));
+        fixture.tasks.spawn(serve_upstream_tcp(upstream.tcp));
+        fixture
     }
 
     async fn connect(&self) -> TcpStream {
         TcpStream::connect(self.client.peer_addr().unwrap()).await.unwrap()
     }
 
-    async fn ask_over_tcp(&self, query: &Message) -> Message {
+    async fn query_tcp(&self, query: &Message) -> Message {
         let mut stream = self.connect().await;
         send(&mut stream, query).await;
-        received(&mut stream).await.unwrap()
+        recv(&mut stream).await.unwrap()
     }
 
     async fn receive(&self) -> Message {
         let mut buffer = [0; 65_536];
-        let length = timeout(PATIENCE, self.client.recv(&mut buffer)).await.unwrap().unwrap();
+        let length = timeout(TIMEOUT, self.client.recv(&mut buffer)).await.unwrap().unwrap();
         Message::from_vec(&buffer[..length]).unwrap()
     }
 
-    async fn ask(&self, query: &Message) -> Message {
+    async fn query_udp(&self, query: &Message) -> Message {
         self.client.send(&query.to_vec().unwrap()).await.unwrap();
         let response = self.receive().await;
         assert_eq!(response.metadata.id, query.metadata.id);
@@ -109,8 +109,10 @@ impl World {
     fn count(&self, result: &str) -> usize {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry).unwrap();
-        let line = format!("higuma_dns_queries_total{{result=\"{result}\"}} ");
-        text.lines().find_map(|at| at.strip_prefix(&line)).map_or(0, |count| count.parse().unwrap())
+        let prefix = format!("higuma_dns_queries_total{{result=\"{result}\"}} ");
+        text.lines()
+            .find_map(|line| line.strip_prefix(&prefix))
+            .map_or(0, |count| count.parse().unwrap())
     }
 }
 
@@ -120,11 +122,11 @@ async fn send(stream: &mut TcpStream, message: &Message) {
     stream.write_all(&[&length.to_be_bytes()[..], &message].concat()).await.unwrap();
 }
 
-/// The next message; `None` if the connection ended instead.
-async fn received(stream: &mut TcpStream) -> Option<Message> {
-    let length = timeout(IDLE_TIMEOUT + PATIENCE, stream.read_u16()).await.unwrap().ok()?;
+/// Reads the next message, or returns `None` if the connection closed.
+async fn recv(stream: &mut TcpStream) -> Option<Message> {
+    let length = timeout(IDLE_TIMEOUT + TIMEOUT, stream.read_u16()).await.unwrap().ok()?;
     let mut message = vec![0; usize::from(length)];
-    timeout(PATIENCE, stream.read_exact(&mut message)).await.unwrap().unwrap();
+    timeout(TIMEOUT, stream.read_exact(&mut message)).await.unwrap().unwrap();
     Some(Message::from_vec(&message).unwrap())
 }
 
@@ -146,7 +148,7 @@ fn record(name: &Name, data: RData) -> Record {
     Record::from_rdata(name.clone(), 60, data)
 }
 
-/// What the other name server knows; nothing for a name that it never answers.
+/// Returns the fake upstream's response, or `None` to drop the query.
 fn upstream_answer(query: &Message) -> Option<Message> {
     let question = &query.queries[0];
     let name = question.name();
@@ -179,7 +181,7 @@ fn upstream_answer(query: &Message) -> Option<Message> {
     Some(answer)
 }
 
-async fn upstream_serves(socket: UdpSocket) -> Result<(), ServeError> {
+async fn serve_upstream_udp(socket: UdpSocket) -> Result<(), ServeError> {
     let mut buffer = [0; 4_096];
     loop {
         let (length, from) = socket.recv_from(&mut buffer).await.unwrap();
@@ -194,10 +196,10 @@ async fn upstream_serves(socket: UdpSocket) -> Result<(), ServeError> {
     }
 }
 
-async fn upstream_serves_tcp(listener: TcpListener) -> Result<(), ServeError> {
+async fn serve_upstream_tcp(listener: TcpListener) -> Result<(), ServeError> {
     loop {
         let (mut stream, _) = listener.accept().await.unwrap();
-        while let Some(query) = received(&mut stream).await {
+        while let Some(query) = recv(&mut stream).await {
             send(&mut stream, &upstream_answer(&query).unwrap()).await;
         }
     }
@@ -212,9 +214,9 @@ fn addresses(message: &Message) -> Vec<Ipv4Addr> {
 }
 
 #[tokio::test]
-async fn names_of_the_mesh() {
-    let world = World::new(None).await;
-    let answer = world.ask(&query(7, "Web.MESH.", RecordType::A)).await;
+async fn resolves_mesh_names() {
+    let fixture = Fixture::new(None).await;
+    let answer = fixture.query_udp(&query(7, "Web.MESH.", RecordType::A)).await;
     assert_eq!(
         (answer.metadata.response_code, answer.metadata.authoritative),
         (ResponseCode::NoError, true)
@@ -222,18 +224,18 @@ async fn names_of_the_mesh() {
     assert!(answer.metadata.recursion_desired && !answer.metadata.recursion_available);
     assert_eq!(addresses(&answer), [WEB]);
     assert_eq!(answer.answers[0].ttl, 30);
-    assert_eq!(answer.answers[0].name.to_ascii(), "Web.MESH.", "as it was asked for");
+    assert_eq!(answer.answers[0].name.to_ascii(), "Web.MESH.", "case is preserved");
     assert_eq!(answer.queries[0].name().to_ascii(), "Web.MESH.");
-    assert!(answer.edns.is_none(), "none was asked for");
+    assert!(answer.edns.is_none(), "the query had no EDNS");
 
     for (name, record_type, code) in [
         ("web.mesh.", RecordType::AAAA, ResponseCode::NoError),
         ("web.mesh.", RecordType::TXT, ResponseCode::NoError),
         ("mesh.", RecordType::NS, ResponseCode::NoError),
-        ("nobody.mesh.", RecordType::A, ResponseCode::NXDomain),
-        ("nobody.mesh.", RecordType::AAAA, ResponseCode::NXDomain),
+        ("unknown.mesh.", RecordType::A, ResponseCode::NXDomain),
+        ("unknown.mesh.", RecordType::AAAA, ResponseCode::NXDomain),
     ] {
-        let answer = world.ask(&query(8, name, record_type)).await;
+        let answer = fixture.query_udp(&query(8, name, record_type)).await;
         assert_eq!(answer.metadata.response_code, code, "{name} {record_type}");
         assert!(answer.answers.is_empty() && answer.metadata.authoritative, "{name}");
         let [soa] = &answer.authorities[..] else { panic!("{:?}", answer.authorities) };
@@ -241,25 +243,26 @@ async fn names_of_the_mesh() {
         let RData::SOA(times) = &soa.data else { panic!("{soa}") };
         assert_eq!((soa.ttl, times.minimum), (5, 5));
     }
-    let counted = ["answered", "empty", "no_such_name", "forwarded"].map(|at| world.count(at));
-    assert_eq!(counted, [1, 3, 2, 0]);
+    let counts =
+        ["answered", "empty", "no_such_name", "forwarded"].map(|result| fixture.count(result));
+    assert_eq!(counts, [1, 3, 2, 0]);
 }
 
 #[tokio::test]
-async fn the_newest_table_answers_and_a_stop_ends_it() {
-    let mut world = World::new(None).await;
-    let asked = query(1, "late.mesh.", RecordType::A);
-    assert_eq!(world.ask(&asked).await.metadata.response_code, ResponseCode::NXDomain);
-    world.tables.send_replace(Arc::new(NameTable::of(&zone(&["web", "late"]))));
-    assert_eq!(addresses(&world.ask(&asked).await), [WEB]);
-    world.stop.cancel();
-    let ended = timeout(PATIENCE, world.running.join_next()).await.unwrap();
-    assert!(ended.unwrap().unwrap().is_ok());
+async fn uses_latest_table_and_stops_on_cancel() {
+    let mut fixture = Fixture::new(None).await;
+    let request = query(1, "late.mesh.", RecordType::A);
+    assert_eq!(fixture.query_udp(&request).await.metadata.response_code, ResponseCode::NXDomain);
+    fixture.tables.send_replace(Arc::new(NameTable::from_snapshot(&zone(&["web", "late"]))));
+    assert_eq!(addresses(&fixture.query_udp(&request).await), [WEB]);
+    fixture.stop.cancel();
+    let result = timeout(TIMEOUT, fixture.tasks.join_next()).await.unwrap();
+    assert!(result.unwrap().unwrap().is_ok());
 }
 
 #[tokio::test]
-async fn what_is_not_done_here_is_refused() {
-    let world = World::new(None).await;
+async fn rejects_unsupported_queries() {
+    let fixture = Fixture::new(None).await;
     let mut notify = query(1, "web.mesh.", RecordType::SOA);
     notify.metadata.op_code = OpCode::Notify;
     let mut two = query(2, "web.mesh.", RecordType::A);
@@ -275,196 +278,208 @@ async fn what_is_not_done_here_is_refused() {
         (query(5, "web.mesh.", RecordType::AXFR), ResponseCode::Refused),
         (query(6, "one.example.org.", RecordType::A), ResponseCode::Refused),
     ] {
-        let answer = world.ask(&message).await;
-        // By number: BADVERS and BADSIG share one.
-        let given = u16::from(answer.metadata.response_code);
-        assert_eq!(given, u16::from(code), "{message}");
+        let answer = fixture.query_udp(&message).await;
+        // Compare numerically, because BADVERS and BADSIG share a code.
+        let actual = u16::from(answer.metadata.response_code);
+        assert_eq!(actual, u16::from(code), "{message}");
         assert!(answer.answers.is_empty(), "{message}");
     }
-    assert_eq!(world.count("refused"), 6);
-    // No query at all: nothing is said, and the next one is answered.
-    world.client.send(b"hello").await.unwrap();
-    assert_eq!(addresses(&world.ask(&query(9, "web.mesh.", RecordType::A)).await), [WEB]);
+    assert_eq!(fixture.count("refused"), 6);
+    // Garbage gets no response and does not affect the next query.
+    fixture.client.send(b"hello").await.unwrap();
+    assert_eq!(addresses(&fixture.query_udp(&query(9, "web.mesh.", RecordType::A)).await), [WEB]);
 }
 
 #[tokio::test]
-async fn edns_is_answered_with_edns_and_a_size_that_both_take() {
-    let world = World::new(None).await;
-    for (asked, given) in [(4_096, 1_232), (900, 900), (512, 512)] {
-        let answer = world.ask(&with_edns(query(1, "web.mesh.", RecordType::A), asked, 0)).await;
+async fn negotiates_edns_payload_size() {
+    let fixture = Fixture::new(None).await;
+    for (requested, expected) in [(4_096, 1_232), (900, 900), (512, 512)] {
+        let answer =
+            fixture.query_udp(&with_edns(query(1, "web.mesh.", RecordType::A), requested, 0)).await;
         let edns = answer.edns.as_ref().expect("an EDNS record");
-        assert_eq!((edns.max_payload(), edns.version()), (given, 0));
+        assert_eq!((edns.max_payload(), edns.version()), (expected, 0));
         assert_eq!(addresses(&answer), [WEB]);
     }
 }
 
 #[tokio::test]
-async fn other_names_are_forwarded() {
-    let world = World::with_upstream().await;
+async fn forwards_other_domains() {
+    let fixture = Fixture::with_upstream().await;
     let org = |name: &str| format!("{name}.example.org.");
     for (name, record_type, code, answers, authorities) in [
         ("one", RecordType::A, ResponseCode::NoError, 1, 0),
         ("one", RecordType::AAAA, ResponseCode::NoError, 0, 1),
-        ("nobody", RecordType::A, ResponseCode::NXDomain, 0, 1),
+        ("unknown", RecordType::A, ResponseCode::NXDomain, 0, 1),
         ("refused", RecordType::A, ResponseCode::ServFail, 0, 0),
     ] {
-        let answer = world.ask(&query(3, &org(name), record_type)).await;
-        let numbers = (answer.answers.len(), answer.authorities.len());
+        let answer = fixture.query_udp(&query(3, &org(name), record_type)).await;
+        let counts = (answer.answers.len(), answer.authorities.len());
         assert_eq!(answer.metadata.response_code, code, "{name} {record_type}");
-        assert_eq!(numbers, (answers, authorities), "{name} {record_type}: {answer}");
+        assert_eq!(counts, (answers, authorities), "{name} {record_type}: {answer}");
         assert!(!answer.metadata.authoritative && answer.metadata.recursion_available, "{name}");
     }
-    assert_eq!(addresses(&world.ask(&query(4, "web.mesh.", RecordType::A)).await), [WEB]);
-    let counted = ["forwarded", "forward_failed", "answered"].map(|at| world.count(at));
-    assert_eq!(counted, [3, 1, 1]);
+    assert_eq!(addresses(&fixture.query_udp(&query(4, "web.mesh.", RecordType::A)).await), [WEB]);
+    let counts = ["forwarded", "forward_failed", "answered"].map(|result| fixture.count(result));
+    assert_eq!(counts, [3, 1, 1]);
 }
 
 #[tokio::test]
-async fn an_answer_that_does_not_fit_is_cut_and_says_so() {
-    let world = World::with_upstream().await;
+async fn truncates_oversized_response() {
+    let fixture = Fixture::with_upstream().await;
     let many = query(1, "many.example.org.", RecordType::A);
-    let cut = world.ask(&many).await;
-    assert_eq!((addresses(&cut).len(), cut.metadata.truncation), (0, true));
-    // Whoever asks may have forged another's address: it gets no more than it would without EDNS.
-    let cut = world.ask(&with_edns(many, 4_096, 0)).await;
-    assert_eq!((addresses(&cut).len(), cut.metadata.truncation), (0, true));
-    assert!(cut.edns.is_some(), "the EDNS record is not cut");
+    let truncated = fixture.query_udp(&many).await;
+    assert_eq!((addresses(&truncated).len(), truncated.metadata.truncation), (0, true));
+    // EDNS does not raise the limit, because the source address may be spoofed.
+    let truncated = fixture.query_udp(&with_edns(many, 4_096, 0)).await;
+    assert_eq!((addresses(&truncated).len(), truncated.metadata.truncation), (0, true));
+    assert!(truncated.edns.is_some(), "the EDNS record is kept");
 }
 
 #[tokio::test]
-async fn a_dead_name_server_is_a_failure_and_holds_up_nothing() {
-    // Its socket is closed: nobody listens there.
-    let gone: SocketAddr = socket().await.local_addr().unwrap();
-    let world = World::new(Some(Forwarder::to(&[gone]).unwrap())).await;
+async fn dead_upstream_fails_without_blocking() {
+    // The socket is dropped, so nothing listens on this address.
+    let closed: SocketAddr = socket().await.local_addr().unwrap();
+    let fixture = Fixture::new(Some(Forwarder::new(&[closed]).unwrap())).await;
     let silent = query(1, "silent.example.org.", RecordType::A);
-    world.client.send(&silent.to_vec().unwrap()).await.unwrap();
-    assert_eq!(addresses(&world.ask(&query(2, "web.mesh.", RecordType::A)).await), [WEB]);
-    let failed = world.receive().await;
+    fixture.client.send(&silent.to_vec().unwrap()).await.unwrap();
+    assert_eq!(addresses(&fixture.query_udp(&query(2, "web.mesh.", RecordType::A)).await), [WEB]);
+    let failed = fixture.receive().await;
     let expected = (silent.metadata.id, ResponseCode::ServFail);
     assert_eq!((failed.metadata.id, failed.metadata.response_code), expected);
 }
 
 #[tokio::test]
-async fn as_many_wait_for_others_as_may_and_no_more() {
-    /// A client's share of them.
+async fn limits_concurrent_forwards() {
+    /// The per-client limit.
     const MAX: u16 = 8;
     let upstream = socket().await;
-    let forwarder = Forwarder::to(&[upstream.local_addr().unwrap()]).unwrap();
-    let world = World::new(Some(forwarder.max_forwards(usize::from(4 * MAX)))).await;
+    let forwarder = Forwarder::new(&[upstream.local_addr().unwrap()]).unwrap();
+    let fixture = Fixture::new(Some(forwarder.max_forwards(usize::from(4 * MAX)))).await;
     for id in 0..MAX {
-        let asked = query(id, &format!("n{id}.example.org."), RecordType::A);
-        world.client.send(&asked.to_vec().unwrap()).await.unwrap();
+        let request = query(id, &format!("n{id}.example.org."), RecordType::A);
+        fixture.client.send(&request.to_vec().unwrap()).await.unwrap();
     }
-    // The other name server has them once they wait; repeats of earlier ones may come between.
+    // Wait until the upstream has received every query, ignoring retransmissions.
     let (mut waiting, mut buffer) = (BTreeSet::new(), [0; 4_096]);
     while waiting.len() < usize::from(MAX) {
-        let received = timeout(PATIENCE, upstream.recv(&mut buffer)).await.unwrap().unwrap();
-        let query = Message::from_vec(&buffer[..received]).unwrap();
+        let length = timeout(TIMEOUT, upstream.recv(&mut buffer)).await.unwrap().unwrap();
+        let query = Message::from_vec(&buffer[..length]).unwrap();
         waiting.insert(query.queries[0].name().to_ascii());
     }
-    let more = world.ask(&query(60_000, "more.example.org.", RecordType::A)).await;
-    assert_eq!(more.metadata.response_code, ResponseCode::ServFail);
-    assert_eq!(addresses(&world.ask(&query(60_001, "web.mesh.", RecordType::A)).await), [WEB]);
-    assert_eq!(world.count("busy"), 1);
+    let extra = fixture.query_udp(&query(60_000, "more.example.org.", RecordType::A)).await;
+    assert_eq!(extra.metadata.response_code, ResponseCode::ServFail);
+    assert_eq!(
+        addresses(&fixture.query_udp(&query(60_001, "web.mesh.", RecordType::A)).await),
+        [WEB]
+    );
+    assert_eq!(fixture.count("busy"), 1);
 }
 
 #[tokio::test]
-async fn tcp_answers_what_udp_does() {
-    let world = World::with_upstream().await;
-    for asked in [
+async fn tcp_and_udp_responses_match() {
+    let fixture = Fixture::with_upstream().await;
+    for request in [
         query(1, "Web.MESH.", RecordType::A),
         query(2, "web.mesh.", RecordType::AAAA),
-        query(3, "nobody.mesh.", RecordType::A),
+        query(3, "unknown.mesh.", RecordType::A),
         query(4, "web.mesh.", RecordType::AXFR),
         query(5, "one.example.org.", RecordType::A),
         query(6, "one.example.org.", RecordType::AAAA),
         with_edns(query(7, "web.mesh.", RecordType::A), 4_096, 0),
         with_edns(query(8, "web.mesh.", RecordType::A), 1_232, 1),
     ] {
-        let (udp, tcp) = (world.ask(&asked).await, world.ask_over_tcp(&asked).await);
-        assert_eq!((udp.metadata, udp.answers.len()), (tcp.metadata, tcp.answers.len()), "{asked}");
+        let (udp, tcp) = (fixture.query_udp(&request).await, fixture.query_tcp(&request).await);
+        assert_eq!(
+            (udp.metadata, udp.answers.len()),
+            (tcp.metadata, tcp.answers.len()),
+            "{request}"
+        );
         assert_eq!(addresses(&udp), addresses(&tcp));
         assert_eq!((udp.queries, udp.edns), (tcp.queries, tcp.edns));
     }
 }
 
 #[tokio::test]
-async fn what_is_cut_over_udp_is_whole_over_tcp() {
-    let world = World::with_upstream().await;
-    // The second one is cut by the other name server, too.
-    for (name, addresses_of_it) in [("many.example.org.", 60), ("huge.example.org.", 250)] {
-        for asked in
+async fn truncated_response_is_complete_over_tcp() {
+    let fixture = Fixture::with_upstream().await;
+    // The upstream also truncates the second name.
+    for (name, expected) in [("many.example.org.", 60), ("huge.example.org.", 250)] {
+        for request in
             [query(1, name, RecordType::A), with_edns(query(2, name, RecordType::A), 600, 0)]
         {
-            let cut = world.ask(&asked).await;
-            assert_eq!((addresses(&cut).len(), cut.metadata.truncation), (0, true), "{name}");
-            let whole = world.ask_over_tcp(&asked).await;
-            let got = (addresses(&whole).len(), whole.metadata.truncation);
-            assert_eq!(got, (addresses_of_it, false), "{name}");
+            let truncated = fixture.query_udp(&request).await;
+            assert_eq!(
+                (addresses(&truncated).len(), truncated.metadata.truncation),
+                (0, true),
+                "{name}"
+            );
+            let complete = fixture.query_tcp(&request).await;
+            let got = (addresses(&complete).len(), complete.metadata.truncation);
+            assert_eq!(got, (expected, false), "{name}");
         }
     }
 }
 
 #[tokio::test]
-async fn a_connection_serves_many_queries_in_order() {
-    let world = World::new(None).await;
-    let mut stream = world.connect().await;
+async fn answers_pipelined_queries_in_order() {
+    let fixture = Fixture::new(None).await;
+    let mut stream = fixture.connect().await;
     for id in 0..100 {
         send(&mut stream, &query(id, "web.mesh.", RecordType::A)).await;
     }
     for id in 0..100 {
-        let answer = received(&mut stream).await.unwrap();
+        let answer = recv(&mut stream).await.unwrap();
         assert_eq!((answer.metadata.id, addresses(&answer)), (id, vec![WEB]));
     }
-    assert_eq!(world.count("answered"), 100);
+    assert_eq!(fixture.count("answered"), 100);
 }
 
 #[tokio::test]
-async fn what_is_no_query_ends_its_connection_alone() {
-    let mut world = World::new(None).await;
+async fn invalid_query_closes_only_its_connection() {
+    let mut fixture = Fixture::new(None).await;
     let mut response = query(1, "web.mesh.", RecordType::A);
     response.metadata.message_type = MessageType::Response;
-    let (mut garbage, mut answering) = (world.connect().await, world.connect().await);
+    let (mut garbage, mut non_query) = (fixture.connect().await, fixture.connect().await);
     garbage.write_all(b"\0\x05hello").await.unwrap();
-    send(&mut answering, &response).await;
-    assert!(received(&mut garbage).await.is_none() && received(&mut answering).await.is_none());
-    let mut open = world.connect().await;
+    send(&mut non_query, &response).await;
+    assert!(recv(&mut garbage).await.is_none() && recv(&mut non_query).await.is_none());
+    let mut open = fixture.connect().await;
     send(&mut open, &query(2, "web.mesh.", RecordType::A)).await;
-    assert_eq!(addresses(&received(&mut open).await.unwrap()), [WEB]);
-    world.stop.cancel();
-    let ended = timeout(PATIENCE, world.running.join_next()).await.unwrap();
-    assert!(ended.unwrap().unwrap().is_ok());
-    assert!(received(&mut open).await.is_none(), "a stop ends connections");
+    assert_eq!(addresses(&recv(&mut open).await.unwrap()), [WEB]);
+    fixture.stop.cancel();
+    let result = timeout(TIMEOUT, fixture.tasks.join_next()).await.unwrap();
+    assert!(result.unwrap().unwrap().is_ok());
+    assert!(recv(&mut open).await.is_none(), "shutdown closes connections");
 }
 
 #[tokio::test]
-async fn a_client_with_many_silent_connections_holds_up_nobody_and_they_end() {
-    let world = World::new(None).await;
-    let mut silent = Vec::new();
+async fn idle_connections_are_limited_and_time_out() {
+    let fixture = Fixture::new(None).await;
+    let mut idle = Vec::new();
     for _ in 0..MAX_CONNECTIONS / 4 {
-        silent.push(world.connect().await);
+        idle.push(fixture.connect().await);
     }
-    // Half a query counts as silence.
-    silent[0].write_all(&[0]).await.unwrap();
-    let mut more = world.connect().await;
-    assert!(received(&mut more).await.is_none(), "it has its share");
+    // A partial query counts as idle.
+    idle[0].write_all(&[0]).await.unwrap();
+    let mut extra = fixture.connect().await;
+    assert!(recv(&mut extra).await.is_none(), "per-client limit reached");
     let other = TcpSocket::new_v4().unwrap();
     other.bind("127.0.0.2:0".parse().unwrap()).unwrap();
-    let mut other = other.connect(world.client.peer_addr().unwrap()).await.unwrap();
+    let mut other = other.connect(fixture.client.peer_addr().unwrap()).await.unwrap();
     send(&mut other, &query(1, "web.mesh.", RecordType::A)).await;
-    assert_eq!(addresses(&received(&mut other).await.unwrap()), [WEB]);
-    assert!(received(&mut silent[0]).await.is_none());
-    assert_eq!(addresses(&world.ask_over_tcp(&query(2, "web.mesh.", RecordType::A)).await), [WEB]);
+    assert_eq!(addresses(&recv(&mut other).await.unwrap()), [WEB]);
+    assert!(recv(&mut idle[0]).await.is_none());
+    assert_eq!(addresses(&fixture.query_tcp(&query(2, "web.mesh.", RecordType::A)).await), [WEB]);
 }
 
 #[tokio::test]
-async fn a_few_addresses_cannot_hold_all_connections() {
-    let world = World::new(None).await;
+async fn few_clients_cannot_exhaust_connections() {
+    let fixture = Fixture::new(None).await;
     let mut held = Vec::new();
-    for at in 0..MAX_CONNECTIONS {
+    for index in 0..MAX_CONNECTIONS {
         let socket = TcpSocket::new_v4().unwrap();
-        socket.bind(format!("127.0.0.{}:0", 2 + at % 4).parse().unwrap()).unwrap();
-        held.push(socket.connect(world.client.peer_addr().unwrap()).await.unwrap());
+        socket.bind(format!("127.0.0.{}:0", 2 + index % 4).parse().unwrap()).unwrap();
+        held.push(socket.connect(fixture.client.peer_addr().unwrap()).await.unwrap());
     }
-    assert_eq!(addresses(&world.ask_over_tcp(&query(1, "web.mesh.", RecordType::A)).await), [WEB]);
+    assert_eq!(addresses(&fixture.query_tcp(&query(1, "web.mesh.", RecordType::A)).await), [WEB]);
 }

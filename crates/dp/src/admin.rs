@@ -1,4 +1,4 @@
-//! The few things this process asks of its Envoy's admin interface.
+//! Client for Envoy's admin interface.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -10,39 +10,39 @@ use serde::Deserialize;
 
 use crate::call::{self, CallError};
 
-/// The admin interface is on this host and answers from Envoy's main thread, which may be busy
-/// with a large configuration for a second or two.
+/// Envoy serves admin requests on its main thread, which a large update can block for a second or
+/// two.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// `/ready` answers a word, `/stats` two numbers.
-const MAX_ANSWER_BYTES: usize = 64 << 10;
+/// The `/ready` and filtered `/stats` responses are tiny.
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// Metrics are streamed, so this includes the time that the scraper takes to read them.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
 const LISTENER_STATS: &str = "/stats?format=json&filter=^listener_manager\\.(lds\\.update_(success|rejected)|workers_started)$";
 
-/// Why an Envoy is not ready, or did not do as it was told.
+/// A failed admin request, or the reason Envoy is not ready.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
-    #[error("its admin interface: {0}")]
+    #[error("admin request failed: {0}")]
     Call(#[from] CallError),
-    #[error("its admin interface answered {0}")]
-    Refused(StatusCode),
-    /// As Envoy calls the state that it is in.
-    #[error("it is {0}")]
+    #[error("admin interface returned {0}")]
+    Status(StatusCode),
+    /// The server state that Envoy reports.
+    #[error("server state is {0}")]
     NotLive(String),
-    #[error("its stats: {0}")]
+    #[error("failed to parse stats: {0}")]
     Stats(String),
-    #[error("its workers have not started")]
+    #[error("workers have not started")]
     NoWorkers,
-    #[error("it has no listeners from the control plane yet")]
+    #[error("no listeners from the control plane yet")]
     NoListeners,
     #[error(
-        "it refuses listeners, for example because another process has a port of the Dataplane: its log \
-         and `higuma inspect dataplanes` name it"
+        "listeners were rejected, for example because a Dataplane port is already in use: \
+         see the log or `higuma inspect dataplanes`"
     )]
-    RefusesListeners,
+    ListenersRejected,
 }
 
-/// Where Envoy's admin interface listens.
+/// The address of Envoy's admin interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminAddress {
     /// A Unix socket that only its owner can use.
@@ -66,7 +66,7 @@ impl fmt::Display for AdminAddress {
     }
 }
 
-/// Envoy's admin interface.
+/// A client for Envoy's admin interface.
 #[derive(Clone, Debug)]
 pub struct Admin {
     authority: String,
@@ -74,10 +74,10 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// The interface at `address`.
+    /// Creates a client for `address`.
     ///
     /// # Errors
-    /// An HTTP client could not be made, for lack of some resource of the process.
+    /// Fails if the process lacks the resources for an HTTP client.
     pub fn new(address: &AdminAddress) -> Result<Self, CallError> {
         let (socket, authority) = match address {
             AdminAddress::Socket(path) => (Some(path.as_path()), "localhost".to_owned()),
@@ -86,51 +86,52 @@ impl Admin {
         Ok(Self { authority, client: call::client(socket, CALL_TIMEOUT)? })
     }
 
-    /// Whether Envoy serves: it is LIVE, its workers run and, if `from_control_plane`, its
-    /// listeners were given to it at least once (it also calls itself LIVE when it gave up
-    /// waiting for them).
+    /// Checks that Envoy is LIVE, its workers are running and, if `from_control_plane`, it has
+    /// accepted an LDS update. Envoy also reports LIVE after the initial fetch times out.
     ///
     /// # Errors
-    /// What it waits for.
+    /// Returns the first unmet condition.
     pub async fn ready(&self, from_control_plane: bool) -> Result<(), AdminError> {
-        let answer = self.get("/ready").await?;
-        let live = answer.status().is_success();
-        let state = call::body(answer, MAX_ANSWER_BYTES).await?;
+        let response = self.get("/ready").await?;
+        let live = response.status().is_success();
+        let state = call::read_body(response, MAX_RESPONSE_BYTES).await?;
         if !live {
             return Err(AdminError::NotLive(String::from_utf8_lossy(&state).trim().to_owned()));
         }
-        let body = call::body(self.get(LISTENER_STATS).await?, MAX_ANSWER_BYTES).await?;
+        let body = call::read_body(self.get(LISTENER_STATS).await?, MAX_RESPONSE_BYTES).await?;
         let stats = serde_json::from_slice::<Stats>(&body);
-        stats.map_err(|error| AdminError::Stats(error.to_string()))?.listeners(from_control_plane)
+        stats
+            .map_err(|error| AdminError::Stats(error.to_string()))?
+            .check_listeners(from_control_plane)
     }
 
-    /// Fails health checks by others from now on.
+    /// Makes Envoy fail incoming health checks.
     ///
     /// # Errors
-    /// Envoy did not take it.
+    /// Fails if the admin request fails.
     pub async fn fail_healthchecks(&self) -> Result<(), AdminError> {
         self.post("/healthcheck/fail").await
     }
 
-    /// Tells connections to end and closes the listeners after the drain time.
+    /// Drains connections and closes the listeners after the drain time.
     ///
     /// # Errors
-    /// Envoy did not take it.
+    /// Fails if the admin request fails.
     pub async fn drain_listeners(&self) -> Result<(), AdminError> {
         self.post("/drain_listeners?graceful").await
     }
 
-    /// Envoy's own metrics in Prometheus' format: those whose names match, or all.
+    /// Fetches Envoy's metrics in Prometheus format. An empty `filter` selects all.
     pub(crate) async fn prometheus(
         &self,
         used_only: bool,
         filter: &str,
     ) -> Result<Response, CallError> {
-        let asked = [("usedonly", "", used_only), ("filter", filter, !filter.is_empty())];
-        let asked = asked.iter().filter(|(.., is_asked)| *is_asked);
-        let asked = asked.map(|(name, value, _)| (*name, *value));
-        let url = Url::parse_with_params(&self.url("/stats/prometheus"), asked);
-        let url = url.expect("invariant: an address makes a URL");
+        let params = [("usedonly", "", used_only), ("filter", filter, !filter.is_empty())];
+        let params = params.iter().filter(|(.., enabled)| *enabled);
+        let params = params.map(|(name, value, _)| (*name, *value));
+        let url = Url::parse_with_params(&self.url("/stats/prometheus"), params);
+        let url = url.expect("invariant: the admin URL is valid");
         Ok(self.client.get(url).timeout(METRICS_TIMEOUT).send().await?.error_for_status()?)
     }
 
@@ -139,9 +140,9 @@ impl Admin {
     }
 
     async fn post(&self, path: &str) -> Result<(), AdminError> {
-        let answer = self.client.post(self.url(path)).send().await.map_err(CallError::from)?;
-        let status = answer.status();
-        if status.is_success() { Ok(()) } else { Err(AdminError::Refused(status)) }
+        let response = self.client.post(self.url(path)).send().await.map_err(CallError::from)?;
+        let status = response.status();
+        if status.is_success() { Ok(()) } else { Err(AdminError::Status(status)) }
     }
 
     fn url(&self, path: &str) -> String {
@@ -161,7 +162,7 @@ struct Stat {
 }
 
 impl Stats {
-    fn listeners(&self, from_control_plane: bool) -> Result<(), AdminError> {
+    fn check_listeners(&self, from_control_plane: bool) -> Result<(), AdminError> {
         let value = |name: &str| {
             let stat = self.stats.iter().find(|stat| stat.name == name);
             stat.map_or(0, |stat| stat.value)
@@ -171,7 +172,7 @@ impl Stats {
         }
         if from_control_plane && value("listener_manager.lds.update_success") == 0 {
             if value("listener_manager.lds.update_rejected") > 0 {
-                return Err(AdminError::RefusesListeners);
+                return Err(AdminError::ListenersRejected);
             }
             return Err(AdminError::NoListeners);
         }
@@ -187,17 +188,21 @@ mod tests {
     fn live_without_listeners_is_not_ready() {
         let stats = |json: &str| serde_json::from_str::<Stats>(json).expect("stats");
         let none = stats(r#"{"stats":[]}"#);
-        assert_eq!(none.listeners(false), Err(AdminError::NoWorkers));
+        assert_eq!(none.check_listeners(false), Err(AdminError::NoWorkers));
         let workers = r#"{"name":"listener_manager.workers_started","value":1}"#;
         let started = stats(&format!(r#"{{"stats":[{workers}]}}"#));
-        assert_eq!(started.listeners(false), Ok(()));
-        assert_eq!(started.listeners(true), Err(AdminError::NoListeners));
+        assert_eq!(started.check_listeners(false), Ok(()));
+        assert_eq!(started.check_listeners(true), Err(AdminError::NoListeners));
         let lds = r#"{"name":"listener_manager.lds.update_success","value":1}"#;
-        assert_eq!(stats(&format!(r#"{{"stats":[{workers},{lds}]}}"#)).listeners(true), Ok(()));
-        let refused = r#"{"name":"listener_manager.lds.update_rejected","value":2}"#;
-        let given = stats(&format!(r#"{{"stats":[{workers},{refused}]}}"#)).listeners(true);
-        assert_eq!(given, Err(AdminError::RefusesListeners));
-        let later = stats(&format!(r#"{{"stats":[{workers},{lds},{refused}]}}"#)).listeners(true);
-        assert_eq!(later, Ok(()), "an earlier configuration is in force");
+        assert_eq!(
+            stats(&format!(r#"{{"stats":[{workers},{lds}]}}"#)).check_listeners(true),
+            Ok(())
+        );
+        let rejected = r#"{"name":"listener_manager.lds.update_rejected","value":2}"#;
+        let result = stats(&format!(r#"{{"stats":[{workers},{rejected}]}}"#)).check_listeners(true);
+        assert_eq!(result, Err(AdminError::ListenersRejected));
+        let later =
+            stats(&format!(r#"{{"stats":[{workers},{lds},{rejected}]}}"#)).check_listeners(true);
+        assert_eq!(later, Ok(()), "an earlier configuration is in effect");
     }
 }

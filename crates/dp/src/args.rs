@@ -1,4 +1,4 @@
-//! The command line of whoever runs an Envoy. Parsed here, checked in `settings`.
+//! Command-line flags for running a proxy. `settings` validates them.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -6,26 +6,26 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::{BadVariable, ClientCertificate, Variables};
+use crate::{ClientCertificate, VariableError, Variables};
 
-/// Longer than any connection that is worth waiting for when its workload stops.
+/// Upper bound for `--drain-time`.
 const MAX_DRAIN_SECONDS: u64 = 3_600;
 
 const RUN_EXAMPLES: &str = "\
 Examples:
-  A workload described by web.yaml, in a zone with one control plane:
+  Run the proxy described by web.yaml, in a zone with one replica:
     higuma dp run --dataplane-file web.yaml --cp east.internal:5678 --tls-ca ca.pem
 
-  The same file on many hosts, with `name: web-{{ HOSTNAME }}` and `address: {{ address }}` in it:
+  Use one file on many hosts, with `name: web-{{ HOSTNAME }}` and `address: {{ address }}` in it:
     higuma dp run --dataplane-file web.yaml --dataplane-var HOSTNAME --dataplane-var address=10.1.0.3 \\
         --cp east.internal:5678 --tls-ca ca.pem
 
-  Two proxies on one host:
+  Run two proxies on one host:
     higuma dp run --dataplane-file a.yaml --cp 127.0.0.1:5678 --tls-ca ca.pem
     higuma dp run --dataplane-file b.yaml --cp 127.0.0.1:5678 --tls-ca ca.pem \\
         --diagnostics 127.0.0.1:5690
 
-  In a container whose resolver asks the zone's DNS, so that `curl http://billing.mesh/` works in it:
+  Make `curl http://billing.mesh/` work in a container that uses the zone's DNS server:
     docker run --cap-add NET_ADMIN --dns 10.1.0.1 … higuma dp run --bind-outbounds \\
         --dataplane-file web.yaml --cp east.internal:5678 --tls-ca ca.pem";
 
@@ -33,115 +33,138 @@ Examples:
 #[derive(Args, Clone, Debug)]
 #[command(after_help = RUN_EXAMPLES)]
 pub struct RunArgs {
-    /// The Dataplane of this proxy, YAML or JSON; `-` reads standard input. `{{ name }}` in it stands for a value of
-    /// --dataplane-var
+    /// Dataplane file (YAML or JSON), or `-` for stdin
+    ///
+    /// `{{ name }}` placeholders are replaced with values from --dataplane-var.
     #[arg(long, env = "HIGUMA_DATAPLANE_FILE", value_name = "FILE")]
     pub dataplane_file: PathBuf,
-    /// Take names to services: `http://<service>.mesh/` leads to Envoy, on port 80 whatever port
-    /// the service has. For a workload in a network namespace of its own, such as a container's;
-    /// needs CAP_NET_ADMIN there
+    /// Make `http://SERVICE.mesh/` work from this workload
+    ///
+    /// Envoy listens on port 80, regardless of the service's port. The workload needs its own
+    /// network namespace, such as a container's, and CAP_NET_ADMIN.
     #[arg(long, env = "HIGUMA_BIND_OUTBOUNDS")]
     pub bind_outbounds: bool,
-    /// Disable health checks. By default an inbound receives traffic only while its application's port
-    /// is listening
+    /// Disable application health checks
+    ///
+    /// By default, an inbound receives traffic only while its application's port is listening.
     #[arg(long, env = "HIGUMA_NO_HEALTH_CHECKS")]
     pub no_health_checks: bool,
-    /// A file with the token by which the control plane knows this proxy, made by `higuma generate
-    /// dataplane-token`. Reloaded when it changes
+    /// File with the token that authenticates this proxy
+    ///
+    /// Create it with `higuma generate dataplane-token`. Reloaded when it changes.
     #[arg(long, env = "HIGUMA_DATAPLANE_TOKEN_FILE", value_name = "FILE")]
     pub dataplane_token_file: Option<PathBuf>,
-    /// In place of a token: a certificate (PEM) that names this proxy, made by `higuma generate dataplane-tls`.
-    /// Reloaded when it changes
+    /// Client certificate (PEM) to use instead of a token
+    ///
+    /// Create it with `higuma generate dataplane-tls`. Reloaded when it changes.
     #[arg(long, env = "HIGUMA_TLS_CERT", value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
-    /// The key of --tls-cert (PEM)
+    /// Private key (PEM) for --tls-cert
     #[arg(long, env = "HIGUMA_TLS_KEY", value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
     #[command(flatten)]
     pub proxy: ProxyArgs,
 }
 
-/// Flags common to all that run an Envoy.
+/// Flags shared by all commands that run Envoy.
 #[derive(Args, Clone, Debug)]
 pub struct ProxyArgs {
-    /// The zone's control plane, HOST:PORT; several replicas separated by commas
+    /// Zone control plane addresses, comma-separated
+    ///
+    /// Specify each replica as HOST:PORT.
     #[arg(long, env = "HIGUMA_CP", value_name = "ADDR", value_delimiter = ',', required = true)]
     pub cp: Vec<String>,
 
-    /// CA certificates (PEM) that the control plane's certificate must chain to. Reloaded when it changes
+    /// CA certificates (PEM) that verify the control plane
+    ///
+    /// Reloaded when the file changes.
     #[arg(long, env = "HIGUMA_TLS_CA", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
 
-    /// Talk to the control plane without TLS; only where every address of it is loopback
+    /// Connect to the control plane without TLS
+    ///
+    /// Allowed only if every --cp address is a loopback address.
     #[arg(long, env = "HIGUMA_PLAINTEXT")]
     pub plaintext: bool,
 
-    /// The Envoy binary, 1.30 or newer [default: `envoy` in PATH, then .tools/envoy-1.40.0/envoy]
+    /// Path to the Envoy binary (1.30 or newer)
+    ///
+    /// Defaults to `envoy` in PATH, then .tools/envoy-1.40.0/envoy.
     #[arg(long, env = "HIGUMA_ENVOY", value_name = "PATH")]
     pub envoy: Option<PathBuf>,
 
-    /// Serve Envoy's admin interface on this loopback address, where every local user can use it
-    /// [default: the document's networking.admin.port, otherwise an owner-only Unix socket in --work-dir]
+    /// Loopback address for Envoy's admin interface
+    ///
+    /// Every local user can access it. Defaults to the document's networking.admin.port, or else an
+    /// owner-only Unix socket in --work-dir.
     #[arg(long, env = "HIGUMA_ADMIN", value_name = "ADDR:PORT")]
     pub admin: Option<SocketAddr>,
 
-    /// Worker threads of Envoy
+    /// Number of Envoy worker threads
     #[arg(long, env = "HIGUMA_CONCURRENCY", value_name = "N", default_value_t = 2,
         value_parser = clap::value_parser!(u32).range(1..=256))]
     pub concurrency: u32,
 
-    /// How long connections get to end when the proxy stops, or when a listener changes
+    /// Drain time on shutdown and listener changes
     #[arg(long, env = "HIGUMA_DRAIN_TIME", value_name = "DURATION", default_value = "5s",
-        value_parser = whole_seconds)]
+        value_parser = parse_drain_time)]
     pub drain_time: Duration,
 
-    /// Where `/healthy`, `/ready` and `/metrics` are served
+    /// Address for `/healthy`, `/ready` and `/metrics`
     #[arg(long, env = "HIGUMA_DIAGNOSTICS", value_name = "ADDR:PORT",
         default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 5680)))]
     pub diagnostics: SocketAddr,
 
-    /// The proxy's token, from the flags of its kind
+    /// The proxy's token file, set from command-specific flags.
     #[arg(skip)]
     pub token_file: Option<PathBuf>,
 
-    /// Its certificate, likewise
+    /// The proxy's client certificate, set from command-specific flags.
     #[arg(skip)]
     pub certificate: Option<ClientCertificate>,
 
-    /// A value for `{{ NAME }}` in the file; several separated by commas. NAME alone takes the environment variable
+    /// Values for `{{ NAME }}` placeholders, comma-separated
+    ///
+    /// A NAME without a value reads the environment variable of that name.
     #[arg(long, env = "HIGUMA_DATAPLANE_VAR", value_name = "NAME=VALUE", value_delimiter = ',')]
     pub dataplane_var: Vec<String>,
-    /// The same from a file with NAME=VALUE on each line
+    /// File of placeholder values, one NAME=VALUE per line
     #[arg(long, env = "HIGUMA_DATAPLANE_VAR_FILE", value_name = "FILE")]
     pub dataplane_var_file: Option<PathBuf>,
 
-    /// Folder for the files of this run, removed at its end [default: the system's for temporary files]
+    /// Directory for runtime files
+    ///
+    /// The files are removed on exit. Defaults to the system's temporary directory.
     #[arg(long, env = "HIGUMA_WORK_DIR", value_name = "DIR")]
     pub work_dir: Option<PathBuf>,
 
-    /// Directory in which to cache the last accepted configuration, so that the proxy can restart while
-    /// the zone is down. It holds the workload's private key; use one directory per proxy [default: no cache]
+    /// Directory for caching the last accepted configuration
+    ///
+    /// Lets the proxy restart while the zone is down. The cache holds the workload's private key;
+    /// use one directory per proxy. Disabled by default.
     #[arg(long, env = "HIGUMA_STATE_DIR", value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
 
-    /// Least level of Envoy's own log lines (HIGUMA_LOG filters them further, target `envoy`)
+    /// Minimum log level of Envoy
+    ///
+    /// HIGUMA_LOG filters the output further, under the target `envoy`.
     #[arg(long, env = "HIGUMA_ENVOY_LOG_LEVEL", value_name = "LEVEL", default_value = "warning",
         value_parser = ["trace", "debug", "info", "warning", "error", "critical"])]
     pub envoy_log_level: String,
 }
 
 impl ProxyArgs {
-    /// What stands for `{{ name }}` in the proxy's file.
+    /// Returns the values for `{{ name }}` placeholders in the proxy's file.
     ///
     /// # Errors
-    /// Names the flag, and what is wrong with it.
-    pub fn variables(&self) -> Result<Variables, BadVariable> {
+    /// Fails if a variable or the variable file is invalid.
+    pub fn variables(&self) -> Result<Variables, VariableError> {
         Variables::read(self.dataplane_var_file.as_deref(), &self.dataplane_var)
     }
 }
 
-/// `30s`, `2m`: Envoy takes whole seconds.
-fn whole_seconds(text: &str) -> Result<Duration, String> {
+/// Parses `30s` or `2m`. Envoy accepts only whole seconds.
+fn parse_drain_time(text: &str) -> Result<Duration, String> {
     let seconds = match (text.strip_suffix('s'), text.strip_suffix('m')) {
         (Some(seconds), _) => seconds.parse().ok(),
         (_, Some(minutes)) => minutes.parse::<u64>().ok().and_then(|m| m.checked_mul(60)),
@@ -149,8 +172,8 @@ fn whole_seconds(text: &str) -> Result<Duration, String> {
     };
     match seconds {
         Some(seconds) if seconds <= MAX_DRAIN_SECONDS => Ok(Duration::from_secs(seconds)),
-        Some(_) => Err(format!("at most {MAX_DRAIN_SECONDS}s")),
-        None => Err("whole seconds or minutes, such as 5s or 2m".to_owned()),
+        Some(_) => Err(format!("must be at most {MAX_DRAIN_SECONDS}s")),
+        None => Err("expected whole seconds or minutes, such as 5s or 2m".to_owned()),
     }
 }
 
@@ -169,7 +192,7 @@ mod tests {
     const REQUIRED: [&str; 5] = ["dp", "--dataplane-file", "web.yaml", "--cp", "a:1,b:2"];
 
     #[test]
-    fn defaults_are_those_of_a_sidecar() {
+    fn default_values() {
         let args = Dp::try_parse_from(REQUIRED).expect("valid").run;
         assert_eq!(args.proxy.cp, ["a:1", "b:2"]);
         assert_eq!(args.proxy.drain_time, Duration::from_secs(5));
@@ -179,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flag_has_its_variable() {
+    fn every_flag_has_env_var() {
         let command = <Dp as clap::CommandFactory>::command();
         for flag in command.get_arguments().filter(|flag| flag.get_id() != "help") {
             let long = flag.get_long().expect("only long flags");
@@ -189,25 +212,25 @@ mod tests {
     }
 
     #[test]
-    fn bad_values_are_explained() {
+    fn rejects_invalid_values() {
         struct Case {
             flag: [&'static str; 2],
-            says: &'static str,
+            expected: &'static str,
         }
         let cases = [
             Case {
                 flag: ["--drain-time", "5"],
-                says: "whole seconds or minutes, such as 5s or 2m",
+                expected: "whole seconds or minutes, such as 5s or 2m",
             },
-            Case { flag: ["--drain-time", "0.5s"], says: "whole seconds or minutes" },
-            Case { flag: ["--drain-time", "90m"], says: "at most 3600s" },
-            Case { flag: ["--concurrency", "0"], says: "0 is not in 1..=256" },
-            Case { flag: ["--admin", "localhost"], says: "invalid socket address" },
-            Case { flag: ["--envoy-log-level", "loud"], says: "possible values: trace" },
+            Case { flag: ["--drain-time", "0.5s"], expected: "whole seconds or minutes" },
+            Case { flag: ["--drain-time", "90m"], expected: "at most 3600s" },
+            Case { flag: ["--concurrency", "0"], expected: "0 is not in 1..=256" },
+            Case { flag: ["--admin", "localhost"], expected: "invalid socket address" },
+            Case { flag: ["--envoy-log-level", "loud"], expected: "possible values: trace" },
         ];
         for case in cases {
             let error = Dp::try_parse_from(REQUIRED.iter().chain(&case.flag)).expect_err("bad");
-            assert!(error.to_string().contains(case.says), "{:?}: {error}", case.flag);
+            assert!(error.to_string().contains(case.expected), "{:?}: {error}", case.flag);
         }
     }
 }

@@ -1,7 +1,7 @@
-//! `POST /bootstrap`: what Envoy needs to start, from the zone's control plane. Asked for until
-//! it is had, refused, or no longer wanted.
+//! Client for `POST /bootstrap`, which returns Envoy's bootstrap from the zone control plane.
+//! Retries until it succeeds, is permanently rejected or is canceled.
 
-mod answer;
+mod response;
 mod retry;
 mod rewrite;
 mod select;
@@ -15,10 +15,10 @@ use tokio::time::Instant;
 
 use crate::envoy::Version;
 use crate::{ControlPlane, ProxyDocument};
-pub use answer::Refusal;
-pub(crate) use retry::{Pace, Reasons};
+pub use response::Rejection;
+pub(crate) use retry::{Backoff, LogRateLimiter};
 pub(crate) use rewrite::{rewrite, zone_uris};
-pub(crate) use select::{SelectError, Selected, select};
+pub(crate) use select::{SelectError, Selection, select};
 
 /// The body of `POST /bootstrap`.
 #[derive(Clone, Debug, Serialize)]
@@ -27,7 +27,7 @@ pub struct Request {
     /// Empty for a ZoneIngress.
     pub mesh: String,
     pub name: String,
-    /// Drawn by this process: tells it from another that uses the same name.
+    /// Random ID that distinguishes this process from others with the same proxy name.
     pub instance: String,
     /// The document, for a Dataplane.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -37,18 +37,18 @@ pub struct Request {
     pub zone_ingress: Option<Value>,
     pub admin_address: String,
     pub admin_port: u16,
-    /// The replicas as this proxy reaches them, `HOST:PORT`.
+    /// The replica addresses that this proxy uses, as `HOST:PORT`.
     pub control_planes: Vec<String>,
-    /// Envoy is to listen on the addresses of `.mesh` names; see `outbounds`.
+    /// Whether Envoy listens on the VIPs of `.mesh` names. See `outbounds`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub bind_outbounds: bool,
-    /// Where this process has metrics for Envoy to serve.
+    /// The agent's metrics address, which Envoy proxies to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics: Option<SocketAddr>,
     pub version: Versions,
 }
 
-/// Who asks.
+/// The agent and Envoy versions.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Versions {
@@ -56,14 +56,14 @@ pub struct Versions {
     pub envoy: Version,
 }
 
-/// Version of this program.
+/// The agent version.
 #[derive(Clone, Debug, Serialize)]
 pub struct DpVersion {
     pub version: &'static str,
 }
 
 impl Request {
-    /// The request for `document`, whose kind decides which proxy is asked for.
+    /// Creates the request for a Dataplane or ZoneIngress document.
     pub fn new(
         document: &ProxyDocument,
         instance: String,
@@ -93,57 +93,58 @@ impl Request {
     }
 }
 
-/// What was answered, and by whom.
+/// A successful bootstrap response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Bootstrap {
     /// Envoy's bootstrap, a JSON object.
     pub config: Value,
-    /// The replica that answered.
-    pub from: String,
+    /// The replica that responded.
+    pub replica: String,
 }
 
-/// How the waiting goes, for readiness and metrics.
+/// Bootstrap progress, for readiness and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// A call is about to be made.
-    Asking,
+    /// A request is about to be sent.
+    Requesting,
     /// No replica is available, for this reason.
     Waiting(String),
     /// The zone rejects the proxy for a reason that may be temporary.
     Rejected(String),
 }
 
-/// Asks every replica in turn until one gives the bootstrap. An unreachable control plane and a
-/// mesh that is not known yet are waited for, without end: dropping the future ends it.
+/// Tries the replicas until one returns the bootstrap. Retries indefinitely if the control plane is
+/// unreachable or the mesh is unknown. Drop the future to cancel.
 ///
 /// # Errors
-/// The control plane refuses this proxy, and asking again would not change that.
+/// Fails if the control plane permanently rejects the proxy.
 pub async fn fetch(
     control_plane: &ControlPlane,
     request: &Request,
     mut progress: impl FnMut(Progress),
-) -> Result<Bootstrap, Refusal> {
-    let mut reasons = Reasons::default();
-    let mut pace = Pace::default();
+) -> Result<Bootstrap, Rejection> {
+    let mut log_limiter = LogRateLimiter::default();
+    let mut backoff = Backoff::default();
     loop {
-        let selected = select(control_plane, request, |_| {}, || progress(Progress::Asking)).await;
-        let (why, pause, rejected) = match selected {
-            Ok(Selected { connection, config }) => {
-                return Ok(Bootstrap { config, from: connection.address.clone() });
+        let selected =
+            select(control_plane, request, |_| {}, || progress(Progress::Requesting)).await;
+        let (reason, delay, rejected) = match selected {
+            Ok(Selection { connection, config }) => {
+                return Ok(Bootstrap { config, replica: connection.address.clone() });
             }
-            Err(SelectError::Refused(refusal)) => return Err(refusal),
-            Err(SelectError::NotYet(why)) => (why, pace.waiting(), true),
-            Err(SelectError::Unavailable(why)) => (why, pace.failed(), false),
+            Err(SelectError::Rejected(rejection)) => return Err(rejection),
+            Err(SelectError::Retryable(reason)) => (reason, backoff.after_rejection(), true),
+            Err(SelectError::Unavailable(reason)) => (reason, backoff.after_failure(), false),
         };
-        if reasons.worth_a_line(&why, rejected, Instant::now()) {
+        if log_limiter.should_log(&reason, rejected, Instant::now()) {
             tracing::warn!(
                 mesh = request.mesh,
                 name = request.name,
-                "no bootstrap yet, asking again: {why}"
+                "waiting for the control plane: {reason} (retrying)"
             );
         }
-        progress(if rejected { Progress::Rejected(why) } else { Progress::Waiting(why) });
-        tokio::time::sleep(pause).await;
+        progress(if rejected { Progress::Rejected(reason) } else { Progress::Waiting(reason) });
+        tokio::time::sleep(delay).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! What every HTTP call here needs: a client, a bounded body, and the reason of a failure in words.
+//! HTTP helpers: client construction, bounded body reads and error formatting.
 
 use std::error::Error;
 use std::path::Path;
@@ -10,17 +10,17 @@ use reqwest::{Client, Response};
 /// Envoy and the applications are on this host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a call has no answer that can be used.
+/// A failed HTTP request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// The causes, innermost last.
     #[error("{0}")]
     Failed(String),
-    #[error("its answer is larger than {0} bytes")]
+    #[error("response exceeds {0} bytes")]
     TooLarge(usize),
     #[error("timed out")]
     Timeout,
-    #[error("its certificate is revoked")]
+    #[error("server certificate is revoked")]
     Revoked,
     #[error("the client certificate (--tls-cert) was not accepted: {0}")]
     ClientCertificate(String),
@@ -29,31 +29,31 @@ pub enum CallError {
 impl CallError {
     /// Describes an error on an established connection.
     pub(crate) fn transport(error: &dyn Error) -> Self {
-        let why = reason(error);
+        let message = error_chain(error);
         // In TLS 1.3 a server rejects a client certificate after the client's handshake has
         // completed. h2 preserves only the text of that error.
-        let alert = why.split_once("received fatal alert: ").map_or("", |(_, alert)| alert);
+        let alert = message.split_once("received fatal alert: ").map_or("", |(_, alert)| alert);
         if ["Certificate", "UnknownCA", "DecryptError"].iter().any(|name| alert.contains(name)) {
-            Self::ClientCertificate(why)
+            Self::ClientCertificate(message)
         } else {
-            Self::Failed(why)
+            Self::Failed(message)
         }
     }
 }
 
 impl From<reqwest::Error> for CallError {
     fn from(error: reqwest::Error) -> Self {
-        if error.is_timeout() { Self::Timeout } else { Self::Failed(reason(&error)) }
+        if error.is_timeout() { Self::Timeout } else { Self::Failed(error_chain(&error)) }
     }
 }
 
-/// A plaintext client for this host, over a Unix `socket` if one is given. `call` bounds a whole
-/// request. The environment's proxy settings are for the workload, and are ignored.
-pub(crate) fn client(socket: Option<&Path>, call: Duration) -> Result<Client, CallError> {
+/// Builds a plaintext client for local requests, over the Unix `socket` if given. `timeout` covers
+/// a whole request. Proxy environment variables are meant for the workload and are ignored.
+pub(crate) fn client(socket: Option<&Path>, timeout: Duration) -> Result<Client, CallError> {
     higuma_serve::install_crypto_provider();
-    // Nobody who is called has a reason to send us elsewhere.
+    // No local endpoint has a legitimate reason to redirect.
     let builder = Client::builder().no_proxy().redirect(Policy::none());
-    let builder = builder.connect_timeout(CONNECT_TIMEOUT).timeout(call);
+    let builder = builder.connect_timeout(CONNECT_TIMEOUT).timeout(timeout);
     let builder = match socket {
         Some(path) => builder.unix_socket(path),
         None => builder,
@@ -61,20 +61,23 @@ pub(crate) fn client(socket: Option<&Path>, call: Duration) -> Result<Client, Ca
     Ok(builder.tls_certs_only([]).build()?)
 }
 
-/// The body, of at most `max` bytes.
-pub(crate) async fn body(mut answer: Response, max: usize) -> Result<Vec<u8>, CallError> {
+/// Reads a response body of at most `max_bytes`.
+pub(crate) async fn read_body(
+    mut response: Response,
+    max_bytes: usize,
+) -> Result<Vec<u8>, CallError> {
     let mut body = Vec::new();
-    while let Some(chunk) = answer.chunk().await? {
-        if body.len() + chunk.len() > max {
-            return Err(CallError::TooLarge(max));
+    while let Some(chunk) = response.chunk().await? {
+        if body.len() + chunk.len() > max_bytes {
+            return Err(CallError::TooLarge(max_bytes));
         }
         body.extend_from_slice(&chunk);
     }
     Ok(body)
 }
 
-/// The causes of an error without the URL, innermost last; each once, since libraries repeat them.
-fn reason(error: &dyn Error) -> String {
+/// Formats an error's causes, innermost last, without the URL or repeated messages.
+fn error_chain(error: &dyn Error) -> String {
     let mut parts: Vec<String> = Vec::new();
     let mut next = error.source();
     while let Some(cause) = next {

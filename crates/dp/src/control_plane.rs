@@ -1,5 +1,5 @@
-//! Calls to the zone's control plane: its addresses, how they are trusted, and one bounded POST.
-//! What is said is `bootstrap`'s and `lifecycle`'s.
+//! Client for the zone control plane: replica addresses, TLS trust and bounded POST requests.
+//! `bootstrap` and `lifecycle` define the payloads.
 
 mod connection;
 mod credentials;
@@ -22,10 +22,10 @@ pub(crate) use connection::{Body, Client, Connection};
 pub use credentials::ClientCertificate;
 pub(crate) use credentials::Credentials;
 use credentials::{File, Role};
-pub(crate) use trust::Revoked;
+pub(crate) use trust::Revocations;
 use trust::Trust;
 
-/// Replicas of one zone: three, and room for a change of them.
+/// A zone typically has three replicas. This leaves headroom for membership changes.
 const MAX_ADDRESSES: usize = 16;
 /// After this long, the previous addresses of a DNS name are used.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,57 +42,61 @@ pub struct ControlPlane {
 /// Addresses that were learned at run time.
 #[derive(Debug, Default)]
 struct Directory {
-    /// By the `--cp` entry that resolves to them.
+    /// Keyed by the `--cp` entry that resolves to them.
     resolved: BTreeMap<String, Vec<String>>,
     /// Reported by the replicas.
     discovered: Vec<SocketAddr>,
 }
 
-/// What is wrong with the addresses or with how they are trusted.
+/// An invalid control plane address or credential.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlPlaneError {
-    #[error("--cp: `{0}` is no address: give HOST:PORT, for example 127.0.0.1:5678 or [::1]:5678")]
+    #[error(
+        "--cp: invalid address `{0}`: expected HOST:PORT, for example 127.0.0.1:5678 or \
+         [::1]:5678"
+    )]
     Address(String),
-    #[error("--cp: {0} addresses are more than the {MAX_ADDRESSES} replicas a zone may have")]
+    #[error("--cp: too many addresses ({0}): a zone has at most {MAX_ADDRESSES} replicas")]
     TooMany(usize),
     #[error(
-        "the control plane is reached with TLS: give its CA with --tls-ca FILE (or HIGUMA_TLS_CA), or --plaintext where it is on this host"
+        "missing control plane CA: set --tls-ca FILE (or HIGUMA_TLS_CA), or --plaintext if \
+         the control plane is on this host"
     )]
     NoCa,
-    #[error("--tls-ca and --plaintext exclude each other: leave one out")]
-    Both,
-    #[error(
-        "--plaintext is for loopback only, and `{0}` may be another host: give the control plane's CA with --tls-ca FILE"
-    )]
+    #[error("--tls-ca and --plaintext are mutually exclusive")]
+    CaWithPlaintext,
+    #[error("--plaintext: `{0}` is not a loopback address; use --tls-ca FILE instead")]
     Plaintext(String),
-    #[error("--tls-ca: cannot read {}: {source}", path.display())]
+    #[error("--tls-ca: failed to read {}: {source}", path.display())]
     ReadCa { path: PathBuf, source: std::io::Error },
     #[error(
-        "--tls-ca: {} holds no certificate that can be used{reason}: it must be PEM, with a `-----BEGIN CERTIFICATE-----` block",
+        "--tls-ca: {} contains no valid certificate{reason}: expected PEM with a \
+         `-----BEGIN CERTIFICATE-----` block",
         path.display()
     )]
     Ca { path: PathBuf, reason: String },
-    #[error("cannot use the token file {}: {why}", path.display())]
-    Token { path: PathBuf, why: String },
-    #[error("--tls-cert, --tls-key: {} can't be used: {why}", path.display())]
-    Certificate { path: PathBuf, why: String },
+    #[error("failed to load token file {}: {reason}", path.display())]
+    Token { path: PathBuf, reason: String },
+    #[error("--tls-cert, --tls-key: failed to load {}: {reason}", path.display())]
+    Certificate { path: PathBuf, reason: String },
 }
 
-/// An answer, whatever its status.
+/// A buffered HTTP response with any status.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct ApiResponse {
     pub(crate) status: StatusCode,
-    /// Without parameters; empty where there is none.
+    /// The content type without parameters, or empty if absent.
     pub(crate) media_type: String,
     pub(crate) body: Vec<u8>,
 }
 
 impl ControlPlane {
-    /// `addresses` are HOST:PORT. TLS with the CA in `ca`; without TLS only where `plaintext` is
-    /// asked for and every address is loopback. `certificate` is shown to who asks for one.
+    /// Creates a client for `addresses` (`HOST:PORT`) that verifies servers against `ca`.
+    /// `plaintext` requires loopback addresses. `certificate` is used for TLS client
+    /// authentication.
     ///
     /// # Errors
-    /// Names the flag that is wrong.
+    /// Returns an error that names the invalid flag.
     pub fn new(
         addresses: &[String],
         ca: Option<&PathBuf>,
@@ -103,11 +107,12 @@ impl ControlPlane {
             return Err(ControlPlaneError::TooMany(addresses.len()));
         }
         let addresses: Vec<_> = addresses.iter().map(|a| a.trim().to_owned()).collect();
-        let name =
-            |at: &String| server_name(at).ok_or_else(|| ControlPlaneError::Address(at.clone()));
+        let name = |addr: &String| {
+            server_name(addr).ok_or_else(|| ControlPlaneError::Address(addr.clone()))
+        };
         let hosts = addresses.iter().map(name).collect::<Result<_, _>>()?;
         let ca = match (ca, plaintext) {
-            (Some(_), true) => return Err(ControlPlaneError::Both),
+            (Some(_), true) => return Err(ControlPlaneError::CaWithPlaintext),
             (None, false) => return Err(ControlPlaneError::NoCa),
             (Some(path), false) => Some(File::read(path, Role::Ca)?),
             (None, true) => match addresses.iter().find(|address| !is_loopback(address)) {
@@ -132,16 +137,16 @@ impl ControlPlane {
         })
     }
 
-    /// Shows the token of a file with each call.
+    /// Authenticates each request with the token in `file`.
     ///
     /// # Errors
-    /// The file can't be read, everybody may write it, or it holds no token.
+    /// Fails if the file is unreadable, is world-writable or contains no token.
     pub fn with_token(self, file: &Path) -> Result<Self, ControlPlaneError> {
         let token = Some(File::read(file, Role::Token)?);
         self.with_credentials(Credentials { token, ..self.client().credentials.clone() })
     }
 
-    /// The same zone with other credentials. `self` is unaffected until [`Self::adopt`].
+    /// Returns a copy with other credentials. `self` is unaffected until [`Self::adopt`].
     pub(crate) fn with_credentials(
         &self,
         credentials: Credentials,
@@ -168,17 +173,17 @@ impl ControlPlane {
         self.client.borrow().trust.clone()
     }
 
-    /// The entries of `--cp`.
+    /// Returns the entries of `--cp`.
     pub(crate) fn configured(&self) -> &[String] {
         &self.configured
     }
 
-    /// The replicas: those of the flag first, in its order.
+    /// Returns the replica addresses, starting with those from `--cp` in order.
     pub fn addresses(&self) -> Arc<[String]> {
         self.addresses.borrow().clone()
     }
 
-    /// The same, as they come and go.
+    /// Subscribes to changes of [`Self::addresses`].
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<[String]>> {
         self.addresses.subscribe()
     }
@@ -187,7 +192,7 @@ impl ControlPlane {
         lock(&self.directory).discovered.clone()
     }
 
-    /// Sets the replicas to use in addition to `--cp`. If that has a DNS name, DNS alone decides.
+    /// Sets the replicas to use in addition to `--cp`. Ignored if `--cp` contains a DNS name.
     pub(crate) fn set_discovered(&self, mut replicas: Vec<SocketAddr>) {
         if self.dns_names().is_empty() {
             replicas.sort();
@@ -205,17 +210,18 @@ impl ControlPlane {
     /// Resolves the DNS names in `--cp`, each of which may stand for several replicas, and returns
     /// the updated [`Self::addresses`].
     pub(crate) async fn resolve(&self) -> Arc<[String]> {
-        join_all(self.dns_names().into_iter().map(|name| self.look_up(name))).await;
+        join_all(self.dns_names().into_iter().map(|name| self.lookup(name))).await;
         self.addresses()
     }
 
-    async fn look_up(&self, name: &str) {
-        if let Ok(Ok(found)) =
+    async fn lookup(&self, name: &str) {
+        if let Ok(Ok(addrs)) =
             tokio::time::timeout(DNS_TIMEOUT, tokio::net::lookup_host(name)).await
         {
-            let mut found: Vec<_> = found.take(MAX_ADDRESSES).map(|at| at.to_string()).collect();
-            found.sort();
-            lock(&self.directory).resolved.insert(name.to_owned(), found);
+            let mut addrs: Vec<_> =
+                addrs.take(MAX_ADDRESSES).map(|addr| addr.to_string()).collect();
+            addrs.sort();
+            lock(&self.directory).resolved.insert(name.to_owned(), addrs);
             self.publish();
         }
     }
@@ -235,7 +241,7 @@ impl ControlPlane {
         // Credentials never leave the host unencrypted, whatever a replica reports.
         all.retain(|address| client.credentials.ca.is_some() || is_loopback(address));
         if *self.addresses() != all {
-            tracing::info!(control_planes = ?all, "the zone's control planes");
+            tracing::info!(control_planes = ?all, "control plane addresses updated");
             lock(&client.pool).retain(|address, _| all.contains(address));
             self.addresses.send_replace(all.into());
         }
@@ -245,23 +251,23 @@ impl ControlPlane {
     pub(crate) async fn connect(&self, address: &str) -> Result<Arc<Connection>, CallError> {
         let name = {
             let resolved = &lock(&self.directory).resolved;
-            let entry = resolved.iter().find(|(_, found)| found.iter().any(|at| at == address));
+            let entry = resolved.iter().find(|(_, addrs)| addrs.iter().any(|addr| addr == address));
             server_name(entry.map_or(address, |(name, _)| name))
         };
         let name = name.ok_or_else(|| CallError::Failed("invalid address".to_owned()))?;
         self.client().connect(address, name).await
     }
 
-    /// One call to one replica.
+    /// Sends a POST request to one replica.
     ///
     /// # Errors
-    /// Why there is no answer, for a log line.
+    /// Fails if no response is received.
     pub(crate) async fn post(
         &self,
         address: &str,
         path: &str,
         body: &impl Serialize,
-    ) -> Result<Answer, CallError> {
+    ) -> Result<ApiResponse, CallError> {
         self.connect(address).await?.post(path, body).await
     }
 }
@@ -270,7 +276,7 @@ fn server_name(address: &str) -> Option<ServerName<'static>> {
     ServerName::try_from(host(address)?.to_owned()).ok()
 }
 
-/// The host of `HOST:PORT`, without an IPv6 address's brackets.
+/// Returns the host of `HOST:PORT`, without IPv6 brackets.
 fn host(address: &str) -> Option<&str> {
     let (host, port) = address.rsplit_once(':')?;
     port.parse::<u16>().ok().filter(|port| *port != 0)?;
@@ -278,8 +284,8 @@ fn host(address: &str) -> Option<&str> {
         let inner = inner.strip_suffix(']')?;
         return inner.parse::<std::net::Ipv6Addr>().ok().map(|_| inner);
     }
-    let plain = host.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
-    (plain && !host.is_empty()).then_some(host)
+    let is_valid = host.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+    (is_valid && !host.is_empty()).then_some(host)
 }
 
 fn is_loopback(address: &str) -> bool {
@@ -292,16 +298,16 @@ fn is_loopback(address: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn refused(addresses: &[&str], ca: Option<&str>, plaintext: bool) -> String {
+    fn config_error(addresses: &[&str], ca: Option<&str>, plaintext: bool) -> String {
         let addresses: Vec<_> = addresses.iter().map(|&a| a.to_owned()).collect();
         let ca = ca.map(PathBuf::from);
         ControlPlane::new(&addresses, ca.as_ref(), plaintext, None)
-            .expect_err("refused")
+            .expect_err("invalid flags")
             .to_string()
     }
 
     #[test]
-    fn loopback_may_be_plaintext() {
+    fn allows_plaintext_on_loopback() {
         let addresses = ["127.0.0.2:5678", "[::1]:5678", "localhost:1", "[::ffff:127.0.0.1]:1"];
         let addresses = addresses.map(str::to_owned);
         let control_plane = ControlPlane::new(&addresses, None, true, None).expect("loopback");
@@ -309,42 +315,37 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_flag() {
+    fn errors_name_invalid_flag() {
         struct Case {
             addresses: &'static [&'static str],
             ca: Option<&'static str>,
             plaintext: bool,
-            says: &'static str,
+            expected: &'static str,
         }
-        let case = |addresses, ca, plaintext, says| Case { addresses, ca, plaintext, says };
-        let here = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
-        let no_port = "--cp: `east` is no address: give HOST:PORT";
+        let case = |addresses, ca, plaintext, expected| Case { addresses, ca, plaintext, expected };
+        let not_pem = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
+        let no_port = "--cp: invalid address `east`: expected HOST:PORT";
         for case in [
             case(&["east"], None, true, no_port),
-            case(&["https://east:5678"], None, true, "--cp: `https://east:5678` is no address"),
-            case(&["east:0"], None, true, "--cp: `east:0` is no address"),
-            case(&["::1:5678"], None, true, "--cp: `::1:5678` is no address"),
-            case(&[""], None, true, "--cp: `` is no address"),
-            case(&["a:1"; 17], None, true, "--cp: 17 addresses are more than the 16"),
-            case(&["127.0.0.1:1"], None, false, "give its CA with --tls-ca FILE"),
-            case(&["127.0.0.1:1"], Some(here), true, "--tls-ca and --plaintext exclude"),
-            case(&["127.0.0.1:1", "east:1"], None, true, "loopback only, and `east:1` may be"),
-            case(&["10.0.0.1:1"], None, true, "loopback only, and `10.0.0.1:1` may be"),
+            case(&["https://east:5678"], None, true, "--cp: invalid address `https://east:5678`"),
+            case(&["east:0"], None, true, "--cp: invalid address `east:0`"),
+            case(&["::1:5678"], None, true, "--cp: invalid address `::1:5678`"),
+            case(&[""], None, true, "--cp: invalid address ``"),
+            case(&["a:1"; 17], None, true, "--cp: too many addresses (17)"),
+            case(&["127.0.0.1:1"], None, false, "set --tls-ca FILE"),
+            case(&["127.0.0.1:1"], Some(not_pem), true, "mutually exclusive"),
+            case(&["127.0.0.1:1", "east:1"], None, true, "`east:1` is not a loopback address"),
+            case(&["10.0.0.1:1"], None, true, "`10.0.0.1:1` is not a loopback address"),
             case(
                 &["east:1"],
                 Some("/nowhere/ca.pem"),
                 false,
-                "--tls-ca: cannot read /nowhere/ca.pem",
+                "--tls-ca: failed to read /nowhere/ca.pem",
             ),
-            case(
-                &["east:1"],
-                Some(here),
-                false,
-                "Cargo.toml holds no certificate that can be used",
-            ),
+            case(&["east:1"], Some(not_pem), false, "Cargo.toml contains no valid certificate"),
         ] {
-            let error = refused(case.addresses, case.ca, case.plaintext);
-            assert!(error.contains(case.says), "{error}");
+            let error = config_error(case.addresses, case.ca, case.plaintext);
+            assert!(error.contains(case.expected), "{error}");
         }
     }
 }

@@ -1,5 +1,4 @@
-//! The file that describes a proxy: read, and checked as far as that goes without the control
-//! plane, so that a mistake shows before anything is started.
+//! Loading and local validation of a proxy's resource file, so that errors surface before startup.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -11,63 +10,62 @@ use serde_json::Value;
 
 use crate::Variables;
 
-/// The resource of the proxy that is to run: a Dataplane or a ZoneIngress that breaks no rule of
-/// its kind.
+/// The validated Dataplane or ZoneIngress of the proxy to run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ProxyDocument {
     pub kind: Kind,
     /// Empty for a ZoneIngress.
     pub mesh: String,
     pub name: String,
-    /// The document as JSON, as it was written; a Dataplane that names no mesh has Kuma's default.
+    /// The document as JSON. A Dataplane without a mesh gets Kuma's default mesh.
     pub value: Value,
 }
 
-/// What is wrong with the file. Every message begins with its path.
+/// An unreadable or invalid proxy file. Every message includes the path.
 #[derive(Debug, thiserror::Error)]
 pub enum DocumentError {
-    #[error("cannot read {}: {source}; give the path of a YAML or JSON file that holds one {kind}", path.display())]
+    #[error("failed to read {}: {source}; expected a YAML or JSON file with one {kind}", path.display())]
     Read { path: PathBuf, kind: Kind, source: std::io::Error },
-    #[error("{}: has more bytes than a resource may have ({MAX_RESOURCE_BYTES})", path.display())]
+    #[error("{}: exceeds the maximum resource size of {MAX_RESOURCE_BYTES} bytes", path.display())]
     TooLarge { path: PathBuf },
     #[error("{}, line {line}: {reason}", path.display())]
     Variable { path: PathBuf, line: usize, reason: String },
     #[error("{}: not valid YAML or JSON: {reason}", path.display())]
     Syntax { path: PathBuf, reason: String },
-    #[error("{}: holds {found} documents; write one {kind}", path.display())]
+    #[error("{}: expected one {kind}, found {found} documents", path.display())]
     Count { path: PathBuf, kind: Kind, found: usize },
-    #[error("{}: type: is {found}, and {kind} is what runs here", path.display())]
+    #[error("{}: type: expected {kind}, found {found}", path.display())]
     Kind { path: PathBuf, kind: Kind, found: Kind },
-    #[error("{}: {}", path.display(), list(violations))]
+    #[error("{}: {}", path.display(), format_violations(violations))]
     Invalid { path: PathBuf, violations: Vec<Violation> },
 }
 
-fn list(violations: &[Violation]) -> String {
+fn format_violations(violations: &[Violation]) -> String {
     let lines: Vec<_> = violations.iter().map(Violation::to_string).collect();
     lines.join("\n  ")
 }
 
 impl ProxyDocument {
-    /// Reads the file (`-`: standard input), which must hold one `kind` once it has the values of its variables, and
-    /// logs what the user should know about it.
+    /// Reads one resource of `kind` from `path` (`-` for stdin), substitutes `variables` and logs
+    /// validation warnings.
     ///
     /// # Errors
-    /// Names the file, and the field or the line.
+    /// Returns an error that names the file and the field or line.
     pub fn read(path: &Path, kind: Kind, variables: &Variables) -> Result<Self, DocumentError> {
-        let unreadable = |source: std::io::Error| match source.kind() {
+        let read_error = |source: std::io::Error| match source.kind() {
             ErrorKind::FileTooLarge => DocumentError::TooLarge { path: path.to_owned() },
             _ => DocumentError::Read { path: path.to_owned(), kind, source },
         };
-        let most = MAX_RESOURCE_BYTES as u64;
+        let max_bytes = MAX_RESOURCE_BYTES as u64;
         let text = if path == Path::new("-") {
-            let bytes = higuma_files::read_stream(std::io::stdin().lock(), most);
+            let bytes = higuma_files::read_stream(std::io::stdin().lock(), max_bytes);
             let text = |bytes| String::from_utf8(bytes).map_err(std::io::Error::other);
             bytes.and_then(text)
         } else {
-            higuma_files::read_text(path, most)
+            higuma_files::read_text(path, max_bytes)
         };
-        let text = text.map_err(unreadable)?;
-        let text = variables.fill(&text).map_err(|(line, reason)| DocumentError::Variable {
+        let text = text.map_err(read_error)?;
+        let text = variables.render(&text).map_err(|(line, reason)| DocumentError::Variable {
             path: path.to_owned(),
             line,
             reason,
@@ -77,7 +75,7 @@ impl ProxyDocument {
 
     fn parse(text: &str, path: &Path, kind: Kind) -> Result<Self, DocumentError> {
         let path = path.to_owned();
-        let mut value = match one_value(text) {
+        let mut value = match parse_single(text) {
             Ok(Ok(value)) => value,
             Ok(Err(found)) => return Err(DocumentError::Count { path, kind, found }),
             Err(reason) => return Err(DocumentError::Syntax { path, reason }),
@@ -89,7 +87,7 @@ impl ProxyDocument {
         if document.kind != kind {
             return Err(DocumentError::Kind { path, kind, found: document.kind });
         }
-        // Strict: a field that nobody knows is a typing error, and this is where it is cheap.
+        // Validate strictly: an unknown field is likely a typo, which is cheapest to catch here.
         match check(&document, true) {
             Ok(checked) => {
                 for warning in checked.warnings {
@@ -106,7 +104,7 @@ impl ProxyDocument {
         Ok(Self { kind, mesh: document.mesh, name: document.name, value })
     }
 
-    /// What is described; none of a ZoneIngress.
+    /// Returns the Dataplane spec, or `None` for a ZoneIngress.
     pub(crate) fn dataplane(&self) -> Option<Dataplane> {
         self.spec().filter(|_| self.kind == Kind::Dataplane)
     }
@@ -119,16 +117,16 @@ impl ProxyDocument {
         }
     }
 
-    /// `networking.admin.port`, if the document sets it.
+    /// Returns `networking.admin.port`, if set.
     pub fn admin_port(&self) -> Option<u16> {
         let port = self.value.pointer("/networking/admin/port")?.as_u64()?;
         u16::try_from(port).ok().filter(|port| *port != 0)
     }
 }
 
-/// The one document of a file, or how many there are.
-fn one_value(text: &str) -> Result<Result<Value, usize>, String> {
-    // Unquoted `no` and `off` are text, as in YAML 1.2 and in Kuma.
+/// Parses the only document in `text`, or returns the document count if it is not 1.
+fn parse_single(text: &str) -> Result<Result<Value, usize>, String> {
+    // Unquoted `no` and `off` are strings, as in YAML 1.2 and Kuma.
     let options = serde_saphyr::options! { strict_booleans: true };
     let mut values: Vec<Value> = serde_saphyr::from_multiple_with_options(text, options)
         .map_err(|error| error.to_string())?;

@@ -1,16 +1,16 @@
-//! When the proxy's tokens and certificates expire.
+//! Expiry tracking for the proxy's tokens and certificates.
 
 use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use higuma_serve::pki::Described;
+use higuma_serve::pki::CertInfo;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
 
-/// The earliest that a warning is given.
+/// Warnings start at most this long before expiry.
 const MAX_NOTICE_SECONDS: i64 = 30 * 86_400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// The metric's `kind` label.
+    /// Returns the metric's `kind` label.
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Token => "token",
@@ -43,15 +43,15 @@ pub(crate) struct Expiry {
 }
 
 impl Expiry {
-    pub(crate) fn has_passed(&self, now: i64) -> bool {
+    pub(crate) fn is_expired(&self, now: i64) -> bool {
         self.validity.end <= now
     }
 
-    /// A warning if the credential has expired or should have been replaced by `now`.
+    /// Returns a warning if the credential has expired or should have been replaced by `now`.
     pub(crate) fn warning(&self, now: i64) -> Option<String> {
         let Range { start, end } = self.validity;
-        let (fraction, advice) = match self.kind {
-            // The zone renews it well before its last tenth.
+        let (fraction, hint) = match self.kind {
+            // The zone renews it well before the last 10% of its lifetime.
             Kind::WorkloadCertificate => (10, "check the zone's control plane and the mesh's CA"),
             _ => (3, "replace the file; no restart is needed"),
         };
@@ -62,11 +62,7 @@ impl Expiry {
             left @ ..=172_800 => format!("expires within {} h", (left - 1) / 3_600 + 1),
             left => format!("expires within {} days", (left - 1) / 86_400 + 1),
         };
-        Some(format!(
-            "the {} `{}` {when}: {advice}",
-            self.kind.label().replace('_', " "),
-            self.name
-        ))
+        Some(format!("the {} `{}` {when}: {hint}", self.kind.label().replace('_', " "), self.name))
     }
 }
 
@@ -74,22 +70,24 @@ pub(crate) fn since_epoch() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// The current time in Unix seconds.
+/// Returns the current time in Unix seconds.
 pub(crate) fn now() -> i64 {
     since_epoch().as_secs().cast_signed()
 }
 
-/// The validity period that a JWT claims. The signature is not verified.
-pub(crate) fn of_token(token: &[u8]) -> Option<Range<i64>> {
+/// Returns a JWT's validity period, without verifying the signature.
+pub(crate) fn token_validity(token: &[u8]) -> Option<Range<i64>> {
     let claims = URL_SAFE_NO_PAD.decode(token.split(|byte| *byte == b'.').nth(1)?).ok()?;
     let claims: Value = serde_json::from_slice(&claims).ok()?;
     Some(claims["iat"].as_i64().unwrap_or_default()..claims["exp"].as_i64()?)
 }
 
-/// The validity period of each certificate in PEM text.
-pub(crate) fn of_certificates(pem: &[u8]) -> impl Iterator<Item = Range<i64>> {
+/// Returns the validity period of each PEM certificate.
+pub(crate) fn certificate_validities(pem: &[u8]) -> impl Iterator<Item = Range<i64>> {
     let certificates = CertificateDer::pem_slice_iter(pem).map_while(Result::ok);
-    certificates.filter_map(|der| Described::of(&der).ok()).map(|one| one.begins..one.ends)
+    certificates
+        .filter_map(|der| CertInfo::from_der(&der).ok())
+        .map(|cert| cert.not_before..cert.not_after)
 }
 
 #[cfg(test)]
@@ -97,10 +95,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_warned_about_in_the_last_third_of_its_lifetime() {
+    fn warns_in_last_third_of_token_lifetime() {
         const DAY: i64 = 86_400;
         let claims = URL_SAFE_NO_PAD.encode(format!(r#"{{"iat":0,"exp":{}}}"#, 30 * DAY));
-        let validity = of_token(format!("header.{claims}.signature\n").as_bytes()).unwrap();
+        let validity = token_validity(format!("header.{claims}.signature\n").as_bytes()).unwrap();
         let expiry = Expiry { kind: Kind::Token, name: "web.token".to_owned(), validity };
         assert_eq!(expiry.warning(19 * DAY), None);
         for (day, text) in [(21, "within 9 days"), (29, "within 24 h"), (30, "has expired")] {

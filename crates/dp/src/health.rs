@@ -1,14 +1,14 @@
-//! Whether the applications behind the inbounds answer: looked at from here, told to the zone's control
-//! plane, which sends nobody to one that does not.
+//! Application health checks. The agent reports the results to the zone control plane, which stops
+//! routing traffic to unhealthy inbounds.
 //!
 //! ```text
-//! applications ──Prober──► Judge (pure) ──► Findings ──POST /health──► each replica
+//! applications ──Prober──► HealthTracker ──► Statuses ──POST /health──► each replica
 //! ```
 
-mod judge;
 mod listening;
 mod report;
 mod target;
+mod tracker;
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -23,16 +23,16 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::{ControlPlane, ProxyDocument};
-use judge::{Answer, Change, Judge};
 use listening::is_listening;
-use report::{Finding, tell};
+use report::{InboundHealth, report_loop};
 use target::{Target, targets};
+use tracker::{Change, HealthTracker, ProbeResult};
 
-/// What is known of each application so far.
-type Findings = Vec<Option<Finding>>;
+/// The health of each inbound, or `None` before its first check.
+type Statuses = Vec<Option<InboundHealth>>;
 
-/// Looks after the applications of a proxy until it is dropped.
-pub(crate) fn follow(
+/// Spawns a proxy's health checks. They stop when the returned set is dropped.
+pub(crate) fn spawn(
     document: &ProxyDocument,
     instance: &str,
     control_plane: &ControlPlane,
@@ -42,77 +42,83 @@ pub(crate) fn follow(
     if targets.is_empty() {
         return tasks;
     }
-    let findings = Arc::new(watch::Sender::new(vec![None; targets.len()]));
+    let statuses = Arc::new(watch::Sender::new(vec![None; targets.len()]));
     let proxy = [&document.mesh, &document.name, instance].map(str::to_owned);
-    tasks.spawn(tell_all(control_plane.clone(), proxy, findings.subscribe()));
+    tasks.spawn(report_to_all(control_plane.clone(), proxy, statuses.subscribe()));
     for (index, target) in targets.into_iter().enumerate() {
-        tasks.spawn(look(target, index, findings.clone()));
+        tasks.spawn(monitor(target, index, statuses.clone()));
     }
     tasks
 }
 
-/// Keeps all replicas up with the findings, as those come and go.
-async fn tell_all(
+/// Reports to every replica, tracking changes of the replica set.
+async fn report_to_all(
     control_plane: ControlPlane,
     proxy: [String; 3],
-    findings: watch::Receiver<Findings>,
+    statuses: watch::Receiver<Statuses>,
 ) -> Infallible {
     let mut replicas = control_plane.watch();
     loop {
-        let now = replicas.borrow_and_update().clone();
-        let one =
-            |address: &String| tell(&control_plane, address.clone(), &proxy, findings.clone());
+        let addresses = replicas.borrow_and_update().clone();
+        let report_to = |address: &String| {
+            report_loop(&control_plane, address.clone(), &proxy, statuses.clone())
+        };
         tokio::select! {
-            _ = join_all(now.iter().map(one)) => {}
-            // The sender is the control plane's own: it can't be gone.
+            _ = join_all(addresses.iter().map(report_to)) => {}
+            // Cannot fail, because `control_plane` owns the sender.
             _ = replicas.changed() => {}
         }
     }
 }
 
-/// Waits for a check that ends, which none does by itself.
-pub(crate) async fn fault(tasks: &mut Option<JoinSet<Infallible>>) -> anyhow::Error {
-    let ended = match tasks {
+/// Resolves only if a health check task fails.
+pub(crate) async fn wait_for_failure(tasks: &mut Option<JoinSet<Infallible>>) -> anyhow::Error {
+    let result = match tasks {
         Some(tasks) => tasks.join_next().await,
         None => None,
     };
-    match ended {
+    match result {
         Some(Ok(never)) => match never {},
-        Some(Err(error)) => anyhow::anyhow!("the health checks ended: {error}"),
+        Some(Err(error)) => anyhow::anyhow!("health check task failed: {error}"),
         None => std::future::pending().await,
     }
 }
 
-/// Looks at one application again and again.
-async fn look(target: Target, index: usize, findings: Arc<watch::Sender<Findings>>) -> Infallible {
-    let terms = target.terms;
-    let mut judge = Judge::new(terms.healthy_threshold, terms.unhealthy_threshold);
-    let mut prober = Prober::new(target.has_probe, terms.timeout);
-    let mut ticks = interval(terms.interval);
+/// Checks one application periodically.
+async fn monitor(
+    target: Target,
+    index: usize,
+    statuses: Arc<watch::Sender<Statuses>>,
+) -> Infallible {
+    let settings = target.settings;
+    let mut tracker = HealthTracker::new(settings.healthy_threshold, settings.unhealthy_threshold);
+    let mut prober = Prober::new(target.has_probe, settings.timeout);
+    let mut ticks = interval(settings.interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let Some(answer) = ask(&target, judge.looks_elsewhere(), &mut prober).await else {
+        let Some(result) = probe(&target, tracker.should_try_fallbacks(), &mut prober).await else {
             continue;
         };
-        if let Some(change) = judge.take(answer) {
-            say(&target, &change);
-            findings.send_modify(|all| all[index] = Some(target.finding(&judge)));
+        if let Some(change) = tracker.record(result) {
+            log_change(&target, &change);
+            statuses.send_modify(|all| all[index] = Some(target.health(&tracker)));
         }
     }
 }
 
-/// Where the application answers now; none: this host is short of something, which says nothing of it.
-async fn ask(target: &Target, elsewhere: bool, prober: &mut Prober) -> Option<Answer> {
+/// Finds the address on which the application is up. Returns `None` if the check failed for a local
+/// reason.
+async fn probe(target: &Target, try_fallbacks: bool, prober: &mut Prober) -> Option<ProbeResult> {
     if prober.is_up(target.application).await? {
-        return Some(Answer::Here);
+        return Some(ProbeResult::Primary);
     }
-    for address in target.elsewhere.iter().filter(|_| elsewhere) {
+    for address in target.fallbacks.iter().filter(|_| try_fallbacks) {
         if prober.is_up(*address).await? {
-            return Some(Answer::Elsewhere(address.ip()));
+            return Some(ProbeResult::Fallback(address.ip()));
         }
     }
-    Some(Answer::None)
+    Some(ProbeResult::Down)
 }
 
 /// Checks whether an application accepts connections.
@@ -135,7 +141,7 @@ impl Prober {
     /// Returns `None` if the check failed for a local reason.
     async fn is_up(&mut self, address: SocketAddr) -> Option<bool> {
         if self.active {
-            return connects(address, self.timeout).await;
+            return try_connect(address, self.timeout).await;
         }
         if is_listening(address) {
             self.unobservable = None;
@@ -145,7 +151,7 @@ impl Prober {
             return Some(true);
         }
         // A refused connection is harmless, and at most one succeeds.
-        let connected = connects(address, self.timeout).await?;
+        let connected = try_connect(address, self.timeout).await?;
         if connected && !is_listening(address) {
             tracing::warn!(
                 %address,
@@ -158,9 +164,10 @@ impl Prober {
     }
 }
 
-async fn connects(address: SocketAddr, limit: Duration) -> Option<bool> {
+async fn try_connect(address: SocketAddr, limit: Duration) -> Option<bool> {
     match timeout(limit, TcpStream::connect(address)).await {
-        // A port that nobody listens on may be drawn for this very connection, which then leads to itself.
+        // The kernel may pick the unused target port as the source port, causing a TCP
+        // self-connect.
         Ok(Ok(stream)) => Some(stream.local_addr().ok() != stream.peer_addr().ok()),
         Ok(Err(error)) => match error.kind() {
             ErrorKind::ConnectionRefused
@@ -169,7 +176,7 @@ async fn connects(address: SocketAddr, limit: Duration) -> Option<bool> {
             | ErrorKind::NetworkUnreachable
             | ErrorKind::TimedOut => Some(false),
             _ => {
-                tracing::warn!(%address, %error, "the application can't be looked at");
+                tracing::warn!(%address, %error, "failed to run health check");
                 None
             }
         },
@@ -177,20 +184,20 @@ async fn connects(address: SocketAddr, limit: Duration) -> Option<bool> {
     }
 }
 
-fn say(target: &Target, change: &Change) {
+fn log_change(target: &Target, change: &Change) {
     let Target { service, port, application, .. } = target;
     match change {
-        Change::Ready(Answer::Elsewhere(ip)) => tracing::warn!(
+        Change::Ready(ProbeResult::Fallback(ip)) => tracing::warn!(
             service,
-            "nothing answers on {application}, where inbound {port} leads, but {ip} does on that port: \
-             Envoy calls the application there; set serviceAddress: {ip} to keep it so"
+            "application of inbound {port} is listening on {ip} instead of {application}; \
+             using that address (set serviceAddress: {ip} to make it explicit)"
         ),
         Change::Ready(_) => {
-            tracing::info!(service, port, %application, "the application answers");
+            tracing::info!(service, port, %application, "application is healthy");
         }
         Change::NotReady => tracing::warn!(
             service,
-            "nothing answers on {application}, where inbound {port} leads: no traffic until it does"
+            "application is not listening on {application}; inbound {port} receives no traffic"
         ),
     }
 }
@@ -206,7 +213,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(5);
 
     #[tokio::test]
-    async fn only_a_service_probe_connects_to_the_application() {
+    async fn connects_only_with_service_probe() {
         let ip = loopback();
         for bind in [format!("{ip}:0"), "0.0.0.0:0".to_owned()] {
             let application = TcpListener::bind(&bind).unwrap();

@@ -1,13 +1,13 @@
-//! Runs one Envoy beside a workload: asks the zone's control plane for its bootstrap, starts it,
-//! relays its ADS stream, watches it, and takes it out of the mesh in order.
+//! The agent that runs one Envoy next to a workload. It fetches the bootstrap from the zone control
+//! plane, supervises Envoy, relays its ADS stream and shuts it down gracefully.
 //!
-//! The proxy's document travels with the bootstrap request into Envoy's node metadata and so
-//! lives exactly as long as Envoy's stream; nothing here registers or refreshes it. Envoy is not
-//! restarted in place: when it ends, this process ends, and the process manager decides.
+//! The bootstrap request carries the proxy's document into Envoy's node metadata, so registration
+//! is tied to the ADS stream and needs no refresh. The agent does not restart Envoy: if Envoy
+//! exits, the agent exits too and leaves the restart to the process manager.
 //!
 //! ```text
 //! file ──ProxyDocument──► POST /bootstrap ──► Envoy (child) ──ADS──► relay ──► control plane
-//! application ──does it answer?──► POST /health
+//! application ──health check──► POST /health
 //! SIGTERM ──► POST /leave ──► healthcheck/fail, drain_listeners ──► SIGTERM to Envoy
 //! ```
 
@@ -40,23 +40,24 @@ pub use document::{DocumentError, ProxyDocument};
 pub use envoy::{Envoy, ExecEnvoyArgs, Launcher, exec_envoy};
 pub use lifecycle::{Sidecar, run_proxy};
 pub use outbounds::{BindError, BoundOutbounds};
-pub use template::{BadVariable, Variables};
+pub use template::{VariableError, Variables};
 
 use std::sync::{Mutex, MutexGuard};
 
 use higuma_model::Kind;
 
-/// Runs the Envoy of one Dataplane until SIGTERM or SIGINT: `higuma dp run`.
+/// Runs the Envoy of one Dataplane until SIGTERM or SIGINT (`higuma dp run`).
 ///
 /// # Errors
-/// A flag or the file is wrong, the control plane refuses the proxy, or Envoy ended by itself.
-/// The message is for the user.
+/// Returns a user-facing error if a flag or the file is invalid, the control plane rejects the
+/// proxy, or Envoy exits unexpectedly.
 pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
     args.proxy.certificate = match (args.tls_cert, args.tls_key, &args.dataplane_token_file) {
         (None, None, _) => None,
         (Some(certificate), Some(key), None) => Some(ClientCertificate { certificate, key }),
         _ => anyhow::bail!(
-            "--tls-cert and --tls-key belong together, and stand in place of --dataplane-token-file"
+            "--tls-cert and --tls-key must be set together, and cannot be combined with \
+             --dataplane-token-file"
         ),
     };
     args.proxy.token_file = args.dataplane_token_file;
@@ -64,9 +65,9 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
     let document = ProxyDocument::read(&args.dataplane_file, Kind::Dataplane, &variables)?;
     let outbounds = args.bind_outbounds.then(BoundOutbounds::bind).transpose()?;
     let sidecar = Sidecar { outbounds, health_checks: !args.no_health_checks };
-    run_proxy(document, args.proxy, Launcher::this_binary(), sidecar).await
+    run_proxy(document, args.proxy, Launcher::current_exe(), sidecar).await
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("invariant: nothing panics while it holds a lock")
+    mutex.lock().expect("invariant: lock is not poisoned")
 }

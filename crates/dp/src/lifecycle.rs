@@ -1,4 +1,5 @@
-//! The life of one proxy's process, whatever its kind: bootstrap, Envoy, readiness, clean leave.
+//! The lifecycle of a sidecar or ingress: bootstrap, Envoy supervision, readiness and graceful
+//! shutdown.
 
 mod agent;
 mod leave;
@@ -16,39 +17,39 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap::{Progress, Request};
-use crate::envoy::{Binary, STOP_TIMEOUT, Start};
+use crate::envoy::{Binary, STOP_TIMEOUT, StartOptions};
 use crate::ports::{Ports, listeners};
 use crate::replicas;
 use crate::settings::Settings;
 use crate::{Admin, BoundOutbounds, Envoy, Launcher, ProxyArgs, ProxyDocument, health, scrape};
 use agent::Agent;
-use leave::{LEAVE_TIMEOUT, Leave};
+use leave::{LEAVE_TIMEOUT, LeaveRequest};
 use metrics::ProxyMetrics;
 
-/// Between two questions to Envoy until it is ready: what a rollout that waits for it may notice.
-const PROBE_PAUSE: Duration = Duration::from_millis(200);
-/// Afterwards: readiness is lost only when Envoy is stuck.
-const CHECK_PAUSE: Duration = Duration::from_secs(5);
-/// What a clean leave needs beyond its parts, each of which has its own bound.
-const STOP_SLACK: Duration = Duration::from_secs(10);
-/// The part that `/ready` names.
+/// Poll interval until Envoy is ready. Short, because a rollout may be waiting.
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Poll interval once Envoy is ready. It loses readiness only if it hangs.
+const READY_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Extra time for graceful shutdown, on top of the timeouts of its steps.
+const SHUTDOWN_MARGIN: Duration = Duration::from_secs(10);
+/// The component name in `/ready`.
 const ENVOY: &str = "envoy";
 
-/// What a proxy does for the workload beside it.
+/// Features that apply only to sidecars.
 #[derive(Debug, Default)]
 pub struct Sidecar {
-    /// Envoy listens on the addresses of `.mesh` names.
+    /// Set if Envoy listens on the VIPs of `.mesh` names.
     pub outbounds: Option<BoundOutbounds>,
-    /// Others get to the applications only while those answer.
+    /// Whether inbounds receive traffic only while their application is healthy.
     pub health_checks: bool,
 }
 
-/// Runs the Envoy of `document` until SIGTERM or SIGINT, then takes it out of the mesh: the
-/// control plane is told first and the listeners drain. A second signal ends at once.
+/// Runs Envoy for `document` until SIGTERM or SIGINT, then notifies the control plane and drains
+/// the listeners. A second signal exits immediately.
 ///
 /// # Errors
-/// A flag is wrong, there is no Envoy to run, the control plane refuses the proxy, or Envoy ended
-/// by itself. The message is for the user.
+/// Returns a user-facing error if a flag is invalid, Envoy is missing, the control plane rejects
+/// the proxy, or Envoy exits unexpectedly.
 pub async fn run_proxy(
     document: ProxyDocument,
     args: ProxyArgs,
@@ -59,41 +60,42 @@ pub async fn run_proxy(
     let binary = Binary::find(args.envoy.as_deref()).await?;
     let setting = "--diagnostics (or HIGUMA_DIAGNOSTICS)";
     let listener = listen::bind(args.diagnostics, "the diagnostics port", setting).await?;
-    // Envoy itself would say which address is taken, but not which flag changes that.
+    // Envoy would report the address conflict, but not the flag that fixes it.
     if let Some(admin) = settings.admin {
         drop(listen::bind(admin, "Envoy's admin interface", "--admin (or HIGUMA_ADMIN)").await?);
     }
     let agent = Agent::new(&args, &settings, &document, &sidecar)?;
     let port = agent.cached_metrics_port();
-    // For Envoy, which serves them to others as the mesh says.
-    let metrics_for = match document.kind {
+    // Envoy exposes this listener according to the mesh's metrics settings.
+    let metrics_listener = match document.kind {
         Kind::Dataplane => {
-            Some(scrape::bind(port).await.context("no port of the loopback is free")?)
+            Some(scrape::bind(port).await.context("failed to bind a loopback port for metrics")?)
         }
         _ => None,
     };
-    let names = sidecar.outbounds.as_ref().map(BoundOutbounds::listener);
-    let ports = Ports::take(listeners(&document).into_iter().chain(names).collect()).await?;
-    listen::all_bound();
+    let vip_listener = sidecar.outbounds.as_ref().map(BoundOutbounds::listener);
+    let ports =
+        Ports::acquire(listeners(&document).into_iter().chain(vip_listener).collect()).await?;
+    listen::notify_ready();
     tracing::info!(
         kind = %document.kind, mesh = document.mesh, name = document.name,
-        envoy = binary.version.version, diagnostics = %args.diagnostics, "running a proxy"
+        envoy = binary.version.version, diagnostics = %args.diagnostics, "starting proxy"
     );
 
     let metrics = Metrics::new();
-    let mut start = Readiness::default();
-    start.wait(ENVOY, "it has not started");
-    let (readiness, watched) = watch::channel(start);
+    let mut initial = Readiness::default();
+    initial.wait(ENVOY, "not started");
+    let (readiness, readiness_rx) = watch::channel(initial);
     let mut tasks = Tasks::new();
-    let metrics_at = metrics_for.as_ref().map(|(_, address)| *address);
-    if let Some((listener, _)) = metrics_for {
+    let metrics_addr = metrics_listener.as_ref().map(|(_, address)| *address);
+    if let Some((listener, _)) = metrics_listener {
         let server = HttpServer::new(listener, scrape::router(agent.admin.clone())?);
         tasks.spawn("metrics", server.run(tasks.token()));
     }
-    let limit = LEAVE_TIMEOUT + args.drain_time + STOP_TIMEOUT + STOP_SLACK;
+    let shutdown_timeout = LEAVE_TIMEOUT + args.drain_time + STOP_TIMEOUT + SHUTDOWN_MARGIN;
     let proxy = Proxy {
-        instance: instance()?,
-        metrics_at,
+        instance: new_instance_id()?,
+        metrics_addr,
         metrics: ProxyMetrics::register(&metrics),
         stop: tasks.token(),
         document,
@@ -105,33 +107,35 @@ pub async fn run_proxy(
         sidecar,
         agent,
     };
-    // Diagnostics answer until Envoy is gone, so that its leave can be watched.
-    let over = CancellationToken::new();
-    tasks.spawn("diagnostics", diagnostics::run(listener, watched, metrics.clone(), over.clone()));
-    let (outcome, ended) = oneshot::channel();
+    // Serve diagnostics until Envoy exits, so that the shutdown is observable.
+    let done = CancellationToken::new();
+    tasks.spawn(
+        "diagnostics",
+        diagnostics::run(listener, readiness_rx, metrics.clone(), done.clone()),
+    );
+    let (result_tx, result_rx) = oneshot::channel();
     let stop = tasks.token();
     tasks.spawn("proxy", async move {
-        let _over = over.drop_guard();
-        // Whoever waits for it is gone only when the whole process is being ended.
-        drop(outcome.send(proxy.run(ports, metrics).await));
+        let _done = done.drop_guard();
+        // The receiver is dropped only if the process is exiting.
+        drop(result_tx.send(proxy.run(ports, metrics).await));
         stop.cancel();
         Ok(())
     });
-    let stopped = tasks.run_until_signal(limit).await;
-    // What the proxy met is the reason; how the tasks ended follows from it.
-    match ended.await {
+    let stopped = tasks.run_until_signal(shutdown_timeout).await;
+    // Prefer the proxy's error, which is the root cause.
+    match result_rx.await {
         Ok(Err(error)) => Err(error),
         Ok(Ok(())) | Err(_) => stopped,
     }
 }
 
-/// One proxy, from its bootstrap to its end.
+/// The runtime state of one proxy.
 struct Proxy {
     document: ProxyDocument,
-    /// Tells this process from another that runs a proxy of the same name.
+    /// Distinguishes this process from others with the same proxy name.
     instance: String,
-    /// Where this process has metrics.
-    metrics_at: Option<SocketAddr>,
+    metrics_addr: Option<SocketAddr>,
     args: ProxyArgs,
     settings: Settings,
     binary: Binary,
@@ -139,13 +143,13 @@ struct Proxy {
     readiness: watch::Sender<Readiness>,
     metrics: ProxyMetrics,
     stop: CancellationToken,
-    /// Held until Envoy is gone.
+    /// Held until Envoy exits.
     sidecar: Sidecar,
     agent: Agent,
 }
 
 impl Proxy {
-    /// Until the process is told to stop; every other end is an error.
+    /// Runs until shutdown is requested. Any other exit is an error.
     async fn run(self, ports: Ports, metrics: Metrics) -> anyhow::Result<()> {
         let request = self.request();
         let stopped = self.stop.child_token();
@@ -162,32 +166,32 @@ impl Proxy {
     /// Obtains the bootstrap, then runs Envoy and the relay.
     async fn start(&self, ports: Ports, request: &Request) -> anyhow::Result<()> {
         let progress = |progress| match progress {
-            Progress::Asking => {
+            Progress::Requesting => {
                 self.metrics.bootstrap_requests.inc();
             }
-            Progress::Waiting(why) | Progress::Rejected(why) => {
-                self.wait(format!("no bootstrap yet: {why}"))
+            Progress::Waiting(reason) | Progress::Rejected(reason) => {
+                self.set_not_ready(format!("no bootstrap yet: {reason}"))
             }
         };
         let (bootstrap, cached) = tokio::select! {
             bootstrap = self.agent.bootstrap(request, progress) => bootstrap?,
-            // Nothing of this proxy is known to anyone yet.
+            // The proxy is not registered yet, so there is nothing to clean up.
             () = self.stop.cancelled() => return Ok(()),
         };
         tokio::select! {
-            result = self.live(&ports, &bootstrap) => result,
+            result = self.supervise(&ports, &bootstrap) => result,
             never = self.agent.relay(request, &ports, cached, &self.stop) => match never {},
         }
     }
 
-    async fn live(&self, ports: &Ports, bootstrap: &Value) -> anyhow::Result<()> {
-        self.wait("it is starting");
-        // Before Envoy, so that others hear of the proxy and of its applications at once.
-        let mut applications = self
+    async fn supervise(&self, ports: &Ports, bootstrap: &Value) -> anyhow::Result<()> {
+        self.set_not_ready("starting");
+        // Start before Envoy, so that the proxy's health is known when it registers.
+        let mut health_checks = self
             .sidecar
             .health_checks
-            .then(|| health::follow(&self.document, &self.instance, &self.settings.control_plane));
-        let mut envoy = Envoy::start(&Start {
+            .then(|| health::spawn(&self.document, &self.instance, &self.settings.control_plane));
+        let mut envoy = Envoy::start(&StartOptions {
             binary: &self.binary,
             launcher: &self.launcher,
             bootstrap,
@@ -199,20 +203,20 @@ impl Proxy {
         })?;
         self.metrics.up.set(1);
         tracing::info!(pid = envoy.id(), admin = %self.agent.admin, "Envoy started");
-        let watching = (envoy.admin().clone(), envoy.is_dynamic());
-        let replicas = replicas::follow(&self.settings.control_plane, &self.document);
+        let probe = (envoy.admin().clone(), envoy.is_dynamic());
+        let replicas = replicas::discover(&self.settings.control_plane, &self.document);
         tokio::select! {
             exit = envoy.exited() => {
                 self.metrics.up.set(0);
-                self.wait("it has ended");
+                self.set_not_ready("exited");
                 anyhow::bail!("{}", exit?);
             }
-            never = self.watch_readiness(watching.0, watching.1) => match never {},
+            never = self.watch_readiness(probe.0, probe.1) => match never {},
             never = replicas => match never {},
-            error = health::fault(&mut applications) => return Err(error),
+            error = health::wait_for_failure(&mut health_checks) => return Err(error),
             () = self.stop.cancelled() => {}
         }
-        drop(applications);
+        drop(health_checks);
         ports.drain();
         self.leave(envoy).await
     }
@@ -227,56 +231,61 @@ impl Proxy {
             self.binary.version.clone(),
         );
         request.bind_outbounds = self.sidecar.outbounds.is_some();
-        request.metrics = self.metrics_at;
+        request.metrics = self.metrics_addr;
         request
     }
 
-    /// Keeps `/ready` true to what Envoy says of itself.
+    /// Mirrors Envoy's readiness in `/ready`.
     async fn watch_readiness(&self, admin: Admin, dynamic: bool) -> Infallible {
-        let mut was = None;
+        let mut previous = None;
         loop {
-            let now = admin.ready(dynamic).await;
-            if was.as_ref() != Some(&now) {
-                self.agent.status.envoy_ready.send_replace(now.is_ok());
-                match &now {
+            let current = admin.ready(dynamic).await;
+            if previous.as_ref() != Some(&current) {
+                self.agent.status.envoy_ready.send_replace(current.is_ok());
+                match &current {
                     Ok(()) => {
                         tracing::info!("Envoy is ready");
                         self.metrics.ready.set(1);
                         self.readiness.send_modify(|readiness| readiness.done(ENVOY));
                     }
-                    Err(why) => self.wait(why.to_string()),
+                    Err(reason) => self.set_not_ready(reason.to_string()),
                 }
             }
-            tokio::time::sleep(if now.is_ok() { CHECK_PAUSE } else { PROBE_PAUSE }).await;
-            was = Some(now);
+            tokio::time::sleep(if current.is_ok() {
+                READY_POLL_INTERVAL
+            } else {
+                STARTUP_POLL_INTERVAL
+            })
+            .await;
+            previous = Some(current);
         }
     }
 
-    /// The clean leave: others stop sending, then Envoy drains, then it ends.
+    /// Shuts down gracefully: deregisters the proxy, then drains and stops Envoy.
     async fn leave(&self, mut envoy: Envoy) -> anyhow::Result<()> {
-        self.wait("it is leaving");
-        let leave = Leave {
+        self.set_not_ready("leaving the mesh");
+        let leave = LeaveRequest {
             mesh: &self.document.mesh,
             name: &self.document.name,
             instance: &self.instance,
         };
-        leave.tell(&self.settings.control_plane, self.agent.status.replica().as_deref()).await;
+        leave.send(&self.settings.control_plane, self.agent.status.replica().as_deref()).await;
         envoy.drain(self.args.drain_time).await;
-        let status = envoy.stop().await.context("cannot stop Envoy")?;
+        let status = envoy.stop().await.context("failed to stop Envoy")?;
         self.metrics.up.set(0);
         tracing::info!(%status, "Envoy stopped");
         Ok(())
     }
 
-    fn wait(&self, why: impl Into<String>) {
+    fn set_not_ready(&self, reason: impl Into<String>) {
         self.metrics.ready.set(0);
-        self.readiness.send_modify(|readiness| readiness.wait(ENVOY, why));
+        self.readiness.send_modify(|readiness| readiness.wait(ENVOY, reason));
     }
 }
 
-/// 128 random bits in hexadecimal.
-fn instance() -> anyhow::Result<String> {
+/// Returns 128 random bits in hexadecimal.
+fn new_instance_id() -> anyhow::Result<String> {
     let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).context("the system has no random numbers")?;
+    getrandom::fill(&mut bytes).context("failed to generate an instance ID")?;
     Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
 }

@@ -1,6 +1,6 @@
-//! The addresses and ports that Envoy listens on, kept from other proxies of this host. Envoys listen with
-//! SO_REUSEPORT, so that one can follow another without a gap; two that meet by chance would share the
-//! connections, and nobody would say so.
+//! Exclusive claims on Envoy's listen addresses among the proxies of a host. Envoy uses
+//! `SO_REUSEPORT` for gapless handovers, so two unrelated proxies on one port would silently share
+//! its connections.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -16,28 +16,28 @@ use tokio::time::{Instant, sleep};
 
 use crate::{ProxyDocument, lock};
 
-/// How long a port may still be in use: an Envoy whose `dp run` was killed ends within a second.
-const PATIENCE: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_millis(100);
+/// Time to wait for a port to be released. Envoy exits within a second after its agent is killed.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// One listener of Envoy.
+/// An Envoy listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Listener {
     pub(crate) address: SocketAddr,
-    /// Where the document says so.
+    /// The document field that defines it.
     pub(crate) field: String,
 }
 
 impl Listener {
-    /// Whether a connection to that place comes to this listener.
-    pub(crate) fn covers(&self, place: SocketAddr) -> bool {
+    /// Returns whether this listener accepts connections to `addr`.
+    pub(crate) fn covers(&self, addr: SocketAddr) -> bool {
         let ip = self.address.ip();
-        let everywhere = ip.is_unspecified() && (ip.is_ipv6() || place.is_ipv4());
-        self.address.port() == place.port() && (everywhere || ip == place.ip())
+        let is_wildcard = ip.is_unspecified() && (ip.is_ipv6() || addr.is_ipv4());
+        self.address.port() == addr.port() && (is_wildcard || ip == addr.ip())
     }
 }
 
-/// What the document makes Envoy listen on. What has no IP address there has no listener.
+/// Returns the listeners that the document defines, skipping those without an IP address.
 pub(crate) fn listeners(document: &ProxyDocument) -> Vec<Listener> {
     let listener = |field: String, address: &str, port: u16| {
         let ip = address.parse::<IpAddr>().ok()?;
@@ -51,8 +51,9 @@ pub(crate) fn listeners(document: &ProxyDocument) -> Vec<Listener> {
     let dataplane = document.dataplane().unwrap_or_default();
     let networking = dataplane.networking;
     let inbounds = networking.inbound.iter().enumerate().filter_map(|(index, inbound)| {
-        let own = [&inbound.address, &networking.address].into_iter().find(|a| !a.is_empty())?;
-        listener(format!("networking.inbound[{index}].port"), own, inbound.port)
+        let address =
+            [&inbound.address, &networking.address].into_iter().find(|a| !a.is_empty())?;
+        listener(format!("networking.inbound[{index}].port"), address, inbound.port)
     });
     let outbounds = networking.outbound.iter().enumerate().filter_map(|(index, outbound)| {
         let field = format!("networking.outbound[{index}].port");
@@ -65,23 +66,23 @@ pub(crate) fn listeners(document: &ProxyDocument) -> Vec<Listener> {
     inbounds.chain(outbounds).chain(probes).collect()
 }
 
-/// Why Envoy does not get a port.
+/// A port conflict.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PortError {
     #[error(
-        "port {} of {} ({field}) belongs to another proxy on this host: stop that one, or give this one \
+        "port {} of {} ({field}) belongs to another proxy on this host: stop it, or choose \
          another port or address", address.port(), address.ip()
     )]
     Proxy { address: SocketAddr, field: String },
     #[error(
-        "port {} of {} ({field}) is in use by another process: stop that one, or give the proxy another \
+        "port {} of {} ({field}) is in use by another process: stop it, or choose another \
          port or address", address.port(), address.ip()
     )]
     Process { address: SocketAddr, field: String },
 }
 
-/// Abstract Unix sockets, one for each listener: the kernel lets one process of a network namespace have
-/// the name, and frees it whichever way that ends.
+/// Port claims, each held as an abstract Unix socket. The name is exclusive within a network
+/// namespace, and the kernel releases it however the process exits.
 #[derive(Debug)]
 pub(crate) struct Ports(Mutex<Vec<Claim>>);
 
@@ -94,26 +95,26 @@ struct Claim {
 }
 
 impl Ports {
-    /// Takes the ports for a proxy that is about to start. A predecessor that drains may still listen.
+    /// Claims the ports before Envoy starts. A draining predecessor may still be listening.
     ///
     /// # Errors
-    /// Another proxy has one, or another process.
-    pub(crate) async fn take(listeners: Vec<Listener>) -> Result<Self, PortError> {
-        let mut taken = Vec::new();
+    /// Fails if another proxy or process uses one of the ports.
+    pub(crate) async fn acquire(listeners: Vec<Listener>) -> Result<Self, PortError> {
+        let mut claims = Vec::new();
         for Listener { address, field } in listeners {
             let Some(name) = claim(address, "") else {
                 return Err(PortError::Proxy { address, field });
             };
-            taken.push(Claim { address, dynamic: false, socket: Some(name) });
-            let end = Instant::now() + PATIENCE;
-            while is_in_use(address) && claim(address, DRAINING).is_some() {
-                if Instant::now() > end {
+            claims.push(Claim { address, dynamic: false, socket: Some(name) });
+            let deadline = Instant::now() + RELEASE_TIMEOUT;
+            while is_in_use(address) && claim(address, DRAINING_SUFFIX).is_some() {
+                if Instant::now() > deadline {
                     return Err(PortError::Process { address, field });
                 }
-                sleep(PAUSE).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
-        Ok(Self(Mutex::new(taken)))
+        Ok(Self(Mutex::new(claims)))
     }
 
     /// Claims the port of an Envoy listener that the control plane adds, such as the metrics listener.
@@ -124,8 +125,8 @@ impl Ports {
         let Some(address) = inbound_address(name) else { return Ok(()) };
         let mut claims = lock(&self.0);
         if claims.iter().all(|claim| claim.address != address) {
-            let taken = || PortError::Proxy { address, field: "metrics.conf.port".to_owned() };
-            let socket = Some(claim(address, "").ok_or_else(taken)?);
+            let conflict = || PortError::Proxy { address, field: "metrics.conf.port".to_owned() };
+            let socket = Some(claim(address, "").ok_or_else(conflict)?);
             claims.push(Claim { address, dynamic: true, socket });
         }
         Ok(())
@@ -139,31 +140,32 @@ impl Ports {
 
     /// Lets a successor claim the ports while this proxy's Envoy drains.
     pub(crate) fn drain(&self) {
-        for held in lock(&self.0).iter_mut() {
-            held.socket = claim(held.address, DRAINING);
+        for entry in lock(&self.0).iter_mut() {
+            entry.socket = claim(entry.address, DRAINING_SUFFIX);
         }
     }
 }
 
-/// The address in a listener name of the form `inbound:IP:PORT`.
+/// Parses the address from a listener name of the form `inbound:IP:PORT`.
 fn inbound_address(name: &str) -> Option<SocketAddr> {
     let (ip, port) = name.strip_prefix("inbound:")?.rsplit_once(':')?;
     Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?))
 }
 
-/// Ends the names of ports whose Envoy drains.
-const DRAINING: &str = " draining";
+/// Suffix of the claim name while Envoy drains.
+const DRAINING_SUFFIX: &str = " draining";
 
 fn claim(address: SocketAddr, state: &str) -> Option<UnixListener> {
     let name = format!("higuma-proxy {address}{state}");
-    let name = net::SocketAddr::from_abstract_name(name).expect("invariant: a short name");
+    let name = net::SocketAddr::from_abstract_name(name)
+        .expect("invariant: the name fits a socket address");
     UnixListener::bind_addr(&name).ok()
 }
 
-/// Whether anybody listens there. Whatever else keeps Envoy from it, Envoy says itself.
+/// Returns whether `address` is in use. Envoy reports other bind errors itself.
 fn is_in_use(address: SocketAddr) -> bool {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
-    // Connections that ended lately are no reason.
+    // Ignore connections in TIME_WAIT.
     let bound = socket.and_then(|socket| {
         socket.set_reuseaddr(true)?;
         socket.bind(address)
@@ -178,19 +180,19 @@ mod tests {
 
     use super::*;
 
-    fn one(address: SocketAddr) -> Vec<Listener> {
+    fn single_listener(address: SocketAddr) -> Vec<Listener> {
         vec![Listener { address, field: "networking.inbound[0].port".to_owned() }]
     }
 
     #[test]
-    fn inbounds_outbounds_and_ingresses_listen() {
-        let of = |kind, networking| {
+    fn lists_dataplane_and_ingress_listeners() {
+        let describe = |kind, networking| {
             let value = json!({"type": kind, "name": "a", "networking": networking});
             let (mesh, name) = (String::new(), "a".to_owned());
             let kind = if kind == "Dataplane" { Kind::Dataplane } else { Kind::ZoneIngress };
             let listeners = listeners(&ProxyDocument { kind, mesh, name, value });
-            let shown = listeners.iter().map(|l| format!("{} {}", l.field, l.address));
-            shown.collect::<Vec<_>>().join(", ")
+            let lines = listeners.iter().map(|l| format!("{} {}", l.field, l.address));
+            lines.collect::<Vec<_>>().join(", ")
         };
         let tags = json!({"kuma.io/service": "a"});
         let dataplane = json!({"address": "10.1.0.3", "inbound": [
@@ -198,30 +200,31 @@ mod tests {
             {"port": 80, "servicePort": 8080, "address": "0.0.0.0", "tags": tags}],
             "outbound": [{"port": 9000, "tags": tags}]});
         assert_eq!(
-            of("Dataplane", dataplane),
+            describe("Dataplane", dataplane),
             "networking.inbound[0].port 10.1.0.3:80, networking.inbound[1].port 0.0.0.0:80, \
              networking.outbound[0].port 127.0.0.1:9000"
         );
         let ingress = json!({"address": "10.1.0.2", "port": 10001});
-        assert_eq!(of("ZoneIngress", ingress), "networking.port 10.1.0.2:10001");
+        assert_eq!(describe("ZoneIngress", ingress), "networking.port 10.1.0.2:10001");
     }
 
     #[tokio::test]
-    async fn a_port_is_one_proxys_until_that_drains() {
+    async fn port_is_exclusive_until_drain() {
         let address = free_addr();
-        let first = Ports::take(one(address)).await.expect("free");
-        let second = Ports::take(one(address)).await.expect_err("taken").to_string();
+        let first = Ports::acquire(single_listener(address)).await.expect("free");
+        let second = Ports::acquire(single_listener(address)).await.expect_err("taken").to_string();
         let port =
             format!("port {} of {} (networking.inbound[0].port)", address.port(), address.ip());
         assert!(second.starts_with(&format!("{port} belongs to another proxy")), "{second}");
 
         let envoy = std::net::TcpListener::bind(address).expect("free");
         first.drain();
-        let successor = Ports::take(one(address)).await.expect("its predecessor drains");
+        let successor =
+            Ports::acquire(single_listener(address)).await.expect("predecessor is draining");
         drop((successor, first));
-        let other = Ports::take(one(address)).await.expect_err("in use").to_string();
+        let other = Ports::acquire(single_listener(address)).await.expect_err("in use").to_string();
         assert!(other.starts_with(&format!("{port} is in use by another process")), "{other}");
         drop(envoy);
-        Ports::take(one(address)).await.expect("free again");
+        Ports::acquire(single_listener(address)).await.expect("free again");
     }
 }

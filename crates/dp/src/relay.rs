@@ -23,12 +23,12 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-use crate::bootstrap::{self, Pace, Request, SelectError};
+use crate::bootstrap::{self, Backoff, Request, SelectError};
 use crate::control_plane::{Body, Client, Connection};
 use crate::ports::Ports;
 use crate::status::{Link, Status};
 use crate::{ControlPlane, lock};
-pub(crate) use accepted::{Accepted, Resources};
+pub(crate) use accepted::{AckTracker, Resources};
 use socket::Downstream;
 pub(crate) use socket::Sockets;
 use wire::Reader;
@@ -47,7 +47,7 @@ pub(crate) struct Relay<'a> {
     pub(crate) control_plane: &'a ControlPlane,
     pub(crate) request: &'a Request,
     pub(crate) status: &'a Status,
-    pub(crate) accepted: &'a Mutex<Accepted>,
+    pub(crate) accepted: &'a Mutex<AckTracker>,
     pub(crate) ports: &'a Ports,
     /// Once cancelled, no new stream is opened: it could register a proxy that has left.
     pub(crate) leaving: &'a CancellationToken,
@@ -63,24 +63,24 @@ struct Upstream {
 /// State that outlives a stream.
 #[derive(Default)]
 struct Session {
-    /// Kept open until its successor is answered, so that the zone never sees the proxy offline.
-    /// Nothing is read from it or written to it.
+    /// Kept open until its successor gets a response, so that the zone never sees the proxy
+    /// offline. Nothing is read from it or written to it.
     replaced: Mutex<Option<Upstream>>,
     /// The cached configuration, until it is replayed or the zone accepts or rejects the proxy.
     cached: Mutex<Option<Resources>>,
     /// Whether the replica has responded on the current stream.
-    answered: AtomicBool,
+    responded: AtomicBool,
 }
 
-/// Which replica to try first or last.
+/// The replica to try first or last.
 enum Preference {
     Any,
     Prefer(String),
     Avoid(String),
 }
 
-/// Why a stream was closed.
-enum Closed {
+/// The reason a stream was closed.
+enum CloseReason {
     /// The agent is moving to the replica at this address, or to new credentials.
     Handover(String),
     Envoy,
@@ -88,18 +88,18 @@ enum Closed {
     Rejected(String),
 }
 
-impl From<tonic::Status> for Closed {
+impl From<tonic::Status> for CloseReason {
     fn from(status: tonic::Status) -> Self {
-        let why = printable(status.message()).into_owned();
+        let reason = printable(status.message()).into_owned();
         match status.code() {
-            Code::Unauthenticated | Code::PermissionDenied => Self::Rejected(why),
+            Code::Unauthenticated | Code::PermissionDenied => Self::Rejected(reason),
             // Other errors may be specific to this replica; the next probe decides.
-            _ => Self::Failed(why),
+            _ => Self::Failed(reason),
         }
     }
 }
 
-impl From<DecodeError> for Closed {
+impl From<DecodeError> for CloseReason {
     fn from(error: DecodeError) -> Self {
         Self::Failed(format!("malformed ADS message: {error}"))
     }
@@ -134,7 +134,7 @@ impl Relay<'_> {
         preference: Preference,
     ) -> Preference {
         lock(self.accepted).start_stream();
-        session.answered.store(false, Relaxed);
+        session.responded.store(false, Relaxed);
         let cached =
             lock(&session.cached).take_if(|_| *self.status.link.borrow() != Link::Starting);
         if let Some(cached) = cached.filter(|_| !self.status.is_rejected()) {
@@ -152,11 +152,11 @@ impl Relay<'_> {
         };
         let (address, opened) = (connection.address.clone(), Instant::now());
         self.status.set(match self.relay(downstream, connection, &client, session).await {
-            Closed::Handover(next) => return Preference::Prefer(next),
-            Closed::Rejected(why) => Link::Rejected(why),
+            CloseReason::Handover(next) => return Preference::Prefer(next),
+            CloseReason::Rejected(reason) => Link::Rejected(reason),
             _ if self.leaving.is_cancelled() => return preference,
-            Closed::Envoy => Link::Disconnected("Envoy's ADS stream was closed".to_owned()),
-            Closed::Failed(why) => Link::Disconnected(format!("{address}: {why}")),
+            CloseReason::Envoy => Link::Disconnected("Envoy's ADS stream was closed".to_owned()),
+            CloseReason::Failed(reason) => Link::Disconnected(format!("{address}: {reason}")),
         });
         tokio::time::sleep_until(opened + MIN_STREAM_INTERVAL).await;
         Preference::Avoid(address)
@@ -175,10 +175,10 @@ impl Relay<'_> {
             });
         };
         match bootstrap::select(self.control_plane, self.request, arrange, || {}).await {
-            Ok(selected) => Ok(selected.connection),
-            Err(SelectError::Refused(refusal)) => Err(Link::Rejected(refusal.what)),
-            Err(SelectError::NotYet(why)) => Err(Link::Rejected(why)),
-            Err(SelectError::Unavailable(why)) => Err(Link::Disconnected(why)),
+            Ok(selection) => Ok(selection.connection),
+            Err(SelectError::Rejected(rejection)) => Err(Link::Rejected(rejection.message)),
+            Err(SelectError::Retryable(reason)) => Err(Link::Rejected(reason)),
+            Err(SelectError::Unavailable(reason)) => Err(Link::Disconnected(reason)),
         }
     }
 
@@ -188,7 +188,7 @@ impl Relay<'_> {
         connection: Arc<Connection>,
         client: &Arc<Client>,
         session: &Session,
-    ) -> Closed {
+    ) -> CloseReason {
         let (requests, body) = wire::channel(None);
         let mut upstream = Upstream { connection, requests, responses: None };
         let Upstream { connection, requests, responses } = &mut upstream;
@@ -200,19 +200,19 @@ impl Relay<'_> {
         };
         let handover = self.leaving.run_until_cancelled(async {
             tokio::select! {
-                () = self.control_plane.replaced(client) => Closed::Handover(connection.address.clone()),
+                () = self.control_plane.replaced(client) => CloseReason::Handover(connection.address.clone()),
                 closed = self.monitor(connection, session) => closed,
             }
         });
         let closed = tokio::select! {
             biased;
             // The replica may be honest, and may already have a new certificate.
-            () = connection.revoked() => Closed::Handover(connection.address.clone()),
+            () = connection.revoked() => CloseReason::Handover(connection.address.clone()),
             Some(closed) = handover => closed,
             Err(closed) = self.forward_requests(&mut envoy.requests, requests) => closed,
             Err(closed) = to_envoy => closed,
         };
-        if matches!(closed, Closed::Handover(_)) {
+        if matches!(closed, CloseReason::Handover(_)) {
             *lock(&session.replaced) = Some(upstream);
         }
         closed
@@ -223,7 +223,7 @@ impl Relay<'_> {
         &self,
         from: &mut Reader,
         to: &mpsc::Sender<Bytes>,
-    ) -> Result<(), Closed> {
+    ) -> Result<(), CloseReason> {
         while to.send(self.receive(from).await?).await.is_ok() {}
         Ok(())
     }
@@ -234,7 +234,7 @@ impl Relay<'_> {
         to: &mpsc::Sender<Bytes>,
         connection: &Connection,
         session: &Session,
-    ) -> Result<Infallible, Closed> {
+    ) -> Result<Infallible, CloseReason> {
         loop {
             let message = from.next().await?;
             match listeners::claim(self.ports, &mut wire::Response::decode(message.clone())?)? {
@@ -242,50 +242,51 @@ impl Relay<'_> {
                 Some(nack) => drop(replies.send(nack).await),
                 None => self.send(to, message).await?,
             }
-            if !session.answered.swap(true, Relaxed) {
+            if !session.responded.swap(true, Relaxed) {
                 lock(&session.replaced).take();
                 lock(&session.cached).take();
                 tracing::info!(
                     control_plane = connection.address,
                     "connected to the control plane"
                 );
-                self.connected(connection);
+                self.set_connected(connection);
             }
         }
     }
 
-    async fn receive(&self, envoy: &mut Reader) -> Result<Bytes, Closed> {
-        let mut message = envoy.next().await.map_err(|_| Closed::Envoy)?;
+    async fn receive(&self, envoy: &mut Reader) -> Result<Bytes, CloseReason> {
+        let mut message = envoy.next().await.map_err(|_| CloseReason::Envoy)?;
         if let Some(certificates) = lock(self.accepted).on_request(&mut message)? {
             self.status.certificates.send_replace(certificates);
         }
         Ok(message)
     }
 
-    async fn send(&self, envoy: &mpsc::Sender<Bytes>, message: Bytes) -> Result<(), Closed> {
+    async fn send(&self, envoy: &mpsc::Sender<Bytes>, message: Bytes) -> Result<(), CloseReason> {
         lock(self.accepted).on_response(&message)?;
-        envoy.send(message).await.map_err(|_| Closed::Envoy)
+        envoy.send(message).await.map_err(|_| CloseReason::Envoy)
     }
 
-    fn connected(&self, connection: &Connection) {
+    fn set_connected(&self, connection: &Connection) {
         let (address, degraded) = (connection.address.clone(), connection.is_degraded());
         self.status.set(Link::Connected { address, degraded });
     }
 
-    /// While the replica is degraded or unresponsive, probes the others. Resolves to leave it.
-    async fn monitor(&self, current: &Arc<Connection>, session: &Session) -> Closed {
+    /// Probes other replicas while this one is degraded or unresponsive. Resolves when the stream
+    /// should close.
+    async fn monitor(&self, current: &Arc<Connection>, session: &Session) -> CloseReason {
         let opened = Instant::now();
         loop {
-            sleep(Pace::default().waiting()).await;
-            let answered = session.answered.load(Relaxed);
-            let silent = !answered && opened.elapsed() > FIRST_RESPONSE_TIMEOUT;
-            if answered {
-                self.connected(current);
+            sleep(Backoff::default().after_rejection()).await;
+            let responded = session.responded.load(Relaxed);
+            let silent = !responded && opened.elapsed() > FIRST_RESPONSE_TIMEOUT;
+            if responded {
+                self.set_connected(current);
             } else if silent {
-                let why = format!("{} has sent no configuration", current.address);
-                self.status.set(Link::Disconnected(why));
+                let reason = format!("{} has sent no configuration", current.address);
+                self.status.set(Link::Disconnected(reason));
                 if lock(&session.cached).is_some() {
-                    return Closed::Failed("no configuration was received".to_owned());
+                    return CloseReason::Failed("no configuration was received".to_owned());
                 }
             }
             if !(silent || current.is_degraded() || current.has_failed()) {
@@ -293,9 +294,9 @@ impl Relay<'_> {
             }
             match self.select(&Preference::Avoid(current.address.clone())).await {
                 Ok(other) if !Arc::ptr_eq(&other, current) && (silent || !other.is_degraded()) => {
-                    return Closed::Handover(other.address.clone());
+                    return CloseReason::Handover(other.address.clone());
                 }
-                Err(Link::Rejected(why)) => return Closed::Rejected(why),
+                Err(Link::Rejected(reason)) => return CloseReason::Rejected(reason),
                 Ok(_) | Err(_) => {}
             }
         }
@@ -315,7 +316,7 @@ impl Relay<'_> {
                     self.send(&envoy.responses, response.encode_to_vec().into()).await?;
                 }
             }
-            Ok::<(), Closed>(())
+            Ok::<(), CloseReason>(())
         };
         let mut ready = self.status.envoy_ready.subscribe();
         tokio::select! {
@@ -326,14 +327,14 @@ impl Relay<'_> {
     }
 }
 
-async fn open(connection: &Connection, requests: Body) -> Result<Reader, Closed> {
+async fn open(connection: &Connection, requests: Body) -> Result<Reader, CloseReason> {
     let response = connection.send(wire::PATH, wire::GRPC, requests).await;
-    let response = response.map_err(|error| Closed::Failed(error.to_string()))?;
+    let response = response.map_err(|error| CloseReason::Failed(error.to_string()))?;
     if let Some(status) = tonic::Status::from_header_map(response.headers()) {
         return Err(status.into());
     }
     if !response.status().is_success() {
-        return Err(Closed::Failed(format!("the ADS request returned {}", response.status())));
+        return Err(CloseReason::Failed(format!("the ADS request returned {}", response.status())));
     }
     Ok(Reader::new(response.into_body()))
 }

@@ -9,23 +9,22 @@ use crate::bootstrap::{self, Request};
 use crate::control_plane::Credentials;
 use crate::status::{Link, Status};
 
-/// How often the files are read. A change is used once two consecutive reads agree, so that a
-/// partly written file is not.
-const INTERVAL: Duration = Duration::from_secs(1);
-/// Additional pause before files that could not be used are tried again.
-const RETRY: Duration = Duration::from_secs(2);
+/// A change is applied only after two consecutive reads agree, to skip partly written files.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Additional delay before unusable files are retried.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Follows the files. Returns only if reading them panicked.
-pub(crate) async fn follow(
+/// Polls the files for changes. Returns only if reading them panicked.
+pub(crate) async fn watch_files(
     control_plane: &ControlPlane,
     request: &Request,
     status: &Status,
 ) -> JoinError {
     let mut previous = control_plane.client().credentials.clone();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let current = control_plane.client().credentials.clone();
-        let (files, unreadable) = match spawn_blocking(|| current.reread()).await {
+        let (files, read_error) = match spawn_blocking(|| current.reread()).await {
             Ok(read) => read,
             Err(panic) => return panic,
         };
@@ -35,17 +34,17 @@ pub(crate) async fn follow(
         }
         let ca = reload_ca(control_plane, &files);
         let identity = reload_identity(control_plane, files, request, status).await;
-        let error = unreadable.map(anyhow::Error::from).or_else(|| ca.and(identity).err());
+        let error = read_error.map(anyhow::Error::from).or_else(|| ca.and(identity).err());
         let error = error.map(|error| format!("still using the previous credentials: {error}"));
         let failed = error.is_some();
         status.reload_error.send_replace(error);
         if failed {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
 
-/// Takes effect without asking the zone: a server must not be able to keep its own CA trusted.
+/// Applies a new CA without contacting the zone, so that a server cannot keep its own CA trusted.
 fn reload_ca(control_plane: &ControlPlane, files: &Credentials) -> anyhow::Result<()> {
     let current = &control_plane.client().credentials;
     if files.ca != current.ca {

@@ -11,23 +11,23 @@ use serde_json::{Value, json};
 use crate::{ControlPlane, ProxyDocument};
 
 /// Membership changes are rare. This is also how long a revocation may go unnoticed.
-const INTERVAL: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Replicas {
     control_planes: Vec<SocketAddr>,
-    /// There are no others.
+    /// Whether the list contains every replica.
     complete: bool,
 }
 
 /// Keeps the addresses of `control_plane` up to date.
-pub(crate) async fn follow(control_plane: &ControlPlane, document: &ProxyDocument) -> Infallible {
+pub(crate) async fn discover(control_plane: &ControlPlane, document: &ProxyDocument) -> Infallible {
     let body = json!({"mesh": document.mesh, "name": document.name});
     loop {
-        // All replicas are asked, because a compromised one would not report its own revocation.
+        // Query all replicas, because a compromised one would not report its own revocation.
         let addresses = control_plane.resolve().await;
-        let lists = join_all(addresses.iter().map(|at| ask(control_plane, at, &body))).await;
+        let lists = join_all(addresses.iter().map(|addr| fetch(control_plane, addr, &body))).await;
         let lists: Vec<_> = lists.into_iter().flatten().collect();
         let complete = lists.iter().any(|list| list.complete);
         let lists = lists.into_iter().filter(|list| list.complete == complete);
@@ -36,14 +36,14 @@ pub(crate) async fn follow(control_plane: &ControlPlane, document: &ProxyDocumen
             found.extend(control_plane.discovered());
         }
         control_plane.set_discovered(found);
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn ask(control_plane: &ControlPlane, address: &str, body: &Value) -> Option<Replicas> {
+async fn fetch(control_plane: &ControlPlane, address: &str, body: &Value) -> Option<Replicas> {
     let connection = control_plane.connect(address).await.ok()?;
-    let answer = connection.post("/replicas", body).await.ok()?;
-    let mut replicas: Replicas = serde_json::from_slice(&answer.body).ok()?;
+    let response = connection.post("/replicas", body).await.ok()?;
+    let mut replicas: Replicas = serde_json::from_slice(&response.body).ok()?;
     replicas.complete &= !connection.is_degraded();
     Some(replicas)
 }

@@ -1,5 +1,5 @@
-//! What Prometheus reads of a proxy: the metrics of Envoy and of the applications beside it, as one text. Envoy asks for it
-//! here, with what the mesh wants of it in a header.
+//! The proxy's Prometheus endpoint, which merges Envoy and application metrics. Envoy forwards
+//! scrapes here, with the mesh's metrics settings in a header.
 
 mod text;
 
@@ -19,25 +19,25 @@ use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use text::{Families, label};
+use text::{Families, escape_label};
 
 use crate::call::{self, CallError};
 use crate::{Admin, AdminAddress};
 
-/// Set by Envoy, over whatever came; JSON in hexadecimal.
-const ASKS_HEADER: &str = "x-higuma-metrics";
-/// Tells the series of one application from another's, where several are asked.
-const APPLICATION: &str = "higuma_application";
-/// Less than Prometheus waits by default.
-const LIMIT: Duration = Duration::from_secs(5);
+/// Hex-encoded JSON. Envoy overwrites any value from the client.
+const SCRAPE_CONFIG_HEADER: &str = "x-higuma-metrics";
+/// Distinguishes series if several applications are scraped.
+const APPLICATION_LABEL: &str = "higuma_application";
+/// Shorter than Prometheus' default scrape timeout.
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_APPLICATION_BYTES: usize = 16 << 20;
-/// How much of Envoy's metrics is copied at a time.
-const PIECE_BYTES: usize = 16 << 10;
-const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// Chunk size for streaming Envoy's metrics.
+const CHUNK_BYTES: usize = 16 << 10;
+const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Asks {
+struct ScrapeConfig {
     filter_regex: String,
     used_only: bool,
     applications: Vec<Application>,
@@ -53,7 +53,7 @@ struct Application {
 
 struct Scraper {
     envoy: Admin,
-    /// Where that is: not for applications.
+    /// Envoy's admin address, which must not be scraped as an application.
     admin: AdminAddress,
     client: Client,
 }
@@ -61,7 +61,7 @@ struct Scraper {
 /// Binds a loopback port: `preferred` if it is free, otherwise any.
 ///
 /// # Errors
-/// There is none left.
+/// Fails if no port is available.
 pub(crate) async fn bind(preferred: Option<u16>) -> std::io::Result<(TcpListener, SocketAddr)> {
     let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, preferred.unwrap_or(0))).await {
         Ok(listener) => listener,
@@ -72,50 +72,50 @@ pub(crate) async fn bind(preferred: Option<u16>) -> std::io::Result<(TcpListener
 }
 
 pub(crate) fn router(admin: AdminAddress) -> Result<Router, CallError> {
-    let client = call::client(None, LIMIT)?;
+    let client = call::client(None, SCRAPE_TIMEOUT)?;
     let scraper = Arc::new(Scraper { envoy: Admin::new(&admin)?, admin, client });
-    Ok(Router::new().route("/metrics", get(answer)).with_state(scraper))
+    Ok(Router::new().route("/metrics", get(handle)).with_state(scraper))
 }
 
-async fn answer(State(scraper): State<Arc<Scraper>>, headers: HeaderMap) -> Response {
-    let asked = headers.get(ASKS_HEADER).and_then(|asks| hex::decode(asks).ok());
-    let asks: Asks = match asked.map(|json| serde_json::from_slice(&json)) {
-        None => Asks::default(),
-        Some(Ok(asks)) => asks,
-        Some(Err(why)) => return (StatusCode::BAD_REQUEST, why.to_string()).into_response(),
+async fn handle(State(scraper): State<Arc<Scraper>>, headers: HeaderMap) -> Response {
+    let request = headers.get(SCRAPE_CONFIG_HEADER).and_then(|config| hex::decode(config).ok());
+    let config: ScrapeConfig = match request.map(|json| serde_json::from_slice(&json)) {
+        None => ScrapeConfig::default(),
+        Some(Ok(config)) => config,
+        Some(Err(error)) => return (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     };
-    let several = asks.applications.len() > 1;
-    let mut asked = JoinSet::new();
-    for (at, application) in asks.applications.iter().cloned().enumerate() {
+    let add_label = config.applications.len() > 1;
+    let mut request = JoinSet::new();
+    for (i, application) in config.applications.iter().cloned().enumerate() {
         let scraper = scraper.clone();
-        asked.spawn(async move { (at, scraper.application(&application).await) });
+        request.spawn(async move { (i, scraper.scrape(&application).await) });
     }
     let mut families = Families::default();
-    let envoy = match scraper.envoy.prometheus(asks.used_only, &asks.filter_regex).await {
+    let envoy = match scraper.envoy.prometheus(config.used_only, &config.filter_regex).await {
         Ok(response) => response,
-        Err(why) => return (StatusCode::BAD_GATEWAY, format!("Envoy: {why}")).into_response(),
+        Err(error) => return (StatusCode::BAD_GATEWAY, format!("Envoy: {error}")).into_response(),
     };
-    let mut answers: Vec<_> = asked.join_all().await;
-    answers.sort_by_key(|(at, _)| *at);
+    let mut responses: Vec<_> = request.join_all().await;
+    responses.sort_by_key(|(i, _)| *i);
     let up = "higuma_application_up";
-    if !answers.is_empty() {
+    if !responses.is_empty() {
         families.add(
-            &format!("# HELP {up} The application gave its metrics\n# TYPE {up} gauge\n"),
+            &format!("# HELP {up} Whether the application scrape succeeded\n# TYPE {up} gauge\n"),
             None,
         );
     }
-    for (at, answer) in answers {
-        let name = label(&asks.applications[at].name);
-        let is_up = u8::from(answer.is_ok());
-        match answer {
-            Ok(text) => families.add(&text, several.then_some(&*name)),
-            Err(why) => {
-                tracing::debug!(application = asks.applications[at].name, %why, "no metrics")
+    for (i, response) in responses {
+        let name = escape_label(&config.applications[i].name);
+        let is_up = u8::from(response.is_ok());
+        match response {
+            Ok(text) => families.add(&text, add_label.then_some(&*name)),
+            Err(error) => {
+                tracing::debug!(application = config.applications[i].name, %error, "application scrape failed")
             }
         }
-        families.add(&format!("{up}{{{APPLICATION}=\"{name}\"}} {is_up}\n"), None);
+        families.add(&format!("{up}{{{APPLICATION_LABEL}=\"{name}\"}} {is_up}\n"), None);
     }
-    ([(header::CONTENT_TYPE, TEXT)], merge(envoy, families)).into_response()
+    ([(header::CONTENT_TYPE, TEXT_FORMAT)], merge(envoy, families)).into_response()
 }
 
 /// Streams Envoy's metrics, which take megabytes with many services, and adds the applications'.
@@ -128,39 +128,40 @@ fn merge(envoy: reqwest::Response, applications: Families) -> Body {
             let last = applications.interleave(&String::from_utf8_lossy(&lines));
             return Ok(Some((last + &applications.text(), None)));
         };
-        lines.extend_from_slice(&chunk.split_to(chunk.len().min(PIECE_BYTES)));
-        let end = lines.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        lines.extend_from_slice(&chunk.split_to(chunk.len().min(CHUNK_BYTES)));
+        let end = lines.iter().rposition(|byte| *byte == b'\n').map_or(0, |i| i + 1);
         let partial = lines.split_off(end);
         let text = applications.interleave(&String::from_utf8_lossy(&lines));
         reqwest::Result::Ok(Some((text, Some((envoy, applications, chunk, partial)))))
     }))
 }
 
-/// Why an application has no metrics.
+/// A failed application scrape.
 #[derive(Debug, thiserror::Error)]
-enum NoMetrics {
+enum ScrapeError {
     #[error(transparent)]
     Call(#[from] CallError),
-    #[error("{0} is Envoy's own administration")]
+    #[error("{0} is Envoy's admin interface")]
     Admin(SocketAddr),
     #[error(transparent)]
-    NotText(#[from] text::NotMetrics),
+    Parse(#[from] text::InvalidMetrics),
 }
 
 impl Scraper {
-    /// Only metrics are passed on: whoever may say where they are need not see what else is there.
-    async fn application(&self, of: &Application) -> Result<String, NoMetrics> {
-        let address = SocketAddr::new(of.address, of.port);
-        if matches!(self.admin, AdminAddress::Port(admin) if admin.port() == of.port) {
-            return Err(NoMetrics::Admin(address));
+    /// Scrapes an application. Only valid metrics are returned, so a scrape target cannot expose
+    /// other content.
+    async fn scrape(&self, app: &Application) -> Result<String, ScrapeError> {
+        let address = SocketAddr::new(app.address, app.port);
+        if matches!(self.admin, AdminAddress::Port(admin) if admin.port() == app.port) {
+            return Err(ScrapeError::Admin(address));
         }
-        let url = format!("http://{address}{}", of.path);
-        let answer = self.client.get(url).header(header::ACCEPT, TEXT).send().await;
-        let answer =
-            answer.and_then(reqwest::Response::error_for_status).map_err(CallError::from)?;
-        let body = call::body(answer, MAX_APPLICATION_BYTES).await?;
+        let url = format!("http://{address}{}", app.path);
+        let response = self.client.get(url).header(header::ACCEPT, TEXT_FORMAT).send().await;
+        let response =
+            response.and_then(reqwest::Response::error_for_status).map_err(CallError::from)?;
+        let body = call::read_body(response, MAX_APPLICATION_BYTES).await?;
         let text = String::from_utf8_lossy(&body).into_owned();
-        text::check(&text)?;
+        text::validate(&text)?;
         Ok(text)
     }
 }

@@ -1,10 +1,10 @@
-//! What a run needs, from the flags and the document together, checked before anything starts.
+//! Settings derived from the flags and the document, validated before startup.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
 use crate::{ControlPlane, ProxyArgs, ProxyDocument};
 
-/// Checked settings of one run.
+/// The validated settings of a proxy.
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) control_plane: ControlPlane,
@@ -15,20 +15,19 @@ pub(crate) struct Settings {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdminError {
     #[error(
-        "--admin: {0} is not a loopback address, and Envoy's admin interface asks nobody for a password: give 127.0.0.1:PORT"
+        "--admin: {0} is not a loopback address, and Envoy's admin interface has no \
+         authentication: use 127.0.0.1:PORT"
     )]
     NotLoopback(SocketAddr),
-    #[error("--admin: {0} has no port: give 127.0.0.1:PORT")]
+    #[error("--admin: {0} has no port: use 127.0.0.1:PORT")]
     NoPort(SocketAddr),
-    #[error(
-        "--admin says port {flag} and the document's networking.admin.port says {document}: leave one out"
-    )]
-    Disagree { flag: u16, document: u16 },
+    #[error("--admin port {flag} conflicts with networking.admin.port {document}: set only one")]
+    PortMismatch { flag: u16, document: u16 },
 }
 
 impl Settings {
     pub(crate) fn new(args: &ProxyArgs, document: &ProxyDocument) -> anyhow::Result<Self> {
-        let admin = admin(args.admin, document.admin_port())?;
+        let admin = admin_address(args.admin, document.admin_port())?;
         let certificate = args.certificate.as_ref();
         let mut control_plane =
             ControlPlane::new(&args.cp, args.tls_ca.as_ref(), args.plaintext, certificate)?;
@@ -39,7 +38,7 @@ impl Settings {
     }
 }
 
-fn admin(
+fn admin_address(
     flag: Option<SocketAddr>,
     document: Option<u16>,
 ) -> Result<Option<SocketAddr>, AdminError> {
@@ -49,7 +48,7 @@ fn admin(
         }
         (Some(flag), _) if flag.port() == 0 => Err(AdminError::NoPort(flag)),
         (Some(flag), Some(document)) if flag.port() != document => {
-            Err(AdminError::Disagree { flag: flag.port(), document })
+            Err(AdminError::PortMismatch { flag: flag.port(), document })
         }
         (Some(flag), _) => Ok(Some(flag)),
         (None, port) => Ok(port.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)))),
@@ -61,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_admin_address_is_one_and_local() {
+    fn validates_admin_address() {
         struct Case {
             flag: Option<&'static str>,
             document: Option<u16>,
@@ -77,21 +76,18 @@ mod tests {
             case(
                 Some("127.0.0.1:9902"),
                 Some(9901),
-                "--admin says port 9902 and the document's networking.admin.port says 9901: leave one out",
+                "--admin port 9902 conflicts with networking.admin.port 9901: set only one",
             ),
             case(
                 Some("0.0.0.0:9901"),
                 None,
-                "--admin: 0.0.0.0:9901 is not a loopback address, and Envoy's admin interface asks nobody for a password: give 127.0.0.1:PORT",
+                "--admin: 0.0.0.0:9901 is not a loopback address, and Envoy's admin \
+                 interface has no authentication: use 127.0.0.1:PORT",
             ),
-            case(
-                Some("127.0.0.1:0"),
-                None,
-                "--admin: 127.0.0.1:0 has no port: give 127.0.0.1:PORT",
-            ),
+            case(Some("127.0.0.1:0"), None, "--admin: 127.0.0.1:0 has no port: use 127.0.0.1:PORT"),
         ] {
             let flag = case.flag.map(|flag| flag.parse().expect("address"));
-            let got = match admin(flag, case.document) {
+            let got = match admin_address(flag, case.document) {
                 Ok(Some(address)) => address.to_string(),
                 Ok(None) => "no port".to_owned(),
                 Err(error) => error.to_string(),

@@ -16,16 +16,16 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::control_plane::Revoked;
+use crate::control_plane::Revocations;
 use crate::expiry::Kind;
-use crate::relay::{Accepted, Resources};
+use crate::relay::{AckTracker, Resources};
 use crate::status::Status;
 use crate::{ControlPlane, lock};
 
 const CONFIG: &str = "config.bin";
 const REVOKED: &str = "revoked.bin";
 /// A change spans several responses, so it is saved once the stream has been quiet for this long.
-const QUIET: Duration = Duration::from_millis(500);
+const DEBOUNCE: Duration = Duration::from_millis(500);
 /// A configuration that keeps changing is saved, and a failed write retried, this often.
 const MAX_DELAY: Duration = Duration::from_secs(5);
 
@@ -63,7 +63,7 @@ impl StateDir {
         };
         open().with_context(|| {
             format!(
-                "--state-dir: cannot use {}; give this proxy a directory of its own",
+                "--state-dir: cannot use {}; each proxy needs its own directory",
                 path.display()
             )
         })?;
@@ -79,7 +79,7 @@ impl StateDir {
         now: i64,
     ) -> Option<Cache> {
         let trust = control_plane.trust();
-        let (zone, mut revoked): (Vec<String>, Revoked) =
+        let (zone, mut revoked): (Vec<String>, Revocations) =
             file::read(&self.0.join(REVOKED)).unwrap_or_default();
         if !control_plane.configured().iter().any(|address| zone.contains(address)) {
             // Unlike a serial number, the date applies to one zone only.
@@ -98,8 +98,8 @@ impl StateDir {
         // The zone would reject an expired token or client certificate.
         let mut expiries = cache.resources.certificates();
         expiries.extend(control_plane.client().expiries.iter().cloned());
-        expiries.retain(|one| one.kind != Kind::ControlPlaneCa);
-        if let Some(expired) = expiries.iter().find(|one| one.has_passed(now)) {
+        expiries.retain(|expiry| expiry.kind != Kind::ControlPlaneCa);
+        if let Some(expired) = expiries.iter().find(|expiry| expiry.is_expired(now)) {
             tracing::warn!("ignoring the cached configuration: `{}` has expired", expired.name);
             return None;
         }
@@ -111,7 +111,7 @@ impl StateDir {
     pub(crate) async fn persist(
         &self,
         template: impl Fn() -> Cache,
-        (control_plane, status, accepted): (&ControlPlane, &Status, &Mutex<Accepted>),
+        (control_plane, status, accepted): (&ControlPlane, &Status, &Mutex<AckTracker>),
         stop: &CancellationToken,
     ) {
         let trust = control_plane.trust();
@@ -125,7 +125,7 @@ impl StateDir {
         let mut stopping = false;
         while !stopping {
             let before = version();
-            stopping = stop.run_until_cancelled(sleep(QUIET)).await.is_none();
+            stopping = stop.run_until_cancelled(sleep(DEBOUNCE)).await.is_none();
             let now @ (revision, rejected, _) = &version();
             let mut written = true;
             if revoked.has_changed().unwrap_or_default() {
@@ -168,7 +168,7 @@ impl StateDir {
         let path = self.0.join(name);
         let result = tokio::task::spawn_blocking(move || change(&path)).await;
         let Err(error) = result.unwrap_or_else(|panic| Err(panic.into())) else { return true };
-        tracing::warn!(file = %self.0.join(name).display(), %error, "cannot update a state file");
+        tracing::warn!(file = %self.0.join(name).display(), %error, "failed to update a state file");
         false
     }
 }
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cache_is_ignored_once_its_certificate_has_expired() {
+    fn ignores_cache_with_expired_certificate() {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::open(directory.path()).unwrap();
         let certificate = Authority::generate("test", Duration::from_hours(1)).unwrap();
@@ -204,11 +204,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn revocations_survive_a_restart_without_a_cached_configuration() {
+    async fn revocations_survive_restart_without_cache() {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::open(directory.path()).unwrap();
         let (before, after, stop) = (control_plane(), control_plane(), CancellationToken::new());
-        let revoked = Revoked { serials: [("0a1b".to_owned(), 9)].into(), before: 7 };
+        let revoked = Revocations { serials: [("0a1b".to_owned(), 9)].into(), before: 7 };
         let sources = (&before, &Status::default(), &Mutex::default());
         tokio::join!(biased; state.persist(Cache::default, sources, &stop), async {
             before.trust().revoke(revoked.clone());

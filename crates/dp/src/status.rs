@@ -13,8 +13,7 @@ use tokio::sync::watch;
 use crate::ControlPlane;
 use crate::expiry::{self, Expiry, Kind};
 
-/// How often expiry times are compared with the clock.
-const INTERVAL: Duration = Duration::from_secs(1);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keys in the response of `/ready`.
 const CONTROL_PLANE: &str = "control plane";
@@ -37,7 +36,7 @@ pub(crate) enum Link {
 #[derive(Debug, Default)]
 pub(crate) struct Status {
     pub(crate) link: watch::Sender<Link>,
-    /// Why the credential files on disk are not in use.
+    /// The error that prevents using the credential files on disk.
     pub(crate) reload_error: watch::Sender<Option<String>>,
     /// The certificates that Envoy has acknowledged.
     pub(crate) certificates: watch::Sender<Vec<Expiry>>,
@@ -46,7 +45,7 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    /// Updates the link. A rejection stands until a replica accepts the proxy again.
+    /// Updates the link. A rejection persists until a replica accepts the proxy again.
     pub(crate) fn set(&self, next: Link) {
         self.has_connected.fetch_or(matches!(next, Link::Connected { .. }), Relaxed);
         self.link.send_if_modified(|link| {
@@ -63,7 +62,7 @@ impl Status {
         });
     }
 
-    /// Whether a replica has ever sent this process a configuration.
+    /// Returns whether a replica has ever sent this process a configuration.
     pub(crate) fn has_connected(&self) -> bool {
         self.has_connected.load(Relaxed)
     }
@@ -72,7 +71,7 @@ impl Status {
         matches!(*self.link.borrow(), Link::Rejected(_))
     }
 
-    /// The address of the replica that serves the ADS stream.
+    /// Returns the address of the replica that serves the ADS stream.
     pub(crate) fn replica(&self) -> Option<String> {
         match &*self.link.borrow() {
             Link::Connected { address, .. } => Some(address.clone()),
@@ -93,13 +92,14 @@ impl Status {
             let now = expiry::now();
             let mut expiries = control_plane.client().expiries.clone();
             expiries.extend(self.certificates.borrow().iter().cloned());
-            let mut warnings: Vec<_> = expiries.iter().filter_map(|one| one.warning(now)).collect();
+            let mut warnings: Vec<_> =
+                expiries.iter().filter_map(|entry| entry.warning(now)).collect();
             warnings.extend(self.reload_error.borrow().clone());
             for warning in warnings.iter().filter(|warning| !logged.contains(*warning)) {
                 tracing::warn!("{warning}");
             }
             let expired =
-                |one: &Expiry| one.kind == Kind::WorkloadCertificate && one.has_passed(now);
+                |entry: &Expiry| entry.kind == Kind::WorkloadCertificate && entry.is_expired(now);
             let problem = link.borrow_and_update().problem();
             let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
             let parts = [
@@ -119,7 +119,7 @@ impl Status {
                 }
             });
             logged = warnings;
-            drop(tokio::time::timeout(INTERVAL, link.changed()).await);
+            drop(tokio::time::timeout(EXPIRY_CHECK_INTERVAL, link.changed()).await);
         }
     }
 }
@@ -131,8 +131,8 @@ impl Link {
             Self::Connected { address, .. } => {
                 format!("replica {address} is degraded (no quorum); looking for another replica")
             }
-            Self::Disconnected(why) => format!("not connected to the control plane: {why}"),
-            Self::Rejected(why) => format!("rejected by the control plane: {why}"),
+            Self::Disconnected(reason) => format!("not connected to the control plane: {reason}"),
+            Self::Rejected(reason) => format!("rejected by the control plane: {reason}"),
         })
     }
 }
@@ -153,7 +153,7 @@ impl Gauges {
             let help = "Whether the control plane rejects this proxy";
             registry.register("higuma_dp_rejected", help, this.rejected.clone());
             let name = "higuma_credential_expiry_timestamp_seconds";
-            registry.register(name, "When a token or certificate expires", this.expiry.clone());
+            registry.register(name, "Expiry time of a token or certificate", this.expiry.clone());
         });
         this
     }

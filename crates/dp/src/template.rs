@@ -1,84 +1,84 @@
-//! One file for the proxies of many hosts: `{{ name }}` in it stands for a value that each host gives.
+//! Substitution of `{{ name }}` placeholders, so that many hosts can share one proxy file.
 
 use std::path::{Path, PathBuf};
 
 use handlebars::{Handlebars, RenderErrorReason, no_escape};
 use serde_json::{Map, Value};
 
-/// Values of one host; each is a word or an address.
+/// Size limit of the variable file, which holds only short values.
 const MAX_FILE_BYTES: u64 = 64 << 10;
 
-/// The values of `{{ name }}` by name. A name with dots, `{{ host.ip }}`, is one within another.
+/// Placeholder values by name. Dotted names, such as `{{ host.ip }}`, are nested.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Variables(Map<String, Value>);
 
-/// Why a value is not known.
+/// A failure to load the variables.
 #[derive(Debug, thiserror::Error)]
-pub enum BadVariable {
-    #[error("--dataplane-var-file: cannot read {}: {source}", path.display())]
+pub enum VariableError {
+    #[error("--dataplane-var-file: failed to read {}: {source}", path.display())]
     File { path: PathBuf, source: std::io::Error },
-    #[error("{}, line {line}: is not NAME=VALUE", path.display())]
+    #[error("{}, line {line}: expected NAME=VALUE", path.display())]
     Line { path: PathBuf, line: usize },
-    #[error("--dataplane-var {0}: there is no environment variable of this name; give {0}=VALUE")]
-    NoEnvironment(String),
-    #[error("the name of a variable is empty or clashes with another one: {0:?}")]
+    #[error("--dataplane-var {0}: environment variable not set; set it or use {0}=VALUE")]
+    EnvNotSet(String),
+    #[error("invalid variable name {0:?}: empty or conflicts with another variable")]
     Name(String),
 }
 
 impl Variables {
-    /// Of a file with `NAME=VALUE` on each line, and of flags that count more: `NAME=VALUE`, or `NAME` alone for the
-    /// environment's.
+    /// Reads `NAME=VALUE` lines from `file`, then applies `flags`, which take precedence. A flag
+    /// with only `NAME` reads that environment variable.
     ///
     /// # Errors
-    /// Names what can't be used.
-    pub fn read(file: Option<&Path>, flags: &[String]) -> Result<Self, BadVariable> {
-        let mut all = Self::default();
+    /// Fails if the file is unreadable or an entry is invalid.
+    pub fn read(file: Option<&Path>, flags: &[String]) -> Result<Self, VariableError> {
+        let mut variables = Self::default();
         if let Some(path) = file {
-            let unreadable = |source| BadVariable::File { path: path.to_owned(), source };
-            let text = higuma_files::read_text(path, MAX_FILE_BYTES).map_err(unreadable)?;
+            let read_error = |source| VariableError::File { path: path.to_owned(), source };
+            let text = higuma_files::read_text(path, MAX_FILE_BYTES).map_err(read_error)?;
             for (index, line) in text.lines().map(str::trim).enumerate() {
                 if line.is_empty() || line.starts_with('#') {
                     continue;
                 }
-                let wrong = || BadVariable::Line { path: path.to_owned(), line: index + 1 };
-                let (name, value) = line.split_once('=').ok_or_else(wrong)?;
-                all.set(name.trim(), value.trim())?;
+                let invalid = || VariableError::Line { path: path.to_owned(), line: index + 1 };
+                let (name, value) = line.split_once('=').ok_or_else(invalid)?;
+                variables.set(name.trim(), value.trim())?;
             }
         }
         for flag in flags {
             match flag.split_once('=') {
-                Some((name, value)) => all.set(name, value)?,
+                Some((name, value)) => variables.set(name, value)?,
                 None => {
                     let value = std::env::var(flag);
-                    let value = value.map_err(|_| BadVariable::NoEnvironment(flag.clone()))?;
-                    all.set(flag, &value)?;
+                    let value = value.map_err(|_| VariableError::EnvNotSet(flag.clone()))?;
+                    variables.set(flag, &value)?;
                 }
             }
         }
-        Ok(all)
+        Ok(variables)
     }
 
-    fn set(&mut self, name: &str, value: &str) -> Result<(), BadVariable> {
-        let wrong = || BadVariable::Name(name.to_owned());
+    fn set(&mut self, name: &str, value: &str) -> Result<(), VariableError> {
+        let invalid = || VariableError::Name(name.to_owned());
         let mut parts: Vec<&str> = name.split('.').collect();
-        let last = parts.pop().filter(|last| !last.is_empty()).ok_or_else(wrong)?;
+        let last = parts.pop().filter(|last| !last.is_empty()).ok_or_else(invalid)?;
         let mut values = &mut self.0;
         for part in parts {
             let inner = values.entry(part).or_insert_with(|| Value::Object(Map::new()));
-            values = inner.as_object_mut().ok_or_else(wrong)?;
+            values = inner.as_object_mut().ok_or_else(invalid)?;
         }
         match values.insert(last.to_owned(), value.into()) {
-            Some(Value::Object(_)) => Err(wrong()),
+            Some(Value::Object(_)) => Err(invalid()),
             _ => Ok(()),
         }
     }
 
-    /// The text with their values. An error has the line, from 1, and the reason.
-    pub(crate) fn fill(&self, text: &str) -> Result<String, (usize, String)> {
-        // What a comment says of variables needs no value.
-        let code =
+    /// Substitutes the placeholders in `text`. An error holds the 1-based line and the reason.
+    pub(crate) fn render(&self, text: &str) -> Result<String, (usize, String)> {
+        // Placeholders in comments need no value.
+        let strip_comment =
             |line: &str| if line.trim_start().starts_with('#') { "" } else { line }.to_owned();
-        let text: Vec<String> = text.lines().map(code).collect();
+        let text: Vec<String> = text.lines().map(strip_comment).collect();
         if !text.iter().any(|line| line.contains("{{")) {
             return Ok(text.join("\n"));
         }
@@ -88,11 +88,11 @@ impl Variables {
         template.render_template(&text.join("\n"), &self.0).map_err(|error| {
             let reason = match error.reason() {
                 RenderErrorReason::MissingVariable(Some(name)) => {
-                    format!("`{{{{ {name} }}}}` has no value: give --dataplane-var {name}=VALUE")
+                    format!("`{{{{ {name} }}}}` has no value: set --dataplane-var {name}=VALUE")
                 }
                 RenderErrorReason::TemplateError(error) => {
                     let line = error.pos().map_or(1, |(line, _)| line);
-                    return (line, format!("is no template: {}", error.reason()));
+                    return (line, format!("invalid template: {}", error.reason()));
                 }
                 other => other.to_string(),
             };
@@ -106,34 +106,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_host_gives_its_values() {
-        let folder = tempfile::tempdir().expect("tempdir");
-        let file = folder.path().join("host.env");
-        std::fs::write(&file, "# of this host\nname = web-1\nhost.ip=10.0.0.3\n").expect("write");
+    fn substitutes_variables() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let file = dir.path().join("host.env");
+        std::fs::write(&file, "# comment\nname = web-1\nhost.ip=10.0.0.3\n").expect("write");
         let read = |flags: &[&str]| {
             let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
             Variables::read(Some(&file), &flags).map_err(|error| error.to_string())
         };
-        let fill = |flags: &[&str], text: &str| read(flags).expect("variables").fill(text);
+        let render = |flags: &[&str], text: &str| read(flags).expect("variables").render(text);
         let text = "# {{ unknown }}\nname: {{ name }}-{{host.ip}} {a: {b: 1}}";
-        assert_eq!(fill(&[], text).expect("filled"), "\nname: web-1-10.0.0.3 {a: {b: 1}}");
-        assert_eq!(fill(&["name=a&b"], "{{name}}").expect("filled"), "a&b");
+        assert_eq!(render(&[], text).expect("render"), "\nname: web-1-10.0.0.3 {a: {b: 1}}");
+        assert_eq!(render(&["name=a&b"], "{{name}}").expect("render"), "a&b");
         assert_eq!(
-            fill(&["PATH"], "{{PATH}}").expect("filled"),
+            render(&["PATH"], "{{PATH}}").expect("render"),
             std::env::var("PATH").expect("PATH")
         );
-        let missing = "`{{ port }}` has no value: give --dataplane-var port=VALUE";
-        assert_eq!(fill(&[], "a: 1\nport: {{ port }}"), Err((2, missing.to_owned())));
-        assert!(fill(&[], "a\n{{ name").expect_err("open").1.starts_with("is no template"));
-        for (flag, says) in [
-            ("NO_SUCH_VARIABLE", "there is no environment variable"),
-            ("=a", "the name of a variable"),
-            ("host=a", "the name of a variable"),
-            ("name.a=b", "the name of a variable"),
+        let missing = "`{{ port }}` has no value: set --dataplane-var port=VALUE";
+        assert_eq!(render(&[], "a: 1\nport: {{ port }}"), Err((2, missing.to_owned())));
+        assert!(render(&[], "a\n{{ name").expect_err("open").1.starts_with("invalid template"));
+        for (flag, expected) in [
+            ("NO_SUCH_VARIABLE", "environment variable not set"),
+            ("=a", "invalid variable name"),
+            ("host=a", "invalid variable name"),
+            ("name.a=b", "invalid variable name"),
         ] {
-            assert!(read(&[flag]).expect_err("wrong").contains(says), "{flag}");
+            assert!(read(&[flag]).expect_err("invalid").contains(expected), "{flag}");
         }
         std::fs::write(&file, "name\n").expect("write");
-        assert!(read(&[]).expect_err("wrong").ends_with("line 1: is not NAME=VALUE"));
+        assert!(read(&[]).expect_err("invalid").ends_with("line 1: expected NAME=VALUE"));
     }
 }

@@ -1,8 +1,7 @@
-//! Files that a process is given, or keeps: how they are read, and who else on this host may use
-//! them.
+//! Size-limited file reads and permission checks.
 //!
-//! A file is read up to a bound, and nobody waits for one that never ends or never begins. What is in it
-//! is its reader's business. Errors say what is wrong; the path is for the caller to name.
+//! Reads reject special files that could block or never end. Callers interpret the contents and add
+//! the path to error messages.
 
 use std::fs::{self, File, FileType};
 use std::io::{self, ErrorKind, Read};
@@ -11,95 +10,93 @@ use std::path::Path;
 
 use rustix::fs::OFlags;
 
-/// What a shell hands over, such as bash's `<(…)`: a pipe that somebody writes to already.
-const HANDED_OVER: &[&str] = &["/dev/fd", "/dev/stdin", "/proc/self/fd"];
+/// Paths of descriptors inherited from a shell, such as bash's `<(…)`. These pipes have a writer.
+const INHERITED_FD_PATHS: &[&str] = &["/dev/fd", "/dev/stdin", "/proc/self/fd"];
 
-/// What a mode lets everybody do, beside the owner and the group. Whoever may enter a folder reads what is
-/// open in it.
-const ALL_WRITE: u32 = 0o002;
-const ALL_READ: u32 = 0o005;
+/// Permission bits for other users. Execute counts as read, because it gives access to the readable
+/// files in a directory.
+const OTHER_WRITE: u32 = 0o002;
+const OTHER_READ: u32 = 0o005;
 
-/// All of a file.
+/// Reads an entire file.
 ///
 /// # Errors
-/// It can't be read, is no file, or has more than `max_bytes`.
+/// Fails if the path is unreadable, is not a regular file, or exceeds `max_bytes`.
 pub fn read(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     let file = open(path)?;
     let length = file.metadata()?.len().min(max_bytes);
     let mut bytes = Vec::new();
-    // At once: some files are a good part of the memory.
+    // Allocate once, because some files take up a large share of memory.
     bytes.try_reserve_exact(usize::try_from(length).unwrap_or(usize::MAX))?;
     read_into(bytes, file, max_bytes)
 }
 
-/// All that a stream has, such as standard input.
+/// Reads an entire stream, such as standard input.
 ///
 /// # Errors
-/// It can't be read, or has more than `max_bytes`.
+/// Fails on an I/O error or if the stream exceeds `max_bytes`.
 pub fn read_stream(stream: impl Read, max_bytes: u64) -> io::Result<Vec<u8>> {
     read_into(Vec::new(), stream, max_bytes)
 }
 
-fn read_into(mut bytes: Vec<u8>, from: impl Read, max_bytes: u64) -> io::Result<Vec<u8>> {
-    from.take(max_bytes.saturating_add(1)).read_to_end(&mut bytes)?;
+fn read_into(mut bytes: Vec<u8>, reader: impl Read, max_bytes: u64) -> io::Result<Vec<u8>> {
+    reader.take(max_bytes.saturating_add(1)).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > max_bytes {
-        let why = format!("it has more than {max_bytes} bytes");
-        return Err(io::Error::new(ErrorKind::FileTooLarge, why));
+        let message = format!("size exceeds {max_bytes} bytes");
+        return Err(io::Error::new(ErrorKind::FileTooLarge, message));
     }
     Ok(bytes)
 }
 
-/// As [`read`], of text.
+/// Reads an entire file as text.
 ///
 /// # Errors
-/// As [`read`]; or it is not UTF-8.
+/// Fails like [`read`], or if the file is not valid UTF-8.
 pub fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
     String::from_utf8(read(path, max_bytes)?).map_err(|error| {
-        let at = error.utf8_error().valid_up_to();
-        io::Error::new(ErrorKind::InvalidData, format!("it is not UTF-8 text (byte {at})"))
+        let offset = error.utf8_error().valid_up_to();
+        io::Error::new(ErrorKind::InvalidData, format!("invalid UTF-8 at byte {offset}"))
     })
 }
 
-/// Whether everybody on this host may read what only its owner should, in words for a warning.
+/// Returns a warning if a sensitive path is world-readable.
 ///
 /// # Errors
-/// Everybody may write it: whoever does decides what its user does.
-pub fn exposure(path: &Path) -> io::Result<Option<String>> {
+/// Fails if the path is world-writable, because any local user could then control the process.
+pub fn check_permissions(path: &Path) -> io::Result<Option<String>> {
     let mode = fs::metadata(path)?.permissions().mode() & 0o7777;
-    let everybody = |may: &str| {
-        format!(
-            "everybody on this host can {may} it (mode {mode:o}): `chmod o= {}`",
-            path.display()
-        )
+    let describe = |access: &str| {
+        format!("path is world-{access} (mode {mode:o}); run `chmod o= {}`", path.display())
     };
-    if mode & ALL_WRITE != 0 {
-        return Err(io::Error::new(ErrorKind::PermissionDenied, everybody("write")));
+    if mode & OTHER_WRITE != 0 {
+        return Err(io::Error::new(ErrorKind::PermissionDenied, describe("writable")));
     }
-    Ok((mode & ALL_READ != 0).then(|| everybody("read")))
+    Ok((mode & OTHER_READ != 0).then(|| describe("readable")))
 }
 
 fn open(path: &Path) -> io::Result<File> {
-    if HANDED_OVER.iter().any(|folder| path.starts_with(folder)) {
+    if INHERITED_FD_PATHS.iter().any(|dir| path.starts_with(dir)) {
         return File::open(path);
     }
-    // By its name first: a device may act when it is opened, and a socket says nothing of itself.
-    must_be_file(fs::metadata(path)?.file_type())?;
-    // What takes its place meanwhile is not waited for either.
-    let never_wait = OFlags::NONBLOCK.bits().cast_signed();
-    let file = File::options().read(true).custom_flags(never_wait).open(path)?;
-    must_be_file(file.metadata()?.file_type())?;
+    // Check before opening: opening a device can have side effects, and a socket gives an unclear
+    // error.
+    require_regular_file(fs::metadata(path)?.file_type())?;
+    // Do not block if the file is replaced after the check.
+    let nonblocking = OFlags::NONBLOCK.bits().cast_signed();
+    let file = File::options().read(true).custom_flags(nonblocking).open(path)?;
+    require_regular_file(file.metadata()?.file_type())?;
     Ok(file)
 }
 
-fn must_be_file(is: FileType) -> io::Result<()> {
-    let what = match () {
-        () if is.is_file() => return Ok(()),
-        () if is.is_dir() => "a folder",
-        () if is.is_fifo() => "a FIFO",
-        () if is.is_socket() => "a socket",
+fn require_regular_file(file_type: FileType) -> io::Result<()> {
+    let found = match () {
+        () if file_type.is_file() => return Ok(()),
+        () if file_type.is_dir() => "a directory",
+        () if file_type.is_fifo() => "a FIFO",
+        () if file_type.is_socket() => "a socket",
         () => "a device",
     };
-    Err(io::Error::new(ErrorKind::InvalidInput, format!("it is {what}, not a file")))
+    Err(io::Error::new(ErrorKind::InvalidInput, format!("expected a regular file, found {found}")))
 }
 
 #[cfg(test)]
@@ -112,41 +109,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_file_is_named_and_not_waited_for() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+    fn rejects_special_files_without_blocking() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
         mknodat(CWD, path("fifo"), Kind::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
         let _socket = UnixListener::bind(path("socket")).unwrap();
         std::os::unix::fs::symlink(path("fifo"), path("link")).unwrap();
-        for (name, what) in [
-            ("fifo", "it is a FIFO, not a file"),
-            ("link", "it is a FIFO, not a file"),
-            ("socket", "it is a socket, not a file"),
-            (".", "it is a folder, not a file"),
-            ("/dev/zero", "it is a device, not a file"),
+        for (name, expected) in [
+            ("fifo", "expected a regular file, found a FIFO"),
+            ("link", "expected a regular file, found a FIFO"),
+            ("socket", "expected a regular file, found a socket"),
+            (".", "expected a regular file, found a directory"),
+            ("/dev/zero", "expected a regular file, found a device"),
             ("none", "No such file"),
         ] {
-            let why = read(&path(name), 10).unwrap_err().to_string();
-            assert!(why.contains(what), "{name}: {why}");
+            let message = read(&path(name), 10).unwrap_err().to_string();
+            assert!(message.contains(expected), "{name}: {message}");
         }
     }
 
     #[test]
-    fn a_file_is_read_up_to_its_bound() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
+    fn enforces_size_limit_and_utf8() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
         fs::write(&path, "ten bytes!").unwrap();
         assert_eq!(read_text(&path, 10).unwrap(), "ten bytes!");
         let error = read(&path, 9).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::FileTooLarge);
-        assert_eq!(error.to_string(), "it has more than 9 bytes");
+        assert_eq!(error.to_string(), "size exceeds 9 bytes");
         fs::write(&path, b"ab\xff").unwrap();
-        let why = read_text(&path, 10).unwrap_err().to_string();
-        assert_eq!(why, "it is not UTF-8 text (byte 2)");
+        let message = read_text(&path, 10).unwrap_err().to_string();
+        assert_eq!(message, "invalid UTF-8 at byte 2");
     }
 
     #[test]
-    fn a_pipe_that_the_shell_hands_over_is_read_to_its_end() {
+    fn reads_inherited_pipe() {
         let (reader, mut writer) = io::pipe().unwrap();
         let fd = std::os::fd::AsRawFd::as_raw_fd(&reader);
         let writing = std::thread::spawn(move || io::Write::write_all(&mut writer, b"token"));
@@ -156,26 +153,28 @@ mod tests {
     }
 
     #[test]
-    fn what_everybody_can_write_is_refused_and_what_they_can_read_is_told() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("key");
+    fn rejects_world_writable_and_warns_on_world_readable() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("key");
         fs::write(&path, "").unwrap();
         for (mode, expected) in [
             (0o600, Ok(None)),
             (0o660, Ok(None)),
-            (0o644, Ok(Some("can read it (mode 644)"))),
-            (0o711, Ok(Some("can read it (mode 711)"))),
-            (0o666, Err("can write it (mode 666)")),
-            (0o602, Err("can write it (mode 602)")),
+            (0o644, Ok(Some("world-readable (mode 644)"))),
+            (0o711, Ok(Some("world-readable (mode 711)"))),
+            (0o666, Err("world-writable (mode 666)")),
+            (0o602, Err("world-writable (mode 602)")),
         ] {
             set_permissions(&path, Permissions::from_mode(mode)).unwrap();
-            let said = exposure(&path).map_err(|error| error.to_string());
-            let said_it = match (&said, expected) {
-                (Ok(Some(why)), Ok(Some(part))) | (Err(why), Err(part)) => why.contains(part),
+            let result = check_permissions(&path).map_err(|error| error.to_string());
+            let matches = match (&result, expected) {
+                (Ok(Some(message)), Ok(Some(part))) | (Err(message), Err(part)) => {
+                    message.contains(part)
+                }
                 (Ok(None), Ok(None)) => true,
                 _ => false,
             };
-            assert!(said_it, "{mode:o}: {said:?}");
+            assert!(matches, "{mode:o}: {result:?}");
         }
     }
 }

@@ -1,10 +1,9 @@
-//! What a zone would become if it followed a global anew, without IO: shown to an operator, then
-//! written as it was shown.
+//! Adoption plans: the changes a zone must apply to sync from a global control plane with a
+//! different history. An operator previews the plan, and the zone applies exactly that plan.
 //!
-//! What the global owns is replaced by what it lists, removals included: the operator has seen
-//! them. What *other zones* own is not the global's to forget. A zone that is fenced keeps it, and
-//! takes of it only what is newer by its owner's count; those zones send it again when they follow
-//! that global themselves.
+//! Resources owned by the global are replaced by its list, including removals. The global is not
+//! authoritative for resources owned by *other zones*, so a fenced zone retains those and never
+//! downgrades them. Their owners resend them when they connect to that global.
 
 use std::sync::Arc;
 
@@ -13,17 +12,17 @@ use higuma_model::{Key, Owner, Resource, Snapshot};
 use crate::batch::{Batch, Position, Verdict};
 use crate::wire::Direction;
 
-/// A resource as an operator knows it.
+/// A resource reference for display to operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Named {
+pub struct ResourceRef {
     pub key: Key,
-    /// The name that its owner gave it; the key has a hashed one, where it is synced.
+    /// The name assigned by the owner. The key of a synced resource has a hashed name.
     pub display_name: String,
     pub owner: Owner,
 }
 
-impl Named {
-    fn of(resource: &Resource) -> Self {
+impl ResourceRef {
+    fn new(resource: &Resource) -> Self {
         Self {
             key: resource.key.clone(),
             display_name: resource.display_name().to_owned(),
@@ -32,81 +31,85 @@ impl Named {
     }
 }
 
-/// A global's view of a zone at one position, as the difference to what the zone has.
+/// The diff between a zone's state and the global's view of that zone at one position.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Offer {
-    /// Where the global stood: what names this offer.
+pub struct AdoptionPlan {
+    /// The global's position, which identifies this plan.
     pub position: Position,
-    /// Where the zone stands, and what it would give up.
+    /// The zone's current position, which adoption discards.
     pub replaces: Position,
-    /// What the zone lacks, and what differs in its content.
-    pub added: Vec<Named>,
-    pub changed: Vec<Named>,
-    pub removed: Vec<Named>,
-    /// Of other zones: the global lacks them or has older ones, and they stay.
-    pub kept: Vec<Named>,
-    /// What the global sends and the zone can't use; it stays as it is.
-    pub refused: Vec<Verdict>,
-    /// What is written: of `added` and `changed`, and what differs in its version only.
+    /// Resources that are missing from the zone.
+    pub added: Vec<ResourceRef>,
+    pub changed: Vec<ResourceRef>,
+    pub removed: Vec<ResourceRef>,
+    /// Resources of other zones that are missing or older at the global. The zone retains them.
+    pub retained: Vec<ResourceRef>,
+    /// Resources that the zone rejects. Their local copies are left unchanged.
+    pub rejected: Vec<Verdict>,
+    /// Resources to write: `added`, `changed`, and those that differ only in version.
     upserts: Vec<Resource>,
 }
 
-impl Offer {
-    /// From the batch of a receiver that was `looking`; none for a zone that has followed nothing,
-    /// which takes the first global without being asked. `keeps`: see the module.
-    pub(crate) fn new(batch: Batch, local: &Snapshot, keeps: bool) -> Option<Self> {
+impl AdoptionPlan {
+    /// Builds a plan from a preview batch. Returns `None` if the zone has never synced, because it
+    /// then accepts the first global automatically. `retain_foreign` protects other zones'
+    /// resources.
+    pub(crate) fn new(batch: Batch, local: &Snapshot, retain_foreign: bool) -> Option<Self> {
         let (position, replaces) = (batch.position, local.upstream()?);
-        let mut offer = Self {
+        let mut plan = Self {
             position,
             replaces,
             added: Vec::new(),
             changed: Vec::new(),
             removed: Vec::new(),
-            kept: Vec::new(),
-            refused: batch.refused,
+            retained: Vec::new(),
+            rejected: batch.rejected,
             upserts: Vec::new(),
         };
-        batch.upserts.into_iter().for_each(|resource| offer.take(resource, local, keeps));
-        for here in batch.removed.iter().filter_map(|key| local.get(key)) {
-            let keeps = keeps && here.owner != Owner::Global;
-            let list = if keeps { &mut offer.kept } else { &mut offer.removed };
-            list.push(Named::of(here));
+        batch
+            .upserts
+            .into_iter()
+            .for_each(|resource| plan.add_upsert(resource, local, retain_foreign));
+        for existing in batch.removed.iter().filter_map(|key| local.get(key)) {
+            let retain_foreign = retain_foreign && existing.owner != Owner::Global;
+            let list = if retain_foreign { &mut plan.retained } else { &mut plan.removed };
+            list.push(ResourceRef::new(existing));
         }
-        Some(offer)
+        Some(plan)
     }
 
-    fn take(&mut self, resource: Resource, local: &Snapshot, keeps: bool) {
-        let Some(here) = local.get(&resource.key) else {
-            self.added.push(Named::of(&resource));
+    fn add_upsert(&mut self, resource: Resource, local: &Snapshot, retain_foreign: bool) {
+        let Some(existing) = local.get(&resource.key) else {
+            self.added.push(ResourceRef::new(&resource));
             self.upserts.push(resource);
             return;
         };
-        let others = resource.owner != Owner::Global && resource.owner == here.owner;
-        if keeps && others && here.version > resource.version {
-            self.kept.push(Named::of(here));
+        let is_foreign = resource.owner != Owner::Global && resource.owner == existing.owner;
+        if retain_foreign && is_foreign && existing.version > resource.version {
+            self.retained.push(ResourceRef::new(existing));
             return;
         }
-        if **here == (Resource { modified_at: here.modified_at, ..resource.clone() }) {
+        if **existing == (Resource { modified_at: existing.modified_at, ..resource.clone() }) {
             return;
         }
-        if here.spec != resource.spec || here.labels != resource.labels {
-            self.changed.push(Named::of(&resource));
+        if existing.spec != resource.spec || existing.labels != resource.labels {
+            self.changed.push(ResourceRef::new(&resource));
         }
         self.upserts.push(resource);
     }
 
-    /// Whether nothing that proxies see would change.
+    /// Returns whether the plan has no changes that are visible to proxies.
     pub fn is_empty(&self) -> bool {
         self.added.is_empty() && self.changed.is_empty() && self.removed.is_empty()
     }
 
-    /// Whether all that operators wrote is here as the global has it: only proxies came and went.
-    pub(crate) fn keeps_policies(&self) -> bool {
-        let mut touched = self.added.iter().chain(&self.changed).chain(&self.removed);
-        self.refused.is_empty() && touched.all(|named| named.owner != Owner::Global)
+    /// Returns whether the plan rejects nothing and changes only zone-owned resources.
+    pub(crate) fn preserves_policies(&self) -> bool {
+        let mut affected = self.added.iter().chain(&self.changed).chain(&self.removed);
+        self.rejected.is_empty() && affected.all(|resource| resource.owner != Owner::Global)
     }
 
-    /// What is to be written, in one transaction.
+    /// Returns the batch that applies the plan in one transaction.
     pub(crate) fn batch(&self, zone: Arc<str>) -> Batch {
         Batch {
             direction: Direction::ToZone(zone),
@@ -114,8 +117,8 @@ impl Offer {
             from: None,
             replaces: Some(self.replaces),
             upserts: self.upserts.clone(),
-            removed: self.removed.iter().map(|named| named.key.clone()).collect(),
-            refused: self.refused.clone(),
+            removed: self.removed.iter().map(|resource| resource.key.clone()).collect(),
+            rejected: self.rejected.clone(),
         }
     }
 }

@@ -1,8 +1,8 @@
-//! The zone's end over tonic: one connection to one of the global's nodes, both streams on it.
+//! KDS client of a zone. Both streams share one connection to a global node.
 //!
-//! The upward stream opens only when the global's history is accepted: a fenced zone sends
-//! nothing up. Whatever ends one stream ends the connection; the next address is tried after a
-//! bounded, jittered pause, and both streams resume.
+//! The zone-to-global stream opens only after the zone accepts the global's history, so a fenced
+//! zone sends nothing. If either stream fails, the client closes the connection, backs off with
+//! jitter, and resumes both streams at the next address.
 
 mod adopt;
 mod dial;
@@ -21,169 +21,175 @@ use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding;
 use tonic::transport::Channel;
 
-use crate::inbox::{ZoneEnd, ZoneReport};
+use crate::inbox::{ClientInbox, ZoneReport};
 use crate::proto::kuma::mesh::v1alpha1::kds_sync_service_client::KdsSyncServiceClient;
 use crate::server::MAX_MESSAGE_BYTES;
 use crate::{Fence, Mutant};
-pub use adopt::{AdoptError, Adoption, LookError};
-use adopt::{Looker, Order};
-pub use dial::BadAddress;
+pub use adopt::{AdoptError, Adoption, PreviewError};
+use adopt::{AdoptRequest, Previewer};
+pub use dial::AddressError;
 use dial::{Backoff, Dialer};
 
-/// How long a fenced zone stays with a node before it asks another: what fenced it needs an
-/// operator, and the node shows it meanwhile.
-const FENCED_PAUSE: Duration = Duration::from_secs(30);
+/// Time a fenced zone stays connected before trying another node. A fence requires operator action,
+/// and the node reports it in the meantime.
+const FENCED_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// How long until a fenced zone looks again whether the global has the policies that it has.
-const LOOK_PAUSE: Duration = Duration::from_secs(10);
+/// Interval at which a fenced zone checks whether the global's policies match its own.
+const PREVIEW_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A node that has brought this zone nothing in this time lags, or has lost its cluster: another
-/// one is tried. A batch of 2 MiB takes far less, and each counts.
-const SYNC_PATIENCE: Duration = Duration::from_secs(5);
+/// Time allowed for a connection to make progress. A slower node is lagging or partitioned, so the
+/// client tries another. Any batch counts as progress, and 2 MiB takes far less time.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a zone's end needs.
+/// Configuration of the KDS client.
 pub struct Client {
     pub zone: Arc<str>,
-    /// All nodes of the global: `host:port`, or with scheme `grpcs`, `https`, `grpc` or `http`.
+    /// Global node addresses: `host:port`, with optional scheme `grpcs`, `https`, `grpc` or `http`.
     pub globals: Vec<String>,
-    /// TLS to them, with HTTP/2 by ALPN; required by, and only allowed with, the encrypted schemes.
-    /// Asked anew at each connection, so it may change what it shows and trusts.
+    /// TLS configuration with HTTP/2 ALPN. Required for encrypted schemes and invalid for the
+    /// others. It is evaluated for each connection, so certificates and roots can change.
     pub tls: Option<Arc<rustls::ClientConfig>>,
-    /// The only cluster to follow; absent, a zone without position trusts the first.
+    /// The only cluster to sync from. If unset, a new zone trusts the first cluster it reaches.
     pub pinned: Option<ClusterId>,
-    /// This zone's own state: what goes up, and where it stands.
+    /// The zone's state, including its position and the resources to sync to the global.
     pub snapshots: watch::Receiver<Arc<Snapshot>>,
-    pub inbox: Arc<dyn ZoneEnd>,
-    /// What to report about progress; sent on change and at the interval that the global asks.
+    pub inbox: Arc<dyn ClientInbox>,
+    /// Progress reports, sent on change and at the interval requested by the global.
     pub reports: watch::Receiver<ZoneReport>,
-    /// None, but in a process that is broken on purpose.
+    /// A deliberate defect, for mutation tests only.
     pub mutant: Option<Mutant>,
     pub stop: CancellationToken,
 }
 
-/// How the zone stands to its global, for readiness and display.
+/// State of the zone's connection to the global, for readiness checks and display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClientState {
-    /// No stream; the zone goes on with what it has.
+    /// Not connected. The zone keeps serving from local data.
     Connecting { last_error: Option<String> },
-    /// The global's history is accepted; what was missed is on its way.
+    /// The zone accepted the global's history and is catching up.
     Syncing,
-    /// Everything that the global had when it sent this version is applied.
+    /// The zone has applied all changes up to this version.
     Synced { version: u64 },
-    /// The global is of another history: nothing is taken from it and nothing sent.
+    /// The global has a different history. Nothing is synced in either direction.
     Fenced { reason: String },
 }
 
-/// Why a connection ended.
+/// The reason a connection closed.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum Disconnect {
     #[error("{0}")]
-    Broken(String),
+    Failed(String),
     #[error("{0}")]
     Fenced(Fence),
-    /// The global follows another history of this zone.
+    /// The global tracks a different history of this zone.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
-impl From<tonic::Status> for Ended {
+impl From<tonic::Status> for Disconnect {
     fn from(status: tonic::Status) -> Self {
-        Self::Broken(format!("{}: {}", status.code(), status.message()))
+        Self::Failed(format!("{}: {}", status.code(), status.message()))
     }
 }
 
-/// Starts nothing by itself: the caller polls the future until it ends, which is after `stop`.
+/// Creates a client. The caller must poll the returned future, which completes after `stop`.
 pub fn client(
     config: Client,
-) -> Result<(Adoption, impl Future<Output = ()> + Send + use<>), BadAddress> {
+) -> Result<(Adoption, impl Future<Output = ()> + Send + use<>), AddressError> {
     let dialer = Dialer::new(&config.globals, config.tls)?;
     let (state, states) = watch::channel(ClientState::Connecting { last_error: None });
-    let looker = Looker {
+    let previewer = Previewer {
         zone: config.zone.clone(),
         pinned: config.pinned,
         snapshots: config.snapshots.clone(),
     };
-    let (adoption, orders) = Adoption::new(looker.clone(), states, dialer.clone());
+    let (adoption, adopt_requests) = Adoption::new(previewer.clone(), states, dialer.clone());
     let session = Session {
-        looker,
+        previewer,
         inbox: config.inbox,
         reports: config.reports,
         mutant: config.mutant,
         state,
         position: None,
-        order: None,
-        followed: BTreeSet::new(),
+        adoption: None,
+        synced_kinds: BTreeSet::new(),
         caught_up: false,
     };
     let stop = config.stop;
-    let running = async move {
-        stop.run_until_cancelled(session.run(dialer, orders)).await;
+    let task = async move {
+        stop.run_until_cancelled(session.run(dialer, adopt_requests)).await;
     };
-    Ok((adoption, running))
+    Ok((adoption, task))
 }
 
-/// What lives longer than one connection.
+/// Client state that persists across connections.
 struct Session {
-    looker: Looker,
-    inbox: Arc<dyn ZoneEnd>,
+    previewer: Previewer,
+    inbox: Arc<dyn ClientInbox>,
     reports: watch::Receiver<ZoneReport>,
     mutant: Option<Mutant>,
     state: watch::Sender<ClientState>,
-    /// The last batch or mark.
-    position: Option<down::Marked>,
-    /// What an operator wants to be followed.
-    order: Option<Order>,
-    /// The kinds that this process has followed to its position. Of others older resources may be missing:
-    /// an earlier program, or an earlier global, did not know them.
-    followed: BTreeSet<Kind>,
+    /// Position of the last batch or mark.
+    position: Option<down::StreamPosition>,
+    /// The pending adoption request.
+    adoption: Option<AdoptRequest>,
+    /// Kinds that this process has fully synced up to its position. Other kinds may lack older
+    /// resources, because an earlier version of the zone or the global did not support them.
+    synced_kinds: BTreeSet<Kind>,
     /// Whether the last connection brought the global up to date.
     caught_up: bool,
 }
 
 impl Session {
-    async fn run(mut self, mut dialer: Dialer, mut orders: mpsc::Receiver<Order>) {
+    async fn run(mut self, mut dialer: Dialer, mut adopt_requests: mpsc::Receiver<AdoptRequest>) {
         let mut backoff = Backoff::default();
         loop {
             let address = dialer.next();
-            let ended = tokio::select! {
-                Some(order) = orders.recv() => {
-                    self.order = Some(order);
+            let disconnect = tokio::select! {
+                Some(adoption) = adopt_requests.recv() => {
+                    self.adoption = Some(adoption);
                     continue;
                 }
-                Err(ended) = self.follow(&dialer) => ended,
+                Err(disconnect) = self.sync(&dialer) => disconnect,
             };
-            // A zone of which the global takes nothing comes back ever more slowly, too.
+            // Keep backing off if only the global-to-zone direction works.
             if self.caught_up && matches!(*self.state.borrow(), ClientState::Synced { .. }) {
                 backoff = Backoff::default();
             }
-            let Some(ended) = self.ordered(ended, dialer.len()) else { continue };
-            if self.goes_on(&ended, &mut dialer).await {
+            let Some(disconnect) = self.retry_adoption(disconnect, dialer.len()) else { continue };
+            if self.try_auto_adopt(&disconnect, &mut dialer).await {
                 continue;
             }
-            let pause = self.ended(&address, ended, &mut backoff);
+            let delay = self.on_disconnect(&address, disconnect, &mut backoff);
             tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                Some(order) = orders.recv() => self.order = Some(order),
+                () = tokio::time::sleep(delay) => {}
+                Some(adoption) = adopt_requests.recv() => self.adoption = Some(adoption),
             }
         }
     }
 
-    /// Tells the state what ended a connection, which whoever follows it logs; how long to wait
-    /// before the next.
-    fn ended(&self, address: &str, ended: Ended, backoff: &mut Backoff) -> Duration {
-        match ended {
-            Ended::Fenced(_) => backoff.next(),
-            Ended::Refused(reason) => {
+    /// Publishes the disconnect reason and returns the reconnect delay. State watchers log the
+    /// reason.
+    fn on_disconnect(
+        &self,
+        address: &str,
+        disconnect: Disconnect,
+        backoff: &mut Backoff,
+    ) -> Duration {
+        match disconnect {
+            Disconnect::Fenced(_) => backoff.next(),
+            Disconnect::Rejected(reason) => {
                 self.state.send_replace(ClientState::Fenced { reason });
-                FENCED_PAUSE
+                FENCED_RETRY_DELAY
             }
-            Ended::Broken(why) => {
-                let last_error = Some(format!("{address}: {why}"));
+            Disconnect::Failed(reason) => {
+                let last_error = Some(format!("{address}: {reason}"));
                 self.state.send_if_modified(|state| {
-                    // Fenced until a global is accepted: that none is reached heals nothing.
+                    // Stay fenced until a global is accepted. A connection failure does not lift
+                    // the fence.
                     let fenced = matches!(state, ClientState::Fenced { .. });
                     if fenced {
-                        tracing::warn!(%address, %why, "still fenced, and the connection ended");
+                        tracing::warn!(%address, %reason, "connection closed while fenced");
                     } else {
                         *state = ClientState::Connecting { last_error };
                     }
@@ -194,57 +200,62 @@ impl Session {
         }
     }
 
-    /// What a connection's end means to an operator's order: it is tried at every node, and given
-    /// up where the global does not have it in its history. None: try the next at once.
-    fn ordered(&mut self, ended: Ended, nodes: usize) -> Option<Ended> {
-        let Some(mut order) = self.order.take() else { return Some(ended) };
-        order.tries += 1;
-        match &ended {
-            Ended::Fenced(fence) => order.refuse(AdoptError::Another(fence.to_string())),
-            Ended::Refused(why) | Ended::Broken(why) if order.tries >= nodes => {
-                order.refuse(AdoptError::Unreachable(why.clone()));
+    /// Updates the pending adoption after a disconnect. It fails once every node has been tried, or
+    /// if the plan is not in the global's history. Returns `None` to try the next node immediately.
+    fn retry_adoption(&mut self, disconnect: Disconnect, nodes: usize) -> Option<Disconnect> {
+        let Some(mut adoption) = self.adoption.take() else { return Some(disconnect) };
+        adoption.attempts += 1;
+        match &disconnect {
+            Disconnect::Fenced(fence) => {
+                adoption.reject(AdoptError::GlobalChanged(fence.to_string()))
             }
-            Ended::Refused(_) | Ended::Broken(_) => {
-                self.order = Some(order);
+            Disconnect::Rejected(reason) | Disconnect::Failed(reason)
+                if adoption.attempts >= nodes =>
+            {
+                adoption.reject(AdoptError::Unreachable(reason.clone()));
+            }
+            Disconnect::Rejected(_) | Disconnect::Failed(_) => {
+                self.adoption = Some(adoption);
                 return None;
             }
         }
-        Some(ended)
+        Some(disconnect)
     }
 
-    /// Whether what fenced it is followed without an operator: a global that was restored from an older
-    /// backup, but has the policies that are here. Or a mutant's defect, which obeys whatever comes.
-    async fn goes_on(&mut self, ended: &Ended, dialer: &mut Dialer) -> bool {
-        let Ended::Fenced(fence) = ended else { return false };
-        let obeys = Mutant::in_force(self.mutant).is_some_and(|mutant| mutant.leaves(fence));
-        if !obeys && !fence.is_worth_a_look() {
+    /// Starts an automatic adoption if the global was restored from an older backup but has the
+    /// same policies as the zone, or if a mutant bypasses the fence. Returns whether an adoption is
+    /// pending.
+    async fn try_auto_adopt(&mut self, disconnect: &Disconnect, dialer: &mut Dialer) -> bool {
+        let Disconnect::Fenced(fence) = disconnect else { return false };
+        let bypass_fence = Mutant::active(self.mutant).is_some_and(|mutant| mutant.bypasses(fence));
+        if !bypass_fence && !fence.may_auto_adopt() {
             return false;
         }
-        match self.looker.look(dialer, !obeys).await {
-            Ok(offer) if obeys || offer.keeps_policies() => {
-                self.order = Some(Order::new(Arc::new(offer)).0);
+        match self.previewer.preview(dialer, !bypass_fence).await {
+            Ok(plan) if bypass_fence || plan.preserves_policies() => {
+                self.adoption = Some(AdoptRequest::new(Arc::new(plan)).0);
             }
             Ok(_) => {
                 self.state.send_replace(ClientState::Fenced { reason: fence.to_string() });
             }
-            Err(why) => tracing::warn!(%why, "the global does not say what it has"),
+            Err(reason) => tracing::warn!(%reason, "failed to preview adoption"),
         }
-        self.order.is_some()
+        self.adoption.is_some()
     }
 
-    /// Both streams and the reports, until the first of them ends.
-    async fn follow(&mut self, dialer: &Dialer) -> Result<std::convert::Infallible, Ended> {
+    /// Runs both streams and the report loop until one of them fails.
+    async fn sync(&mut self, dialer: &Dialer) -> Result<std::convert::Infallible, Disconnect> {
         let caught_up = &mut self.caught_up;
         *caught_up = false;
         let channel: Channel = dialer.connect().await?;
-        let own = self.looker.snapshots.borrow().clone();
-        if own.upstream().is_none() {
-            let (zone, store) = (&self.looker.zone, own.cluster());
-            owned::take_back(zone, store, &*self.inbox, channel.clone()).await?;
+        let local = self.previewer.snapshots.borrow().clone();
+        if local.upstream().is_none() {
+            let (zone, store) = (&self.previewer.zone, local.cluster());
+            owned::recover(zone, store, &*self.inbox, channel.clone()).await?;
         }
-        let settled = CancellationToken::new();
+        let progress = CancellationToken::new();
         let (accepted, mut acceptance) = watch::channel(false);
-        let Looker { zone, pinned, snapshots } = &self.looker;
+        let Previewer { zone, pinned, snapshots } = &self.previewer;
         let down = down::run(
             down::Zone {
                 zone,
@@ -253,46 +264,46 @@ impl Session {
                 inbox: &*self.inbox,
                 state: &self.state,
                 accepted,
-                settled: &settled,
+                progress: &progress,
                 mutant: self.mutant,
             },
             &mut self.position,
-            &mut self.order,
-            &mut self.followed,
+            &mut self.adoption,
+            &mut self.synced_kinds,
             channel.clone(),
         );
-        let mut followed = acceptance.clone();
+        let mut report_acceptance = acceptance.clone();
         let up = async {
-            let waited = acceptance.wait_for(|accepted| *accepted).await.is_ok();
-            if !waited {
-                return Err(Ended::Broken("the stream from the global is gone".to_owned()));
+            let is_accepted = acceptance.wait_for(|accepted| *accepted).await.is_ok();
+            if !is_accepted {
+                return Err(Disconnect::Failed("global-to-zone stream closed".to_owned()));
             }
             let (snapshots, channel) = (snapshots.clone(), channel.clone());
             up::run(zone, snapshots, &*self.inbox, channel, caught_up).await
         };
-        // A global that lets this zone in nowhere is not to show what it says of itself.
+        // Report only to a global that has admitted this zone.
         let reports = async {
-            if followed.wait_for(|accepted| *accepted).await.is_err() {
+            if report_acceptance.wait_for(|accepted| *accepted).await.is_err() {
                 return futures::future::pending().await;
             }
             report::run(zone, self.reports.clone(), channel.clone()).await
         };
         tokio::select! {
-            ended = down => ended,
-            ended = up => ended,
-            ended = stalled(&settled) => Err(ended),
+            result = down => result,
+            result = up => result,
+            result = sync_deadline(&progress) => Err(result),
             never = reports => Ok(never),
         }
     }
 }
 
-/// Ends where this connection does not bring the zone up to date in time.
-async fn stalled(settled: &CancellationToken) -> Ended {
-    if tokio::time::timeout(SYNC_PATIENCE, settled.cancelled()).await.is_ok() {
+/// Completes only if the connection makes no progress within [`SYNC_TIMEOUT`].
+async fn sync_deadline(progress: &CancellationToken) -> Disconnect {
+    if tokio::time::timeout(SYNC_TIMEOUT, progress.cancelled()).await.is_ok() {
         return futures::future::pending().await;
     }
-    let seconds = SYNC_PATIENCE.as_secs();
-    Ended::Broken(format!("it did not bring this zone up to date within {seconds} s"))
+    let seconds = SYNC_TIMEOUT.as_secs();
+    Disconnect::Failed(format!("sync timed out after {seconds} s"))
 }
 
 fn sync_service(channel: Channel) -> KdsSyncServiceClient<Channel> {

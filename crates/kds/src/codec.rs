@@ -15,7 +15,7 @@ use tonic_prost::ProstEncoder;
 use crate::messages::{Request, Response};
 use crate::proto::higuma::kds::v1::{OwnedRequest, ReportReceived, ZoneReport};
 
-/// Estimated bytes of one decoded message. The largest valid batch needs about half of this.
+/// Maximum estimated size of a decoded message. The largest valid batch needs about half of this.
 const MAX_DECODED_BYTES: usize = 128 << 20;
 
 /// Estimated bytes that a decoded field takes in addition to its contents.
@@ -24,7 +24,7 @@ const FIELD_BYTES: usize = 256;
 /// The worst growth of fields that are not inspected, such as a `google.protobuf.Struct`.
 const MAX_EXPANSION: usize = 32;
 
-/// How a field grows when it is decoded.
+/// Field layout, used to estimate the decoded size.
 #[derive(Clone, Copy)]
 pub(crate) enum Layout {
     /// Strings and bytes, or a message of a few of them.

@@ -1,5 +1,5 @@
-//! Property: whatever happens to nodes and connections, the receiver's copy is at every batch
-//! exactly the sender's view at that version, never goes back, and in the end is the newest.
+//! Convergence property tests. Under any node and connection failures, the receiver's copy matches
+//! the sender's view after each batch, never regresses, and eventually catches up.
 
 mod comparison;
 
@@ -29,29 +29,29 @@ enum Event {
         owner: usize,
     },
     Epoch,
-    /// An operator disables zone east, or enables it again.
-    Switch {
+    /// Enables or disables zone east.
+    SetEnabled {
         enabled: bool,
     },
-    /// An operator says which meshes zone west may serve: the one of all policies, a Mesh, or any.
-    Serve {
+    /// Restricts zone west to the mesh that holds all policies, to another mesh, or not at all.
+    SetMeshes {
         meshes: usize,
     },
-    /// An operator has what the receiver has compared.
+    /// Requests a consistency check of the receiver.
     Compare,
-    /// Another cluster goes on from what there is; the old one's nodes are gone.
-    Succeed,
-    /// A node of the sender's cluster applies up to some entries more.
-    Catch {
+    /// Replaces the cluster with a successor that inherits its state.
+    StartSuccessor,
+    /// Applies up to `entries` more entries on a sender node.
+    CatchUp {
         node: usize,
         entries: usize,
     },
-    /// Some messages arrive, one way or the other.
+    /// Delivers messages in both directions.
     Deliver {
         responses: usize,
         requests: usize,
     },
-    /// The stream breaks and is opened to a node, by the same process or a restarted one.
+    /// Reconnects to a node, optionally after a receiver restart.
     Reopen {
         node: usize,
         restarted: bool,
@@ -66,10 +66,10 @@ fn owner(n: usize) -> Owner {
 }
 
 fn audience(n: usize, owner: &Owner) -> Audience {
-    [Audience::AllZones, Audience::AllBut(owner.clone()), Audience::None][n % 3].clone()
+    [Audience::AllZones, Audience::AllExcept(owner.clone()), Audience::None][n % 3].clone()
 }
 
-/// A zone's names are its own, as hashed names are.
+/// Returns a name that is unique per owner, like a hashed name.
 fn name(name: u8, owner: usize) -> String {
     format!("n{}-{}", name % 5, owner % 3)
 }
@@ -82,10 +82,10 @@ fn event() -> impl Strategy<Value = Event> {
         3 => (kind, any::<u8>(), 0..3_usize)
             .prop_map(|(kind, name, owner)| Event::Delete { kind, name, owner }),
         1 => Just(Event::Epoch),
-        1 => any::<bool>().prop_map(|enabled| Event::Switch { enabled }),
-        1 => (0..3_usize).prop_map(|meshes| Event::Serve { meshes }),
-        1 => Just(Event::Succeed),
-        4 => (0..NODES, 0..6_usize).prop_map(|(node, entries)| Event::Catch { node, entries }),
+        1 => any::<bool>().prop_map(|enabled| Event::SetEnabled { enabled }),
+        1 => (0..3_usize).prop_map(|meshes| Event::SetMeshes { meshes }),
+        1 => Just(Event::StartSuccessor),
+        4 => (0..NODES, 0..6_usize).prop_map(|(node, entries)| Event::CatchUp { node, entries }),
         6 => (0..5_usize, 0..5_usize)
             .prop_map(|(responses, requests)| Event::Deliver { responses, requests }),
         1 => Just(Event::Compare),
@@ -96,25 +96,25 @@ fn event() -> impl Strategy<Value = Event> {
 
 struct World {
     direction: Direction,
-    /// Bytes of a batch, where what is sent is cut into small ones.
-    room: Option<usize>,
+    /// Batch size override in bytes.
+    batch_limit: Option<usize>,
     history: History,
-    /// How much of the history each node has applied.
+    /// Index of the last state that each node has applied.
     nodes: [usize; NODES],
     node: usize,
     sender: Sender,
     receiver: Receiver,
-    /// What a zone's process knows to have followed.
-    followed: BTreeSet<Kind>,
+    /// Kinds that the zone process has fully synced.
+    synced_kinds: BTreeSet<Kind>,
     responses: VecDeque<Response>,
     requests: VecDeque<Request>,
     local: Snapshot,
-    /// What others own at the receiver, which no batch may touch.
+    /// Resources of other owners at the receiver. No batch may modify them.
     foreign: Snapshot,
 }
 
 impl World {
-    fn new(direction: Direction, room: Option<usize>) -> Self {
+    fn new(direction: Direction, batch_limit: Option<usize>) -> Self {
         let mut history = History::new(CLUSTER);
         history.policy("n0-0");
         let mut local = History::new(ClusterId(0xfee1));
@@ -128,13 +128,13 @@ impl World {
                 local.put(Kind::ZoneIngress, "other", Owner::Global, Audience::AllZones);
             }
         }
-        let local = (*local.now()).clone();
+        let local = (*local.latest()).clone();
         let mut world = Self {
-            sender: Sender::new(direction.clone(), history.now(), None),
+            sender: Sender::new(direction.clone(), history.latest(), None),
             receiver: Receiver::new(direction.clone(), None, None),
-            followed: BTreeSet::new(),
+            synced_kinds: BTreeSet::new(),
             direction,
-            room,
+            batch_limit,
             nodes: [0; NODES],
             node: 0,
             responses: VecDeque::new(),
@@ -163,19 +163,19 @@ impl World {
         let durable = self.durable();
         let position = if restarted { durable } else { self.receiver.position().or(durable) };
         if restarted {
-            self.followed.clear();
+            self.synced_kinds.clear();
         }
         let is_zone = matches!(self.direction, Direction::ToZone(_));
         let sender = Sender::new(self.direction.clone(), self.state(), position)
-            .of_followed(is_zone.then(|| self.followed.clone()));
-        self.sender = match self.room {
-            Some(room) => sender.with_room(room),
+            .with_synced_kinds(is_zone.then(|| self.synced_kinds.clone()));
+        self.sender = match self.batch_limit {
+            Some(batch_limit) => sender.with_batch_limit(batch_limit),
             None => sender,
         };
         self.receiver = Receiver::new(self.direction.clone(), position, None);
         self.responses.clear();
         self.requests = match is_zone {
-            true => self.receiver.resuming(&self.followed, &self.local).into(),
+            true => self.receiver.resume_subscriptions(&self.synced_kinds, &self.local).into(),
             false => self.receiver.subscriptions().into(),
         };
         self.push();
@@ -185,7 +185,7 @@ impl World {
         self.responses.extend(self.sender.advance().unwrap());
     }
 
-    fn happen(&mut self, event: &Event) {
+    fn apply(&mut self, event: &Event) {
         match *event {
             Event::Put { kind, name: n, owner: o, audience: a } => {
                 let owner = owner(o);
@@ -199,24 +199,24 @@ impl World {
                 let nonce = 100 + self.history.states.len() as u64;
                 self.history.epoch(nonce);
             }
-            Event::Switch { enabled } => {
+            Event::SetEnabled { enabled } => {
                 self.history.zone("east", &format!(r#"{{"enabled":{enabled}}}"#));
             }
-            Event::Serve { meshes } => {
+            Event::SetMeshes { meshes } => {
                 let meshes = [r#"["default"]"#, r#"["n0-0"]"#, "[]"][meshes];
                 self.history.zone("west", &format!(r#"{{"meshes":{meshes}}}"#));
             }
-            // Of what comes up nobody asks it.
+            // Comparisons apply only to the global-to-zone direction.
             Event::Compare if matches!(self.direction, Direction::ToGlobal(_)) => {}
             Event::Compare => {
                 self.sender.compare();
                 self.push();
             }
-            Event::Succeed => self.succeed(),
-            Event::Catch { node, entries } => {
+            Event::StartSuccessor => self.start_successor(),
+            Event::CatchUp { node, entries } => {
                 let last = self.history.states.len() - 1;
                 self.nodes[node] = (self.nodes[node] + entries).min(last);
-                self.sender.offer(self.state()).unwrap();
+                self.sender.update(self.state()).unwrap();
                 self.push();
             }
             Event::Deliver { responses, requests } => {
@@ -227,14 +227,14 @@ impl World {
         }
     }
 
-    /// Of a zone's store nothing goes on under another id, and no zone sleeps through this many.
-    fn succeed(&mut self) {
-        let known = self.history.now().predecessors().len();
-        if matches!(self.direction, Direction::ToGlobal(_)) || known == MAX_PREDECESSORS {
+    /// Does nothing for zone stores, which have no successors, or at the predecessor limit.
+    fn start_successor(&mut self) {
+        let predecessors = self.history.latest().predecessors().len();
+        if matches!(self.direction, Direction::ToGlobal(_)) || predecessors == MAX_PREDECESSORS {
             return;
         }
         self.history.change(|state| {
-            *state = state.succeeded_by(ClusterId(state.cluster().0 + 1));
+            *state = state.to_successor(ClusterId(state.cluster().0 + 1));
         });
         self.nodes = [self.history.states.len() - 1; NODES];
         self.reopen(self.node, false);
@@ -252,17 +252,17 @@ impl World {
             match action {
                 Action::Reply(request) => self.requests.push_back(*request),
                 Action::Accepted => {}
-                Action::Moved(position) => self.check(position),
+                Action::Advanced(position) => self.check(position),
                 Action::Apply(batch) => {
-                    assert_eq!(batch.refused, [], "nothing here is refused");
+                    assert_eq!(batch.rejected, [], "unexpected rejection");
                     let before = self.durable();
                     self.local = write(&self.local, &batch);
                     let position = batch.position;
-                    let leads_on = |before: Position| match batch.replaces {
+                    let advances = |before: Position| match batch.replaces {
                         Some(_) => before.version <= position.version,
                         None => before.version < position.version,
                     };
-                    assert!(before.is_none_or(leads_on), "goes back");
+                    assert!(before.is_none_or(advances), "position regressed");
                     self.check(position);
                     self.requests.extend(self.receiver.applied());
                 }
@@ -270,13 +270,14 @@ impl World {
             }
         }
         if self.receiver.is_caught_up() {
-            self.followed.clone_from(self.receiver.sent());
+            self.synced_kinds.clone_from(self.receiver.sender_kinds());
         }
     }
 
-    /// The copy is the view at that version, and what others own is untouched.
+    /// Asserts that the copy matches the view at `position` and that foreign resources are
+    /// unchanged.
     fn check(&self, position: Position) {
-        match self.room {
+        match self.batch_limit {
             None => {
                 let state = self.history.at(position.version);
                 assert_eq!(copy(&self.direction, &self.local), view(&self.direction, &state));
@@ -289,66 +290,68 @@ impl World {
         assert_eq!(others(&self.local), others(&self.foreign));
     }
 
-    /// Of a part: what was written last up to its version is as it is now, gone or there.
+    /// Checks a partial sync: resources last changed at or before `version` must be up to date.
     fn check_part(&self, version: u64) {
-        let (copy, state) = (copy(&self.direction, &self.local), self.history.now());
+        let (copy, state) = (copy(&self.direction, &self.local), self.history.latest());
         let mut newest = view(&self.direction, &state);
-        // Whether others get what east owns, and what west gets of the global's, was decided later.
-        let decided_later = |zone| {
+        // Skip resources whose visibility depends on a later change to zone east or west.
+        let changed_later = |zone| {
             let zone = state.get(&Key::new(Kind::Zone, "", zone));
             zone.is_some_and(|zone| zone.modified_at > version)
         };
-        let (switched, serves) = (decided_later("east"), decided_later("west"));
+        let (east_changed, west_changed) = (changed_later("east"), changed_later("west"));
         let is_global = |name: &str| name.ends_with("-0") || name.contains("-0-");
         let is_known = |key: &Key| {
-            !(switched && key.name().ends_with("-2") || serves && is_global(key.name()))
+            !(east_changed && key.name().ends_with("-2") || west_changed && is_global(key.name()))
         };
         newest.retain(|key, _| is_known(key));
-        for (key, written) in newest.iter().filter(|(_, written)| **written <= version) {
-            assert_eq!(copy.get(key), Some(written), "{key} at {version}");
+        for (key, modified_at) in newest.iter().filter(|(_, modified_at)| **modified_at <= version)
+        {
+            assert_eq!(copy.get(key), Some(modified_at), "{key} at {version}");
         }
         let Ok(later) = state.changes_since(version) else { return };
-        let there = |key: &Key, owner: &Owner| {
+        let receiver_key = |key: &Key, owner: &Owner| {
             split_entry_name(key.kind(), &entry_name(&self.direction, key, owner)).unwrap()
         };
-        let put = later.upserts.iter().map(|resource| there(&resource.key, &resource.owner));
-        let removed = later.removed.iter().map(|(key, gone)| there(key, &gone.owner));
+        let put = later.upserts.iter().map(|resource| receiver_key(&resource.key, &resource.owner));
+        let removed =
+            later.removed.iter().map(|(key, tombstone)| receiver_key(key, &tombstone.owner));
         let later: BTreeSet<Key> = put.chain(removed).collect();
         for key in copy.keys().filter(|key| is_known(key) && !newest.contains_key(key)) {
-            assert!(later.contains(key), "{key} was gone at {version}");
+            assert!(later.contains(key), "{key} should be deleted at {version}");
         }
     }
 
-    /// All nodes catch up and the network heals.
+    /// Catches up all nodes, delivers all messages and asserts convergence.
     fn heal(&mut self) {
         self.nodes = [self.history.states.len() - 1; NODES];
-        self.sender.offer(self.state()).unwrap();
+        self.sender.update(self.state()).unwrap();
         self.push();
         while !(self.responses.is_empty() && self.requests.is_empty()) {
             self.deliver_response();
             self.deliver_request();
         }
-        let newest = self.history.now();
+        let newest = self.history.latest();
         assert_eq!(copy(&self.direction, &self.local), view(&self.direction, &newest));
         assert_eq!(self.receiver.position(), Some(crate::batch::position_of(&newest)));
     }
 }
 
-/// Two or three entries.
-const SMALL: Option<usize> = Some(700);
+/// A batch limit that fits two or three entries.
+const SMALL_BATCH: Option<usize> = Some(700);
 
-fn run(direction: Direction, room: Option<usize>, events: &[Event]) {
-    let mut world = World::new(direction, room);
-    events.iter().for_each(|event| world.happen(event));
+fn run(direction: Direction, batch_limit: Option<usize>, events: &[Event]) {
+    let mut world = World::new(direction, batch_limit);
+    events.iter().for_each(|event| world.apply(event));
     world.heal();
 }
 
-/// Whoever never gets more than one batch before the stream breaks has all of them in the end, though
-/// what it names is too old for the sender to know what changed since.
+/// A receiver that gets only one batch per connection still converges, even if its position is
+/// below the sender's horizon.
 #[test]
-fn each_break_of_a_list_costs_one_batch_at_most() {
+fn interrupted_list_loses_at_most_one_batch() {
     for direction in [Direction::ToZone("west".into()), Direction::ToGlobal("west".into())] {
-        let mut world = World::new(direction.clone(), SMALL);
+        let mut world = World::new(direction.clone(), SMALL_BATCH);
         for n in 0..12 {
             let (policy, proxy) = (format!("p{n}"), format!("d{n}"));
             world.history.policy(&policy);
@@ -356,20 +359,23 @@ fn each_break_of_a_list_costs_one_batch_at_most() {
         }
         world.history.pass_horizon();
         world.nodes = [world.history.states.len() - 1; NODES];
-        let wanted = view(&direction, &world.history.now());
-        let mut breaks = 0;
-        while copy(&direction, &world.local) != wanted {
+        let expected = view(&direction, &world.history.latest());
+        let mut reconnects = 0;
+        while copy(&direction, &world.local) != expected {
             world.reopen(0, true);
             let before = world.durable();
             while world.durable() == before {
-                assert!(!(world.responses.is_empty() && world.requests.is_empty()), "it is stuck");
+                assert!(
+                    !(world.responses.is_empty() && world.requests.is_empty()),
+                    "stream is stuck"
+                );
                 world.deliver_response();
                 world.deliver_request();
             }
-            breaks += 1;
-            assert!(breaks < 20, "nothing gets on");
+            reconnects += 1;
+            assert!(reconnects < 20, "no progress");
         }
-        assert!(breaks > 3, "{breaks}");
+        assert!(reconnects > 3, "{reconnects}");
     }
 }
 
@@ -382,19 +388,19 @@ proptest! {
     }
 
     #[test]
-    fn the_global_converges_to_what_a_zone_owns(
+    fn global_converges_to_zone_resources(
         events in prop::collection::vec(event(), 0..120),
     ) {
         run(Direction::ToGlobal("west".into()), None, &events);
     }
 
     #[test]
-    fn zones_converge_by_small_batches(events in prop::collection::vec(event(), 0..120)) {
-        run(Direction::ToZone("west".into()), SMALL, &events);
+    fn zones_converge_with_small_batches(events in prop::collection::vec(event(), 0..120)) {
+        run(Direction::ToZone("west".into()), SMALL_BATCH, &events);
     }
 
     #[test]
-    fn the_global_converges_by_small_batches(events in prop::collection::vec(event(), 0..120)) {
-        run(Direction::ToGlobal("west".into()), SMALL, &events);
+    fn global_converges_with_small_batches(events in prop::collection::vec(event(), 0..120)) {
+        run(Direction::ToGlobal("west".into()), SMALL_BATCH, &events);
     }
 }

@@ -1,4 +1,4 @@
-//! What the two ends tell each other in gRPC metadata when a stream opens.
+//! The handshake that peers exchange in gRPC metadata when a stream opens.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,59 +10,58 @@ use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
 use crate::batch::{Position, parse_cluster};
 
-/// The metadata in which a zone says its name.
+/// Metadata key for the zone name.
 pub const CLIENT_ID: &str = "client-id";
-/// The metadata in which the server itself says with which certificate a zone came: [`Certificate`] as text. Nobody else
-/// may set it.
+/// Metadata key for the zone's client [`Certificate`]. Only the server may set it.
 pub const CERTIFICATE: &str = "higuma-certificate";
 const FEATURES: &str = "features";
-/// The zone signs with CAs of its own where it has them.
+/// Feature flag: the zone signs with zone CAs when it has them.
 const ZONE_CAS: &str = "higuma-zone-cas";
 const COMMIT: &str = "higuma-commit";
 const RESUME: &str = "higuma-resume";
 /// The zone's revoked certificates: `BEFORE,SERIAL,SERIAL,...`.
 const REVOKED: &str = "higuma-revoked";
 const STORE: &str = "higuma-store";
-const FOLLOWED: &str = "higuma-followed";
+const SYNCED_KINDS: &str = "higuma-followed";
 const KDS_VERSION: &str = "kds-version";
 const VERSION: &str = "version";
 
-/// Bytes of a zone's name: it becomes a DNS label.
+/// Maximum length of a zone name, which is used as a DNS label.
 const MAX_ZONE_BYTES: usize = 63;
 
-/// What a zone says of itself.
+/// The handshake sent by a zone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
     pub zone: Arc<str>,
-    /// Where it stands: for what comes down, in the global's history, absent where it has followed
-    /// none; for what goes up, in its own store's.
+    /// On the global-to-zone stream, the zone's position in the global's history, if it has ever
+    /// synced. On the zone-to-global stream, the position of the zone's own store.
     pub position: Option<Position>,
-    /// The zone's own store, whichever way the stream goes; absent from zones that do not say.
+    /// ID of the zone's store, if provided. Sent on both streams.
     pub store: Option<ClusterId>,
-    /// Of which types it has all up to where it stands. Absent from zones that do not say: then of all.
-    pub followed: Option<BTreeSet<Kind>>,
-    /// The version of its program, for display.
+    /// Kinds that are fully synced up to `position`. `None` means all kinds.
+    pub synced_kinds: Option<BTreeSet<Kind>>,
+    /// The zone's binary version, for display.
     pub version: String,
-    /// Whether it can do with CAs of its own, in place of the meshes' keys.
-    pub own_cas: bool,
-    /// With which it came, where TLS asked for one.
+    /// Whether the zone can use zone CAs instead of the mesh CA keys.
+    pub supports_zone_cas: bool,
+    /// The client certificate, if TLS required one.
     pub certificate: Option<Certificate>,
 }
 
-/// What tells a zone's certificate from others: as text `SERIAL/BEGINS/ZONE/...`.
+/// Identity of a zone certificate, formatted as `SERIAL/NOT_BEFORE/ZONE/...`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
-    /// In hexadecimal.
+    /// Serial number in hexadecimal.
     pub serial: String,
-    /// From when on it is valid, in Unix seconds.
-    pub begins: i64,
-    /// The zones that its URIs name.
+    /// Start of the validity period, in Unix seconds.
+    pub not_before: i64,
+    /// The zones named in the URI SANs.
     pub zones: Vec<String>,
 }
 
 impl fmt::Display for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.serial, self.begins)?;
+        write!(f, "{}/{}", self.serial, self.not_before)?;
         self.zones.iter().try_for_each(|zone| write!(f, "/{zone}"))
     }
 }
@@ -70,13 +69,13 @@ impl fmt::Display for Certificate {
 impl Certificate {
     fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('/').map(str::to_owned);
-        let (serial, begins) = (parts.next()?, parts.next()?.parse().ok()?);
-        Some(Self { serial, begins, zones: parts.collect() })
+        let (serial, not_before) = (parts.next()?, parts.next()?.parse().ok()?);
+        Some(Self { serial, not_before, zones: parts.collect() })
     }
 }
 
-/// `cluster/epoch/version`, the first in hexadecimal.
-pub(crate) fn resume_text(position: Position) -> String {
+/// Formats a position as `cluster/epoch/version`, with the cluster ID in hexadecimal.
+pub(crate) fn format_resume(position: Position) -> String {
     format!("{}/{}/{}", position.cluster, position.epoch, position.version)
 }
 
@@ -92,31 +91,31 @@ pub(crate) fn parse_resume(text: &str) -> Option<Position> {
 }
 
 impl Hello {
-    /// Reads a zone's metadata; an error names the key and what belongs there.
+    /// Parses a zone's metadata. Errors name the invalid key and the expected format.
     pub(crate) fn read(metadata: &MetadataMap) -> Result<Self, Status> {
         let zone = text(metadata, CLIENT_ID).unwrap_or_default();
-        let letter = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
-        if zone.is_empty() || zone.len() > MAX_ZONE_BYTES || !zone.bytes().all(letter) {
+        let is_valid_char = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
+        if zone.is_empty() || zone.len() > MAX_ZONE_BYTES || !zone.bytes().all(is_valid_char) {
             return Err(Status::invalid_argument(format!(
-                "metadata {CLIENT_ID} must be the zone's name: 1 to {MAX_ZONE_BYTES} of a-z, 0-9 \
-                 and '-'"
+                "invalid metadata {CLIENT_ID}: expected a zone name of 1 to \
+                 {MAX_ZONE_BYTES} characters from a-z, 0-9 and '-'"
             )));
         }
-        let position = peer(metadata)?;
+        let position = read_position(metadata)?;
         let store = match text(metadata, STORE) {
             None => None,
             Some(id) => Some(parse_cluster(id).ok_or_else(|| {
                 Status::invalid_argument(format!("metadata {STORE} must be 32 hexadecimal digits"))
             })?),
         };
-        // A type that is not known here is none that is sent.
+        // Ignore unknown types, since this node never sends them.
         let kinds = |list: &str| list.split(',').filter_map(|kind| kind.parse().ok()).collect();
-        let followed = text(metadata, FOLLOWED).map(kinds);
+        let synced_kinds = text(metadata, SYNCED_KINDS).map(kinds);
         let version = text(metadata, VERSION).unwrap_or_default().chars().take(64).collect();
-        let own_cas = has_feature(metadata, ZONE_CAS);
+        let supports_zone_cas = has_feature(metadata, ZONE_CAS);
         let certificate = text(metadata, CERTIFICATE).and_then(Certificate::parse);
         let zone = zone.into();
-        Ok(Self { zone, position, store, followed, version, own_cas, certificate })
+        Ok(Self { zone, position, store, synced_kinds, version, supports_zone_cas, certificate })
     }
 
     pub(crate) fn write(
@@ -133,25 +132,24 @@ impl Hello {
         if let Some(store) = store {
             metadata.insert(STORE, ascii(&store.to_string()));
         }
-        agree(position, metadata);
+        write_position(position, metadata);
     }
 
-    /// Says which types were followed.
-    pub(crate) fn write_followed(kinds: &BTreeSet<Kind>, metadata: &mut MetadataMap) {
+    pub(crate) fn write_synced_kinds(kinds: &BTreeSet<Kind>, metadata: &mut MetadataMap) {
         let names: Vec<&str> = kinds.iter().map(|kind| kind.name()).collect();
-        metadata.insert(FOLLOWED, ascii(&names.join(",")));
+        metadata.insert(SYNCED_KINDS, ascii(&names.join(",")));
     }
 }
 
-/// What the answering end says: that it is Higuma's, and where it stands.
-pub(crate) fn agree(position: Option<Position>, metadata: &mut MetadataMap) {
+/// Advertises support for Higuma commits and writes this peer's position.
+pub(crate) fn write_position(position: Option<Position>, metadata: &mut MetadataMap) {
     metadata.append(FEATURES, ascii(COMMIT));
     if let Some(position) = position {
-        metadata.insert(RESUME, ascii(&resume_text(position)));
+        metadata.insert(RESUME, ascii(&format_resume(position)));
     }
 }
 
-/// Tells a zone which of its certificates are revoked, if any.
+/// Writes the zone's revoked certificates, if any.
 pub(crate) fn write_revocations(revoked: &ZoneRevocations, metadata: &mut MetadataMap) {
     if *revoked != ZoneRevocations::default() {
         let serials: String = revoked.serials.keys().map(|serial| format!(",{serial}")).collect();
@@ -159,7 +157,7 @@ pub(crate) fn write_revocations(revoked: &ZoneRevocations, metadata: &mut Metada
     }
 }
 
-/// Reads what [`write_revocations`] wrote.
+/// Parses the metadata written by [`write_revocations`].
 pub(crate) fn read_revocations(metadata: &MetadataMap) -> Result<Option<ZoneRevocations>, Status> {
     let Some(text) = text(metadata, REVOKED) else { return Ok(None) };
     let mut parts = text.split(',');
@@ -170,8 +168,8 @@ pub(crate) fn read_revocations(metadata: &MetadataMap) -> Result<Option<ZoneRevo
     Ok(Some(ZoneRevocations { times: 0, before, serials }))
 }
 
-/// The peer's position. Fails unless the peer is a Higuma control plane.
-pub(crate) fn peer(metadata: &MetadataMap) -> Result<Option<Position>, Status> {
+/// Returns the peer's position. Fails unless the peer is a Higuma control plane.
+pub(crate) fn read_position(metadata: &MetadataMap) -> Result<Option<Position>, Status> {
     if !has_feature(metadata, COMMIT) {
         return Err(Status::failed_precondition(format!(
             "the peer does not support {COMMIT}: Kuma and Higuma control planes cannot be \
@@ -189,7 +187,7 @@ pub(crate) fn peer(metadata: &MetadataMap) -> Result<Option<Position>, Status> {
 
 fn has_feature(metadata: &MetadataMap, feature: &str) -> bool {
     let lists = metadata.get_all(FEATURES).iter().filter_map(|value| value.to_str().ok());
-    lists.flat_map(|list| list.split(',')).any(|one| one.trim() == feature)
+    lists.flat_map(|list| list.split(',')).any(|item| item.trim() == feature)
 }
 
 fn text<'a>(metadata: &'a MetadataMap, key: &str) -> Option<&'a str> {
@@ -206,24 +204,24 @@ mod tests {
     use crate::testing::CLUSTER;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn hello_round_trips() {
         for position in [None, Some(Position { cluster: CLUSTER, epoch: u64::MAX, version: 7 })] {
             let mut metadata = MetadataMap::new();
             Hello::write("west", Some(ClusterId(7)), position, &mut metadata);
             let hello = Hello::read(&metadata).unwrap();
             assert_eq!((&*hello.zone, hello.position), ("west", position));
-            assert!(hello.own_cas && hello.certificate.is_none());
-            let shown = Certificate {
+            assert!(hello.supports_zone_cas && hello.certificate.is_none());
+            let certificate = Certificate {
                 serial: "0a".to_owned(),
-                begins: 1_766_000_000,
+                not_before: 1_766_000_000,
                 zones: vec!["west".to_owned()],
             };
-            metadata.insert(CERTIFICATE, ascii(&shown.to_string()));
-            assert_eq!(Hello::read(&metadata).unwrap().certificate, Some(shown));
-            assert_eq!((hello.store, hello.followed), (Some(ClusterId(7)), None));
+            metadata.insert(CERTIFICATE, ascii(&certificate.to_string()));
+            assert_eq!(Hello::read(&metadata).unwrap().certificate, Some(certificate));
+            assert_eq!((hello.store, hello.synced_kinds), (Some(ClusterId(7)), None));
             for kinds in [BTreeSet::new(), BTreeSet::from([Kind::Mesh, Kind::TrafficRoute])] {
-                Hello::write_followed(&kinds, &mut metadata);
-                assert_eq!(Hello::read(&metadata).unwrap().followed, Some(kinds));
+                Hello::write_synced_kinds(&kinds, &mut metadata);
+                assert_eq!(Hello::read(&metadata).unwrap().synced_kinds, Some(kinds));
             }
         }
     }
@@ -240,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_metadata_is_refused() {
+    fn rejects_invalid_metadata() {
         for (key, value) in [
             (CLIENT_ID, ""),
             (CLIENT_ID, "West"),

@@ -1,4 +1,4 @@
-//! What the ends of a stream ask of the program that they are part of.
+//! Traits that a control plane implements to use KDS.
 
 use std::sync::Arc;
 
@@ -11,125 +11,124 @@ use crate::hello::Hello;
 pub use crate::proto::higuma::kds::v1::{
     CredentialNotice, KnownZone, KnownZones, Laggard, Replica, Verified, Verify, ZoneReport,
 };
-use crate::{Compared, StreamState};
+use crate::{ComparisonResult, StreamState};
 
-/// Why a batch was not written. Either ends the stream; it is opened again with back-off, and
-/// goes on from what was written.
+/// An error from writing a batch. It closes the stream, which reconnects with backoff and resumes
+/// from the persisted position.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InboxError {
-    /// For now: no leader, no quorum, a full queue.
-    #[error("the batch cannot be written now: {0}")]
+    /// A transient failure, such as no leader, no quorum or a full queue.
+    #[error("failed to write the batch: {0}")]
     Unavailable(String),
-    /// The store stands elsewhere than the batch assumes, or does not take it.
-    #[error("the batch was refused: {0}")]
-    Refused(String),
+    /// The store rejected the batch, for example because of a position mismatch.
+    #[error("batch rejected: {0}")]
+    Rejected(String),
 }
 
-/// Where batches go.
+/// The destination of received batches.
 #[tonic::async_trait]
 pub trait Inbox: Send + Sync + 'static {
-    /// Writes a batch durably, in one transaction with its position. A batch whose position is
-    /// not above the stored one is a replay and changes nothing. The call is dropped where the
-    /// stream ends meanwhile; the batch may still be written, and comes again if it was not.
+    /// Durably writes a batch and its position in one transaction. A batch at or below the stored
+    /// position is a replay and has no effect. If the stream closes, the future is dropped; the
+    /// batch may still be written, and is resent otherwise.
     async fn apply(&self, batch: Batch) -> Result<(), InboxError>;
 
-    /// Waits until this node has everything that its cluster had committed when this was called,
-    /// and tells the version of its state then; none where that cannot be known now. It must
-    /// answer within a few seconds.
-    async fn proof(&self) -> Option<u64>;
+    /// Waits until this node has applied everything committed before the call, and returns its
+    /// version. Returns `None` if that cannot be confirmed now. Must complete within a few seconds.
+    async fn read_index(&self) -> Option<u64>;
 }
 
-/// What a zone's end asks of its control plane.
+/// Additional operations that the KDS client needs from a zone control plane.
 #[tonic::async_trait]
-pub trait ZoneEnd: Inbox {
-    /// Writes, as this zone's own, what the global has of it and this store has not. Nobody serves it now:
-    /// all of it is offline. It is asked again where it fails.
-    async fn take_back(&self, owned: Vec<Resource>) -> Result<(), InboxError>;
+pub trait ClientInbox: Inbox {
+    /// Stores zone-owned resources recovered from the global, unless they already exist. They are
+    /// marked offline because their proxies are not connected. Retried on failure.
+    async fn recover_owned(&self, owned: Vec<Resource>) -> Result<(), InboxError>;
 
     /// Durably adds to the zone's revoked certificates. Called when a stream opens and before any
     /// batch of it is applied, so that the holder of a revoked certificate never sees that batch.
     async fn revoke(&self, revoked: ZoneRevocations) -> Result<(), InboxError>;
 }
 
-/// What a global knows of its zones.
+/// The global control plane's registry of zones.
 #[tonic::async_trait]
 pub trait Zones: Inbox {
-    /// Lets a zone in, or says why not. Called for every stream before anything is sent. Of the
-    /// upward stream `hello.position` is where the zone's own store stands.
-    async fn admit(&self, flow: Flow, hello: &Hello) -> Result<(), Denied>;
+    /// Admits or rejects a zone. Called for every stream before anything is sent. On the
+    /// zone-to-global stream, `hello.position` is the position of the zone's own store.
+    async fn admit(&self, flow: Flow, hello: &Hello) -> Result<(), AdmissionError>;
 
-    /// Whether a zone that was let in may stay, in this state; its streams end with the reason. Asked
-    /// at each change: it must be cheap.
-    fn may_stay(&self, hello: &Hello, state: &Snapshot) -> Result<(), Denied>;
+    /// Checks that a connected zone is still admitted in `state`. An error closes its streams.
+    /// Called on every change, so it must be cheap.
+    fn check_admitted(&self, hello: &Hello, state: &Snapshot) -> Result<(), AdmissionError>;
 
-    /// Something happened to a stream. Called from the stream's task: it must not block.
+    /// Handles a stream event. Called from the stream's task, so it must not block.
     fn observe(&self, event: ZoneEvent);
 
-    /// How far a zone says it is. Zones are not admitted for it: one that is not known is to be
-    /// passed over. To be held in memory; it must not block.
+    /// Records a progress report in memory without blocking. Reports do not go through `admit`, so
+    /// those from unknown zones must be ignored.
     fn report(&self, report: ZoneReport);
 }
 
-/// Why a zone is not let in; shown to its operator.
+/// The reason a zone was rejected, shown to its operator.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("zone {zone} is not let in: {why}")]
-pub struct Denied {
+#[error("zone {zone} rejected: {reason}")]
+pub struct AdmissionError {
     pub zone: Arc<str>,
-    pub why: String,
+    pub reason: String,
 }
 
-/// Which of a zone's two streams.
+/// The direction of a zone's stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Flow {
     ToZone,
     ToGlobal,
 }
 
-/// An event of a zone's stream.
+/// An event on a zone's stream.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ZoneEvent {
     pub zone: Arc<str>,
     pub flow: Flow,
-    /// Tells apart streams of one zone at this node: an older one may close after a newer opened.
+    /// Node-local stream ID. A zone's old stream may close after its new one opens.
     pub stream: u64,
-    pub what: ZoneStream,
+    pub kind: StreamEvent,
 }
 
-/// What happened to a zone's stream.
+/// The payload of a [`ZoneEvent`].
 #[derive(Debug, Clone, PartialEq)]
-pub enum ZoneStream {
+pub enum StreamEvent {
     Opened(Hello),
-    /// From now on the zone can be compared.
-    Comparable(Compare),
-    /// How far the zone has acknowledged, or that it fenced.
+    /// The stream now accepts comparison requests.
+    Comparable(CompareTrigger),
+    /// The stream state changed.
     State(StreamState),
     /// The resources that the zone currently rejects. Sent when they change, before `Acknowledged`.
-    Refused(Vec<Verdict>),
+    Rejected(Vec<Verdict>),
     /// The zone has stored everything up to this version, except what it rejects.
     Acknowledged(u64),
-    /// What the zone has was compared with what it is to have.
-    Compared(Compared),
+    /// A comparison of the zone's actual and expected resources finished.
+    Compared(ComparisonResult),
     Closed,
 }
 
-/// Has a stream compare what the zone has with what it is to have.
+/// A handle that makes a stream compare the zone's actual and expected resources.
 #[derive(Debug, Clone, Default)]
-pub struct Compare(Arc<Notify>);
+pub struct CompareTrigger(Arc<Notify>);
 
-impl Compare {
-    pub fn ask(&self) {
+impl CompareTrigger {
+    pub fn request(&self) {
         self.0.notify_one();
     }
 
-    pub(crate) async fn asked(&self) {
+    pub(crate) async fn requested(&self) {
         self.0.notified().await;
     }
 }
 
-impl PartialEq for Compare {
+impl PartialEq for CompareTrigger {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl Eq for Compare {}
+impl Eq for CompareTrigger {}

@@ -1,10 +1,9 @@
-//! KDS: how resources travel between the global control plane and its zones.
+//! KDS, the protocol that syncs resources between the global control plane and its zones.
 //!
-//! Kuma's wire (delta discovery messages around `KumaResource`, one wildcard subscription a type),
-//! and on it what Higuma adds: batches that become visible at once, resume from a version, fencing.
-//! The cores ([`Sender`] and [`Receiver`]) do no
-//! IO; [`server`] and [`client`] drive them over tonic. Nothing here writes a store: batches go to
-//! an [`Inbox`](inbox::Inbox).
+//! The wire format is Kuma's: delta discovery messages that carry `KumaResource`, with one wildcard
+//! subscription per type. Higuma adds atomic batches, resumption from a version, and fencing. The
+//! [`Sender`] and [`Receiver`] state machines do no I/O; [`server`] and [`client`] drive them over
+//! tonic. This crate never writes to a store: it passes batches to an [`Inbox`](inbox::Inbox).
 //!
 //! ```text
 //! Snapshot ──Sender──► responses ══ gRPC ══► Receiver ──Batch──► Inbox (one transaction)
@@ -34,15 +33,17 @@ mod loopback;
 #[cfg(test)]
 mod testing;
 
-pub use adoption::{Named, Offer};
-pub use client::{AdoptError, Adoption, BadAddress, Client, ClientState, LookError, client};
+pub use adoption::{AdoptionPlan, ResourceRef};
+pub use client::{AddressError, AdoptError, Adoption, Client, ClientState, PreviewError, client};
 pub use hello::{CERTIFICATE, CLIENT_ID, Certificate, Hello};
 pub use mutant::Mutant;
 pub use receiver::{Action, Fence, ReceiveError, Receiver};
-pub use sender::{Compared, SendError, Sender, StreamState};
-pub use server::{KEEPALIVE, KEEPALIVE_TIMEOUT, MAX_MESSAGE_BYTES, server, tuned};
+pub use sender::{ComparisonResult, SendError, Sender, StreamState};
+pub use server::{
+    KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MAX_MESSAGE_BYTES, server, with_keepalive,
+};
 
-/// The messages of `proto/`: Kuma's packages and Higuma's.
+/// Kuma and Higuma protobuf messages, generated from `proto/`.
 #[expect(
     unused_qualifications,
     clippy::too_many_lines,

@@ -1,10 +1,10 @@
-//! Both ends over real connections on loopback.
+//! End-to-end tests of the client and server over loopback connections.
 
 mod adoption;
-mod garbage;
 mod kinds;
-mod parts;
-mod refused;
+mod large_batches;
+mod malformed;
+mod rejected;
 mod store;
 mod tls;
 
@@ -19,22 +19,22 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use crate::batch::Position;
-use crate::inbox::{Flow, Laggard, ZoneReport, ZoneStream};
+use crate::inbox::{Flow, Laggard, StreamEvent, ZoneReport};
 use crate::messages::{self, Request, Response};
 use crate::proto::kuma::mesh::v1alpha1 as kuma;
 use crate::testing::{CLUSTER, History, copy, to_west, view};
 use crate::wire::Direction;
-use crate::{Client, ClientState, StreamState, client, server, tuned};
-use store::{PATIENCE, Store};
+use crate::{Client, ClientState, StreamState, client, server, with_keepalive};
+use store::{Store, TIMEOUT};
 
-const ANY: &str = "127.0.0.1:0";
+const ANY_PORT: &str = "127.0.0.1:0";
 const ZONE_STORE: ClusterId = ClusterId(0xfee1);
 
 fn up() -> Direction {
     Direction::ToGlobal("west".into())
 }
 
-/// A node of the global, and how to stop it.
+/// A running global node.
 struct Node {
     address: String,
     stop: CancellationToken,
@@ -50,7 +50,7 @@ impl Node {
         let stopped = stop.clone().cancelled_owned();
         let mut serving = JoinSet::new();
         serving.spawn(async move {
-            let server = tuned(tonic::transport::Server::builder()).add_routes(routes);
+            let server = with_keepalive(tonic::transport::Server::builder()).add_routes(routes);
             let incoming = TcpListenerStream::new(listener);
             server.serve_with_incoming_shutdown(incoming, stopped).await.unwrap();
         });
@@ -64,18 +64,22 @@ impl Node {
     }
 }
 
-fn follow(
+fn start_client(
     tasks: &mut JoinSet<()>,
     zone: &Arc<Store>,
     nodes: &[&Node],
     reports: watch::Receiver<ZoneReport>,
 ) -> watch::Receiver<ClientState> {
-    let (adoption, running) = client(client_of(zone, nodes, reports)).unwrap();
-    tasks.spawn(running);
+    let (adoption, task) = client(client_config(zone, nodes, reports)).unwrap();
+    tasks.spawn(task);
     adoption.states()
 }
 
-fn client_of(zone: &Arc<Store>, nodes: &[&Node], reports: watch::Receiver<ZoneReport>) -> Client {
+fn client_config(
+    zone: &Arc<Store>,
+    nodes: &[&Node],
+    reports: watch::Receiver<ZoneReport>,
+) -> Client {
     Client {
         zone: "west".into(),
         globals: nodes.iter().map(|node| node.address.clone()).collect(),
@@ -93,11 +97,11 @@ fn no_reports() -> watch::Receiver<ZoneReport> {
     watch::channel(ZoneReport::default()).1
 }
 
-async fn until_state(
+async fn wait_for_state(
     states: &mut watch::Receiver<ClientState>,
     done: impl Fn(&ClientState) -> bool,
 ) -> ClientState {
-    let found = tokio::time::timeout(PATIENCE, states.wait_for(|state| done(state))).await;
+    let found = tokio::time::timeout(TIMEOUT, states.wait_for(|state| done(state))).await;
     let found = found.ok().map(|state| state.unwrap().clone());
     found.unwrap_or_else(|| panic!("last state: {:?}", states.borrow()))
 }
@@ -116,168 +120,175 @@ fn zone() -> History {
 }
 
 #[tokio::test]
-async fn both_ways_converge_and_move_on_to_another_node() {
+async fn syncs_both_directions_and_fails_over() {
     let mut tasks = JoinSet::new();
-    let (global, mut events) = Store::new(global().now());
-    let (west, _) = Store::new(zone().now());
-    let (first, second) = (Node::serve(&global, ANY).await, Node::serve(&global, ANY).await);
-    let mut states = follow(&mut tasks, &west, &[&first, &second], no_reports());
+    let (global, mut events) = Store::new(global().latest());
+    let (west, _) = Store::new(zone().latest());
+    let (first, second) =
+        (Node::serve(&global, ANY_PORT).await, Node::serve(&global, ANY_PORT).await);
+    let mut states = start_client(&mut tasks, &west, &[&first, &second], no_reports());
 
-    let converged = async |what: &str| {
+    let converged = async |description: &str| {
         let down =
             |zone: &Snapshot| copy(&to_west(), zone) == view(&to_west(), &global.state.borrow());
         let up_copy = |global: &Snapshot| copy(&up(), global) == view(&up(), &west.state.borrow());
-        global.until(what, up_copy).await;
-        west.until(what, down).await;
+        global.wait_until(description, up_copy).await;
+        west.wait_until(description, down).await;
     };
-    converged("the first lists").await;
-    until_state(&mut states, |state| matches!(state, ClientState::Synced { .. })).await;
+    converged("initial sync").await;
+    wait_for_state(&mut states, |state| matches!(state, ClientState::Synced { .. })).await;
 
     global.put(Kind::TrafficPermission, "b", Owner::Global, Audience::AllZones);
     west.put(Kind::Dataplane, "dp-2", Owner::zone("west"), Audience::None);
     converged("changes").await;
 
-    // Whichever of the two serves the zone, one of these rounds stops it.
+    // Stop each node in turn, so that the zone must fail over at least once.
     let address = first.stop().await;
     global.put(Kind::TrafficPermission, "one", Owner::Global, Audience::AllZones);
     west.put(Kind::Dataplane, "one", Owner::zone("west"), Audience::None);
-    converged("with the second node alone").await;
-    let again = Node::serve(&global, &address).await;
+    converged("with only the second node").await;
+    let restarted = Node::serve(&global, &address).await;
     second.stop().await;
     global.put(Kind::TrafficPermission, "two", Owner::Global, Audience::AllZones);
     west.put(Kind::Dataplane, "two", Owner::zone("west"), Audience::None);
     converged("with the first node again").await;
-    drop(again);
+    drop(restarted);
     let mut opened = 0;
     let mut applied = 0;
     while let Ok(event) = events.try_recv() {
-        match event.what {
-            ZoneStream::Opened(hello) => {
+        match event.kind {
+            StreamEvent::Opened(hello) => {
                 opened += 1;
                 assert_eq!((&*hello.zone, &*event.zone), ("west", "west"));
             }
-            ZoneStream::State(StreamState::Applied(version)) => {
-                assert!(version >= applied, "the zone goes back from {applied} to {version}");
+            StreamEvent::State(StreamState::Applied(version)) => {
+                assert!(version >= applied, "zone regressed from {applied} to {version}");
                 applied = version;
             }
-            ZoneStream::Refused(verdicts) => assert_eq!(verdicts, []),
-            ZoneStream::State(_)
-            | ZoneStream::Acknowledged(_)
-            | ZoneStream::Comparable(_)
-            | ZoneStream::Compared(_)
-            | ZoneStream::Closed => {}
+            StreamEvent::Rejected(verdicts) => assert_eq!(verdicts, []),
+            StreamEvent::State(_)
+            | StreamEvent::Acknowledged(_)
+            | StreamEvent::Comparable(_)
+            | StreamEvent::Compared(_)
+            | StreamEvent::Closed => {}
         }
     }
     assert!(opened >= 2 && applied > 0, "{opened} streams, applied {applied}");
 }
 
 #[tokio::test]
-async fn a_zone_of_another_cluster_fences_and_sends_nothing_up() {
+async fn zone_of_another_cluster_fences_and_sends_nothing() {
     let mut tasks = JoinSet::new();
-    let (global, mut events) = Store::new(global().now());
+    let (global, mut events) = Store::new(global().latest());
     let mut zone = zone();
     zone.change(|state| {
         let at = state.version() + 1;
         state.set_upstream(Position { cluster: ClusterId(4), epoch: 1, version: 3 }, at);
     });
-    let (west, _) = Store::new(zone.now());
-    let node = Node::serve(&global, ANY).await;
-    let mut states = follow(&mut tasks, &west, &[&node], no_reports());
+    let (west, _) = Store::new(zone.latest());
+    let node = Node::serve(&global, ANY_PORT).await;
+    let mut states = start_client(&mut tasks, &west, &[&node], no_reports());
 
-    let fenced = until_state(&mut states, |s| matches!(s, ClientState::Fenced { .. })).await;
+    let fenced = wait_for_state(&mut states, |s| matches!(s, ClientState::Fenced { .. })).await;
     let ClientState::Fenced { reason } = fenced else { panic!("{fenced:?}") };
     assert!(reason.contains("came from cluster 00000000000000000000000000000004"), "{reason}");
-    assert_eq!(*west.state.borrow(), zone.now(), "nothing changed in the zone");
-    assert_eq!(copy(&up(), &global.state.borrow()).len(), 0, "nothing went up");
+    assert_eq!(*west.state.borrow(), zone.latest(), "nothing changed in the zone");
+    assert_eq!(copy(&up(), &global.state.borrow()).len(), 0, "nothing synced to the global");
     loop {
-        let event = tokio::time::timeout(PATIENCE, events.recv()).await.unwrap().unwrap();
-        assert_eq!(event.flow, Flow::ToZone, "the upward stream never opens");
-        if let ZoneStream::State(StreamState::Fenced(shown)) = event.what {
-            assert_eq!(shown, reason, "both sides say why");
+        let event = tokio::time::timeout(TIMEOUT, events.recv()).await.unwrap().unwrap();
+        assert_eq!(event.flow, Flow::ToZone, "the zone-to-global stream never opens");
+        if let StreamEvent::State(StreamState::Fenced(reported)) = event.kind {
+            assert_eq!(reported, reason, "both sides report the reason");
             return;
         }
     }
 }
 
-/// Proxies come and go elsewhere: a zone hears of versions that change nothing for it, and that a backup
-/// lacks.
+/// Proxy churn in other zones advances a zone's position past the backup without changing its data.
 #[tokio::test]
-async fn a_zone_that_only_marks_led_further_follows_the_successor() {
+async fn zone_ahead_by_marks_only_syncs_from_successor() {
     let mut tasks = JoinSet::new();
-    let (old, _) = Store::new(global().now());
-    let (west, _) = Store::new(zone().now());
-    let node = Node::serve(&old, ANY).await;
-    let mut states = follow(&mut tasks, &west, &[&node], no_reports());
-    west.until("the first list", |zone| {
-        copy(&to_west(), zone) == view(&to_west(), &global().now())
+    let (old, _) = Store::new(global().latest());
+    let (west, _) = Store::new(zone().latest());
+    let node = Node::serve(&old, ANY_PORT).await;
+    let mut states = start_client(&mut tasks, &west, &[&node], no_reports());
+    west.wait_until("initial sync", |zone| {
+        copy(&to_west(), zone) == view(&to_west(), &global().latest())
     })
     .await;
     let backed_up = old.state.borrow().clone();
     old.put(Kind::Dataplane, "elsewhere", Owner::zone("east"), Audience::None);
-    let seen = old.state.borrow().version();
-    until_state(&mut states, |s| *s == ClientState::Synced { version: seen }).await;
-    assert!(west.state.borrow().upstream().is_some_and(|at| at.version < seen), "only marked");
+    let marked_version = old.state.borrow().version();
+    wait_for_state(&mut states, |s| *s == ClientState::Synced { version: marked_version }).await;
+    assert!(
+        west.state.borrow().upstream().is_some_and(|at| at.version < marked_version),
+        "marks are not persisted"
+    );
     let address = node.stop().await;
 
-    let mut next = History::continuing(backed_up);
-    next.change(|state| *state = state.succeeded_by(ClusterId(4)));
+    let mut next = History::from_state(backed_up);
+    next.change(|state| *state = state.to_successor(ClusterId(4)));
     next.epoch(44);
     next.policy("b");
-    let (store, _) = Store::new(next.now());
+    let (store, _) = Store::new(next.latest());
     let _node = Node::serve(&store, &address).await;
-    west.until("the successor", |zone| copy(&to_west(), zone) == view(&to_west(), &next.now()))
-        .await;
-    assert_eq!(west.state.borrow().upstream(), Some(crate::batch::position_of(&next.now())));
+    west.wait_until("the successor", |zone| {
+        copy(&to_west(), zone) == view(&to_west(), &next.latest())
+    })
+    .await;
+    assert_eq!(west.state.borrow().upstream(), Some(crate::batch::position_of(&next.latest())));
 }
 
-/// A follower that is cut off from its cluster lags behind a zone, and cannot prove anything.
+/// A partitioned follower lags behind the zone and cannot obtain a read index.
 #[tokio::test]
-async fn a_zone_leaves_a_node_that_lags() {
+async fn zone_fails_over_from_lagging_node() {
     let mut history = global();
-    let behind = Arc::into_inner(Store::new(history.now()).0).unwrap();
-    let behind = Arc::new(Store { proves: false, ..behind });
+    let behind = Arc::into_inner(Store::new(history.latest()).0).unwrap();
+    let behind = Arc::new(Store { has_quorum: false, ..behind });
     history.policy("b");
     let mut zone = zone();
     zone.change(|state| {
-        state.set_upstream(crate::batch::position_of(&history.now()), state.version() + 1);
+        state.set_upstream(crate::batch::position_of(&history.latest()), state.version() + 1);
     });
-    let (west, _) = Store::new(zone.now());
+    let (west, _) = Store::new(zone.latest());
     history.policy("c");
-    let (current, _) = Store::new(history.now());
-    let (lagging, leading) = (Node::serve(&behind, ANY).await, Node::serve(&current, ANY).await);
+    let (current, _) = Store::new(history.latest());
+    let (lagging, leading) =
+        (Node::serve(&behind, ANY_PORT).await, Node::serve(&current, ANY_PORT).await);
 
     let mut tasks = JoinSet::new();
-    let mut alone = follow(&mut tasks, &west, &[&lagging], no_reports());
-    until_state(&mut alone, |state| {
-        let text = "did not bring this zone up to date";
+    let mut lagging_only = start_client(&mut tasks, &west, &[&lagging], no_reports());
+    wait_for_state(&mut lagging_only, |state| {
+        let text = "sync timed out";
         matches!(state, ClientState::Connecting { last_error: Some(e) } if e.contains(text))
     })
     .await;
-    assert_eq!(*west.state.borrow(), zone.now(), "nothing went back");
+    assert_eq!(*west.state.borrow(), zone.latest(), "state did not regress");
     tasks.shutdown().await;
-    let mut both = follow(&mut tasks, &west, &[&lagging, &leading], no_reports());
-    let newest = ClientState::Synced { version: history.now().version() };
-    until_state(&mut both, |state| *state == newest).await;
+    let mut both = start_client(&mut tasks, &west, &[&lagging, &leading], no_reports());
+    let newest = ClientState::Synced { version: history.latest().version() };
+    wait_for_state(&mut both, |state| *state == newest).await;
 }
 
 #[tokio::test]
 async fn reports_arrive_and_are_bounded() {
     let mut tasks = JoinSet::new();
-    let (global, _) = Store::new(global().now());
-    let (west, _) = Store::new(zone().now());
-    let node = Node::serve(&global, ANY).await;
+    let (global, _) = Store::new(global().latest());
+    let (west, _) = Store::new(zone().latest());
+    let node = Node::serve(&global, ANY_PORT).await;
     let (progress, reports) = watch::channel(ZoneReport::default());
-    follow(&mut tasks, &west, &[&node], reports);
+    start_client(&mut tasks, &west, &[&node], reports);
     let laggards = vec![Laggard { name: "dp-1".to_owned(), ..Default::default() }; 40];
     progress.send_replace(ZoneReport { version: 7, proxies: 3, laggards, ..Default::default() });
     let mut received = global.reports.subscribe();
-    let seven = |report: &Option<ZoneReport>| report.as_ref().is_some_and(|r| r.version == 7);
-    let report = tokio::time::timeout(PATIENCE, received.wait_for(seven)).await.unwrap();
+    let is_version_7 =
+        |report: &Option<ZoneReport>| report.as_ref().is_some_and(|r| r.version == 7);
+    let report = tokio::time::timeout(TIMEOUT, received.wait_for(is_version_7)).await.unwrap();
     let report = report.unwrap().clone().unwrap();
     assert_eq!((report.zone.as_str(), report.proxies, report.laggards.len()), ("west", 3, 16));
 }
 
-/// What an unmodified zone of Kuma sends: metadata without Higuma's features.
+/// Builds a request as an unmodified Kuma zone would, without Higuma's feature flags.
 fn kuma_call<T>(message: T) -> tonic::Request<T> {
     let mut call = tonic::Request::new(message);
     let metadata = call.metadata_mut();
@@ -293,9 +304,9 @@ async fn connect(node: &Node) -> Channel {
 }
 
 #[tokio::test]
-async fn a_kuma_zone_is_rejected_before_anything_is_sent() {
-    let (global, mut events) = Store::new(global().now());
-    let node = Node::serve(&global, ANY).await;
+async fn rejects_kuma_zone_before_sending() {
+    let (global, mut events) = Store::new(global().latest());
+    let node = Node::serve(&global, ANY_PORT).await;
     let mut sync = kuma::kds_sync_service_client::KdsSyncServiceClient::new(connect(&node).await);
     let subscribe = futures::stream::iter([messages::subscription(&to_west(), "Mesh")]);
     let down = sync.global_to_zone_sync(kuma_call(subscribe)).await.unwrap_err();

@@ -1,4 +1,4 @@
-//! The discovery messages of both cores, and the fields of them that KDS uses.
+//! Helpers to build and parse KDS discovery messages.
 
 use envoy_types::pb::envoy::config::core::v3::{ControlPlane, Node};
 use envoy_types::pb::envoy::service::discovery::v3 as discovery;
@@ -13,25 +13,24 @@ use crate::batch::{MAX_REASON_CHARS, MAX_VERDICTS, Verdict};
 use crate::proto::higuma::Commit;
 use crate::wire::Direction;
 
-/// gRPC codes in a NACK of a Commit: refused as a whole, or applied but for what it names.
+/// gRPC codes in a Commit NACK: rejected entirely, or applied except for the listed resources.
 pub(crate) const FENCED: i32 = 9;
-pub(crate) const APPLIED_BUT: i32 = 3;
+pub(crate) const PARTIALLY_APPLIED: i32 = 3;
 
 const COMMIT: &str = "type.googleapis.com/higuma.Commit";
 const VERDICT: &str = "type.googleapis.com/higuma.Verdict";
 
-/// Five fields of the longest text that a receiver writes, in UTF-8, with their tags.
+/// Five maximum-length UTF-8 fields and their tags.
 const MAX_VERDICT_BYTES: usize = 5 * (4 * MAX_REASON_CHARS + 3);
 
-/// The wildcard of a type's one subscription.
-const EVERYTHING: &str = "*";
+const WILDCARD: &str = "*";
 
-/// A type's subscription; `node` is the zone in both directions.
+/// Builds a wildcard subscription. `node` identifies the zone in both directions.
 pub(crate) fn subscription(direction: &Direction, type_url: &str) -> Request {
     Request {
         node: node(direction),
         type_url: type_url.to_owned(),
-        resource_names_subscribe: vec![EVERYTHING.to_owned()],
+        resource_names_subscribe: vec![WILDCARD.to_owned()],
         ..Default::default()
     }
 }
@@ -45,26 +44,26 @@ pub(crate) fn ack(direction: &Direction, type_url: &str, nonce: &str) -> Request
     }
 }
 
-/// A NACK. It repeats the subscription.
+/// Builds a NACK, which repeats the subscription.
 pub(crate) fn nack(ack: Request, code: i32, message: String, verdicts: &[Verdict]) -> Request {
     let detail =
         |verdict: &Verdict| Any { type_url: VERDICT.to_owned(), value: verdict.encode_to_vec() };
     let details = verdicts.iter().take(MAX_VERDICTS).map(detail).collect();
     Request {
-        resource_names_subscribe: vec![EVERYTHING.to_owned()],
+        resource_names_subscribe: vec![WILDCARD.to_owned()],
         error_detail: Some(Status { code, message, details }),
         ..ack
     }
 }
 
-/// What refused resources are called in one line.
+/// Summarizes rejected resources in one line.
 pub(crate) fn summary(verdicts: &[Verdict]) -> String {
     let first = verdicts.iter().take(3);
-    let named = first.map(|v| format!("{} {}.{}: {}", v.r#type, v.name, v.mesh, v.reason));
-    format!("{} refused: {}", verdicts.len(), named.collect::<Vec<_>>().join("; "))
+    let details = first.map(|v| format!("{} {}.{}: {}", v.r#type, v.name, v.mesh, v.reason));
+    format!("{} rejected: {}", verdicts.len(), details.collect::<Vec<_>>().join("; "))
 }
 
-pub(crate) fn verdicts_of(status: &Status) -> Vec<Verdict> {
+pub(crate) fn decode_verdicts(status: &Status) -> Vec<Verdict> {
     let details = status.details.iter().take(MAX_VERDICTS);
     details
         .filter(|any| any.type_url == VERDICT && any.value.len() <= MAX_VERDICT_BYTES)
@@ -95,8 +94,8 @@ pub(crate) fn commit_response(direction: &Direction, commit: &Commit, nonce: Str
     Response { resources: vec![resource], ..response(direction, Commit::TYPE, nonce) }
 }
 
-/// The commit that a response of its type carries.
-pub(crate) fn commit_of(response: &Response) -> Option<Commit> {
+/// Decodes the commit in a response of the Commit type.
+pub(crate) fn decode_commit(response: &Response) -> Option<Commit> {
     let [resource] = response.resources.as_slice() else { return None };
     Commit::decode(&*resource.resource.as_ref()?.value).ok()
 }

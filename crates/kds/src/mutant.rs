@@ -1,37 +1,36 @@
-//! Deliberate defects of a zone's end, for the tests that must find them.
+//! Deliberate defects in the KDS client, for mutation tests.
 
 use crate::Fence;
 
-/// A deliberate defect: a fence that the zone leaves by itself, taking all that the global lists
-/// and deleting all that it does not.
+/// A deliberate defect that makes the zone bypass a fence and replace its state with the global's
+/// full list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mutant {
-    /// A global that was rolled back, or whose history was rewritten, is obeyed: as by a zone that
-    /// knows its global by the cluster's id alone.
+    /// Accepts a rolled-back or rewritten history, as if only the cluster ID were checked.
     ObeyRollback,
-    /// The first list of a cluster that is not known yet is obeyed, an empty one too: as by a zone
-    /// that takes a new cluster for a first contact, and what its list lacks for deleted.
+    /// Accepts the first list from an unknown cluster, even if empty, and deletes every resource
+    /// missing from it.
     EmptyListDeletes,
 }
 
 impl Mutant {
-    /// As people name them.
+    /// Mutants by name.
     pub const NAMES: &[(&str, Self)] =
         &[("obey-rollback", Self::ObeyRollback), ("empty-list-deletes", Self::EmptyListDeletes)];
 
-    /// The defect that a process was given. Only debug builds with the feature `mutants` have any.
-    pub(crate) fn in_force(given: Option<Self>) -> Option<Self> {
-        given.filter(|_| cfg!(all(feature = "mutants", debug_assertions)))
+    /// Returns the configured mutant, but only in debug builds with the `mutants` feature.
+    pub(crate) fn active(configured: Option<Self>) -> Option<Self> {
+        configured.filter(|_| cfg!(all(feature = "mutants", debug_assertions)))
     }
 
-    /// Whether it leaves this fence.
-    pub(crate) fn leaves(self, fence: &Fence) -> bool {
+    /// Returns whether this mutant bypasses `fence`.
+    pub(crate) fn bypasses(self, fence: &Fence) -> bool {
         match self {
             Self::ObeyRollback => {
-                matches!(fence, Fence::RolledBack { .. } | Fence::AnotherHistory { .. })
+                matches!(fence, Fence::RolledBack { .. } | Fence::HistoryMismatch { .. })
             }
             Self::EmptyListDeletes => {
-                matches!(fence, Fence::AnotherCluster { .. } | Fence::OlderBackup { .. })
+                matches!(fence, Fence::ClusterMismatch { .. } | Fence::OlderBackup { .. })
             }
         }
     }

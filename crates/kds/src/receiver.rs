@@ -1,9 +1,9 @@
-//! The receiving end of a stream between two Higuma control planes, without IO.
+//! Receiver state machine of a KDS stream. It does no I/O.
 //!
-//! It answers each type's response (received), collects a batch until its Commit, judges every
-//! resource in it, and hands the batch on; only when that is written durably it answers the
-//! Commit. It decides, too, whether the sender's history is the one it follows: where it is not,
-//! it fences, says why, and changes nothing.
+//! The receiver ACKs each per-type response on receipt and stages it until the Commit arrives. It
+//! then validates every resource and emits the batch. The Commit is ACKed only after the batch is
+//! durable. If the sender's history differs from the one synced so far, the receiver fences,
+//! reports the reason and changes nothing.
 
 mod fence;
 mod staging;
@@ -14,62 +14,62 @@ use higuma_model::{ClusterId, Kind, Snapshot};
 use prost::Message as _;
 
 use crate::batch::{Batch, Position, Verdict};
-use crate::messages::{self, APPLIED_BUT, FENCED, Request, Response};
+use crate::messages::{self, FENCED, PARTIALLY_APPLIED, Request, Response};
 use crate::proto::higuma::Commit;
 use crate::proto::higuma::commit::{ResumeMode, Step as CommitStep};
 use crate::server::MAX_MESSAGE_BYTES;
 use crate::wire::Direction;
 pub use fence::Fence;
-pub(crate) use staging::{Absence, Judged, Staged, inventory};
+pub(crate) use staging::{PruneMode, StagedBatch, ValidatedBatch, inventory};
 
-/// Bytes of an inventory in a subscription. Of a kind whose names take more, all comes again.
+/// Maximum size of the inventory in a subscription. A kind that exceeds it is resent in full.
 const MAX_INVENTORY_BYTES: usize = MAX_MESSAGE_BYTES / 2;
 
-/// See the module.
+/// The receiving side of a KDS stream.
 #[derive(Debug)]
 pub struct Receiver {
     direction: Direction,
     position: Option<Position>,
-    /// The only cluster that is accepted, where an operator named one.
+    /// The only cluster to accept, if configured.
     pinned: Option<ClusterId>,
-    /// What a list's silence says here.
-    absence: Absence,
-    opened: Option<Opened>,
-    /// What the sender sends, if it says so.
-    sent: BTreeSet<Kind>,
-    /// The last batch was a part of a version.
-    within: bool,
-    staged: Staged,
-    pending: Option<Pending>,
+    /// Treatment of resources that are missing from a full list.
+    prune_mode: PruneMode,
+    handshake: Option<Handshake>,
+    /// The kinds that the sender advertised.
+    sender_kinds: BTreeSet<Kind>,
+    /// Whether the last batch contained only part of a version.
+    mid_version: bool,
+    staged: StagedBatch,
+    pending: Option<PendingBatch>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Opened {
+struct Handshake {
     cluster: ClusterId,
-    /// Where the sender stood.
+    /// The sender's version when the stream opened.
     version: u64,
     mode: ResumeMode,
 }
 
 /// A batch that is being written.
 #[derive(Debug)]
-struct Pending {
+struct PendingBatch {
     nonce: String,
     position: Position,
-    refused: Vec<Verdict>,
+    rejected: Vec<Verdict>,
 }
 
-/// What is to be done next, in order.
+/// An action for the caller to perform. Actions must be performed in order.
 #[derive(Debug, PartialEq)]
 pub enum Action {
     Reply(Box<Request>),
-    /// To be written in one transaction; then [`Receiver::applied`].
+    /// Write the batch in one transaction, then call [`Receiver::applied`].
     Apply(Batch),
-    /// The sender's history is the one followed here, and the stream goes on.
+    /// The sender's history was accepted and the stream continues.
     Accepted,
-    /// Nothing changed here up to this position; not to be logged.
-    Moved(Position),
-    /// The stream is of no use until the cause is mended. The reply before it tells the sender.
+    /// The position advanced without changes. It should not be persisted.
+    Advanced(Position),
+    /// The stream is unusable until the cause is fixed. The preceding reply notifies the sender.
     Fenced(Fence),
 }
 
@@ -79,17 +79,17 @@ impl Action {
     }
 }
 
-/// The sender broke the protocol, or its stream lost something. Reopening is safe.
+/// A protocol violation or lost message. It is safe to reopen the stream.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReceiveError {
-    #[error("the sender broke the protocol: {0}")]
+    #[error("protocol violation by the sender: {0}")]
     Protocol(&'static str),
-    #[error("a batch grew past {limit} bytes before its commit")]
+    #[error("batch exceeded {limit} bytes before its commit")]
     TooLarge { limit: usize },
 }
 
 impl Receiver {
-    /// `position` is where this end stands; absent, the first sender is trusted, or the pinned.
+    /// Creates a receiver. Without a `position`, it trusts the `pinned` cluster or else any sender.
     pub fn new(
         direction: Direction,
         position: Option<Position>,
@@ -99,102 +99,109 @@ impl Receiver {
             direction,
             position,
             pinned,
-            absence: Absence::Removes,
-            opened: None,
-            sent: BTreeSet::new(),
-            within: false,
-            staged: Staged::default(),
+            prune_mode: PruneMode::UnlessEmpty,
+            handshake: None,
+            sender_kinds: BTreeSet::new(),
+            mid_version: false,
+            staged: StagedBatch::default(),
             pending: None,
         }
     }
 
-    /// Asks for all that the sender has, whatever is followed here: its batch is what would turn
-    /// this end into the sender's view, and is not to be written without an operator's word.
-    pub(crate) fn looking(direction: Direction, pinned: Option<ClusterId>) -> Self {
-        Self { absence: Absence::RemovesAll, ..Self::new(direction, None, pinned) }
+    /// Creates a receiver that requests a full list regardless of the local position. Its batches
+    /// replace the local state with the sender's view, so they must only be written through
+    /// adoption.
+    pub(crate) fn for_preview(direction: Direction, pinned: Option<ClusterId>) -> Self {
+        Self { prune_mode: PruneMode::Always, ..Self::new(direction, None, pinned) }
     }
 
-    /// The subscriptions that open the stream, one a kind.
+    /// Returns the initial subscriptions, one per kind.
     pub fn subscriptions(&self) -> Vec<Request> {
         let kinds = self.direction.kinds().iter();
         kinds.map(|kind| messages::subscription(&self.direction, kind.name())).collect()
     }
 
-    /// As [`subscriptions`](Self::subscriptions), where only some kinds were `followed` to where this end
-    /// stands: of the others the sender learns what is here.
-    pub(crate) fn resuming(&self, followed: &BTreeSet<Kind>, local: &Snapshot) -> Vec<Request> {
-        let mut all = self.subscriptions();
+    /// Like [`subscriptions`](Self::subscriptions), but includes an inventory for each kind that is
+    /// not in `synced_kinds`.
+    pub(crate) fn resume_subscriptions(
+        &self,
+        synced_kinds: &BTreeSet<Kind>,
+        local: &Snapshot,
+    ) -> Vec<Request> {
+        let mut requests = self.subscriptions();
         if self.position.is_some() {
-            for (kind, request) in self.direction.kinds().iter().zip(&mut all) {
-                if followed.contains(kind) {
+            for (kind, request) in self.direction.kinds().iter().zip(&mut requests) {
+                if synced_kinds.contains(kind) {
                     continue;
                 }
-                // With digests: an older binary may have stored a version without some of its fields.
+                // Include digests: an older binary may have stored a version without some of its
+                // fields.
                 let inventory = staging::inventory_of(&self.direction, *kind, local, true);
                 if inventory.encoded_len() <= MAX_INVENTORY_BYTES {
                     *request = inventory;
                 }
             }
         }
-        all
+        requests
     }
 
-    /// The kinds that the sender said it sends.
-    pub(crate) fn sent(&self) -> &BTreeSet<Kind> {
-        &self.sent
+    /// Returns the kinds that the sender advertised.
+    pub(crate) fn sender_kinds(&self) -> &BTreeSet<Kind> {
+        &self.sender_kinds
     }
 
     pub fn position(&self) -> Option<Position> {
         self.position
     }
 
-    /// Whether all is here that the sender had when the stream opened: a list may come in parts.
+    /// Returns whether the receiver has reached the version at which the stream opened.
     pub fn is_caught_up(&self) -> bool {
-        let own = self.position.map(|own| own.version);
-        let reached = |opened: Opened| own.is_some_and(|own| own >= opened.version);
-        !self.within && self.opened.is_some_and(reached)
+        let current = self.position.map(|current| current.version);
+        let reached =
+            |handshake: Handshake| current.is_some_and(|current| current >= handshake.version);
+        !self.mid_version && self.handshake.is_some_and(reached)
     }
 
-    /// A message from the sender. `local` is the state of this end: names that others own here are
-    /// not given away, and only what the sender's end may write is removed.
+    /// Handles a message from the sender. The `local` state is used to prevent the sender from
+    /// overwriting or removing resources of other owners.
     pub fn receive(
         &mut self,
         response: Response,
         local: &Snapshot,
     ) -> Result<Vec<Action>, ReceiveError> {
         if self.pending.is_some() {
-            return Err(ReceiveError::Protocol("it went on before its batch was answered"));
+            return Err(ReceiveError::Protocol(
+                "message sent before the previous batch was acknowledged",
+            ));
         }
         if response.type_url != Commit::TYPE {
             let ack = messages::ack(&self.direction, &response.type_url, &response.nonce);
             self.staged.add(response)?;
             return Ok(vec![Action::reply(ack)]);
         }
-        let unreadable = ReceiveError::Protocol("it sent a commit that cannot be read");
-        let commit = messages::commit_of(&response).ok_or_else(|| unreadable.clone())?;
-        let at = commit.position().ok_or(unreadable)?;
+        let malformed = ReceiveError::Protocol("malformed commit");
+        let commit = messages::decode_commit(&response).ok_or_else(|| malformed.clone())?;
+        let at = commit.position().ok_or(malformed)?;
         match commit.step() {
-            CommitStep::Opening => self.opening(&commit, at, response.nonce, local),
-            CommitStep::Batch => self.batch(&commit, at, response.nonce, local),
-            CommitStep::Mark => self.mark(at, &response.nonce),
-            CommitStep::Unspecified => {
-                Err(ReceiveError::Protocol("it sent a commit of a kind that is not known here"))
-            }
+            CommitStep::Opening => self.on_opening(&commit, at, response.nonce, local),
+            CommitStep::Batch => self.on_batch(&commit, at, response.nonce, local),
+            CommitStep::Mark => self.on_mark(at, &response.nonce),
+            CommitStep::Unspecified => Err(ReceiveError::Protocol("unknown commit step")),
         }
     }
 
-    /// The batch that was handed on is durable: what to answer.
+    /// Marks the pending batch as durable and returns the ACK or NACK to send.
     pub fn applied(&mut self) -> Option<Request> {
-        let Pending { nonce, position, refused } = self.pending.take()?;
+        let PendingBatch { nonce, position, rejected } = self.pending.take()?;
         self.position = Some(position);
         let ack = messages::ack(&self.direction, Commit::TYPE, &nonce);
-        if refused.is_empty() {
+        if rejected.is_empty() {
             return Some(ack);
         }
-        Some(messages::nack(ack, APPLIED_BUT, messages::summary(&refused), &refused))
+        Some(messages::nack(ack, PARTIALLY_APPLIED, messages::summary(&rejected), &rejected))
     }
 
-    fn opening(
+    fn on_opening(
         &mut self,
         commit: &Commit,
         at: Position,
@@ -202,22 +209,22 @@ impl Receiver {
         local: &Snapshot,
     ) -> Result<Vec<Action>, ReceiveError> {
         let mode = commit.mode();
-        // A zone's own store is succeeded by none: another one is another zone's.
+        // Only global clusters have successors. Zone stores never do.
         let to_zone = matches!(self.direction, Direction::ToZone(_));
         let predecessor = commit.predecessor().filter(|_| to_zone);
         let opening = fence::Opening { at, mode, predecessor };
-        if let Some(fence) = fence::judge(self.position, self.pinned, opening) {
+        if let Some(fence) = fence::check(self.position, self.pinned, opening) {
             return Ok(self.fence(fence, &nonce));
         }
         match (self.position, mode) {
             (None, ResumeMode::List) => {}
-            (Some(own), ResumeMode::Resume | ResumeMode::Inventory)
-                if at.version >= own.version => {}
-            _ => return Err(ReceiveError::Protocol("it goes on in a way that nobody asked for")),
+            (Some(current), ResumeMode::Resume | ResumeMode::Inventory)
+                if at.version >= current.version => {}
+            _ => return Err(ReceiveError::Protocol("unexpected resume mode")),
         }
-        self.opened = Some(Opened { cluster: at.cluster, version: at.version, mode });
-        self.sent = commit.kinds.iter().filter_map(|kind| kind.parse().ok()).collect();
-        self.staged = Staged::default();
+        self.handshake = Some(Handshake { cluster: at.cluster, version: at.version, mode });
+        self.sender_kinds = commit.kinds.iter().filter_map(|kind| kind.parse().ok()).collect();
+        self.staged = StagedBatch::default();
         let mut actions = vec![Action::Accepted];
         if mode == ResumeMode::Inventory {
             actions.extend(
@@ -229,86 +236,87 @@ impl Receiver {
         Ok(actions)
     }
 
-    fn batch(
+    fn on_batch(
         &mut self,
         commit: &Commit,
         at: Position,
         nonce: String,
         local: &Snapshot,
     ) -> Result<Vec<Action>, ReceiveError> {
-        let opened = self.same_history(at)?;
+        let handshake = self.check_history(at)?;
         let staged = std::mem::take(&mut self.staged);
         if staged.entries() != commit.entries {
-            return Err(ReceiveError::Protocol("its batch lacks what its commit counts"));
+            return Err(ReceiveError::Protocol("entry count does not match the commit"));
         }
-        let own = self.position.map_or(0, |position| position.version);
-        if commit.from != own || at.version < own {
-            return Err(ReceiveError::Protocol("its batch does not build on what is here"));
+        let current = self.position.map_or(0, |position| position.version);
+        if commit.from != current || at.version < current {
+            return Err(ReceiveError::Protocol("batch does not start at the current position"));
         }
-        let absence = match opened.mode {
-            ResumeMode::List => self.absence,
-            _ => Absence::SaysNothing,
+        let prune_mode = match handshake.mode {
+            ResumeMode::List => self.prune_mode,
+            _ => PruneMode::Never,
         };
-        let judged = staged.judge(&self.direction, local, absence);
-        let lost = (opened.mode == ResumeMode::Inventory)
-            .then(|| fence::mass_removal(&self.direction, &judged.removed, local))
+        let validated = staged.validate(&self.direction, local, prune_mode);
+        let mass_removal = (handshake.mode == ResumeMode::Inventory)
+            .then(|| fence::mass_removal(&self.direction, &validated.removed, local))
             .flatten();
-        if let Some(fence) = lost {
+        if let Some(fence) = mass_removal {
             return Ok(self.fence(fence, &nonce));
         }
-        self.opened = Some(Opened { mode: ResumeMode::Resume, ..opened });
-        self.within = commit.part;
-        let Judged { upserts, removed, refused } = judged;
-        self.pending = Some(Pending { nonce, position: at, refused: refused.clone() });
+        self.handshake = Some(Handshake { mode: ResumeMode::Resume, ..handshake });
+        self.mid_version = commit.part;
+        let ValidatedBatch { upserts, removed, rejected } = validated;
+        self.pending = Some(PendingBatch { nonce, position: at, rejected: rejected.clone() });
         Ok(vec![Action::Apply(Batch {
             direction: self.direction.clone(),
             position: at,
-            from: self.written(local),
-            replaces: self.replaced(local, at),
+            from: self.persisted_version(local),
+            replaces: self.replaced_position(local, at),
             upserts,
             removed,
-            refused,
+            rejected,
         })])
     }
 
-    /// The version that is written here: marks move the position, and are not logged.
-    fn written(&self, local: &Snapshot) -> Option<u64> {
-        let written = match &self.direction {
+    /// Returns the persisted version. It can trail the position because marks are not persisted.
+    fn persisted_version(&self, local: &Snapshot) -> Option<u64> {
+        let persisted = match &self.direction {
             Direction::ToZone(_) => local.upstream(),
             Direction::ToGlobal(zone) => local.cursor(zone),
         };
-        written.map(|position| position.version)
+        persisted.map(|position| position.version)
     }
 
-    /// The position that is written here, where the batch does not simply lead on from it: it is of the
-    /// cluster that the sender's goes on from, as an opening said; or the batch leads to where this end
-    /// stands, since it is a part of a version or of kinds that were not followed so far.
-    fn replaced(&self, local: &Snapshot, at: Position) -> Option<Position> {
-        let follows = matches!(self.direction, Direction::ToZone(_)) && self.position.is_some();
-        let replaces = |written: &Position| written.cluster != at.cluster || *written == at;
-        local.upstream().filter(|written| follows && replaces(written))
+    /// Returns the persisted position if the batch replaces it instead of advancing it. This
+    /// happens when switching to a successor cluster, or when the position stays the same because
+    /// the batch holds a partial version or backfills new kinds.
+    fn replaced_position(&self, local: &Snapshot, at: Position) -> Option<Position> {
+        let is_synced_zone =
+            matches!(self.direction, Direction::ToZone(_)) && self.position.is_some();
+        let replaces = |persisted: &Position| persisted.cluster != at.cluster || *persisted == at;
+        local.upstream().filter(|persisted| is_synced_zone && replaces(persisted))
     }
 
-    fn mark(&mut self, at: Position, nonce: &str) -> Result<Vec<Action>, ReceiveError> {
-        self.same_history(at)?;
+    fn on_mark(&mut self, at: Position, nonce: &str) -> Result<Vec<Action>, ReceiveError> {
+        self.check_history(at)?;
         if self.staged.entries() > 0 {
-            return Err(ReceiveError::Protocol("it moved a mark over an open batch"));
+            return Err(ReceiveError::Protocol("mark sent during an open batch"));
         }
-        if self.position.is_none_or(|own| at.version < own.version) {
-            return Err(ReceiveError::Protocol("it moved a mark backwards"));
+        if self.position.is_none_or(|current| at.version < current.version) {
+            return Err(ReceiveError::Protocol("mark moves the position backward"));
         }
         self.position = Some(at);
         let ack = messages::ack(&self.direction, Commit::TYPE, nonce);
-        Ok(vec![Action::Moved(at), Action::reply(ack)])
+        Ok(vec![Action::Advanced(at), Action::reply(ack)])
     }
 
-    fn same_history(&self, at: Position) -> Result<Opened, ReceiveError> {
-        let opened = self.opened.filter(|opened| opened.cluster == at.cluster);
-        opened.ok_or(ReceiveError::Protocol("it sent what its opening does not cover"))
+    fn check_history(&self, at: Position) -> Result<Handshake, ReceiveError> {
+        let handshake = self.handshake.filter(|handshake| handshake.cluster == at.cluster);
+        handshake.ok_or(ReceiveError::Protocol("commit without a matching opening"))
     }
 
     fn fence(&mut self, fence: Fence, nonce: &str) -> Vec<Action> {
-        self.opened = None;
+        self.handshake = None;
         let ack = messages::ack(&self.direction, Commit::TYPE, nonce);
         let nack = messages::nack(ack, FENCED, fence.to_string(), &[]);
         vec![Action::reply(nack), Action::Fenced(fence)]

@@ -1,14 +1,14 @@
-//! The sending end of a stream between two Higuma control planes, without IO.
+//! Sender state machine of a KDS stream. It does no I/O.
 //!
 //! ```text
-//! Deciding ──► Opening ──ACK──► Following ──change──► InFlight ──ACK──► Following ...
+//! Deciding ──► Opening ──ACK──► Streaming ──change──► InFlight ──ACK──► Streaming ...
 //!  (held while this node lags)     NACK of an opening or "fenced" ──► Fenced
 //! ```
 //!
-//! One batch is in flight at a time: the types' responses, closed by a Commit. What is more than a
-//! batch holds comes in several, each of whole versions, and each leads to the last of them. A version
-//! that is more than a batch holds comes in parts that lead nowhere, but for the last. Where nothing
-//! that concerns the receiver changed, a mark moves its position instead.
+//! At most one batch is in flight. A batch consists of per-type responses followed by a Commit.
+//! Large diffs are split at version boundaries. A single oversized version is split into parts, and
+//! only the last part advances the position. If no change affects the receiver, the sender advances
+//! its position with an empty commit, called a mark.
 
 mod comparison;
 mod contents;
@@ -28,108 +28,108 @@ use crate::messages::{self, FENCED, Request, Response};
 use crate::proto::higuma::Commit;
 use crate::proto::higuma::commit::{ResumeMode, Step};
 use crate::wire::Direction;
-pub use comparison::Compared;
 use comparison::Comparison;
-use contents::{Contents, Inventory, Left, Scope};
-use phase::{Phase, Unsent};
+pub use comparison::ComparisonResult;
+use contents::{Contents, Inventory, Remainder, Scope};
+use phase::{PendingDiff, Phase};
 use rejections::Rejections;
 use resume::resume_mode;
 pub use state::{SendError, StreamState};
 
-/// Bytes up to which versions are put into one batch; the rest is for what the responses say around
-/// their entries. A single version may take all of a batch.
-const ROOM: usize = MAX_BATCH_BYTES - (32 << 10);
+/// Size up to which versions are packed into one batch, leaving space for response framing. A
+/// single version may use the full batch size.
+const BATCH_TARGET_BYTES: usize = MAX_BATCH_BYTES - (32 << 10);
 
-/// Characters kept of why a receiver fenced: Higuma's own reasons are shorter.
+/// Maximum stored length of a receiver's fence reason. Higuma's own reasons are shorter.
 const MAX_FENCE_CHARS: usize = 1000;
 
-/// See the module.
+/// The sending side of a KDS stream.
 #[derive(Debug)]
 pub struct Sender {
     direction: Direction,
-    /// The newest state here; its view is what the receiver converges to.
+    /// The latest local state. The receiver converges to its view of this snapshot.
     snapshot: Arc<Snapshot>,
-    /// Where the receiver stood when the stream opened.
+    /// The receiver's position when the stream opened.
     peer: Option<Position>,
-    /// A version of the cluster that a read index proved after the stream opened.
-    proved: Option<u64>,
+    /// The latest committed version, confirmed by a read index after the stream opened.
+    read_index: Option<u64>,
     kinds: BTreeSet<Kind>,
-    /// Those of which the receiver has all up to where it stands. None: it does not say, which means all
-    /// of them, and takes no part of a version.
-    followed: Option<BTreeSet<Kind>>,
-    /// What the receiver has of the others, or after a long absence of all.
+    /// Kinds that the receiver has fully synced up to its position. `None` means all kinds, and
+    /// that the receiver does not support partial versions.
+    synced_kinds: Option<BTreeSet<Kind>>,
+    /// The receiver's inventory of unsynced kinds, or of all kinds after a long disconnect.
     inventory: Inventory,
     phase: Phase,
     comparison: Comparison,
-    nonces: u64,
+    last_nonce: u64,
     rejections: Rejections,
-    /// See [`ROOM`].
-    room: usize,
+    /// Defaults to [`BATCH_TARGET_BYTES`].
+    batch_limit: usize,
 }
 
 impl Sender {
-    /// `peer` is what the receiver said of itself when it opened the stream.
+    /// Creates a sender. `peer` is the position from the receiver's handshake.
     pub fn new(direction: Direction, snapshot: Arc<Snapshot>, peer: Option<Position>) -> Self {
         Self {
             direction,
             snapshot,
             peer,
-            proved: None,
+            read_index: None,
             kinds: BTreeSet::new(),
-            followed: None,
+            synced_kinds: None,
             inventory: Inventory::default(),
             phase: Phase::Deciding,
             comparison: Comparison::None,
-            nonces: 0,
+            last_nonce: 0,
             rejections: Rejections::default(),
-            room: ROOM,
+            batch_limit: BATCH_TARGET_BYTES,
         }
     }
 
-    /// For a receiver that says of which kinds it has all up to where it stands.
-    pub(crate) fn of_followed(self, followed: Option<BTreeSet<Kind>>) -> Self {
-        Self { followed, ..self }
+    /// Sets the kinds that the receiver has fully synced.
+    pub(crate) fn with_synced_kinds(self, synced_kinds: Option<BTreeSet<Kind>>) -> Self {
+        Self { synced_kinds, ..self }
     }
 
     #[cfg(test)]
-    pub(crate) fn with_room(self, room: usize) -> Self {
-        Self { room, ..self }
+    pub(crate) fn with_batch_limit(self, batch_limit: usize) -> Self {
+        Self { batch_limit, ..self }
     }
 
-    /// A newer state of this node. Older ones change nothing.
-    pub fn offer(&mut self, snapshot: Arc<Snapshot>) -> Result<(), SendError> {
+    /// Updates the local state. Older snapshots are ignored.
+    pub fn update(&mut self, snapshot: Arc<Snapshot>) -> Result<(), SendError> {
         if snapshot.cluster() != self.snapshot.cluster() {
-            return Err(SendError::Replaced);
+            return Err(SendError::HistoryReplaced);
         }
         let version = self.snapshot.version();
         if snapshot.version() < version {
             return Ok(());
         }
         if epoch_at(&snapshot, version) != epoch_at(&self.snapshot, version) {
-            return Err(SendError::Replaced);
+            return Err(SendError::HistoryReplaced);
         }
         self.snapshot = snapshot;
         Ok(())
     }
 
-    /// A read index taken after the stream opened proved that the cluster's last version is this.
-    pub fn proved(&mut self, version: u64) {
-        self.proved = Some(version);
+    /// Records the result of a read index request made after the stream opened.
+    pub fn set_read_index(&mut self, version: u64) {
+        self.read_index = Some(version);
     }
 
-    /// Whether only a proof tells a lagging node from a cluster that was rolled back.
-    pub fn wants_proof(&self) -> bool {
-        self.state() == StreamState::Held && self.proved.is_none()
+    /// Returns whether a read index is needed to distinguish a lagging node from a rollback.
+    pub fn needs_read_index(&self) -> bool {
+        self.state() == StreamState::Held && self.read_index.is_none()
     }
 
     pub fn state(&self) -> StreamState {
         match &self.phase {
             Phase::Deciding => StreamState::Held,
             Phase::Opening { .. } => StreamState::Opening,
-            Phase::Following { at, .. } => StreamState::Applied(*at),
+            Phase::Streaming { at, .. } => StreamState::Applied(*at),
             Phase::Listing { .. }
-            | Phase::Relisting { .. }
-            | Phase::Within(_)
+            | Phase::ContinuingList { .. }
+            | Phase::MidVersion(_)
             | Phase::InFlight { .. } => StreamState::Sending,
             Phase::Fenced { reason } => StreamState::Fenced(reason.clone()),
         }
@@ -140,22 +140,22 @@ impl Sender {
         self.inventory.len()
     }
 
-    /// What there is to send now. To be asked after each input.
+    /// Returns the responses that are ready to send. Call it after each input.
     pub fn advance(&mut self) -> Result<Vec<Response>, SendError> {
         match &self.phase {
             Phase::Deciding => Ok(self.decide()),
             Phase::Listing { .. } => self.list(),
-            Phase::Relisting { from, listed } => self.go_on_listing(*from, *listed),
-            Phase::Within(_) => self.go_on_within(),
-            Phase::Following { .. } => self.follow(),
+            Phase::ContinuingList { from, listed } => self.continue_list(*from, *listed),
+            Phase::MidVersion(_) => self.continue_version(),
+            Phase::Streaming { .. } => self.send_changes(),
             Phase::Opening { .. } | Phase::InFlight { .. } | Phase::Fenced { .. } => Ok(Vec::new()),
         }
     }
 
-    /// A subscription, an inventory, an ACK or a NACK.
+    /// Handles a subscription, inventory, ACK or NACK.
     pub fn receive(&mut self, request: &Request) -> Result<(), SendError> {
         if request.type_url == Commit::TYPE {
-            return self.answered(request);
+            return self.on_commit_reply(request);
         }
         let Ok(kind) = request.type_url.parse::<Kind>() else { return Ok(()) };
         if !self.direction.kinds().contains(&kind) {
@@ -171,29 +171,32 @@ impl Sender {
     }
 
     fn decide(&mut self) -> Vec<Response> {
-        let Some(mode) = resume_mode(&self.snapshot, self.peer, self.proved) else {
+        let Some(mode) = resume_mode(&self.snapshot, self.peer, self.read_index) else {
             return Vec::new();
         };
         vec![self.open(mode)]
     }
 
     fn open(&mut self, mode: ResumeMode) -> Response {
-        let nonce = self.nonce();
+        let nonce = self.next_nonce();
         let mut commit = Commit::at(position_of(&self.snapshot), Step::Opening);
         commit.mode = mode.into();
-        commit.digests = self.comparison.is_under_way();
-        // Also where the receiver is ahead of what came from there: it says so then, or looks closer.
-        if let Some(known) = self.peer.and_then(|peer| self.snapshot.predecessor(peer.cluster)) {
-            commit.predecessor = known.cluster.to_string();
-            commit.predecessor_version = known.version;
+        commit.digests = self.comparison.is_in_progress();
+        // Include the predecessor even if the receiver is ahead of it, so it can fence or
+        // auto-adopt.
+        if let Some(predecessor) =
+            self.peer.and_then(|peer| self.snapshot.predecessor(peer.cluster))
+        {
+            commit.predecessor = predecessor.cluster.to_string();
+            commit.predecessor_version = predecessor.version;
         }
         commit.kinds = self.direction.kinds().iter().map(|kind| kind.name().to_owned()).collect();
         self.phase = Phase::Opening { nonce: nonce.clone(), mode };
         messages::commit_response(&self.direction, &commit, nonce)
     }
 
-    /// The answer to a Commit; one to an older nonce says nothing new.
-    fn answered(&mut self, request: &Request) -> Result<(), SendError> {
+    /// Handles the ACK or NACK of a Commit. Stale nonces are ignored.
+    fn on_commit_reply(&mut self, request: &Request) -> Result<(), SendError> {
         let (Phase::Opening { nonce, .. } | Phase::InFlight { nonce, .. }) = &self.phase else {
             return Ok(());
         };
@@ -206,11 +209,11 @@ impl Sender {
             return Ok(());
         }
         match std::mem::replace(&mut self.phase, Phase::Deciding) {
-            Phase::Opening { mode, .. } => self.opened(mode),
-            Phase::InFlight { then, .. } => {
-                let refused = request.error_detail.as_ref().map(messages::verdicts_of);
-                self.rejections.add(refused.unwrap_or_default());
-                self.phase = *then;
+            Phase::Opening { mode, .. } => self.on_opened(mode),
+            Phase::InFlight { next, .. } => {
+                let rejected = request.error_detail.as_ref().map(messages::decode_verdicts);
+                self.rejections.add(rejected.unwrap_or_default());
+                self.phase = *next;
                 Ok(())
             }
             other => {
@@ -220,49 +223,51 @@ impl Sender {
         }
     }
 
-    fn opened(&mut self, mode: ResumeMode) -> Result<(), SendError> {
-        if let Some(followed) = self.followed.as_mut().filter(|_| mode != ResumeMode::Resume) {
-            // The list or what the inventory lacks is all there is.
-            followed.extend(self.direction.kinds());
+    fn on_opened(&mut self, mode: ResumeMode) -> Result<(), SendError> {
+        if let Some(synced_kinds) =
+            self.synced_kinds.as_mut().filter(|_| mode != ResumeMode::Resume)
+        {
+            // A full list or inventory sync covers every kind.
+            synced_kinds.extend(self.direction.kinds());
         }
         let at = self.peer.map_or(0, |peer| peer.version);
         self.phase = match mode {
-            ResumeMode::Resume => Phase::Following { at, told: false, before: None },
+            ResumeMode::Resume => Phase::Streaming { at, announced: false, before: None },
             ResumeMode::List => Phase::Listing { from: 0, inventory: None },
             ResumeMode::Inventory => {
                 let inventory = Some(std::mem::take(&mut self.inventory));
                 Phase::Listing { from: at, inventory }
             }
             ResumeMode::None | ResumeMode::Foreign | ResumeMode::RolledBack => {
-                return Err(SendError::Protocol("it accepted a history that is not its own"));
+                return Err(SendError::Protocol("receiver accepted an incompatible history"));
             }
         };
         Ok(())
     }
 
-    /// The whole view, or what of it an inventory lacks.
+    /// Sends the full view, or its diff against the inventory.
     fn list(&mut self) -> Result<Vec<Response>, SendError> {
         let Phase::Listing { from, inventory } = &mut self.phase else { return Ok(Vec::new()) };
         let (from, inventory) = (*from, inventory.take().unwrap_or_default());
-        // What is compared at the newest version leads nowhere else.
-        let before = from.saturating_sub(u64::from(self.comparison.is_under_way()));
-        let difference = self.scope().lacking(&self.snapshot, inventory, before);
-        self.note(&difference);
+        // A comparison at the latest version must not advance the position.
+        let before = from.saturating_sub(u64::from(self.comparison.is_in_progress()));
+        let diff = self.scope().inventory_diff(&self.snapshot, inventory, before);
+        self.record_comparison(&diff);
         let (state, listed) = (self.snapshot.clone(), self.snapshot.version());
-        self.batch(Unsent { from, difference, state, listed })
+        self.batch(PendingDiff { from, diff, state, listed })
     }
 
-    fn go_on_listing(&mut self, from: u64, listed: u64) -> Result<Vec<Response>, SendError> {
+    fn continue_list(&mut self, from: u64, listed: u64) -> Result<Vec<Response>, SendError> {
         let Ok(changes) = self.snapshot.changes_since(listed) else {
-            return Ok(vec![self.take_stock(from)]);
+            return Ok(vec![self.request_inventory(from)]);
         };
-        let difference = self.scope().rest(&self.snapshot, (from, listed), &changes);
-        self.batch(Unsent { from, difference, state: self.snapshot.clone(), listed })
+        let diff = self.scope().remaining_diff(&self.snapshot, (from, listed), &changes);
+        self.batch(PendingDiff { from, diff, state: self.snapshot.clone(), listed })
     }
 
-    fn go_on_within(&mut self) -> Result<Vec<Response>, SendError> {
+    fn continue_version(&mut self) -> Result<Vec<Response>, SendError> {
         match std::mem::replace(&mut self.phase, Phase::Deciding) {
-            Phase::Within(unsent) => self.batch(unsent),
+            Phase::MidVersion(unsent) => self.batch(unsent),
             other => {
                 self.phase = other;
                 Ok(Vec::new())
@@ -274,58 +279,60 @@ impl Sender {
         Scope { direction: &self.direction, kinds: &self.kinds }
     }
 
-    /// Changes after `at`, which the receiver acknowledged last, are no longer known: it lists what
-    /// it has.
-    fn take_stock(&mut self, at: u64) -> Response {
+    /// Requests the receiver's inventory at `at`, its last acknowledged version. Used for
+    /// comparisons and when the changes since `at` are no longer available.
+    fn request_inventory(&mut self, at: u64) -> Response {
         self.peer = Some(position_at(&self.snapshot, at));
         self.inventory = Inventory::default();
-        // What it rejected is missing from its inventory, and is sent again.
+        // Rejected resources are missing from the inventory, so they will be resent.
         self.rejections = Rejections::default();
         self.open(ResumeMode::Inventory)
     }
 
-    /// What changed since the receiver's version: a batch, a mark, or nothing.
-    fn follow(&mut self) -> Result<Vec<Response>, SendError> {
-        let Phase::Following { at, told, before } = &self.phase else { return Ok(Vec::new()) };
-        let (at, told) = (*at, *told);
-        if told && self.comparison.begins() {
-            return Ok(vec![self.take_stock(at)]);
+    /// Sends the changes since the receiver's version, if any, as a batch or a mark.
+    fn send_changes(&mut self) -> Result<Vec<Response>, SendError> {
+        let Phase::Streaming { at, announced, before } = &self.phase else { return Ok(Vec::new()) };
+        let (at, announced) = (*at, *announced);
+        if announced && self.comparison.start_if_requested() {
+            return Ok(vec![self.request_inventory(at)]);
         }
-        if told && at == self.snapshot.version() {
+        if announced && at == self.snapshot.version() {
             return Ok(Vec::new());
         }
         let Ok(changes) = self.snapshot.changes_since(at) else {
-            return Ok(vec![self.take_stock(at)]);
+            return Ok(vec![self.request_inventory(at)]);
         };
-        let unfollowed = self.followed.as_ref().map(|followed| &self.kinds - followed);
-        let difference = match unfollowed.filter(|kinds| !kinds.is_empty()) {
-            None => self.scope().changed(&self.snapshot, &changes, before.as_deref()),
+        let unsynced = self.synced_kinds.as_ref().map(|synced_kinds| &self.kinds - synced_kinds);
+        let diff = match unsynced.filter(|kinds| !kinds.is_empty()) {
+            None => self.scope().incremental_diff(&self.snapshot, &changes, before.as_deref()),
             Some(kinds) => {
-                let had = (&kinds, std::mem::take(&mut self.inventory));
-                let difference = self.scope().resumed(&self.snapshot, &changes, at, had);
-                self.followed.get_or_insert_default().extend(kinds);
-                difference
+                let backfill = (&kinds, std::mem::take(&mut self.inventory));
+                let diff = self.scope().backfill_diff(&self.snapshot, &changes, at, backfill);
+                self.synced_kinds.get_or_insert_default().extend(kinds);
+                diff
             }
         };
         let state = self.snapshot.clone();
-        if self.direction.forces_batch(&changes) || !difference.is_empty() {
-            return self.batch(Unsent { from: at, difference, state, listed: 0 });
+        if self.direction.forces_batch(&changes) || !diff.is_empty() {
+            return self.batch(PendingDiff { from: at, diff, state, listed: 0 });
         }
         let mark = Commit::at(position_of(&state), Step::Mark);
-        Ok(vec![self.close(&mark, complete(state))])
+        Ok(vec![self.send_commit(&mark, synced_phase(state))])
     }
 
-    /// As much of a difference as a batch holds.
-    fn batch(&mut self, unsent: Unsent) -> Result<Vec<Response>, SendError> {
-        let Unsent { from, difference, state, listed } = unsent;
-        let parts = self.followed.is_some();
-        let (contents, left) = difference.cut(&self.direction, self.room, parts);
-        let (to, then) = match left {
-            Left::Nothing => (state.version(), complete(state)),
-            Left::After(to) if to < listed => (to, Phase::Relisting { from: to, listed }),
-            Left::After(to) => (to, Phase::Following { at: to, told: true, before: None }),
-            Left::Within(difference) => {
-                (from, Phase::Within(Unsent { from, difference, state, listed }))
+    /// Sends as much of a diff as fits in one batch.
+    fn batch(&mut self, unsent: PendingDiff) -> Result<Vec<Response>, SendError> {
+        let PendingDiff { from, diff, state, listed } = unsent;
+        let allow_split = self.synced_kinds.is_some();
+        let (contents, remainder) = diff.take_batch(&self.direction, self.batch_limit, allow_split);
+        let (to, next) = match remainder {
+            Remainder::Empty => (state.version(), synced_phase(state)),
+            Remainder::After(to) if to < listed => (to, Phase::ContinuingList { from: to, listed }),
+            Remainder::After(to) => {
+                (to, Phase::Streaming { at: to, announced: true, before: None })
+            }
+            Remainder::MidVersion(diff) => {
+                (from, Phase::MidVersion(PendingDiff { from, diff, state, listed }))
             }
         };
         self.rejections.supersede(&contents);
@@ -333,16 +340,16 @@ impl Sender {
         let responses = self.responses(contents)?;
         let mut commit = Commit::at(position_at(&self.snapshot, to), Step::Batch);
         (commit.from, commit.entries) = (from, entries);
-        commit.part = matches!(then, Phase::Within(_));
-        let commit = self.close(&commit, then);
+        commit.part = matches!(next, Phase::MidVersion(_));
+        let commit = self.send_commit(&commit, next);
         Ok(responses.into_iter().chain([commit]).collect())
     }
 
     fn responses(&mut self, contents: Contents) -> Result<Vec<Response>, SendError> {
-        let (version, entries) = (contents.last, contents.entries());
+        let (version, entries) = (contents.last_version, contents.entries());
         let mut responses = Vec::new();
         for (kind, (resources, removed_resources)) in contents.by_kind {
-            let nonce = self.nonce();
+            let nonce = self.next_nonce();
             responses.push(Response {
                 resources,
                 removed_resources,
@@ -357,21 +364,21 @@ impl Sender {
         Ok(responses)
     }
 
-    fn close(&mut self, commit: &Commit, then: Phase) -> Response {
-        let nonce = self.nonce();
-        self.phase = Phase::InFlight { nonce: nonce.clone(), then: Box::new(then) };
+    fn send_commit(&mut self, commit: &Commit, next: Phase) -> Response {
+        let nonce = self.next_nonce();
+        self.phase = Phase::InFlight { nonce: nonce.clone(), next: Box::new(next) };
         messages::commit_response(&self.direction, commit, nonce)
     }
 
-    fn nonce(&mut self) -> String {
-        self.nonces += 1;
-        self.nonces.to_string()
+    fn next_nonce(&mut self) -> String {
+        self.last_nonce += 1;
+        self.last_nonce.to_string()
     }
 }
 
-/// Once the receiver has all of a state.
-fn complete(state: Arc<Snapshot>) -> Phase {
-    Phase::Following { at: state.version(), told: true, before: Some(state) }
+/// Returns the phase to enter once the receiver has all of `state`.
+fn synced_phase(state: Arc<Snapshot>) -> Phase {
+    Phase::Streaming { at: state.version(), announced: true, before: Some(state) }
 }
 
 #[cfg(test)]

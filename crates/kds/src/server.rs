@@ -1,10 +1,10 @@
-//! The global's end over tonic: KDS's services and the Report, as routes for a gRPC server.
+//! KDS server of the global control plane, exposed as gRPC routes.
 //!
-//! Each stream is driven by whoever polls its responses, so the server that the caller owns owns
-//! the streams too: nothing here spawns a task.
+//! This module spawns no tasks. Each stream is driven by polling its responses, so the caller's
+//! gRPC server owns all streams.
 
-mod complaints;
 mod down;
+mod log_limiter;
 mod services;
 mod up;
 
@@ -21,51 +21,51 @@ use tonic::service::Routes;
 use tonic::{Response, Status, Streaming};
 
 use crate::hello::{self, Hello};
-use crate::inbox::{Flow, InboxError, ZoneEvent, ZoneStream, Zones};
+use crate::inbox::{Flow, InboxError, StreamEvent, ZoneEvent, Zones};
 use crate::messages;
 use crate::proto::higuma::kds::v1::owned_server::OwnedServer;
 use crate::proto::higuma::kds::v1::report_server::ReportServer;
 use crate::proto::kuma::mesh::v1alpha1::kds_sync_service_server::{
     KdsSyncService, KdsSyncServiceServer,
 };
-use complaints::Complaints;
+use log_limiter::LogRateLimiter;
 
-/// Bytes of one message, either way; Kuma's bound.
+/// Maximum message size in either direction. Matches Kuma's limit.
 pub const MAX_MESSAGE_BYTES: usize = 10 << 20;
 
-/// Bytes of a unary request. The largest is a report, which the global keeps for each zone.
+/// Maximum size of a unary request. The largest is a report, which the global keeps for each zone.
 const MAX_UNARY_BYTES: usize = 1 << 20;
 
-/// How often either end asks whether the other lives, and how long it waits for the answer: a
-/// dead node is noticed in at most their sum.
-pub const KEEPALIVE: Duration = Duration::from_secs(2);
+/// HTTP/2 keepalive interval of both peers. A dead peer is detected within this interval plus
+/// [`KEEPALIVE_TIMEOUT`].
+pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The global's end.
+/// The gRPC service for both sync streams.
 #[derive(Clone)]
-struct Global {
+struct SyncService {
     snapshots: watch::Receiver<Arc<Snapshot>>,
     zones: Arc<dyn Zones>,
     stop: CancellationToken,
-    streams: Arc<AtomicU64>,
-    complaints: Complaints,
+    next_stream_id: Arc<AtomicU64>,
+    log_limiter: LogRateLimiter,
 }
 
-/// KDS of a global as gRPC routes. `stop` ends all streams, with a status that tells zones to
-/// move on.
+/// Returns the KDS routes. Canceling `stop` closes all streams with a status that makes zones fail
+/// over.
 pub fn server(
     snapshots: watch::Receiver<Arc<Snapshot>>,
     zones: Arc<dyn Zones>,
     stop: CancellationToken,
 ) -> Routes {
-    let reports = services::Reports { snapshots: snapshots.clone(), zones: zones.clone() };
-    let (streams, complaints) = (Arc::default(), Complaints::default());
-    let owned = services::OwnedResources { snapshots: snapshots.clone(), zones: zones.clone() };
+    let reports = services::ReportService { snapshots: snapshots.clone(), zones: zones.clone() };
+    let (next_stream_id, log_limiter) = (Arc::default(), LogRateLimiter::default());
+    let owned = services::OwnedService { snapshots: snapshots.clone(), zones: zones.clone() };
     let owned = OwnedServer::new(owned)
         .max_decoding_message_size(MAX_UNARY_BYTES)
         .send_compressed(CompressionEncoding::Gzip)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    let global = Global { snapshots, zones, stop, streams, complaints };
+    let global = SyncService { snapshots, zones, stop, next_stream_id, log_limiter };
     let sync = KdsSyncServiceServer::new(global)
         .accept_compressed(CompressionEncoding::Gzip)
         .send_compressed(CompressionEncoding::Gzip)
@@ -77,15 +77,15 @@ pub fn server(
     Routes::new(sync).add_service(report).add_service(owned)
 }
 
-/// Sets what KDS needs of the connection on a gRPC server.
-pub fn tuned(server: tonic::transport::Server) -> tonic::transport::Server {
+/// Applies the KDS keepalive settings to a gRPC server.
+pub fn with_keepalive(server: tonic::transport::Server) -> tonic::transport::Server {
     server
-        .http2_keepalive_interval(Some(KEEPALIVE))
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
 }
 
 #[tonic::async_trait]
-impl KdsSyncService for Global {
+impl KdsSyncService for SyncService {
     type GlobalToZoneSyncStream = BoxStream<'static, Result<messages::Response, Status>>;
     type ZoneToGlobalSyncStream = BoxStream<'static, Result<messages::Request, Status>>;
 
@@ -93,13 +93,12 @@ impl KdsSyncService for Global {
         &self,
         request: tonic::Request<Streaming<messages::Request>>,
     ) -> Result<Response<Self::GlobalToZoneSyncStream>, Status> {
-        let hello = self.admitted(Flow::ToZone, &request).await?;
-        let own = crate::batch::position_of(&self.snapshots.borrow());
-        let presence = self.presence(hello.clone(), Flow::ToZone);
-        let revoked = ZoneRevocations::of(&self.snapshots.borrow(), &hello.zone);
-        let stream =
-            down::stream(self.clone(), hello, revoked.times, presence, request.into_inner());
-        let mut response = answer(stream, Some(own));
+        let hello = self.admit(Flow::ToZone, &request).await?;
+        let position = crate::batch::position_of(&self.snapshots.borrow());
+        let guard = self.register_stream(hello.clone(), Flow::ToZone);
+        let revoked = ZoneRevocations::load(&self.snapshots.borrow(), &hello.zone);
+        let stream = down::stream(self.clone(), hello, revoked.times, guard, request.into_inner());
+        let mut response = stream_response(stream, Some(position));
         hello::write_revocations(&revoked, response.metadata_mut());
         Ok(response)
     }
@@ -108,71 +107,71 @@ impl KdsSyncService for Global {
         &self,
         request: tonic::Request<Streaming<messages::Response>>,
     ) -> Result<Response<Self::ZoneToGlobalSyncStream>, Status> {
-        let hello = self.admitted(Flow::ToGlobal, &request).await?;
+        let hello = self.admit(Flow::ToGlobal, &request).await?;
         let cursor = self.snapshots.borrow().cursor(&hello.zone);
-        let presence = self.presence(hello.clone(), Flow::ToGlobal);
-        let stream = up::stream(self.clone(), hello, cursor, presence, request.into_inner());
-        Ok(answer(stream, cursor))
+        let guard = self.register_stream(hello.clone(), Flow::ToGlobal);
+        let stream = up::stream(self.clone(), hello, cursor, guard, request.into_inner());
+        Ok(stream_response(stream, cursor))
     }
 }
 
-impl Global {
-    async fn admitted<T>(&self, flow: Flow, request: &tonic::Request<T>) -> Result<Hello, Status> {
+impl SyncService {
+    async fn admit<T>(&self, flow: Flow, request: &tonic::Request<T>) -> Result<Hello, Status> {
         let hello = Hello::read(request.metadata())?;
         let admission = self.zones.admit(flow, &hello).await;
-        admission.map_err(|denied| Status::permission_denied(denied.to_string()))?;
+        admission.map_err(|error| Status::permission_denied(error.to_string()))?;
         Ok(hello)
     }
 
-    /// Ends the streams of a zone that was let in and is not wanted any more.
-    fn still_admitted(&self, hello: &Hello) -> Result<(), Status> {
-        let stays = self.zones.may_stay(hello, &self.snapshots.borrow());
-        stays.map_err(|denied| Status::permission_denied(denied.to_string()))
+    /// Fails if a connected zone is no longer admitted.
+    fn check_admitted(&self, hello: &Hello) -> Result<(), Status> {
+        let admission = self.zones.check_admitted(hello, &self.snapshots.borrow());
+        admission.map_err(|error| Status::permission_denied(error.to_string()))
     }
 
-    fn presence(&self, hello: Hello, flow: Flow) -> Presence {
-        let stream = self.streams.fetch_add(1, Ordering::Relaxed);
-        let presence = Presence { zones: self.zones.clone(), hello, flow, stream };
-        presence.tell(ZoneStream::Opened(presence.hello.clone()));
-        presence
+    fn register_stream(&self, hello: Hello, flow: Flow) -> StreamGuard {
+        let stream = self.next_stream_id.fetch_add(1, Ordering::Relaxed);
+        let guard = StreamGuard { zones: self.zones.clone(), hello, flow, stream };
+        guard.emit(StreamEvent::Opened(guard.hello.clone()));
+        guard
     }
 }
 
-/// Tells of a stream's life, its end included however it ends.
-struct Presence {
+/// Emitter of stream events. It emits `Closed` when dropped.
+struct StreamGuard {
     zones: Arc<dyn Zones>,
     hello: Hello,
     flow: Flow,
     stream: u64,
 }
 
-impl Presence {
-    fn tell(&self, what: ZoneStream) {
+impl StreamGuard {
+    fn emit(&self, kind: StreamEvent) {
         let zone = self.hello.zone.clone();
-        self.zones.observe(ZoneEvent { zone, flow: self.flow, stream: self.stream, what });
+        self.zones.observe(ZoneEvent { zone, flow: self.flow, stream: self.stream, kind });
     }
 }
 
-impl Drop for Presence {
+impl Drop for StreamGuard {
     fn drop(&mut self) {
-        self.tell(ZoneStream::Closed);
+        self.emit(StreamEvent::Closed);
     }
 }
 
-/// Response headers go out at once: a Higuma zone waits for them before it says anything.
-fn answer<S>(stream: S, own: Option<crate::batch::Position>) -> Response<S> {
+/// Builds the response. Its headers are sent immediately because the zone waits for them.
+fn stream_response<S>(stream: S, position: Option<crate::batch::Position>) -> Response<S> {
     let mut response = Response::new(stream);
-    hello::agree(own, response.metadata_mut());
+    hello::write_position(position, response.metadata_mut());
     response
 }
 
-fn unwritten(error: &InboxError) -> Status {
+fn inbox_status(error: &InboxError) -> Status {
     match error {
         InboxError::Unavailable(_) => Status::unavailable(error.to_string()),
-        InboxError::Refused(_) => Status::aborted(error.to_string()),
+        InboxError::Rejected(_) => Status::aborted(error.to_string()),
     }
 }
 
-fn stopping() -> Status {
-    Status::unavailable("this node is stopping: go on with another")
+fn shutting_down() -> Status {
+    Status::unavailable("this node is shutting down; connect to another node")
 }

@@ -1,4 +1,4 @@
-//! The network of a process that simulates (`docs/adr/0086-a-process-is-simulated-as-a-whole.md`).
+//! Network hook for simulation (`docs/adr/0086-a-process-is-simulated-as-a-whole.md`).
 
 use std::io;
 use std::sync::OnceLock;
@@ -9,21 +9,21 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 
 /// One end of a connection.
-pub trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// Makes a connection.
-pub type Connect = fn(Uri) -> BoxFuture<'static, io::Result<TokioIo<Box<dyn Wire>>>>;
+/// A function that opens a simulated connection.
+pub type Connect = fn(Uri) -> BoxFuture<'static, io::Result<TokioIo<Box<dyn Connection>>>>;
 
 static CONNECT: OnceLock<Connect> = OnceLock::new();
 
-/// From now on all zones of this process reach their globals by `connect`, for good.
+/// Routes all KDS client connections of this process through `connect`. This cannot be undone.
 pub fn simulate(connect: Connect) {
-    assert!(CONNECT.set(connect).is_ok(), "a process simulates once");
+    assert!(CONNECT.set(connect).is_ok(), "the simulated network is already installed");
 }
 
-/// A connection without TLS.
+/// Connects without TLS.
 pub(crate) async fn connect(endpoint: &Endpoint) -> Result<Channel, Error> {
     match CONNECT.get() {
         Some(connect) => endpoint.connect_with_connector(tower::service_fn(*connect)).await,

@@ -1,4 +1,4 @@
-//! States for this crate's tests: a history to send, and a copy that follows it.
+//! Test fixtures: a sender's history and a receiver's copy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ pub(crate) fn to_west() -> Direction {
     Direction::ToZone("west".into())
 }
 
-/// A control plane's state and every state that it had.
+/// All past and current states of a control plane.
 #[derive(Clone)]
 pub(crate) struct History {
     pub(crate) states: Vec<Arc<Snapshot>>,
-    /// The last log index: epochs take one each, as blank entries do.
+    /// The last log index. Each epoch uses one index, like a blank Raft entry.
     index: u64,
 }
 
@@ -32,29 +32,29 @@ impl History {
         Self { states: vec![Arc::new(first)], index: 1 }
     }
 
-    /// Goes on from a state that came from elsewhere.
-    pub(crate) fn continuing(state: Arc<Snapshot>) -> Self {
+    /// Starts a history from an existing state.
+    pub(crate) fn from_state(state: Arc<Snapshot>) -> Self {
         let index = state.version().max(1);
         Self { states: vec![state], index }
     }
 
-    pub(crate) fn now(&self) -> Arc<Snapshot> {
+    pub(crate) fn latest(&self) -> Arc<Snapshot> {
         self.states.last().unwrap().clone()
     }
 
-    /// The state as it was at a version.
+    /// Returns the state at `version`.
     pub(crate) fn at(&self, version: u64) -> Arc<Snapshot> {
         self.states.iter().rev().find(|state| state.version() == version).unwrap().clone()
     }
 
     pub(crate) fn epoch(&mut self, nonce: u64) {
-        let since = self.next();
+        let since = self.next_index();
         self.change(|state| state.begin_epoch(Epoch { nonce, since }));
     }
 
-    /// Puts a resource whose spec is its version. `name` stands for itself.
+    /// Writes a resource whose spec contains its version.
     pub(crate) fn put(&mut self, kind: Kind, name: &str, owner: Owner, audience: Audience) {
-        let at = self.next();
+        let at = self.next_index();
         let key = key(kind, name);
         let spec = match kind {
             Kind::Mesh => format!(r#"{{"skipCreatingInitialPolicies":["{at}"]}}"#),
@@ -69,70 +69,70 @@ impl History {
         self.put(Kind::TrafficPermission, name, Owner::Global, Audience::AllZones);
     }
 
-    /// An operator says what a zone may do.
+    /// Writes a Zone resource.
     pub(crate) fn zone(&mut self, name: &str, spec: &str) {
-        let (at, key) = (self.next(), key(Kind::Zone, name));
+        let (at, key) = (self.next_index(), key(Kind::Zone, name));
         let zone = resource(key, Owner::Global, at, Audience::None, spec);
         self.change(|state| state.put(Arc::new(zone)));
     }
 
-    /// Resources of one transaction.
-    pub(crate) fn at_once(&mut self, kind: Kind, owner: &Owner, names: Vec<String>) {
-        let at = self.next();
+    /// Writes several resources in one transaction.
+    pub(crate) fn put_all(&mut self, kind: Kind, owner: &Owner, names: Vec<String>) {
+        let at = self.next_index();
         self.change(|state| {
             for name in names {
                 let key = key(kind, &name);
-                let one = resource(key, owner.clone(), at, Audience::AllZones, "{}");
-                state.put(Arc::new(one));
+                let item = resource(key, owner.clone(), at, Audience::AllZones, "{}");
+                state.put(Arc::new(item));
             }
         });
     }
 
-    /// A policy that a receiver cannot read: admission would not let it in.
-    pub(crate) fn bad_mesh(&mut self, name: &str) {
-        let (at, key) = (self.next(), key(Kind::Mesh, name));
+    /// Writes a Mesh that receivers reject and that admission would normally block.
+    pub(crate) fn put_invalid_mesh(&mut self, name: &str) {
+        let (at, key) = (self.next_index(), key(Kind::Mesh, name));
         let spec = r#"{"mtls":{"backends":[{"name":"v","type":"vault"}]}}"#;
         let bad = resource(key, Owner::Global, at, Audience::AllZones, spec);
         self.change(|state| state.put(Arc::new(bad)));
     }
 
     pub(crate) fn delete(&mut self, kind: Kind, name: &str) {
-        let at = self.next();
+        let at = self.next_index();
         self.change(|state| drop(state.remove(&key(kind, name), at)));
     }
 
-    /// Of one kind, in one transaction.
+    /// Deletes all resources of a kind in one transaction.
     pub(crate) fn delete_all(&mut self, kind: Kind) {
-        let at = self.next();
-        let keys: Vec<Key> = self.now().of_kind(kind).map(|r| r.key.clone()).collect();
+        let at = self.next_index();
+        let keys: Vec<Key> = self.latest().of_kind(kind).map(|r| r.key.clone()).collect();
         self.change(|state| keys.iter().for_each(|key| drop(state.remove(key, at))));
     }
 
     pub(crate) fn change(&mut self, change: impl FnOnce(&mut Snapshot)) {
-        let mut state = (*self.now()).clone();
+        let mut state = (*self.latest()).clone();
         change(&mut state);
         self.states.push(Arc::new(state));
     }
 
     /// Writes and deletes until the horizon is above every version so far.
     pub(crate) fn pass_horizon(&mut self) {
-        let passed = self.now().version();
+        let version = self.latest().version();
         let mut at = self.index;
         self.change(|state| {
-            let any =
+            let template =
                 resource(key(Kind::Dataplane, "any"), Owner::zone("x"), 0, Audience::None, "");
-            while state.horizon() <= passed {
+            while state.horizon() <= version {
                 let key = key(Kind::Dataplane, &at.to_string());
                 at += 2;
-                let one = Resource { key: key.clone(), modified_at: at - 1, ..any.clone() };
-                state.put(Arc::new(one));
+                let item = Resource { key: key.clone(), modified_at: at - 1, ..template.clone() };
+                state.put(Arc::new(item));
                 state.remove(&key, at);
             }
         });
         self.index = at;
     }
 
-    fn next(&mut self) -> u64 {
+    fn next_index(&mut self) -> u64 {
         self.index += 1;
         self.index
     }
@@ -158,24 +158,24 @@ fn resource(key: Key, owner: Owner, at: u64, audience: Audience, spec: &str) -> 
     }
 }
 
-/// What the receiver of a direction is to have of a state: by key, the owner's version.
+/// Returns the keys and owner versions that a receiver of `state` should have.
 pub(crate) fn view(direction: &Direction, state: &Snapshot) -> BTreeMap<Key, u64> {
     let sent = state.iter().filter(|resource| direction.sends(resource, state));
-    let named = sent.map(|resource| {
+    let entries = sent.map(|resource| {
         let entry = encode(direction, resource).unwrap();
         (split_entry_name(resource.key.kind(), &entry.name).unwrap(), resource.version)
     });
-    named.collect()
+    entries.collect()
 }
 
-/// What came from the sender's end, by key.
+/// Returns the keys and owner versions of the synced resources in a receiver's `state`.
 pub(crate) fn copy(direction: &Direction, state: &Snapshot) -> BTreeMap<Key, u64> {
     let synced = state.iter().filter(|resource| direction.may_write(&resource.owner));
     let synced = synced.filter(|r| direction.kinds().contains(&r.key.kind()));
     synced.map(|resource| (resource.key.clone(), resource.version)).collect()
 }
 
-/// Writes a batch as a store does: all of it at one version, with the position.
+/// Applies a batch and its position at a single version, like the real store.
 pub(crate) fn write(local: &Snapshot, batch: &Batch) -> Snapshot {
     let mut state = local.clone();
     let at = state.version() + 1;
@@ -185,15 +185,19 @@ pub(crate) fn write(local: &Snapshot, batch: &Batch) -> Snapshot {
     for key in &batch.removed {
         state.remove(key, at);
     }
-    let written = match &batch.direction {
+    let persisted = match &batch.direction {
         Direction::ToZone(_) => local.upstream(),
         Direction::ToGlobal(zone) => local.cursor(zone),
     };
-    let stands = written.map_or(0, |position| position.version);
+    let current = persisted.map_or(0, |position| position.version);
     if let Some(replaces) = batch.replaces {
-        assert_eq!(written, Some(replaces), "it replaces what is not here");
+        assert_eq!(persisted, Some(replaces), "batch replaces the wrong position");
     }
-    assert!(batch.from.unwrap_or(0) <= stands, "it builds on {:?}, {stands} is here", batch.from);
+    assert!(
+        batch.from.unwrap_or(0) <= current,
+        "batch starts at {:?}, store is at {current}",
+        batch.from
+    );
     match &batch.direction {
         Direction::ToZone(_) => state.set_upstream(batch.position, at),
         Direction::ToGlobal(zone) => state.set_cursor(zone.clone(), batch.position, at),

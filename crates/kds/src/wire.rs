@@ -1,15 +1,15 @@
-//! A resource as an entry of a discovery response, and back: names, labels, ownership.
+//! Mapping between resources and discovery response entries: names, labels and ownership.
 //!
-//! Kuma's rules (`KDS`, what is sent and how it is mapped); on top of them the owner's version
-//! stands in the entry's `version`, the owner and the times in its `metadata`.
+//! The mapping follows Kuma's KDS rules. In addition, the entry's `version` carries the owner's
+//! version, and its `metadata` carries the owner and timestamps.
 
 mod entry;
-mod offers;
+mod ingress;
 mod rules;
 
 pub(crate) use entry::{decode, encode, encode_for_owner};
-pub(crate) use offers::shown;
-pub use rules::{BadName, Direction, MAX_NAME_BYTES, entry_name, split_entry_name};
+pub(crate) use ingress::filter_ingress;
+pub use rules::{Direction, MAX_NAME_BYTES, NameError, entry_name, split_entry_name};
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,4 @@
-//! Which addresses may be announced: others connect to them, so they must mean the same host to
-//! everyone.
+//! Validation of advertised addresses, which must identify the same host to every client.
 
 use std::net::IpAddr;
 
@@ -7,38 +6,39 @@ use crate::spec::{Dataplane, ZoneIngress};
 use crate::violation::path;
 use crate::{Kind, Spec};
 
-/// Whether addresses such as 127.0.0.1 may be announced: only where all proxies and control planes
-/// are on one host.
+/// The policy for advertising loopback addresses. They work only if all proxies and control planes
+/// share one host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loopback {
-    Refused,
+    Denied,
     Allowed,
 }
 
-/// Why an address can't be announced, if it can't; goes on from the address.
-pub fn unannounceable(ip: IpAddr, loopback: Loopback) -> Option<&'static str> {
+/// Returns the reason why `ip` cannot be advertised, phrased to follow the address in a message.
+pub fn advertise_error(ip: IpAddr, loopback: Loopback) -> Option<&'static str> {
     let ip = ip.to_canonical();
     if ip.is_unspecified() {
         return Some("must not be 0.0.0.0 or ::");
     }
     if ip.is_multicast() || matches!(ip, IpAddr::V4(ip) if ip.is_broadcast()) {
-        return Some("must be the address of one host");
+        return Some("must be a unicast address");
     }
     let link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),
     };
     if link_local {
-        return Some("must not be link-local: it means another host on each network");
+        return Some("must not be link-local, because other networks cannot reach it");
     }
-    (ip.is_loopback() && loopback == Loopback::Refused).then_some(
-        "is a loopback address, which means another host to each proxy: give one that others reach. \
-         Where all are on one host, start the zone's control plane with --allow-loopback-addresses",
+    (ip.is_loopback() && loopback == Loopback::Denied).then_some(
+        "is a loopback address, which other hosts cannot reach. Use a routable address or, \
+         for a single-host setup, start the zone control plane with \
+         --allow-loopback-addresses",
     )
 }
 
-/// The fields of a proxy's spec that other hosts connect to, with the IP addresses in them.
-pub fn announced(kind: Kind, spec: &Spec) -> Vec<(String, IpAddr)> {
+/// Returns the IP addresses in a proxy's spec that other hosts connect to, with their field paths.
+pub fn advertised_addresses(kind: Kind, spec: &Spec) -> Vec<(String, IpAddr)> {
     let Spec::Json(json) = spec else { return Vec::new() };
     let mut fields = Vec::new();
     match kind {
@@ -49,8 +49,8 @@ pub fn announced(kind: Kind, spec: &Spec) -> Vec<(String, IpAddr)> {
             let advertised = "networking.advertisedAddress".to_owned();
             fields.push((advertised, networking.advertised_address));
             for (index, inbound) in networking.inbound.into_iter().enumerate() {
-                let at = path::index("networking.inbound", index);
-                fields.push((path::field(&at, "address"), inbound.address));
+                let field = path::index("networking.inbound", index);
+                fields.push((path::field(&field, "address"), inbound.address));
             }
         }
         Kind::ZoneIngress => {
@@ -60,7 +60,7 @@ pub fn announced(kind: Kind, spec: &Spec) -> Vec<(String, IpAddr)> {
         }
         _ => {}
     }
-    let parsed = fields.into_iter().filter_map(|(at, text)| Some((at, text.parse().ok()?)));
+    let parsed = fields.into_iter().filter_map(|(field, text)| Some((field, text.parse().ok()?)));
     parsed.filter(|(_, ip): &(String, IpAddr)| !ip.is_unspecified()).collect()
 }
 
@@ -69,13 +69,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_announced_address_means_one_host() {
+    fn advertised_address_must_be_routable_unicast() {
         struct Case {
             address: &'static str,
-            announced: bool,
-            on_one_host: bool,
+            valid: bool,
+            valid_with_loopback: bool,
         }
-        let case = |address, announced, on_one_host| Case { address, announced, on_one_host };
+        let case =
+            |address, valid, valid_with_loopback| Case { address, valid, valid_with_loopback };
         for case in [
             case("10.0.0.1", true, true),
             case("2001:db8::1", true, true),
@@ -92,9 +93,9 @@ mod tests {
             case("255.255.255.255", false, false),
         ] {
             let ip = case.address.parse().unwrap();
-            let may = |loopback| unannounceable(ip, loopback).is_none();
-            let found = (may(Loopback::Refused), may(Loopback::Allowed));
-            assert_eq!(found, (case.announced, case.on_one_host), "{}", case.address);
+            let is_valid = |loopback| advertise_error(ip, loopback).is_none();
+            let actual = (is_valid(Loopback::Denied), is_valid(Loopback::Allowed));
+            assert_eq!(actual, (case.valid, case.valid_with_loopback), "{}", case.address);
         }
     }
 }

@@ -3,36 +3,37 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// Letters of a cluster's name: those of a DNS label.
+/// Maximum length of a cluster name, which is a DNS label.
 const MAX_LENGTH: usize = 63;
 
-/// How the URI begins by which a certificate is a proxy's. It lets nobody in as a node or a zone.
-pub const PROXY_URI: &str = "higuma://mesh/";
+/// The URI prefix of proxy certificates, which never authenticate a node or a zone.
+pub const PROXY_URI_PREFIX: &str = "higuma://mesh/";
 
-/// A name that an operator gives a cluster, and that its nodes' certificates carry. The cluster's
-/// id is drawn when it forms, so no certificate can know it.
+/// The operator-assigned name of a cluster. Certificates carry it instead of the cluster ID, which
+/// is not generated until bootstrap.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ClusterName(String);
 
-/// A text that cannot name a cluster.
+/// An error from parsing a [`ClusterName`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} cannot name a cluster: use 1 to {MAX_LENGTH} of a-z, 0-9 and -, with a letter or digit \
-     first and last"
+    "invalid cluster name {0:?}: expected 1 to {MAX_LENGTH} characters from a-z, 0-9 and -, \
+     starting and ending with a letter or digit"
 )]
-pub struct BadClusterName(String);
+pub struct InvalidClusterName(String);
 
 impl FromStr for ClusterName {
-    type Err = BadClusterName;
+    type Err = InvalidClusterName;
 
-    fn from_str(text: &str) -> Result<Self, BadClusterName> {
-        let plain = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit();
-        let inner = text.bytes().all(|c| plain(c) || c == b'-');
-        let ends = text.bytes().next().is_some_and(plain) && text.bytes().last().is_some_and(plain);
-        if inner && ends && text.len() <= MAX_LENGTH {
+    fn from_str(text: &str) -> Result<Self, InvalidClusterName> {
+        let is_alphanumeric = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit();
+        let valid_chars = text.bytes().all(|c| is_alphanumeric(c) || c == b'-');
+        let valid_ends = text.bytes().next().is_some_and(is_alphanumeric)
+            && text.bytes().last().is_some_and(is_alphanumeric);
+        if valid_chars && valid_ends && text.len() <= MAX_LENGTH {
             Ok(Self(text.to_owned()))
         } else {
-            Err(BadClusterName(text.to_owned()))
+            Err(InvalidClusterName(text.to_owned()))
         }
     }
 }
@@ -44,12 +45,12 @@ impl fmt::Display for ClusterName {
 }
 
 impl ClusterName {
-    /// What the certificate of a node carries: `higuma://cluster/NAME/node/N`.
+    /// Returns the URI in a node's certificate: `higuma://cluster/NAME/node/N`.
     pub fn node_uri(&self, node: u64) -> String {
         format!("higuma://cluster/{self}/node/{node}")
     }
 
-    /// What the certificate of a zone's control plane carries: `higuma://cluster/NAME/zone/ZONE`.
+    /// Returns the URI in a zone control plane's certificate: `higuma://cluster/NAME/zone/ZONE`.
     pub fn zone_uri(&self, zone: &str) -> String {
         format!("higuma://cluster/{self}/zone/{zone}")
     }
@@ -60,15 +61,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_dns_labels_and_make_uris() {
-        for good in ["prod", "a", "7", "eu-1", &"a".repeat(63)] {
-            assert_eq!(good.parse::<ClusterName>().map(|name| name.to_string()), Ok(good.into()));
+    fn parses_dns_labels_and_builds_uris() {
+        for valid in ["prod", "a", "7", "eu-1", &"a".repeat(63)] {
+            assert_eq!(valid.parse::<ClusterName>().map(|name| name.to_string()), Ok(valid.into()));
         }
-        for wrong in ["", "-a", "a-", "A", "a/b", "a.b", "ä", "a b", &"a".repeat(64)] {
-            let error = wrong.parse::<ClusterName>().expect_err(wrong).to_string();
-            assert!(error.contains("cannot name a cluster"), "{error}");
+        for invalid in ["", "-a", "a-", "A", "a/b", "a.b", "ä", "a b", &"a".repeat(64)] {
+            let error = invalid.parse::<ClusterName>().expect_err(invalid).to_string();
+            assert!(error.contains("invalid cluster name"), "{error}");
         }
-        let name: ClusterName = "prod".parse().expect("a name");
+        let name: ClusterName = "prod".parse().expect("valid name");
         assert_eq!(name.node_uri(3), "higuma://cluster/prod/node/3");
         assert_eq!(name.zone_uri("east"), "higuma://cluster/prod/zone/east");
     }

@@ -1,18 +1,18 @@
-//! What all members of a cluster understand.
+//! The feature level that all members of a cluster support.
 
 use std::fmt;
 
-/// Says which commands, kinds and fields may stand in a cluster's log: those that every member
-/// understands. It rises by one at a time and never falls.
+/// The version that gates which commands, kinds and fields may appear in the Raft log. It increases
+/// by one at a time and never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(pub u32);
 
 impl ClusterVersion {
-    /// Of a cluster that no entry of its log raised. (Programs that know of no cluster version call
-    /// the newest command that they apply 2.)
+    /// The version of a cluster that was never upgraded. Binaries that predate cluster versions
+    /// support commands up to version 2.
     pub const FIRST: Self = Self(2);
 
-    /// From here on a zone gets CAs of its own, and no other zone gets those.
+    /// The first version in which each zone gets its own CAs, which are synced only to that zone.
     pub const ZONE_CAS: Self = Self(6);
 
     #[must_use]

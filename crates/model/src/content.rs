@@ -1,11 +1,11 @@
-//! A hash of all that a state says, by which nodes at one version find out that they differ.
+//! Content hashes for detecting divergence between nodes at the same version.
 
 use sha2::{Digest, Sha256};
 
 use crate::resource::{Owner, Resource, Spec};
 use crate::snapshot::ClusterId;
 
-/// 8 bytes of SHA-256 of a spec in plain: by it two ends find out that they have other ones.
+/// Returns the first 8 bytes of the plaintext spec's SHA-256, which peers use to compare copies.
 pub fn digest(spec: &Spec) -> u64 {
     let bytes = match spec {
         Spec::Json(json) => json.as_bytes(),
@@ -15,17 +15,17 @@ pub fn digest(spec: &Spec) -> u64 {
     hash[..8].iter().fold(0, |digest, byte| digest << 8 | u64::from(*byte))
 }
 
-/// The part of one resource: 16 bytes of SHA-256, keyed with the cluster's id. The state's hash is
-/// the sum of its resources' parts, modulo 2^128: the order does not matter, and a change costs what
-/// changed. It finds errors, not forgers: whoever may write chooses what is summed.
+/// Returns a 16-byte SHA-256 prefix of a resource, keyed with the cluster ID. The state hash is the
+/// sum of these modulo 2^128, so it is order-independent and incremental. It detects corruption but
+/// not tampering, because writers control the input.
 ///
-/// Of what every copy of a resource shares: names, owner, the owner's version, labels and spec in
-/// plain; not of local versions, times and status.
-pub(crate) fn part(cluster: ClusterId, resource: &Resource) -> u128 {
+/// The hash covers the fields that all copies share: key, owner, owner's version, labels and
+/// plaintext spec. It excludes the local version, timestamps and status.
+pub(crate) fn resource_hash(cluster: ClusterId, resource: &Resource) -> u128 {
     let mut hash = Sha256::new();
     hash.update(cluster.0.to_be_bytes());
     let mut add = |bytes: &[u8]| {
-        // With its length: no two lists of texts are taken for one.
+        // The length prefix makes the encoding unambiguous.
         hash.update((bytes.len() as u64).to_be_bytes());
         hash.update(bytes);
     };
@@ -53,5 +53,5 @@ pub(crate) fn part(cluster: ClusterId, resource: &Resource) -> u128 {
         }
     }
     let bytes: [u8; 32] = hash.finalize().into();
-    bytes[..16].iter().fold(0, |part, byte| part << 8 | u128::from(*byte))
+    bytes[..16].iter().fold(0, |acc, byte| acc << 8 | u128::from(*byte))
 }

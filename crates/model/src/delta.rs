@@ -8,7 +8,7 @@ use imbl::ordmap::DiffItem;
 use crate::Key;
 use crate::resource::Resource;
 
-/// What turns one snapshot into another, in the order of keys.
+/// The changes from one snapshot to another, ordered by key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Delta {
     pub upserts: Vec<Arc<Resource>>,
@@ -20,7 +20,7 @@ impl Delta {
         self.upserts.is_empty() && self.removed.is_empty()
     }
 
-    /// Every key that the delta names.
+    /// Returns the keys of all upserted and removed resources.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.upserts.iter().chain(&self.removed).map(|resource| &resource.key)
     }

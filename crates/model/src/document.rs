@@ -1,7 +1,7 @@
-//! A resource as users write and read it: Kuma's JSON envelope.
+//! The user-facing representation of a resource: Kuma's JSON envelope.
 //!
-//! Parsing sorts the envelope from the spec and types the former; what the spec says is read
-//! against its kind's table at admission. YAML becomes JSON before it comes here.
+//! Parsing separates the typed metadata from the spec, which admission validates against the kind's
+//! schema. Callers convert YAML to JSON first.
 
 #[cfg(test)]
 mod tests;
@@ -18,89 +18,92 @@ use crate::resource::{Labels, Timestamp};
 use crate::violation::{Violation, Violations, path};
 use crate::{Key, Kind, Resource, Spec};
 
-/// The mesh of a document that names none (Kuma's default for mesh-scoped kinds).
+/// The default mesh for mesh-scoped kinds, as in Kuma.
 pub const DEFAULT_MESH: &str = "default";
 
-/// A parsed envelope and a spec that nobody has looked at yet.
+/// A parsed envelope with an unvalidated spec.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Document {
     pub kind: Kind,
-    /// Empty for kinds of global scope.
+    /// Empty for global-scoped kinds.
     pub mesh: String,
     pub name: String,
     pub labels: Labels,
     pub spec: Map<String, Value>,
 }
 
-/// What the URL says about a document.
+/// The resource key in a request URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Expected<'a> {
+pub struct ExpectedKey<'a> {
     pub kind: Kind,
-    /// Empty for kinds of global scope.
+    /// Empty for global-scoped kinds.
     pub mesh: &'a str,
     pub name: &'a str,
 }
 
 impl Document {
-    /// Reads an envelope. All findings at once; only an unknown type hides the others.
+    /// Parses an envelope and collects all of its violations. An invalid type ends parsing early.
     pub fn parse(value: Value) -> Result<Self, Vec<Violation>> {
-        Self::read(value, None)
+        Self::parse_envelope(value, None)
     }
 
-    /// Reads an envelope that came to a URL, which it must agree with.
-    pub fn parse_at(value: Value, expected: Expected<'_>) -> Result<Self, Vec<Violation>> {
-        Self::read(value, Some(expected))
+    /// Parses an envelope and checks that it matches the request URL.
+    pub fn parse_at(value: Value, expected: ExpectedKey<'_>) -> Result<Self, Vec<Violation>> {
+        Self::parse_envelope(value, Some(expected))
     }
 
     pub fn key(&self) -> Key {
         Key::new(self.kind, &self.mesh, &self.name)
     }
 
-    fn read(value: Value, expected: Option<Expected<'_>>) -> Result<Self, Vec<Violation>> {
+    fn parse_envelope(
+        value: Value,
+        expected: Option<ExpectedKey<'_>>,
+    ) -> Result<Self, Vec<Violation>> {
         let Value::Object(mut fields) = value else {
-            return Err(vec![Violation::new("", "a resource is a JSON object")]);
+            return Err(vec![Violation::new("", "a resource must be a JSON object")]);
         };
         let mut violations = Violations::default();
-        let kind = kind(&mut fields).map_err(|violation| vec![violation])?;
-        let name = text(&mut fields, "name", &mut violations);
-        let mesh = text(&mut fields, "mesh", &mut violations);
-        let labels = labels(&mut fields, &mut violations);
-        for written_by_us in ["creationTime", "modificationTime", "kri"] {
-            fields.remove(written_by_us);
+        let kind = take_kind(&mut fields).map_err(|violation| vec![violation])?;
+        let name = take_string(&mut fields, "name", &mut violations);
+        let mesh = take_string(&mut fields, "mesh", &mut violations);
+        let labels = take_labels(&mut fields, &mut violations);
+        for computed in ["creationTime", "modificationTime", "kri"] {
+            fields.remove(computed);
         }
         if kind.info().policy.is_some() {
-            fields = spec_of(fields, kind, &mut violations);
+            fields = take_spec(fields, kind, &mut violations);
         } else if fields.get("spec").is_some_and(Value::is_null) {
             // An empty `spec:` in YAML.
             fields.remove("spec");
         } else if fields.contains_key("spec") {
-            let reason = format!("the fields of a {kind} stand at the top level, not under spec");
+            let reason = format!("the fields of a {kind} must be at the top level, not under spec");
             violations.add("spec", reason);
         }
         let mesh = match (kind.scope(), mesh.is_empty(), expected) {
             (Scope::Mesh, true, Some(expected)) => expected.mesh.to_owned(),
             (Scope::Mesh, true, None) => DEFAULT_MESH.to_owned(),
             (Scope::Global, false, _) => {
-                violations.add("mesh", format!("a {kind} is in no mesh"));
+                violations.add("mesh", format!("must not be set: {kind} is not mesh-scoped"));
                 String::new()
             }
             _ => mesh,
         };
         let document = Self { kind, mesh, name, labels, spec: fields };
         if let Some(expected) = expected {
-            document.compare(expected, &mut violations);
+            document.check_key(expected, &mut violations);
         }
         violations.into_result()?;
         Ok(document)
     }
 
-    fn compare(&self, expected: Expected<'_>, violations: &mut Violations) {
-        for (field, found, wanted) in [
+    fn check_key(&self, expected: ExpectedKey<'_>, violations: &mut Violations) {
+        for (field, actual, from_url) in [
             ("type", self.kind.name(), expected.kind.name()),
             ("mesh", &*self.mesh, expected.mesh),
             ("name", &*self.name, expected.name),
         ] {
-            if found != wanted && !(field == "mesh" && self.kind != expected.kind) {
+            if actual != from_url && !(field == "mesh" && self.kind != expected.kind) {
                 let reason = format!("{field} from the URL has to be the same as in body");
                 violations.add(field, reason);
             }
@@ -108,17 +111,18 @@ impl Document {
     }
 }
 
-/// What stands under `spec`, and nothing beside it.
-fn spec_of(
+/// Extracts `spec` and reports any remaining top-level fields.
+fn take_spec(
     mut fields: Map<String, Value>,
     kind: Kind,
     violations: &mut Violations,
 ) -> Map<String, Value> {
-    // Written by control planes.
+    // The control plane computes the status.
     fields.remove("status");
     let spec = fields.remove("spec");
     for field in fields.keys() {
-        violations.add(path::field("", field), format!("the fields of a {kind} stand under spec"));
+        violations
+            .add(path::field("", field), format!("the fields of a {kind} must be under spec"));
     }
     match spec {
         Some(Value::Object(spec)) => spec,
@@ -133,29 +137,29 @@ fn spec_of(
     }
 }
 
-fn kind(fields: &mut Map<String, Value>) -> Result<Kind, Violation> {
+fn take_kind(fields: &mut Map<String, Value>) -> Result<Kind, Violation> {
     match fields.remove("type") {
         Some(Value::String(name)) => name
             .parse()
             .map_err(|unknown: crate::UnknownKind| Violation::new("type", unknown.to_string())),
         Some(_) => Err(Violation::new("type", "must be a string")),
         None if fields.contains_key("apiVersion") => {
-            // Proxies bring theirs themselves.
-            let by_whom = match fields.get("kind").and_then(Value::as_str) {
-                Some("Dataplane" | "ZoneIngress") => "ours has",
-                _ => "which `higuma apply` turns into ours:",
+            // Proxies register these kinds themselves, so `higuma apply` would not help.
+            let hint = match fields.get("kind").and_then(Value::as_str) {
+                Some("Dataplane" | "ZoneIngress") => "but the Universal format is required:",
+                _ => "which `higuma apply` converts to the Universal format:",
             };
             let reason = format!(
-                "is missing: this is the form of Kubernetes, {by_whom} type, mesh and name at the top level, beside \
-                 the fields"
+                "is missing: this is the Kubernetes format, {hint} type, mesh and name at \
+                 the top level"
             );
             Err(Violation::new("type", reason))
         }
-        None => Err(Violation::new("type", "is missing; it names the kind of resource")),
+        None => Err(Violation::new("type", "is missing; set it to the resource type")),
     }
 }
 
-fn text(fields: &mut Map<String, Value>, name: &str, violations: &mut Violations) -> String {
+fn take_string(fields: &mut Map<String, Value>, name: &str, violations: &mut Violations) -> String {
     match fields.remove(name) {
         Some(Value::String(text)) => text,
         Some(Value::Null) | None => String::new(),
@@ -166,7 +170,7 @@ fn text(fields: &mut Map<String, Value>, name: &str, violations: &mut Violations
     }
 }
 
-fn labels(fields: &mut Map<String, Value>, violations: &mut Violations) -> Labels {
+fn take_labels(fields: &mut Map<String, Value>, violations: &mut Violations) -> Labels {
     let entries = match fields.remove("labels") {
         Some(Value::Object(entries)) => entries,
         Some(Value::Null) | None => return Labels::new(),
@@ -189,8 +193,7 @@ fn labels(fields: &mut Map<String, Value>, violations: &mut Violations) -> Label
     labels
 }
 
-/// Kuma's JSON of a resource: envelope, then the fields of the spec. A secret's bytes are left
-/// out; see [`render_secret`].
+/// Renders a resource in Kuma's JSON format. Omits secret data; see [`render_secret`].
 pub fn render(resource: &Resource) -> Value {
     let mut fields = Map::new();
     fields.insert("type".to_owned(), resource.key.kind().name().into());
@@ -206,7 +209,7 @@ pub fn render(resource: &Resource) -> Value {
         fields.insert("labels".to_owned(), Value::Object(labels.collect()));
     }
     if let Spec::Json(json) = &resource.spec {
-        // Admission lets nothing else in; an unreadable spec shows as an empty one.
+        // Admission stores only JSON objects. Anything else renders as an empty spec.
         let spec: Map<String, Value> = serde_json::from_str(json).unwrap_or_default();
         if resource.key.kind().info().policy.is_some() {
             fields.insert("spec".to_owned(), Value::Object(spec));
@@ -217,7 +220,7 @@ pub fn render(resource: &Resource) -> Value {
     Value::Object(fields)
 }
 
-/// As [`render`], with the bytes of a secret in `data`, base64. For callers that may see them.
+/// Renders a resource with its secret bytes in `data`, as base64. Use only for authorized callers.
 pub fn render_secret(resource: &Resource) -> Value {
     let mut value = render(resource);
     if let (Spec::Secret(secret), Value::Object(fields)) = (&resource.spec, &mut value) {
@@ -226,7 +229,8 @@ pub fn render_secret(resource: &Resource) -> Value {
     value
 }
 
-/// RFC 3339 in UTC with milliseconds; a time outside the years 1 to 9999 shows as Kuma's zero.
+/// Formats a time as RFC 3339 in UTC with milliseconds. Years outside 1 to 9999 yield Kuma's zero
+/// time.
 pub fn rfc3339(at: Timestamp) -> String {
     let format =
         format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
@@ -238,7 +242,7 @@ pub fn rfc3339(at: Timestamp) -> String {
         .unwrap_or_else(|| "0001-01-01T00:00:00Z".to_owned())
 }
 
-/// Reads a time of RFC 3339, to milliseconds.
+/// Parses an RFC 3339 time with millisecond precision.
 pub fn parse_rfc3339(text: &str) -> Option<Timestamp> {
     let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
     i64::try_from(time.unix_timestamp_nanos().div_euclid(1_000_000)).ok().map(Timestamp)

@@ -1,26 +1,26 @@
-//! JSON as it comes from outside. Of two equal keys in an object some readers take the first and
-//! others the last, so what one of them checked is not what another applies: it is refused.
+//! Parsing of untrusted JSON. Duplicate keys are rejected because parsers disagree on which one
+//! wins, so one component could validate a different value than another applies.
 
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-use crate::violation::quoted;
+use crate::violation::excerpt;
 
-/// A JSON value whose objects have each key once.
+/// A JSON value without duplicate object keys.
 #[derive(Debug, Clone, PartialEq)]
 pub struct UniqueKeys(pub Value);
 
 impl<'de> Deserialize<'de> for UniqueKeys {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(Reader).map(Self)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(UniqueKeysVisitor).map(Self)
     }
 }
 
-struct Reader;
+struct UniqueKeysVisitor;
 
-impl<'de> Visitor<'de> for Reader {
+impl<'de> Visitor<'de> for UniqueKeysVisitor {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -55,21 +55,21 @@ impl<'de> Visitor<'de> for Reader {
         Ok(value.into())
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
         let mut elements = Vec::new();
-        while let Some(UniqueKeys(element)) = from.next_element()? {
+        while let Some(UniqueKeys(element)) = seq.next_element()? {
             elements.push(element);
         }
         Ok(Value::Array(elements))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
         let mut fields = Map::new();
-        while let Some(key) = from.next_key::<String>()? {
+        while let Some(key) = map.next_key::<String>()? {
             if fields.contains_key(&key) {
-                return Err(A::Error::custom(format_args!("key {:?} stands twice", quoted(&key))));
+                return Err(A::Error::custom(format_args!("duplicate key {:?}", excerpt(&key))));
             }
-            let UniqueKeys(value) = from.next_value()?;
+            let UniqueKeys(value) = map.next_value()?;
             fields.insert(key, value);
         }
         Ok(Value::Object(fields))
@@ -82,35 +82,35 @@ mod tests {
 
     use super::*;
 
-    fn read(text: &str) -> Result<Value, String> {
-        let read = serde_json::from_str(text).map(|UniqueKeys(value)| value);
-        read.map_err(|error| error.to_string())
+    fn parse(text: &str) -> Result<Value, String> {
+        let result = serde_json::from_str(text).map(|UniqueKeys(value)| value);
+        result.map_err(|error| error.to_string())
     }
 
     #[test]
-    fn a_value_is_read_as_serde_json_reads_it() {
+    fn parses_like_serde_json() {
         for text in [
             "null",
             r#"{"a": [1, -2, 0.1, 1e300, 18446744073709551615, true, null, "\u00e9\n"], "b": {}}"#,
             r#"{"z": {"a": 1}, "a": {"a": 1}}"#,
         ] {
-            assert_eq!(read(text), Ok(serde_json::from_str(text).unwrap()), "{text}");
+            assert_eq!(parse(text), Ok(serde_json::from_str(text).unwrap()), "{text}");
         }
-        assert!(read(&"[".repeat(100_000)).unwrap_err().contains("recursion limit"));
-        assert!(read("{} x").unwrap_err().contains("trailing characters"));
+        assert!(parse(&"[".repeat(100_000)).unwrap_err().contains("recursion limit"));
+        assert!(parse("{} x").unwrap_err().contains("trailing characters"));
     }
 
     #[test]
-    fn two_equal_keys_are_refused_by_name() {
-        assert_eq!(read(r#"{"a": 1, "b": 2}"#), Ok(json!({"a": 1, "b": 2})));
+    fn rejects_duplicate_keys() {
+        assert_eq!(parse(r#"{"a": 1, "b": 2}"#), Ok(json!({"a": 1, "b": 2})));
         for (text, key) in [
             (r#"{"mtls": {"on": 1}, "mtls": {}}"#, "mtls"),
             (r#"[{"a": {"x": 1, "y": 2, "x": 1}}]"#, "x"),
-            // One key in two spellings.
+            // The same key, once with an escape sequence.
             (r#"{"x": 1, "\u0078": 2}"#, "x"),
         ] {
-            let error = read(text).unwrap_err();
-            assert!(error.starts_with(&format!("key {key:?} stands twice at line 1")), "{error}");
+            let error = parse(text).unwrap_err();
+            assert!(error.starts_with(&format!("duplicate key {key:?} at line 1")), "{error}");
         }
     }
 }

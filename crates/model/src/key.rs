@@ -1,4 +1,4 @@
-//! What names a resource.
+//! Resource keys.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use crate::Kind;
 
-/// Kind, mesh and name of a resource; `mesh` is empty for kinds of global scope.
+/// The kind, mesh and name of a resource. The mesh is empty for global-scoped kinds.
 ///
-/// A key is kept many times (map, version index, deltas, subscriptions), so its text is one shared
-/// string: mesh, then name.
+/// Keys are cloned into maps, indexes, deltas and subscriptions, so the mesh and name share one
+/// reference-counted string.
 #[derive(Clone)]
 pub struct Key {
     kind: Kind,
@@ -24,7 +24,7 @@ impl Key {
         Self { kind, mesh_bytes, text: [mesh, name].concat().into() }
     }
 
-    /// The key of a mesh itself.
+    /// Returns the key of a Mesh resource.
     pub fn mesh_resource(name: &str) -> Self {
         Self::new(Kind::Mesh, "", name)
     }

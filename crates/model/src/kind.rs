@@ -1,4 +1,4 @@
-//! The kinds of resources that Higuma has, and the ones of Kuma that it does not have yet.
+//! The registry of resource kinds, and the Kuma kinds that are not supported yet.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,47 +10,47 @@ use serde::{Deserialize, Serialize};
 
 use crate::ClusterVersion;
 
-/// Whether names of a kind are unique in the whole system or within a mesh.
+/// The scope in which a kind's names are unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     Global,
     Mesh,
 }
 
-/// Who writes resources of a kind (`reference` of Kuma: the KDS flags of each type).
+/// The writer of a kind's resources. This corresponds to Kuma's per-type KDS flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Author {
-    /// Operators, at the global control plane; every zone gets a copy.
+    /// Operators, on the global control plane.
     Operator,
-    /// Operators, as above, and the control plane under names of its own. What was there before is kept nowhere.
+    /// Operators, and the control plane under reserved names. Previous values are not retained.
     Both,
-    /// The zone that the resource belongs to; the global gets a copy.
+    /// The owning zone, which syncs the resource to the global control plane.
     Zone,
-    /// The control plane itself; refused from outside on any node.
+    /// The control plane only. Every node rejects writes from users.
     ControlPlane,
 }
 
-/// Which zones get a copy of what the global or another zone owns.
+/// The zones that a kind is synced to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
+pub enum SyncScope {
     AllZones,
-    /// All but the one that owns it.
+    /// All zones except the owner.
     OtherZones,
-    Nobody,
+    NoZones,
 }
 
-/// How a spec travels between control planes.
+/// The encoding of a spec in KDS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wire {
-    /// As Kuma's protobuf message of this name.
+pub enum WireFormat {
+    /// The Kuma protobuf message with this name.
     Message(&'static str),
-    /// As its JSON.
+    /// Canonical JSON.
     Json,
-    /// It never leaves its control plane.
+    /// The kind is never synced.
     Never,
 }
 
-/// What is fixed about a kind.
+/// The static properties of a kind.
 #[derive(Debug, Clone, Copy)]
 pub struct KindInfo {
     /// The path segment of the REST API, `/meshes/{mesh}/{path}/{name}` or `/{path}/{name}`.
@@ -59,50 +59,51 @@ pub struct KindInfo {
     pub author: Author,
     /// Whether a synced copy's name gets the hash suffix (Kuma: `no-hash` kinds keep their name).
     pub hashed: bool,
-    pub reach: Reach,
-    /// Whether the global gets a copy of what a zone owns.
-    pub rises: bool,
-    pub wire: Wire,
-    /// The first cluster version whose members all know it.
+    pub sync_scope: SyncScope,
+    /// Whether zones sync their resources of this kind to the global control plane.
+    pub syncs_to_global: bool,
+    pub wire: WireFormat,
+    /// The first cluster version that supports the kind.
     pub since: ClusterVersion,
-    /// How its documents are read, for policies whose fields stand under `spec`.
+    /// The parser, if the kind is a targetRef policy.
     pub policy: Option<&'static PolicyKind>,
 }
 
-/// What operators write for all zones, in a mesh.
-const FOR_ALL: KindInfo = KindInfo {
+/// Defaults for mesh-scoped kinds that operators write and all zones receive.
+const OPERATOR_DEFAULTS: KindInfo = KindInfo {
     path: "",
     scope: Scope::Mesh,
     author: Author::Operator,
     hashed: true,
-    reach: Reach::AllZones,
-    rises: false,
-    wire: Wire::Never,
+    sync_scope: SyncScope::AllZones,
+    syncs_to_global: false,
+    wire: WireFormat::Never,
     since: ClusterVersion::FIRST,
     policy: None,
 };
 
-/// What is of one control plane alone.
-const OWN: KindInfo = KindInfo {
+/// Defaults for kinds that are local to one control plane.
+const LOCAL_DEFAULTS: KindInfo = KindInfo {
     scope: Scope::Global,
     author: Author::ControlPlane,
-    reach: Reach::Nobody,
-    ..FOR_ALL
+    sync_scope: SyncScope::NoZones,
+    ..OPERATOR_DEFAULTS
 };
 
-/// What zones write, of which the global has a copy.
-const OF_ZONES: KindInfo = KindInfo { rises: true, author: Author::Zone, ..OWN };
+/// Defaults for kinds that zones write and sync to the global control plane.
+const ZONE_DEFAULTS: KindInfo =
+    KindInfo { syncs_to_global: true, author: Author::Zone, ..LOCAL_DEFAULTS };
 
-/// A policy with a `targetRef`, and since when there is one.
+/// Describes a targetRef policy that was introduced in cluster version `since`.
 const fn policy(kind: &'static PolicyKind, since: u32) -> KindInfo {
     let since = ClusterVersion(since);
-    KindInfo { wire: Wire::Json, policy: Some(kind), since, ..FOR_ALL }
+    KindInfo { wire: WireFormat::Json, policy: Some(kind), since, ..OPERATOR_DEFAULTS }
 }
 
-/// The table of kinds; all that lists them is made from it.
+/// Generates [`Kind`] and its accessors from one table.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident: $info:expr,)*) => {
-        /// A kind of resource. Its name on every wire and in every file is [`Kind::name`], never a number.
+        /// A resource kind. It is always serialized as [`Kind::name`], never as a number.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub enum Kind {
             $($(#[$doc])* $kind,)*
@@ -131,85 +132,85 @@ kinds! {
         path: "meshes",
         scope: Scope::Global,
         hashed: false,
-        wire: Wire::Message("kuma.mesh.v1alpha1.Mesh"),
-        ..FOR_ALL
+        wire: WireFormat::Message("kuma.mesh.v1alpha1.Mesh"),
+        ..OPERATOR_DEFAULTS
     },
     Secret: KindInfo {
         path: "secrets",
         author: Author::Both,
         hashed: false,
-        wire: Wire::Message("kuma.system.v1alpha1.Secret"),
-        ..FOR_ALL
+        wire: WireFormat::Message("kuma.system.v1alpha1.Secret"),
+        ..OPERATOR_DEFAULTS
     },
     Zone: KindInfo {
         path: "zones",
         author: Author::Operator,
-        wire: Wire::Message("kuma.system.v1alpha1.Zone"),
-        ..OWN
+        wire: WireFormat::Message("kuma.system.v1alpha1.Zone"),
+        ..LOCAL_DEFAULTS
     },
     ZoneInsight: KindInfo {
         path: "zone-insights",
-        wire: Wire::Message("kuma.system.v1alpha1.ZoneInsight"),
-        ..OWN
+        wire: WireFormat::Message("kuma.system.v1alpha1.ZoneInsight"),
+        ..LOCAL_DEFAULTS
     },
-    /// Zones that other ones leave alone where they can; Higuma's own.
+    /// A marker for a zone that other zones should avoid. Specific to Higuma.
     ZoneStatus: KindInfo {
         path: "zone-statuses",
         hashed: false,
-        reach: Reach::AllZones,
-        wire: Wire::Json,
+        sync_scope: SyncScope::AllZones,
+        wire: WireFormat::Json,
         since: ClusterVersion(8),
-        ..OWN
+        ..LOCAL_DEFAULTS
     },
     ZoneIngress: KindInfo {
         path: "zoneingresses",
-        reach: Reach::OtherZones,
-        wire: Wire::Message("kuma.mesh.v1alpha1.ZoneIngress"),
-        ..OF_ZONES
+        sync_scope: SyncScope::OtherZones,
+        wire: WireFormat::Message("kuma.mesh.v1alpha1.ZoneIngress"),
+        ..ZONE_DEFAULTS
     },
     Dataplane: KindInfo {
         path: "dataplanes",
         scope: Scope::Mesh,
-        wire: Wire::Message("kuma.mesh.v1alpha1.Dataplane"),
-        ..OF_ZONES
+        wire: WireFormat::Message("kuma.mesh.v1alpha1.Dataplane"),
+        ..ZONE_DEFAULTS
     },
     DataplaneInsight: KindInfo {
         path: "dataplane-insights",
         scope: Scope::Mesh,
         author: Author::ControlPlane,
-        wire: Wire::Message("kuma.mesh.v1alpha1.DataplaneInsight"),
-        ..OF_ZONES
+        wire: WireFormat::Message("kuma.mesh.v1alpha1.DataplaneInsight"),
+        ..ZONE_DEFAULTS
     },
     TrafficPermission: KindInfo {
         path: "traffic-permissions",
-        wire: Wire::Message("kuma.mesh.v1alpha1.TrafficPermission"),
-        ..FOR_ALL
+        wire: WireFormat::Message("kuma.mesh.v1alpha1.TrafficPermission"),
+        ..OPERATOR_DEFAULTS
     },
     TrafficRoute: KindInfo {
         path: "traffic-routes",
-        wire: Wire::Message("kuma.mesh.v1alpha1.TrafficRoute"),
-        ..FOR_ALL
+        wire: WireFormat::Message("kuma.mesh.v1alpha1.TrafficRoute"),
+        ..OPERATOR_DEFAULTS
     },
-    /// The address of a host name of `.mesh`: the zone's own, in no other zone and not in Kuma.
-    Vip: KindInfo { path: "vips", hashed: false, ..OWN },
-    /// How far the proxies of a zone have followed their mesh's mTLS; as the one above.
+    /// The virtual IP of a `.mesh` hostname. Local to a zone and specific to Higuma.
+    Vip: KindInfo { path: "vips", hashed: false, ..LOCAL_DEFAULTS },
+    /// The state of a mesh's mTLS rollout. Local to a zone and specific to Higuma.
     MtlsProgress: KindInfo {
         path: "mtls-progress",
         scope: Scope::Mesh,
         hashed: false,
         since: ClusterVersion(7),
-        ..OWN
+        ..LOCAL_DEFAULTS
     },
-    /// Which replica of a zone holds a proxy's stream; as the two above.
-    Presence: KindInfo { path: "presences", hashed: false, since: ClusterVersion(8), ..OWN },
-    /// What is secret and of no mesh: the keys that user tokens are signed with, and which tokens are
-    /// revoked. Each control plane has its own.
+    /// The zone replica that holds a proxy's stream. Local to a zone and specific to Higuma.
+    Presence: KindInfo { path: "presences", hashed: false, since: ClusterVersion(8), ..LOCAL_DEFAULTS },
+    /// A secret outside any mesh, such as a user token signing key or a revocation list. Local to
+    /// each control plane.
     GlobalSecret: KindInfo {
         path: "globalsecrets",
         hashed: false,
-        // Among the programs that support the first version are some that do not know it.
+        // Some binaries that support the first cluster version lack this kind.
         since: ClusterVersion(3),
-        ..OWN
+        ..LOCAL_DEFAULTS
     },
     MeshTrafficPermission: KindInfo {
         path: "meshtrafficpermissions",
@@ -238,58 +239,59 @@ impl fmt::Display for Kind {
     }
 }
 
-/// A type that is no kind of this version.
+/// An error from parsing a [`Kind`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnknownKind {
-    #[error("this version of Higuma does not have Kuma's {name} yet{}", instead(.0), name = .0)]
-    NotYet(String),
-    #[error("{0} is a type of Kong Mesh, which Higuma does not have")]
-    Kongs(String),
-    #[error("unknown type {given:?}{}; types to write are {}", hint(.given), names())]
+    #[error("Higuma does not support Kuma's {name} yet{}", alternative(.0), name = .0)]
+    Unsupported(String),
+    #[error("{0} is a Kong Mesh type, which Higuma does not support")]
+    KongMesh(String),
+    #[error("unknown type {given:?}{}; expected one of {}", hint(.given), writable_kinds())]
     Unknown { given: String },
 }
 
-/// What does the same here, or makes it needless.
-fn instead(name: &str) -> &'static str {
+/// Returns a message suffix that suggests an alternative to an unsupported kind.
+fn alternative(name: &str) -> &'static str {
     match name {
         "MeshHTTPRoute" | "MeshTCPRoute" => {
-            "; TrafficRoute does it here, by weights and by tags of the destination"
+            "; use TrafficRoute to route by weight and destination tags"
         }
-        "Timeout" => "; MeshTimeout does it here",
-        "MeshMetric" => "; the metrics of a Mesh do it here",
-        "MeshTLS" => "; the mode of a Mesh's mtls does it here",
-        "MeshIdentity" | "MeshTrust" => "; the mtls of a Mesh gives identities here",
+        "Timeout" => "; use MeshTimeout instead",
+        "MeshMetric" => "; configure metrics in the Mesh instead",
+        "MeshTLS" => "; set the mTLS mode in the Mesh instead",
+        "MeshIdentity" | "MeshTrust" => "; enable mTLS in the Mesh to issue identities",
         "HealthCheck" | "MeshHealthCheck" => {
-            "; an instance whose application does not answer gets no traffic here, as its serviceProbe says"
+            "; instances that fail their serviceProbe receive no traffic"
         }
         "Retry" | "MeshRetry" => {
-            "; requests that have reached no application are tried again here without a policy"
+            "; requests that never reached an application are retried by default"
         }
         "CircuitBreaker" | "MeshCircuitBreaker" => {
-            "; instances that can't be connected to are left out for a while here without a policy"
+            "; unreachable instances are temporarily ejected by default"
         }
         "MeshGateway" | "MeshGatewayRoute" | "MeshGatewayInstance" => {
-            "; run a gateway of your own, beside a Dataplane with networking.gateway"
+            "; run your own gateway with a Dataplane that sets networking.gateway"
         }
         "MeshService" | "MeshMultiZoneService" | "HostnameGenerator" => {
-            "; services are the kuma.io/service of Dataplanes here, and have names below .mesh"
+            "; services are defined by the kuma.io/service tag of Dataplanes and get .mesh \
+             hostnames"
         }
         "ExternalService" | "MeshExternalService" | "MeshPassthrough" | "ZoneEgress" => {
-            "; applications reach what is outside the mesh by themselves here"
+            "; applications connect to external services directly"
         }
         _ => "",
     }
 }
 
-/// The types of manifests.
-fn names() -> String {
-    let written = Kind::ALL.into_iter().filter(|kind| kind.info().author != Author::ControlPlane);
-    written.map(Kind::name).collect::<Vec<_>>().join(", ")
+/// Lists the kinds that manifests may use.
+fn writable_kinds() -> String {
+    let writable = Kind::ALL.into_iter().filter(|kind| kind.info().author != Author::ControlPlane);
+    writable.map(Kind::name).collect::<Vec<_>>().join(", ")
 }
 
 fn hint(given: &str) -> String {
-    let same = |kind: &Kind| kind.name().eq_ignore_ascii_case(given);
-    match Kind::ALL.into_iter().find(same) {
+    let matches = |kind: &Kind| kind.name().eq_ignore_ascii_case(given);
+    match Kind::ALL.into_iter().find(matches) {
         Some(kind) => format!(" (did you mean {kind}?)"),
         None => String::new(),
     }
@@ -303,16 +305,16 @@ impl FromStr for Kind {
             return Ok(kind);
         }
         if KUMA_KINDS.contains(&name) {
-            return Err(UnknownKind::NotYet(name.to_owned()));
+            return Err(UnknownKind::Unsupported(name.to_owned()));
         }
         if KONG_KINDS.contains(&name) {
-            return Err(UnknownKind::Kongs(name.to_owned()));
+            return Err(UnknownKind::KongMesh(name.to_owned()));
         }
         Err(UnknownKind::Unknown { given: name.chars().take(64).collect() })
     }
 }
 
-/// What Kong Mesh adds to Kuma's types.
+/// The types that only Kong Mesh has.
 const KONG_KINDS: &[&str] = &[
     "AccessAudit",
     "AccessRole",
@@ -322,8 +324,8 @@ const KONG_KINDS: &[&str] = &[
     "OPAPolicy",
 ];
 
-/// Kuma's other types (v2.13, those for Kubernetes alone included), so that their manifests get a true
-/// answer.
+/// The remaining types of Kuma v2.13, including Kubernetes-only ones. They are reported as
+/// unsupported instead of unknown.
 const KUMA_KINDS: &[&str] = &[
     "CircuitBreaker",
     "Config",

@@ -1,6 +1,6 @@
-//! What the control plane is about: resources, their rules, and the state that holds them.
+//! The control plane's data model: resources, validation, admission and state snapshots.
 //!
-//! Pure: no IO, no clock, no random number, no async. Time, identities and keys are inputs.
+//! This crate is deterministic and does no I/O. Callers supply timestamps, IDs and keys.
 //!
 //! ```text
 //! document ──parse, validate──► admission(&Snapshot) ──► Transaction ──(store)──► Snapshot
@@ -9,7 +9,6 @@
 
 mod address;
 mod admission;
-mod advice;
 mod cluster_name;
 mod cluster_version;
 mod content;
@@ -35,45 +34,47 @@ mod transaction;
 mod validate;
 mod violation;
 pub mod vip;
+mod warnings;
 
-pub use address::{Loopback, announced, unannounceable};
+pub use address::{Loopback, advertise_error, advertised_addresses};
 pub use admission::{
-    Admission, Admitted, MAX_OFFERED_BYTES, MAX_RESOURCE_BYTES, Made, Need, Precondition,
-    Rejection, Role, Together, ca_certificate_key, ca_private_key_key, ca_revocations_key,
-    ca_secret, ca_spares_key, is_kept_inside, owned_by, zone_ca_key, zone_ca_prefix,
+    Admission, AdmittedChange, CaRequest, CaSource, MAX_AVAILABLE_SERVICES_BYTES,
+    MAX_RESOURCE_BYTES, Precondition, Rejection, Role, TransactionBuilder, ca_certificate_key,
+    ca_private_key_key, ca_revocations_key, ca_secret, ca_spares_key, is_internal_secret, owned_by,
+    zone_ca_key, zone_ca_prefix,
 };
-pub use advice::advice;
-pub use cluster_name::{BadClusterName, ClusterName, PROXY_URI};
+pub use cluster_name::{ClusterName, InvalidClusterName, PROXY_URI_PREFIX};
 pub use cluster_version::ClusterVersion;
 pub use content::digest;
 pub use delta::Delta;
 pub use document::{
-    DEFAULT_MESH, Document, Expected, parse_rfc3339, render, render_secret, rfc3339,
+    DEFAULT_MESH, Document, ExpectedKey, parse_rfc3339, render, render_secret, rfc3339,
 };
 pub use fair::fair_order;
 pub use json::UniqueKeys;
 pub use key::Key;
-pub use kind::{Author, Kind, KindInfo, Reach, Scope, UnknownKind, Wire};
+pub use kind::{Author, Kind, KindInfo, Scope, SyncScope, UnknownKind, WireFormat};
 pub use names::{hashed_name, unhashed_name};
-pub use origin::{BadReason, MAX_REASON_BYTES, Origin};
+pub use origin::{InvalidReason, MAX_REASON_BYTES, Origin};
 pub use printable::{MAX_PRINTABLE_BYTES, is_unprintable, printable, printable_lines};
 pub use reserved::ReservedSecret;
 pub use resource::labels;
 pub use resource::{
-    Audience, Encrypted, KindSpec, Labels, Owner, Resource, SecretBytes, SecretsKeyId, Spec,
-    Timestamp, UnreadableSpec,
+    Audience, Ciphertext, KindSpec, Labels, Owner, Resource, SecretBytes, SecretsKeyId, Spec,
+    SpecDecodeError, Timestamp,
 };
-pub use revocation::{ZoneRevocations, zone_of_uri};
-pub use schema::{Canonical, Source, canonical_spec, canonicalise};
+pub use revocation::{ZoneRevocations, zone_from_uri};
+pub use schema::{CanonicalSpec, Source, canonical_spec, canonicalize};
 pub use snapshot::{
-    BelowHorizon, Changes, ClusterId, Contents, Encryption, Epoch, Keyed, MAX_PREDECESSORS,
-    MAX_REPLACED, MAX_RESULTS, MAX_TOMBSTONES, RESULT_AGE_MS, Reencrypted, Snapshot, Tombstone,
-    Upstream,
+    BelowHorizon, Changes, ClusterId, Contents, Encryption, Epoch, KeyedRequest, MAX_PREDECESSORS,
+    MAX_REPLACED_STORES, MAX_RESULTS, MAX_TOMBSTONES, RESULT_TTL_MS, ReencryptedSecret, Snapshot,
+    Tombstone, Upstream,
 };
 pub use transaction::{
-    Adopted, Check, DEFAULT_QUOTA_BYTES, Draft, Effect, Idempotency, MAX_BULK_OPERATIONS,
-    MAX_ENTRY_BYTES, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Operation, Outcome, Received, Refusal,
-    ReplacedStore, RequestId, Terms, Transaction,
+    Adoption, ApplyRejection, Check, DEFAULT_QUOTA_BYTES, Draft, Effect, Idempotency,
+    MAX_BULK_OPERATIONS, MAX_ENTRY_BYTES, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Operation,
+    Outcome, ReplacedStore, RequestId, SyncBatch, Transaction, WriteOptions,
 };
-pub use validate::{Checked, check};
+pub use validate::{ValidatedSpec, check};
 pub use violation::{MAX_VIOLATIONS, Violation};
+pub use warnings::change_warnings;

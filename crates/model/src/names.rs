@@ -1,15 +1,15 @@
-//! Names of synced copies, so that equal names of two zones never collide.
+//! Hashed names for synced copies, which prevent collisions between zones.
 
 use crate::resource::{Labels, labels};
 
-/// Bytes of the display name that a hashed name keeps; with the suffix it stays within 253.
-const KEPT_BYTES: usize = 236;
+/// Maximum length of the display name in a hashed name, so that the result fits in 253 bytes.
+const MAX_PREFIX_BYTES: usize = 236;
 
-/// Letters of the suffix: what Kubernetes calls safe-encoded.
+/// The alphabet of Kubernetes' safe encoding, used for the suffix.
 const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// The name of a synced copy, as Kuma computes it (KDS, name hashing): the display name, a dash
-/// and 16 letters of a hash over mesh, display name, zone and Kubernetes namespace.
+/// Computes the name of a synced copy like Kuma's KDS: the display name, a dash and a 16-character
+/// hash of the mesh, display name, zone and Kubernetes namespace.
 pub fn hashed_name(mesh: &str, name: &str, labels: &Labels) -> String {
     let label = |key: &str| labels.get(key).map(String::as_str);
     let base = label(labels::DISPLAY_NAME).unwrap_or(name);
@@ -18,12 +18,12 @@ pub fn hashed_name(mesh: &str, name: &str, labels: &Labels) -> String {
     let hash = fnv1a([mesh, base, zone, namespace].iter().flat_map(|part| part.bytes()));
     let hex = format!("{hash:016x}");
     let suffix = hex.bytes().map(|c| char::from(ALPHABET[usize::from(c) % ALPHABET.len()]));
-    let kept = base.char_indices().map(|(at, c)| at + c.len_utf8());
-    let kept = kept.take_while(|end| *end <= KEPT_BYTES).last().unwrap_or(0);
-    base[..kept].chars().chain(['-']).chain(suffix).collect()
+    let prefix_len = base.char_indices().map(|(offset, c)| offset + c.len_utf8());
+    let prefix_len = prefix_len.take_while(|end| *end <= MAX_PREFIX_BYTES).last().unwrap_or(0);
+    base[..prefix_len].chars().chain(['-']).chain(suffix).collect()
 }
 
-/// The part before the suffix, if `name` has the form that [`hashed_name`] returns.
+/// Returns the part before the suffix, if `name` has the form that [`hashed_name`] produces.
 pub fn unhashed_name(name: &str) -> Option<&str> {
     let (base, suffix) = name.rsplit_once('-')?;
     (suffix.len() == 16 && suffix.bytes().all(|c| ALPHABET.contains(&c))).then_some(base)
@@ -32,7 +32,7 @@ pub fn unhashed_name(name: &str) -> Option<&str> {
 const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 
-/// FNV-1a, 64 bits: the same on every machine and in every version.
+/// Computes 64-bit FNV-1a, which is stable across platforms and versions.
 pub(crate) fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
     bytes.into_iter().fold(FNV_OFFSET, step)
@@ -42,9 +42,9 @@ pub(crate) fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
 mod tests {
     use super::*;
 
-    /// Vectors of Kuma's own implementation.
+    /// The test vectors come from Kuma's implementation.
     #[test]
-    fn hashed_names_are_kumas() {
+    fn hashed_names_match_kuma() {
         for (mesh, name, zone, expected) in [
             ("default", "redis-zone-1", Some("zone-1"), "redis-zone-1-2v6wfvvcvbc9f55d"),
             ("default", "redis-zone-2", Some("zone-2"), "redis-zone-2-ff29vc4685c6f594"),
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn long_names_keep_whole_characters() {
+    fn truncates_at_char_boundary() {
         let name = "é".repeat(200);
         let hashed = hashed_name("m", &name, &Labels::new());
         assert!(hashed.len() <= 253, "{} bytes", hashed.len());

@@ -1,46 +1,46 @@
-//! Who asked for a write, from where and why: kept beside it, and decides nothing.
+//! Audit metadata that is stored with a write and does not affect its outcome.
 
 use std::sync::Arc;
 
 use crate::printable::is_unprintable;
 
-/// Bytes of one reason: a sentence, or a ticket with its title. It is kept with every version.
+/// Maximum length of a change reason, which is stored with every version.
 pub const MAX_REASON_BYTES: usize = 256;
 
-/// Where a write came from. An entry that is older than this record says nothing.
+/// The source of a write. Empty for log entries that predate this metadata.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Origin {
-    /// A user or a process, as the server that took the request knows it.
-    pub who: Option<Arc<str>>,
-    /// The caller's address; none when a control plane wrote for itself.
-    pub from: Option<Arc<str>>,
-    /// The member that took the request; 0: unknown.
+    /// The user or process, as identified by the server that received the request.
+    pub actor: Option<Arc<str>>,
+    /// The caller's address, or `None` for a control plane's own writes.
+    pub address: Option<Arc<str>>,
+    /// The ID of the node that received the request, or 0 if unknown.
     pub node: u64,
-    /// In the caller's words.
+    /// The reason that the caller supplied.
     pub reason: Option<Arc<str>>,
 }
 
-/// A reason that can't be kept.
+/// An error from validating a change reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum BadReason {
-    #[error("has {0} bytes; at most {MAX_REASON_BYTES} are kept")]
+pub enum InvalidReason {
+    #[error("has {0} bytes; at most {MAX_REASON_BYTES} are allowed")]
     TooLong(usize),
     #[error("must be one line of printable text")]
     NotPrintable,
 }
 
 impl Origin {
-    /// Checks a reason; one that is empty is none.
+    /// Trims and validates a reason. Returns `None` if it is empty.
     ///
     /// # Errors
-    /// It is longer than [`MAX_REASON_BYTES`], or would break a line of a terminal.
-    pub fn reason(text: &str) -> Result<Option<Arc<str>>, BadReason> {
+    /// Fails if the reason exceeds [`MAX_REASON_BYTES`] or contains unprintable characters.
+    pub fn parse_reason(text: &str) -> Result<Option<Arc<str>>, InvalidReason> {
         let text = text.trim();
         if text.len() > MAX_REASON_BYTES {
-            return Err(BadReason::TooLong(text.len()));
+            return Err(InvalidReason::TooLong(text.len()));
         }
         if text.chars().any(is_unprintable) {
-            return Err(BadReason::NotPrintable);
+            return Err(InvalidReason::NotPrintable);
         }
         Ok(Some(text).filter(|text| !text.is_empty()).map(Into::into))
     }
@@ -51,14 +51,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_is_one_printable_line_within_its_bound() {
-        let reason = |text: &str| Origin::reason(text);
+    fn reason_must_be_short_printable_line() {
+        let reason = |text: &str| Origin::parse_reason(text);
         assert_eq!(reason(" ticket 7: größer "), Ok(Some("ticket 7: größer".into())));
         assert_eq!(reason("  "), Ok(None));
         assert_eq!(reason(&"x".repeat(256)).map(|r| r.is_some()), Ok(true));
-        assert_eq!(reason(&"x".repeat(257)), Err(BadReason::TooLong(257)));
+        assert_eq!(reason(&"x".repeat(257)), Err(InvalidReason::TooLong(257)));
         for text in ["a\nb", "a\u{1b}[31mb", "a\u{202e}b", "a\0"] {
-            assert_eq!(reason(text), Err(BadReason::NotPrintable), "{text:?}");
+            assert_eq!(reason(text), Err(InvalidReason::NotPrintable), "{text:?}");
         }
     }
 }

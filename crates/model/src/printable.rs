@@ -1,56 +1,55 @@
-//! Text by others, made safe for a terminal or a log.
+//! Escaping of untrusted text for terminals and logs.
 
 use std::borrow::Cow;
 
-/// Bytes of one shown text. What an Envoy says of a refusal fits, and a log line stays readable.
+/// Maximum length of escaped text. It fits an Envoy NACK message and keeps log lines readable.
 pub const MAX_PRINTABLE_BYTES: usize = 2048;
 
-const CUT: &str = "…";
+const ELLIPSIS: &str = "…";
 
-/// The text as it may be shown: what would steer a terminal, break a line, or turn or hide what stands
-/// beside it is escaped (`\u{1b}`), and what is longer than [`MAX_PRINTABLE_BYTES`] is cut.
+/// Escapes control, bidirectional and invisible characters (as `\u{1b}`) and truncates the result
+/// to [`MAX_PRINTABLE_BYTES`].
 pub fn printable(text: &str) -> Cow<'_, str> {
     if text.len() <= MAX_PRINTABLE_BYTES && !text.contains(is_unprintable) {
         return Cow::Borrowed(text);
     }
-    let (mut shown, mut end) = (String::new(), 0);
+    let (mut escaped, mut end) = (String::new(), 0);
     for c in text.chars() {
         if is_unprintable(c) {
-            shown.extend(c.escape_debug());
+            escaped.extend(c.escape_debug());
         } else {
-            shown.push(c);
+            escaped.push(c);
         }
-        if shown.len() <= MAX_PRINTABLE_BYTES - CUT.len() {
-            end = shown.len();
+        if escaped.len() <= MAX_PRINTABLE_BYTES - ELLIPSIS.len() {
+            end = escaped.len();
         }
-        if shown.len() > MAX_PRINTABLE_BYTES {
-            shown.truncate(end);
-            shown.push_str(CUT);
+        if escaped.len() > MAX_PRINTABLE_BYTES {
+            escaped.truncate(end);
+            escaped.push_str(ELLIPSIS);
             break;
         }
     }
-    Cow::Owned(shown)
+    Cow::Owned(escaped)
 }
 
-/// Several lines as they may be shown, such as a document: as [`printable`], but they stay lines, and none is
-/// cut.
+/// Escapes multi-line text like [`printable`], but keeps newlines and tabs and does not truncate.
 pub fn printable_lines(text: &str) -> Cow<'_, str> {
-    let is_escaped = |c: char| is_unprintable(c) && !matches!(c, '\n' | '\t');
-    if !text.contains(is_escaped) {
+    let needs_escape = |c: char| is_unprintable(c) && !matches!(c, '\n' | '\t');
+    if !text.contains(needs_escape) {
         return Cow::Borrowed(text);
     }
-    let mut shown = String::new();
+    let mut escaped = String::new();
     for c in text.chars() {
-        if is_escaped(c) {
-            shown.extend(c.escape_debug());
+        if needs_escape(c) {
+            escaped.extend(c.escape_debug());
         } else {
-            shown.push(c);
+            escaped.push(c);
         }
     }
-    Cow::Owned(shown)
+    Cow::Owned(escaped)
 }
 
-/// Control characters, and those that turn or hide what stands beside them.
+/// Returns whether `c` is a control, bidirectional formatting or invisible character.
 pub fn is_unprintable(c: char) -> bool {
     c.is_control()
         || matches!(
@@ -73,8 +72,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_steers_a_terminal_is_escaped_and_the_rest_stays() {
-        for (text, shown) in [
+    fn escapes_only_unprintable_characters() {
+        for (text, escaped) in [
             ("größer, \"so\" \\ 日本 🦀", "größer, \"so\" \\ 日本 🦀"),
             ("\u{1b}]0;pwned\u{7}", "\\u{1b}]0;pwned\\u{7}"),
             ("a\r\nb\tc", "a\\r\\nb\\tc"),
@@ -82,31 +81,31 @@ mod tests {
             ("admin\u{202e}txt", "admin\\u{202e}txt"),
             ("a\u{2028}b\u{feff}", "a\\u{2028}b\\u{feff}"),
         ] {
-            assert_eq!(printable(text), shown);
+            assert_eq!(printable(text), escaped);
         }
     }
 
     #[test]
-    fn lines_stay_lines() {
+    fn preserves_newlines_and_tabs() {
         assert_eq!(printable_lines("a:\n\tb\u{1b}[2J\r\n"), "a:\n\tb\\u{1b}[2J\\r\n");
     }
 
     #[test]
-    fn a_long_text_is_cut() {
-        let most = "é".repeat(MAX_PRINTABLE_BYTES / 2);
-        assert_eq!(printable(&most), most);
-        let shown = printable(&format!("{most}x")).into_owned();
-        assert!(shown.len() <= MAX_PRINTABLE_BYTES && shown.ends_with("é…"), "{shown}");
+    fn truncates_long_text() {
+        let longest = "é".repeat(MAX_PRINTABLE_BYTES / 2);
+        assert_eq!(printable(&longest), longest);
+        let escaped = printable(&format!("{longest}x")).into_owned();
+        assert!(escaped.len() <= MAX_PRINTABLE_BYTES && escaped.ends_with("é…"), "{escaped}");
     }
 
     proptest! {
         #[test]
-        fn whatever_comes_is_printable_within_the_bound(chars in vec(any::<char>(), 0..900)) {
+        fn output_is_printable_and_bounded(chars in vec(any::<char>(), 0..900)) {
             let text = String::from_iter(chars);
-            let shown = printable(&text);
-            prop_assert!(shown.len() <= MAX_PRINTABLE_BYTES);
-            prop_assert!(!shown.contains(is_unprintable));
-            prop_assert_eq!(printable(&shown), &*shown, "shown again, it is the same");
+            let escaped = printable(&text);
+            prop_assert!(escaped.len() <= MAX_PRINTABLE_BYTES);
+            prop_assert!(!escaped.contains(is_unprintable));
+            prop_assert_eq!(printable(&escaped), &*escaped, "escaping is idempotent");
         }
     }
 }

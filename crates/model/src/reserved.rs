@@ -17,7 +17,7 @@ pub enum ReservedSecret {
 impl ReservedSecret {
     const ALL: [Self; 3] = [Self::Ca, Self::TokenKey, Self::TokenRevocations];
 
-    /// The Secret of `mesh` whose name is this range's prefix followed by `suffix`.
+    /// Returns the key of the Secret in `mesh` whose name is this range's prefix plus `suffix`.
     pub fn key(self, mesh: &str, suffix: &str) -> Key {
         let name = match self {
             Self::Ca => format!("{mesh}.ca-{suffix}"),
@@ -27,8 +27,8 @@ impl ReservedSecret {
         Key::new(Kind::Secret, mesh, &name)
     }
 
-    /// The range that contains a Secret's name, if any.
-    pub fn of(mesh: &str, name: &str) -> Option<Self> {
+    /// Returns the range that contains a Secret's name, if any.
+    pub fn from_name(mesh: &str, name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|range| name.starts_with(range.key(mesh, "").name()))
     }
 }

@@ -1,4 +1,4 @@
-//! A resource and what the system knows about it besides its spec.
+//! Stored resources and their metadata.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::{Key, Kind};
 
-/// Milliseconds since the Unix epoch. Time is an input of `model`, never read here.
+/// Milliseconds since the Unix epoch. This crate never reads the clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(pub i64);
 
@@ -35,14 +35,14 @@ impl fmt::Display for Owner {
     }
 }
 
-/// Which zones get a copy. Computed at admission and stored, so that what a zone sees never
-/// depends on code that changed since.
+/// The zones that receive a resource. It is computed at admission and stored, so that later code
+/// changes do not alter what a zone sees.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Audience {
     AllZones,
-    /// Every zone but the one that owns the resource.
-    AllBut(Owner),
-    /// These zones alone.
+    /// Every zone except the owner.
+    AllExcept(Owner),
+    /// Only the listed zones.
     Only(BTreeSet<Arc<str>>),
     None,
 }
@@ -51,31 +51,31 @@ impl Audience {
     pub fn includes(&self, zone: &str) -> bool {
         match self {
             Self::AllZones => true,
-            Self::AllBut(Owner::Zone(owner)) => **owner != *zone,
-            Self::AllBut(Owner::Global) => true,
+            Self::AllExcept(Owner::Zone(owner)) => **owner != *zone,
+            Self::AllExcept(Owner::Global) => true,
             Self::Only(zones) => zones.contains(zone),
             Self::None => false,
         }
     }
 }
 
-/// Bytes that are never printed: in plain, and as they are stored where that is encrypted. Equal is
-/// what is equal in plain.
+/// Secret data that `Debug` redacts. It holds the plaintext and, with encryption at rest, the
+/// ciphertext. Equality compares only the plaintext.
 #[derive(Clone)]
 pub struct SecretBytes {
     pub bytes: Arc<[u8]>,
-    /// None: they are stored in plain.
-    pub encrypted: Option<Encrypted>,
+    /// `None` if the secret is stored in plaintext.
+    pub encrypted: Option<Ciphertext>,
 }
 
-/// The bytes of a secret as the log, snapshots and backups hold them.
+/// An encrypted secret as stored in the log, snapshots and backups.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Encrypted {
+pub struct Ciphertext {
     pub key: SecretsKeyId,
     pub bytes: Arc<[u8]>,
 }
 
-/// Names a key that secrets are encrypted with; it follows from the key.
+/// The ID of an encryption key, derived from the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SecretsKeyId(pub u64);
 
@@ -90,7 +90,7 @@ impl SecretBytes {
         Self { bytes: bytes.into(), encrypted: None }
     }
 
-    /// The key that they are stored under.
+    /// Returns the ID of the key that the secret is encrypted with.
     pub fn key(&self) -> Option<SecretsKeyId> {
         self.encrypted.as_ref().map(|encrypted| encrypted.key)
     }
@@ -110,28 +110,28 @@ impl fmt::Debug for SecretBytes {
     }
 }
 
-impl fmt::Debug for Encrypted {
+impl fmt::Debug for Ciphertext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Encrypted({} bytes under {})", self.bytes.len(), self.key)
+        write!(f, "Ciphertext({} bytes, key {})", self.bytes.len(), self.key)
     }
 }
 
-/// What a resource says: canonical JSON, or bytes that are secret.
+/// The content of a resource: canonical JSON or secret bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Spec {
-    /// Canonical: proto3 JSON with defaults dropped and map keys sorted, so that equal specs have
-    /// equal bytes.
+    /// Proto3 JSON with defaults omitted and map keys sorted, so that equal specs have identical
+    /// bytes.
     Json(Arc<str>),
     Secret(SecretBytes),
 }
 
-/// A stored spec that its type does not read. Admission lets none in, so this is a defect or a
-/// file of a newer version.
+/// An error from decoding a stored spec. Admission validates every spec, so this indicates a bug or
+/// data from a newer version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{key}: unreadable spec: {why}")]
-pub struct UnreadableSpec {
+#[error("{key}: failed to decode spec: {reason}")]
+pub struct SpecDecodeError {
     pub key: Key,
-    pub why: String,
+    pub reason: String,
 }
 
 /// The typed spec of a kind.
@@ -139,14 +139,14 @@ pub trait KindSpec: DeserializeOwned {
     const KIND: Kind;
 }
 
-/// A resource as it is stored and sent.
+/// A resource in the form that is stored and synced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resource {
     pub key: Key,
     pub owner: Owner,
-    /// The version at its owner of the last change; copied unchanged by every zone.
+    /// The owner's version of the last change. It is the same in every synced copy.
     pub version: u64,
-    /// The version here of the last change; what `ETag` shows and compare-and-set compares.
+    /// The local version of the last change, used for `ETag` and compare-and-set.
     pub modified_at: u64,
     pub created: Timestamp,
     pub modified: Timestamp,
@@ -158,29 +158,29 @@ pub struct Resource {
 }
 
 impl Resource {
-    /// The spec as its type.
-    pub fn decode<T: KindSpec>(&self) -> Result<T, UnreadableSpec> {
-        let unreadable = |why: String| UnreadableSpec { key: self.key.clone(), why };
+    /// Decodes the spec as `T`.
+    pub fn decode<T: KindSpec>(&self) -> Result<T, SpecDecodeError> {
+        let decode_error = |reason: String| SpecDecodeError { key: self.key.clone(), reason };
         if self.key.kind() != T::KIND {
-            return Err(unreadable(format!("asked for as a {}", T::KIND)));
+            return Err(decode_error(format!("expected a {}", T::KIND)));
         }
         let Spec::Json(json) = &self.spec else {
-            return Err(unreadable("it is secret".to_owned()));
+            return Err(decode_error("expected JSON, found a secret".to_owned()));
         };
-        serde_json::from_str(json).map_err(|error| unreadable(error.to_string()))
+        serde_json::from_str(json).map_err(|error| decode_error(error.to_string()))
     }
 
-    /// The name its owner gave it: a synced copy carries the owner's name as a label.
+    /// Returns the original name, which a synced copy carries in a label.
     pub fn display_name(&self) -> &str {
         self.labels.get(labels::DISPLAY_NAME).map_or_else(|| self.key.name(), String::as_str)
     }
 
-    /// Whether this proxy has the [`labels::SILENT`] label.
+    /// Returns whether this proxy has the [`labels::SILENT`] label.
     pub fn is_silent(&self) -> bool {
         self.labels.contains_key(labels::SILENT)
     }
 
-    /// What it costs to keep and to send, in bytes: key, labels, spec and status.
+    /// Returns the combined size of the key, labels, spec and status in bytes.
     pub fn size(&self) -> usize {
         let labels: usize = self.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
         let spec = match &self.spec {
@@ -200,8 +200,8 @@ pub mod labels {
     pub const MESH: &str = "kuma.io/mesh";
     pub const ORIGIN: &str = "kuma.io/origin";
     pub const PROXY_TYPE: &str = "kuma.io/proxy-type";
-    /// Set by a zone on a Dataplane or ZoneIngress that disconnected without leaving. Its endpoints are
-    /// tried last.
+    /// Set by a zone on a Dataplane or ZoneIngress that disconnected without deregistering. Its
+    /// endpoints are tried last.
     pub const SILENT: &str = "higuma.io/silent";
     pub const ZONE: &str = "kuma.io/zone";
 }

@@ -8,11 +8,11 @@ use crate::{Audience, Draft, Key, Kind, Labels, SecretBytes, Snapshot, Spec};
 
 /// The revoked control plane certificates of one zone.
 ///
-/// The global stores this apart from the Zone, so that it survives changing or deleting the Zone.
-/// The zone keeps a copy under the same key in its own store.
+/// The global control plane stores this separately, so that it survives changing or deleting the
+/// Zone. The zone keeps a copy under the same key in its own store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ZoneRevocations {
-    /// How many times the zone was revoked. Always 0 in the zone's copy.
+    /// The number of times the zone was revoked. Always 0 in the zone's copy.
     pub times: u64,
     /// Certificates issued before this time are revoked. Unix seconds.
     pub before: i64,
@@ -28,24 +28,24 @@ impl ZoneRevocations {
     /// Maximum size of `serials`. The list must fit in a gRPC header.
     pub const MAX_SERIALS: usize = 256;
 
-    /// The key of the GlobalSecret that holds the revocations of `zone`.
+    /// Returns the key of the GlobalSecret that holds the revocations of `zone`.
     pub fn key(zone: &str) -> Key {
         Key::new(Kind::GlobalSecret, "", &format!("zone-revocations-{zone}"))
     }
 
-    /// The stored revocations of `zone`; empty if it was never revoked.
-    pub fn of(state: &Snapshot, zone: &str) -> Self {
+    /// Loads the revocations of `zone`, which are empty if it was never revoked.
+    pub fn load(state: &Snapshot, zone: &str) -> Self {
         let stored = state.get(&Self::key(zone)).and_then(|stored| stored.secret());
         stored.and_then(|secret| serde_json::from_slice(&secret.bytes).ok()).unwrap_or_default()
     }
 
-    /// Certificates whose `notBefore` is earlier than this are revoked. Unix seconds.
+    /// Returns the earliest `notBefore` that is not revoked, in Unix seconds.
     pub fn min_not_before(&self) -> i64 {
         self.before.saturating_sub(Self::BACKDATING)
     }
 
-    /// Whether the certificate with this hexadecimal serial number and `notBefore` (Unix seconds)
-    /// is revoked.
+    /// Returns whether the certificate with this hexadecimal serial number and `notBefore` (Unix
+    /// seconds) is revoked.
     pub fn covers(&self, serial: &str, not_before: i64) -> bool {
         not_before < self.min_not_before() || self.serials.contains_key(serial)
     }
@@ -58,7 +58,7 @@ impl ZoneRevocations {
         self.serials.extend(other.serials);
     }
 
-    /// The GlobalSecret to write for `zone`.
+    /// Builds the GlobalSecret to write for `zone`.
     pub fn draft(&self, zone: &str) -> Draft {
         let bytes = serde_json::to_vec(self).expect("invariant: numbers and strings serialize");
         Draft {
@@ -71,8 +71,8 @@ impl ZoneRevocations {
     }
 }
 
-/// The zone in a certificate URI of the form `higuma://cluster/NAME/zone/ZONE`.
-pub fn zone_of_uri(uri: &str) -> Option<&str> {
+/// Extracts the zone from a certificate URI of the form `higuma://cluster/NAME/zone/ZONE`.
+pub fn zone_from_uri(uri: &str) -> Option<&str> {
     let (_, path) = uri.strip_prefix("higuma://cluster/")?.split_once('/')?;
     path.strip_prefix("zone/")
 }

@@ -1,4 +1,4 @@
-//! The whole state at one version: immutable to readers, structurally shared, cheap to clone.
+//! The complete state at one version. Snapshots share structure and are cheap to clone.
 
 mod contents;
 mod encryption;
@@ -17,20 +17,20 @@ use crate::resource::{Owner, Resource};
 use crate::{ClusterVersion, Key, Kind};
 
 pub use contents::Contents;
-pub use encryption::{Encryption, Reencrypted};
-pub use requests::{Keyed, MAX_RESULTS, RESULT_AGE_MS};
+pub use encryption::{Encryption, ReencryptedSecret};
+pub use requests::{KeyedRequest, MAX_RESULTS, RESULT_TTL_MS};
 pub use succession::MAX_PREDECESSORS;
-pub use zones::MAX_REPLACED;
+pub use zones::MAX_REPLACED_STORES;
 
 use requests::Requests;
 use resources::{Resources, Tombstones};
 use zones::Zones;
 
-/// Tombstones kept before the oldest are dropped and the horizon rises. At some 100 bytes each
-/// they cost at most 6.5 MB; a subscriber that missed more gets an inventory exchange.
+/// Maximum number of tombstones (about 6.5 MB). Beyond it, the oldest are dropped and the horizon
+/// advances. A subscriber behind the horizon falls back to an inventory exchange.
 pub const MAX_TOMBSTONES: usize = 65_536;
 
-/// The identity of a cluster, drawn once when it forms.
+/// The ID of a cluster, generated randomly at bootstrap.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 
@@ -46,21 +46,21 @@ impl std::fmt::Debug for ClusterId {
     }
 }
 
-/// A stretch of history under one leader: all versions from `since` to the next epoch's.
+/// The range of versions written under one leader, from `since` to the start of the next epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Epoch {
     pub nonce: u64,
     pub since: u64,
 }
 
-/// What remains of a deleted resource until the horizon passes it.
+/// The record of a deletion, kept until the horizon passes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tombstone {
     pub owner: Owner,
     pub version: u64,
 }
 
-/// How far one store has followed another; written with each batch from it.
+/// A sync position in another store's history, written atomically with each batch from that store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Upstream {
     pub cluster: ClusterId,
@@ -68,21 +68,21 @@ pub struct Upstream {
     pub version: u64,
 }
 
-/// Changes after a version: what to put, what to remove.
+/// The upserts and removals after a version.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Changes {
     pub upserts: Vec<Arc<Resource>>,
     pub removed: Vec<(Key, Tombstone)>,
 }
 
-/// `changes_since` was asked below the horizon: deletions before it are no longer known.
+/// An error from `changes_since` for a version whose later tombstones have been dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("changes before version {horizon} are no longer kept")]
 pub struct BelowHorizon {
     pub horizon: u64,
 }
 
-/// The state at one version. `version` is the version of the last write in it.
+/// The state at one version, which is the version of its last write.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Snapshot {
     cluster: ClusterId,
@@ -92,8 +92,8 @@ pub struct Snapshot {
     tombstones: Tombstones,
     requests: Requests,
     epochs: Vector<Epoch>,
-    /// The clusters that this one goes on from, oldest first, each with the last version that came
-    /// from there.
+    /// The clusters that this one was restored from, oldest first, each with its last inherited
+    /// version.
     predecessors: Vector<Upstream>,
     upstream: Option<Upstream>,
     zones: Zones,
@@ -121,7 +121,7 @@ impl Snapshot {
         self.cluster
     }
 
-    /// What every member of the cluster understands.
+    /// Returns the cluster version, which every member supports.
     pub fn cluster_version(&self) -> ClusterVersion {
         self.cluster_version
     }
@@ -130,7 +130,7 @@ impl Snapshot {
         self.version
     }
 
-    /// The lowest version from which [`changes_since`](Self::changes_since) is exact.
+    /// Returns the lowest version from which [`changes_since`](Self::changes_since) is exact.
     pub fn horizon(&self) -> u64 {
         self.tombstones.horizon()
     }
@@ -143,7 +143,7 @@ impl Snapshot {
         self.epochs.iter()
     }
 
-    /// The epoch that a version of this history belongs to.
+    /// Returns the epoch that contains `version`.
     pub fn epoch_at(&self, version: u64) -> Option<Epoch> {
         self.epochs.iter().rev().find(|epoch| epoch.since <= version).copied()
     }
@@ -160,39 +160,39 @@ impl Snapshot {
         self.resources.by_key().is_empty()
     }
 
-    /// What all resources take, in bytes, by [`Resource::size`].
+    /// Returns the total [`Resource::size`] of all resources.
     pub fn bytes(&self) -> u64 {
         self.resources.bytes()
     }
 
-    /// A hash of what all resources say: equal on all nodes that are at one version, or something is
-    /// wrong.
-    pub fn content(&self) -> u128 {
-        self.resources.content()
+    /// Returns a hash of all resources. Nodes at the same version with different hashes have
+    /// diverged.
+    pub fn content_hash(&self) -> u128 {
+        self.resources.content_hash()
     }
 
     pub fn tombstone(&self, key: &Key) -> Option<&Tombstone> {
         self.tombstones.by_key().get(key)
     }
 
-    /// All resources, by kind, mesh and name.
+    /// Iterates over all resources, ordered by kind, mesh and name.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Resource>> {
         self.resources.by_key().values()
     }
 
-    /// All resources from a key on, by kind, mesh and name.
-    pub fn from_key(&self, key: &Key) -> impl Iterator<Item = &Arc<Resource>> {
+    /// Iterates over the resources in key order, starting at `key`.
+    pub fn iter_from(&self, key: &Key) -> impl Iterator<Item = &Arc<Resource>> {
         self.resources.by_key().range(key.clone()..).map(|(_, resource)| resource)
     }
 
-    /// All resources of a kind, by mesh and name.
+    /// Iterates over the resources of a kind, ordered by mesh and name.
     pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Arc<Resource>> {
         let from = Key::new(kind, "", "");
         let range = self.resources.by_key().range((Bound::Included(from), Bound::Unbounded));
         range.map(|(_, resource)| resource).take_while(move |r| r.key.kind() == kind)
     }
 
-    /// All resources of a kind in a mesh, by name.
+    /// Iterates over the resources of a kind in a mesh, ordered by name.
     pub fn in_mesh<'a>(
         &'a self,
         kind: Kind,
@@ -205,13 +205,13 @@ impl Snapshot {
             .take_while(move |r| r.key.kind() == kind && r.key.mesh() == mesh)
     }
 
-    /// What turns `old` into `self`. Its cost follows the change, not the state.
+    /// Returns the delta from `old` to `self`. The cost is proportional to the size of the change.
     pub fn since(&self, old: &Self) -> Delta {
         Delta::between(old.resources.by_key(), self.resources.by_key())
     }
 
-    /// Every net change after `version`, each list in the order of versions. Exact on any node that has
-    /// this history, after any restart.
+    /// Returns the net changes after `version`, ordered by version. The result is exact on any node
+    /// with this history, even after a restart.
     pub fn changes_since(&self, version: u64) -> Result<Changes, BelowHorizon> {
         if version < self.horizon() {
             return Err(BelowHorizon { horizon: self.horizon() });
@@ -223,16 +223,16 @@ impl Snapshot {
     }
 }
 
-/// How the state machine changes a snapshot that nobody reads yet.
+/// Mutations that the state machine applies before it publishes a snapshot.
 impl Snapshot {
-    /// Puts a resource; its `modified_at` is the version of this change.
+    /// Inserts or replaces a resource and advances the version to its `modified_at`.
     pub fn put(&mut self, resource: Arc<Resource>) {
         self.version = resource.modified_at;
-        self.tombstones.take(&resource.key);
+        self.tombstones.remove(&resource.key);
         self.resources.put(self.cluster, resource);
     }
 
-    /// Removes a resource at a version, leaving a tombstone. Absent ones are no change.
+    /// Removes a resource and leaves a tombstone. Does nothing if the resource is absent.
     pub fn remove(&mut self, key: &Key, version: u64) -> Option<Arc<Resource>> {
         let removed = self.resources.remove(self.cluster, key)?;
         self.tombstones.add(key.clone(), Tombstone { owner: removed.owner.clone(), version });
@@ -240,19 +240,19 @@ impl Snapshot {
         Some(removed)
     }
 
-    /// Raises the cluster's version, if `to` is the next one.
+    /// Raises the cluster version if `to` is the next one.
     pub fn upgrade(&mut self, to: ClusterVersion) {
         if to == self.cluster_version.next() {
             self.cluster_version = to;
         }
     }
 
-    /// Starts an epoch; its first version is above every version so far.
+    /// Starts an epoch, whose first version must exceed all existing versions.
     pub fn begin_epoch(&mut self, epoch: Epoch) {
         self.epochs.push_back(epoch);
     }
 
-    /// Notes how far this zone has followed its global.
+    /// Records this zone's sync position in the global control plane's history.
     pub fn set_upstream(&mut self, upstream: Upstream, version: u64) {
         self.upstream = Some(upstream);
         self.version = version;

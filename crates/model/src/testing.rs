@@ -1,4 +1,4 @@
-//! Builders for tests: what matters is in the test, the rest has a default.
+//! Resource builders for tests, with defaults for every field.
 //!
 //! ```
 //! use higuma_model::{Owner, testing};
@@ -25,18 +25,18 @@ use crate::{
     ClusterId, Document, Key, Kind, KindSpec, Role, SecretBytes, Snapshot, Spec, canonical_spec,
 };
 
-/// A resource in the making.
+/// A builder for a test resource.
 #[derive(Debug, Clone)]
 pub struct Builder<T> {
     mesh: String,
     name: String,
     labels: Labels,
     spec: T,
-    /// Tags of all inbounds, those to come included.
+    /// Tags for all inbounds, including those added later.
     tags: Tags,
 }
 
-/// A Dataplane at 192.168.0.1, in mesh `default`.
+/// Builds a Dataplane at 192.168.0.1 in mesh `default`.
 pub fn dataplane(name: &str) -> Builder<Dataplane> {
     builder::<Dataplane>(name).address("192.168.0.1")
 }
@@ -45,17 +45,17 @@ pub fn mesh(name: &str) -> Builder<Mesh> {
     builder(name)
 }
 
-/// A TrafficPermission in mesh `default`; without a source or destination it has none.
+/// Builds a TrafficPermission in mesh `default`, initially without sources or destinations.
 pub fn traffic_permission(name: &str) -> Builder<TrafficPermission> {
     builder(name)
 }
 
-/// A TrafficRoute in mesh `default`.
+/// Builds a TrafficRoute in mesh `default`.
 pub fn traffic_route(name: &str) -> Builder<TrafficRoute> {
     builder(name)
 }
 
-/// A ZoneIngress at 192.168.0.1:10001, not advertised.
+/// Builds a ZoneIngress at 192.168.0.1:10001 with no advertised address.
 pub fn zone_ingress(name: &str) -> Builder<ZoneIngress> {
     let mut ingress: Builder<ZoneIngress> = builder(name);
     ingress.spec.networking.address = "192.168.0.1".to_owned();
@@ -67,26 +67,26 @@ pub fn zone(name: &str) -> Builder<Zone> {
     builder(name)
 }
 
-/// A Secret as admission stores it.
+/// Returns a stored Secret.
 pub fn secret(mesh: &str, name: &str, bytes: &[u8], owner: Owner, version: u64) -> Resource {
     let key = Key::new(Kind::Secret, mesh, name);
     resource(key, &Labels::new(), Spec::Secret(SecretBytes::plain(bytes)), owner, version)
 }
 
-/// The address of a host name, as a zone's registrar writes it.
+/// Returns a Vip like those that a zone's registrar writes.
 pub fn vip(hostname: &str, address: Ipv4Addr, zone: &str, version: u64) -> Resource {
     let spec = canonical_spec(&Vip { address, services: std::collections::BTreeMap::new() })
         .expect("invariant: an address is canonical");
     resource(crate::vip::key(hostname), &Labels::new(), spec, Owner::zone(zone), version)
 }
 
-/// What the global tells all zones of one.
+/// Returns a ZoneStatus owned by the global control plane.
 pub fn zone_status(zone: &str, status: ZoneStatus, version: u64) -> Resource {
     let spec = canonical_spec(&status).expect("invariant: two booleans are canonical");
     resource(ZoneStatus::key(zone), &Labels::new(), spec, Owner::Global, version)
 }
 
-/// A Snapshot of these resources, put in this order.
+/// Returns a snapshot with `resources` inserted in order.
 pub fn snapshot(resources: impl IntoIterator<Item = Resource>) -> Snapshot {
     let mut snapshot = Snapshot::new(ClusterId(1));
     for resource in resources {
@@ -95,7 +95,7 @@ pub fn snapshot(resources: impl IntoIterator<Item = Resource>) -> Snapshot {
     snapshot
 }
 
-/// Tags from pairs.
+/// Converts key-value pairs into tags.
 pub fn tags(pairs: &[(&str, &str)]) -> Tags {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
@@ -152,10 +152,10 @@ impl<T: KindSpec + Serialize> Builder<T> {
         Document { kind: T::KIND, mesh: self.mesh, name: self.name, labels: self.labels, spec }
     }
 
-    /// The resource as admission makes it, put at `version` by its owner.
+    /// Returns the stored resource, as if `owner` had written it at `version`.
     pub fn resource(self, owner: Owner, version: u64) -> Resource {
         let key = Key::new(T::KIND, &self.mesh, &self.name);
-        let spec = canonical_spec(&self.spec).expect("invariant: builders make canonical specs");
+        let spec = canonical_spec(&self.spec).expect("invariant: builders produce valid specs");
         resource(key, &self.labels, spec, owner, version)
     }
 }
@@ -166,7 +166,7 @@ impl Builder<Dataplane> {
         self
     }
 
-    /// A tag of the gateway and of every inbound, those to come included.
+    /// Sets a tag on the gateway and on all inbounds, including those added later.
     pub fn tag(mut self, key: &str, value: &str) -> Self {
         let networking = &mut self.spec.networking;
         let inbound = networking.inbound.iter_mut().map(|inbound| &mut inbound.tags);
@@ -177,7 +177,7 @@ impl Builder<Dataplane> {
         self
     }
 
-    /// An inbound whose application listens on the same port of the loopback address.
+    /// Adds an inbound whose application listens on the same port on loopback.
     pub fn inbound(mut self, port: u16) -> Self {
         self.spec.networking.inbound.push(Inbound {
             port,
@@ -188,7 +188,7 @@ impl Builder<Dataplane> {
         self
     }
 
-    /// Where the application of the last inbound listens.
+    /// Sets the application port of the last inbound.
     pub fn service_port(mut self, port: u16) -> Self {
         if let Some(inbound) = self.spec.networking.inbound.last_mut() {
             inbound.service_port = port;
@@ -196,14 +196,14 @@ impl Builder<Dataplane> {
         self
     }
 
-    /// An outbound on the loopback address to a service.
+    /// Adds an outbound to `service` that listens on loopback.
     pub fn outbound(mut self, port: u16, service: &str) -> Self {
         let tags = tags(&[(SERVICE_TAG, service)]);
         self.spec.networking.outbound.push(Outbound { port, tags, ..Outbound::default() });
         self
     }
 
-    /// A delegated gateway with the tags given so far.
+    /// Adds a delegated gateway with the tags set so far.
     pub fn gateway(mut self) -> Self {
         let gateway = Gateway { tags: self.tags.clone(), ..Gateway::default() };
         self.spec.networking.gateway = Some(gateway);
@@ -217,14 +217,14 @@ impl Builder<Dataplane> {
 }
 
 impl Builder<Mesh> {
-    /// A builtin CA, in force.
+    /// Enables mTLS with a builtin CA.
     pub fn mtls(mut self, backend: &str) -> Self {
         let backends = vec![CaBackend { name: backend.to_owned(), ..CaBackend::default() }];
         self.spec.mtls = Some(Mtls { enabled_backend: backend.to_owned(), backends });
         self
     }
 
-    /// The backends stay, none is in force.
+    /// Disables mTLS but keeps the backends.
     pub fn mtls_off(mut self) -> Self {
         if let Some(mtls) = &mut self.spec.mtls {
             mtls.enabled_backend.clear();
@@ -265,13 +265,13 @@ impl Builder<TrafficRoute> {
         self
     }
 
-    /// Sends everything to one destination.
+    /// Routes all traffic to one destination.
     pub fn to(mut self, pairs: &[(&str, &str)]) -> Self {
         self.spec.conf.destination = tags(pairs);
         self
     }
 
-    /// Sends a share to a destination.
+    /// Adds a weighted destination.
     pub fn split(mut self, weight: u32, pairs: &[(&str, &str)]) -> Self {
         self.spec.conf.split.push(SplitEntry { weight, destination: tags(pairs) });
         self
@@ -296,7 +296,7 @@ impl Builder<ZoneIngress> {
         self
     }
 
-    /// Instances of a service that the ingress leads to.
+    /// Adds an available service.
     pub fn available(mut self, mesh: &str, pairs: &[(&str, &str)], instances: u32) -> Self {
         let (tags, mesh) = (tags(pairs), mesh.to_owned());
         self.spec.available_services.push(AvailableService { tags, instances, mesh });

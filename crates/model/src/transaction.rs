@@ -1,4 +1,4 @@
-//! What changes the state: checks and operations, applied whole or not at all.
+//! Transactions: checks and operations that are applied atomically.
 
 use std::sync::Arc;
 
@@ -6,87 +6,87 @@ use crate::resource::{Audience, Labels, Owner, Resource, Spec, Timestamp};
 use crate::snapshot::{ClusterId, Upstream};
 use crate::{Key, Kind};
 
-/// Operations in one transaction of a REST caller. Large enough for a mesh with its policies,
-/// small enough that applying one never holds up the log.
+/// Maximum number of operations in a REST transaction. It fits a mesh with its policies, yet
+/// applies quickly enough not to stall the log.
 pub const MAX_OPERATIONS: usize = 128;
 
-/// Operations in an administrator's bulk transaction, which imports a whole mesh atomically. About as many typical
-/// policies as fit into [`MAX_TRANSACTION_BYTES`].
+/// Maximum number of operations in an administrator's bulk transaction, which imports a mesh
+/// atomically. About this many typical policies fit into [`MAX_TRANSACTION_BYTES`].
 pub const MAX_BULK_OPERATIONS: usize = 2048;
 
-/// Bytes of one transaction as a REST caller sends it (etcd's bound of a request).
+/// Maximum size of a REST transaction request. It matches etcd's request limit.
 pub const MAX_TRANSACTION_BYTES: usize = 3 << 19;
 
-/// Bytes of one encoded transaction: an entry of the log, and one message between the nodes. What
-/// is above a caller's transaction holds CAs' secrets, checks and framing.
+/// Maximum size of an encoded transaction, which is one log entry. The margin above
+/// [`MAX_TRANSACTION_BYTES`] is for CA secrets, checks and framing.
 pub const MAX_ENTRY_BYTES: usize = 2 << 20;
 
-/// Bytes that a control plane's resources may take before what operators write is refused, unless
-/// it is told another number: they are all in memory, some three times as large.
+/// The default limit on the total size of resources, above which operator writes are rejected. All
+/// resources are held in memory, where they take about three times this size.
 pub const DEFAULT_QUOTA_BYTES: u64 = 512 << 20;
 
-/// Names one attempt to write, so that a retry is applied once. `at` orders ids by age: one older
-/// than what is remembered is refused, never applied again.
+/// The ID of a write, used to deduplicate retries. IDs are ordered by `at`. One that is older than
+/// the cached results is rejected, so it is never applied twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
     pub at: Timestamp,
     pub random: u64,
 }
 
-/// One log entry's worth of change.
+/// An atomic change, stored as one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transaction {
     pub id: RequestId,
-    /// The proposer's time; the state machine reads no clock.
+    /// The proposer's time. The state machine never reads the clock.
     pub at: Timestamp,
-    /// On whose behalf: an operation on a resource of another owner refuses the transaction.
+    /// The acting owner. An operation on another owner's resource rejects the transaction.
     pub writer: Owner,
-    /// What the caller demanded (`If-Match`); one that fails is the caller's to mend.
-    pub demands: Vec<Check>,
-    /// What admission relied on; one that fails runs admission again.
+    /// The caller's conditions, such as `If-Match`. A failure is returned to the caller.
+    pub preconditions: Vec<Check>,
+    /// The state that admission relied on. A failure causes admission to run again.
     pub checks: Vec<Check>,
     pub operations: Vec<Operation>,
-    pub terms: Terms,
+    pub options: WriteOptions,
 }
 
-/// What else holds for a transaction; what the control planes write themselves has none of it.
+/// Options for user transactions. A control plane's own writes use the defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Terms {
-    /// Under which name of the caller's the request is remembered.
+pub struct WriteOptions {
+    /// The caller's idempotency key and the response to record for it.
     pub idempotency: Option<Idempotency>,
-    /// The proposer's bound of the state in bytes ([`Resource::size`]): what grows it beyond that
-    /// is refused. Written down here, so that every node decides alike whatever it is told.
+    /// The proposer's limit on the total [`Resource::size`]. Writes that grow the state beyond it
+    /// are rejected. It is logged so that all nodes agree, regardless of their configuration.
     pub quota: Option<u64>,
 }
 
-/// A request that its caller named (`Idempotency-Key`), so that a retry of it is applied once,
-/// whichever node gets it: the first that is applied is remembered with what was answered.
+/// The `Idempotency-Key` of a request. The first successful attempt is recorded with its response,
+/// so that retries through any node are deduplicated.
 ///
-/// Each retry has a [`RequestId`] of its own; the name only leads to the first one's, and is
-/// forgotten together with it.
+/// Each retry has its own [`RequestId`]. The key maps to the first attempt's ID and expires with
+/// it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Idempotency {
     /// A digest of the caller's key.
     pub key: u128,
-    /// A digest of what is asked: another request under the same key is refused.
+    /// A digest of the request. A different request with the same key is rejected.
     pub request: u128,
-    /// What is answered, for each thing that was asked.
+    /// The result to return for each requested operation.
     pub effects: Arc<[Effect]>,
 }
 
-/// What a request does to one resource that it is about.
+/// The effect of a request on one resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     Created,
     Updated,
-    /// It has been so since this version.
+    /// The resource was already identical.
     Unchanged {
         modified_at: u64,
     },
     Deleted,
 }
 
-/// A condition on the state that a transaction meets.
+/// A condition that must hold when a transaction is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Check {
     /// The resource's `modified_at` is this version.
@@ -101,62 +101,61 @@ pub enum Check {
         kind: Kind,
         mesh: Arc<str>,
     },
-    /// The history's epoch is this one: who led when this was planned leads still.
+    /// The current epoch has this nonce, so the leader has not changed since the write was planned.
     Epoch(u64),
 }
 
-/// A change of one resource, or of all that a condition names.
+/// A change to one or more resources.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
     Put(Draft),
-    /// Deleting what is absent changes nothing.
+    /// Deletes a resource if it exists.
     Delete(Key),
-    /// Deletes every resource of the mesh that the writer owns, the Mesh itself included.
+    /// Deletes a Mesh and all resources in it that the writer owns.
     DeleteMesh(Arc<str>),
-    /// Deletes a Zone with every resource that the zone owns, and forgets which store spoke for it.
+    /// Deletes a Zone and all resources that it owns, and unbinds its store.
     DeleteZone(Arc<str>),
-    /// At the global: the next control plane that comes speaks for the zone.
+    /// Unbinds a zone's store on the global control plane, so that a new one can connect.
     ReplaceStore(ReplacedStore),
-    /// A batch of another store's resources, with how far it leads.
-    Receive(Received),
-    /// In a zone: a batch of a history that was not followed so far, adopted by an operator.
-    Adopt(Adopted),
+    /// Applies a batch synced from another store and records the new position.
+    Receive(SyncBatch),
+    /// Switches a zone to a different upstream history at an operator's request.
+    Adopt(Adoption),
 }
 
-/// What one end of KDS received: last values by their owners, written with the position that they
-/// lead to, so that a replay changes nothing.
+/// A batch of resources received over KDS. It is written atomically with its position, so that a
+/// replay has no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Received {
-    /// The zone that sent it, at the global; none in a zone, whose sender is the global.
+pub struct SyncBatch {
+    /// The sending zone, or `None` if the sender is the global control plane.
     pub zone: Option<Arc<str>>,
-    /// Where the receiver stands in the sender's history once this is written.
+    /// The receiver's position in the sender's history after this batch.
     pub position: Upstream,
-    /// The sender's version that this builds on; a receiver below it must not write it.
-    pub builds_on: Option<u64>,
-    /// `owner`, `version` and times are the owner's; `modified_at` is set where it is applied.
+    /// The sender's version that this batch is based on. A receiver behind it must not apply it.
+    pub base_version: Option<u64>,
+    /// Resources with their owner's `version` and timestamps. `modified_at` is set at apply time.
     pub upserts: Vec<Resource>,
     pub removed: Vec<Key>,
 }
 
-/// The store that another one takes the place of.
+/// The zone store to replace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplacedStore {
     pub zone: Arc<str>,
-    /// Where another store speaks for the zone by then, nothing is replaced.
+    /// The expected store. Nothing is replaced if the zone is bound to another one at apply time.
     pub store: ClusterId,
 }
 
-/// What turns a zone from the history that it followed to another one, or to a lost part of the
-/// same one.
+/// A zone's switch to another upstream history, or to a rolled-back version of the same one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Adopted {
-    /// The position that is given up; where the zone stands elsewhere, nothing is adopted.
+pub struct Adoption {
+    /// The expected current position. Nothing is adopted if the zone is at another one.
     pub replaces: Upstream,
-    /// What differs between what is here and the other history at its position.
-    pub received: Received,
+    /// The difference between the local state and the adopted history.
+    pub batch: SyncBatch,
 }
 
-/// A resource to be: what admission decides; versions and times are stamped where it is applied.
+/// An admitted resource without its versions and timestamps, which are set at apply time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Draft {
     pub key: Key,
@@ -166,42 +165,45 @@ pub struct Draft {
     pub status: Option<Arc<str>>,
 }
 
-/// What applying a transaction did, the same on every node.
+/// The result of applying a transaction, which is the same on every node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// Applied at this version. Where nothing differed it is the version of the state.
-    Done {
+    /// The transaction was applied at `version`. For a no-op, this is the current version.
+    Applied {
         version: u64,
     },
-    Refused(Refusal),
+    Rejected(ApplyRejection),
 }
 
-/// Why a transaction changed nothing.
+/// The reason why the state machine rejected a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    /// A demand of the caller does not hold; `have` is the resource's `modified_at`, if it exists.
-    #[error("{} of {key}", have.map_or("absence".to_owned(), |v| format!("version {v}")))]
-    Demand { key: Key, have: Option<u64> },
-    /// Something that admission relied on has changed since.
-    #[error("the state changed since this was checked: {what}")]
-    Stale { what: String },
-    /// A received batch comes from another history than what is written here.
-    #[error("the batch is of store {sent}, what is written here of store {bound}")]
-    OtherStore { sent: ClusterId, bound: ClusterId },
+pub enum ApplyRejection {
+    /// A precondition failed. `current` is the resource's `modified_at`, if it exists.
+    #[error("precondition failed: found {} for {key}", have.map_or("no resource".to_owned(), |v| format!("version {v}")))]
+    Precondition { key: Key, current: Option<u64> },
+    /// The state that admission relied on has changed.
+    #[error("the state changed concurrently: {detail}")]
+    Stale { detail: String },
+    /// A synced batch came from a store other than the bound one.
+    #[error("received a batch from store {sender}, expected store {bound}")]
+    StoreMismatch { sender: ClusterId, bound: ClusterId },
     #[error("{key} belongs to {owner}; change it there")]
-    Foreign { key: Key, owner: Owner },
+    NotOwner { key: Key, owner: Owner },
     #[error(
-        "this Idempotency-Key was used for another request; a new request needs a new key, a retry \
-         the same method, path, conditions and body"
+        "this Idempotency-Key was used for another request; use a new key, or retry with \
+         the same method, path, preconditions and body"
     )]
     KeyReused,
-    /// With the change the resources would take `bytes`.
+    /// The change would grow the state to `bytes`.
     #[error(
-        "the resources here would take {bytes} bytes, more than the quota of {quota}: delete what \
-         is not needed (deletions are taken), or start the control planes with a larger \
+        "resources would use {bytes} bytes, more than the quota of {quota}; delete unused \
+         resources (deletes still work), or restart the control planes with a larger \
          --state-quota"
     )]
-    Full { bytes: u64, quota: u64 },
-    #[error("this request is too old to be told from a repeated one; look and send it anew")]
+    QuotaExceeded { bytes: u64, quota: u64 },
+    #[error(
+        "the request is too old to be deduplicated; check the current state and send a new \
+         request"
+    )]
     Expired,
 }

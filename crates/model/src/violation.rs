@@ -1,17 +1,17 @@
-//! What is wrong with a document: every finding at once, each with the field it is about.
+//! Validation errors with field paths.
 
 use std::fmt;
 
 use crate::printable::is_unprintable;
 
-/// Findings kept of one document; a generated file can be wrong in thousands of places, and an
-/// answer that lists them all helps nobody.
+/// Maximum number of violations reported per document. A generated file can have thousands.
 pub const MAX_VIOLATIONS: usize = 100;
 
-/// One thing wrong with a document.
+/// A validation error in a document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Kuma's path form: `mtls.backends[0].type`, `labels["team"]`; empty: the whole document.
+    /// The path in Kuma's format, such as `mtls.backends[0].type` or `labels["team"]`. Empty for
+    /// the document itself.
     pub field: String,
     pub reason: String,
 }
@@ -21,7 +21,7 @@ impl Violation {
         Self { field: field.into(), reason: reason.into() }
     }
 
-    /// Whether this is about the field that the other is about, or a part of it.
+    /// Returns whether this violation's field equals or is nested in that of `other`.
     fn is_within(&self, other: &Self) -> bool {
         let rest = self.field.strip_prefix(&other.field);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
@@ -37,80 +37,83 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Collects findings up to [`MAX_VIOLATIONS`].
+/// A collector for up to [`MAX_VIOLATIONS`] violations.
 #[derive(Debug, Default)]
 pub(crate) struct Violations {
-    found: Vec<Violation>,
-    left_out: usize,
+    items: Vec<Violation>,
+    omitted: usize,
 }
 
 impl Violations {
     pub(crate) fn add(&mut self, field: impl Into<String>, reason: impl Into<String>) {
-        if self.found.len() < MAX_VIOLATIONS {
-            self.found.push(Violation::new(field, reason));
+        if self.items.len() < MAX_VIOLATIONS {
+            self.items.push(Violation::new(field, reason));
         } else {
-            self.left_out += 1;
+            self.omitted += 1;
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.found.is_empty()
+        self.items.is_empty()
     }
 
     pub(crate) fn add_all(&mut self, other: Self) {
-        for violation in other.found {
+        for violation in other.items {
             self.add(violation.field, violation.reason);
         }
-        self.left_out += other.left_out;
+        self.omitted += other.omitted;
     }
 
-    /// Adds what a later pass found, less what only follows from an earlier finding.
+    /// Adds the violations of a later pass, except those within a field that is already invalid.
     pub(crate) fn add_independent(&mut self, later: Self) {
-        let earlier = self.found.clone();
-        for violation in later.found {
+        let earlier = self.items.clone();
+        for violation in later.items {
             if !earlier.iter().any(|known| violation.is_within(known)) {
                 self.add(violation.field, violation.reason);
             }
         }
-        self.left_out += later.left_out;
+        self.omitted += later.omitted;
     }
 
     pub(crate) fn into_result(self) -> Result<(), Vec<Violation>> {
-        if self.found.is_empty() { Ok(()) } else { Err(self.into_vec()) }
+        if self.items.is_empty() { Ok(()) } else { Err(self.into_vec()) }
     }
 
     pub(crate) fn into_vec(mut self) -> Vec<Violation> {
-        if self.left_out > 0 {
-            let reason = format!("{} more problems are not listed", self.left_out);
-            self.found.push(Violation::new("", reason));
+        if self.omitted > 0 {
+            let reason = format!("{} more problems are not listed", self.omitted);
+            self.items.push(Violation::new("", reason));
         }
-        self.found
+        self.items
     }
 }
 
-/// Characters of a user's own text that a path or message repeats.
-const MAX_QUOTED: usize = 64;
+/// Maximum number of characters of user input echoed in a path or message.
+const MAX_EXCERPT_CHARS: usize = 64;
 
-/// A user's text as a message repeats it: bounded, without control characters.
-pub(crate) fn quoted(text: &str) -> String {
-    let shown: String =
-        text.chars().take(MAX_QUOTED).map(|c| if is_unprintable(c) { '?' } else { c }).collect();
-    if text.chars().count() > MAX_QUOTED { format!("{shown}…") } else { shown }
+/// Truncates user input and replaces unprintable characters, for use in a message.
+pub(crate) fn excerpt(text: &str) -> String {
+    let prefix: String = text
+        .chars()
+        .take(MAX_EXCERPT_CHARS)
+        .map(|c| if is_unprintable(c) { '?' } else { c })
+        .collect();
+    if text.chars().count() > MAX_EXCERPT_CHARS { format!("{prefix}…") } else { prefix }
 }
 
-/// Paths in Kuma's form.
+/// Builders for field paths in Kuma's format.
 pub(crate) mod path {
-    use super::quoted;
+    use super::excerpt;
 
     pub(crate) fn field(path: &str, name: &str) -> String {
-        if path.is_empty() { quoted(name) } else { format!("{path}.{}", quoted(name)) }
+        if path.is_empty() { excerpt(name) } else { format!("{path}.{}", excerpt(name)) }
     }
 
-    /// A path below another one, either of which may be empty.
-    pub(crate) fn within(path: &str, below: &str) -> String {
-        match below {
+    /// Appends `child`, which may be empty, to `path`.
+    pub(crate) fn join(path: &str, child: &str) -> String {
+        match child {
             "" => path.to_owned(),
-            below => format!("{path}.{}", quoted(below)),
+            child => format!("{path}.{}", excerpt(child)),
         }
     }
 
@@ -119,6 +122,6 @@ pub(crate) mod path {
     }
 
     pub(crate) fn key(path: &str, key: &str) -> String {
-        format!("{path}[\"{}\"]", quoted(key))
+        format!("{path}[\"{}\"]", excerpt(key))
     }
 }

@@ -1,154 +1,158 @@
-//! Who may call an inbound, as MeshTrafficPermissions say: a part of a plan.
+//! Inbound access rules derived from MeshTrafficPermissions.
 
 use std::collections::BTreeSet;
 
 use crate::SERVICE_TAG;
 use crate::legacy::Selector;
-use crate::plan::{By, PolicyName, Value};
+use crate::plan::{PolicyName, PolicyRef, Value};
 use crate::tags::Tags;
 
-/// Clients, by what their certificates say.
+/// A matcher for the identity in a client certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Client {
-    Anybody,
-    /// Who has all of these tags, its service among them.
+    Any,
+    /// Matches clients that have all of these tags, which may include the service tag.
     Tagged(Tags),
-    /// Who has this SPIFFE id or, where those below it are meant too, one that goes on after a slash.
+    /// Matches this SPIFFE ID and, if `is_prefix` is set, any ID that extends it by whole path
+    /// segments.
     Spiffe {
         id: String,
-        and_below: bool,
+        is_prefix: bool,
     },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Verdict {
+pub enum Decision {
     Allow,
-    /// Allowed, and counted as if it were denied: to see what a denial would do.
-    AllowAndCount,
+    /// Allowed, but counted as denied in statistics to preview the effect of a denial.
+    ShadowDeny,
     Deny,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Says {
+struct AccessRule {
     client: Client,
-    verdict: Verdict,
+    decision: Decision,
 }
 
-/// Says nothing of anybody, until policies do. Who is not allowed may not call.
+/// The access rules of one inbound. Clients that no rule allows are denied.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Access {
-    /// Of `from`: the last one that names a client holds for it.
-    in_turn: Vec<Value<Says>>,
-    /// Of `rules`: each holds.
-    together: Vec<Value<Says>>,
+    /// The `from` items. The last one that matches a client wins.
+    from_items: Vec<Value<AccessRule>>,
+    /// The `rules` entries. All of them apply, regardless of order.
+    rules: Vec<Value<AccessRule>>,
 }
 
-/// Some clients: one, unless it is one of the others.
+/// The clients that match `include` and none of `exclude`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Clients<'a> {
-    pub are: &'a Client,
-    pub but: Vec<&'a Client>,
+pub struct ClientSet<'a> {
+    pub include: &'a Client,
+    pub exclude: Vec<&'a Client>,
 }
 
-/// What the certificate of a proxy says: its tags, of which one may have several values.
+/// The tags in a proxy's certificate. A key may have several values.
 pub type Caller = BTreeSet<(String, String)>;
 
-fn has(caller: &Caller, wanted: &Tags) -> bool {
-    wanted.iter().all(|(key, value)| match value.as_str() {
+fn has_tags(caller: &Caller, required: &Tags) -> bool {
+    required.iter().all(|(key, value)| match value.as_str() {
         "*" if key == SERVICE_TAG => true,
-        "*" => caller.iter().any(|(has, _)| has == key),
+        "*" => caller.iter().any(|(name, _)| name == key),
         _ => caller.contains(&(key.clone(), value.clone())),
     })
 }
 
 impl Client {
-    fn is(&self, mesh: &str, caller: &Caller) -> bool {
+    fn matches(&self, mesh: &str, caller: &Caller) -> bool {
         let services = caller.iter().filter(|(key, _)| key == SERVICE_TAG);
         match self {
-            Self::Anybody => true,
-            Self::Tagged(tags) => has(caller, tags),
-            Self::Spiffe { id, and_below } => services.into_iter().any(|(_, service)| {
-                let own = format!("spiffe://{mesh}/{service}");
-                let rest = own.strip_prefix(id.as_str());
-                rest.is_some_and(|rest| rest.is_empty() || *and_below && rest.starts_with('/'))
+            Self::Any => true,
+            Self::Tagged(tags) => has_tags(caller, tags),
+            Self::Spiffe { id, is_prefix } => services.into_iter().any(|(_, service)| {
+                let caller_id = format!("spiffe://{mesh}/{service}");
+                let rest = caller_id.strip_prefix(id.as_str());
+                rest.is_some_and(|rest| rest.is_empty() || *is_prefix && rest.starts_with('/'))
             }),
         }
     }
 }
 
 impl Access {
-    pub(crate) fn say_in_turn(&mut self, client: Client, verdict: Verdict, by: &By) {
-        self.in_turn.push(Value::of(Says { client, verdict }, by));
+    pub(crate) fn add_from_item(&mut self, client: Client, decision: Decision, policy: &PolicyRef) {
+        self.from_items.push(Value::from_policy(AccessRule { client, decision }, policy));
     }
 
-    pub(crate) fn say(&mut self, client: Client, verdict: Verdict, by: &By) {
-        self.together.push(Value::of(Says { client, verdict }, by));
+    pub(crate) fn add_rule(&mut self, client: Client, decision: Decision, policy: &PolicyRef) {
+        self.rules.push(Value::from_policy(AccessRule { client, decision }, policy));
     }
 
-    /// Whether no policy says anything.
-    pub fn is_silent(&self) -> bool {
-        self.in_turn.is_empty() && self.together.is_empty()
+    /// Returns whether no policy added a rule.
+    pub fn is_empty(&self) -> bool {
+        self.from_items.is_empty() && self.rules.is_empty()
     }
 
-    /// Those that may call, unless they are [denied](Self::denied).
-    pub fn allowed(&self) -> Vec<Clients<'_>> {
-        self.which(|verdict| verdict != Verdict::Deny, |_| true)
+    /// Returns the clients that are allowed unless they are also [denied](Self::denied).
+    pub fn allowed(&self) -> Vec<ClientSet<'_>> {
+        self.client_sets(|decision| decision != Decision::Deny, |_| true)
     }
 
-    /// The clients that are denied, whatever allows them. Without `rules`, a `from` item that denies the whole mesh
-    /// is left out: [`allowed`](Self::allowed) already accounts for it.
-    pub fn denied(&self) -> Vec<Clients<'_>> {
-        let matters = |client: &Client| *client != Client::Anybody || !self.together.is_empty();
-        self.which(|verdict| verdict == Verdict::Deny, matters)
+    /// Returns the clients that are denied even if another rule allows them. Without `rules`, a
+    /// mesh-wide denial in `from` is omitted because [`allowed`](Self::allowed) accounts for it.
+    pub fn denied(&self) -> Vec<ClientSet<'_>> {
+        let is_relevant = |client: &Client| *client != Client::Any || !self.rules.is_empty();
+        self.client_sets(|decision| decision == Decision::Deny, is_relevant)
     }
 
-    /// A policy with `from` and one with `rules`, if both forms select the inbound.
+    /// Returns one policy with `from` and one with `rules`, if both forms select the inbound.
     pub fn mixed_forms(&self) -> Option<(&PolicyName, &PolicyName)> {
-        Some((self.in_turn.last()?.by()?, self.together.last()?.by()?))
+        Some((self.from_items.last()?.policy()?, self.rules.last()?.policy()?))
     }
 
-    /// Tells whether callers get in. Older permissions (`allowed`) count as long as no policy says anything. The mesh
-    /// is that of both.
-    pub fn lets_in<'a>(
+    /// Returns a predicate that checks whether a caller in `mesh` is allowed. The `legacy`
+    /// selectors apply only if there are no rules.
+    pub fn authorizer<'a>(
         &'a self,
-        allowed: &'a [Selector],
+        legacy: &'a [Selector],
         mesh: &'a str,
     ) -> impl Fn(&Caller) -> bool + 'a {
-        let (lets_in, denied) = (self.allowed(), self.denied());
-        let is_one = move |some: &[Clients<'_>], caller: &Caller| {
-            some.iter().any(|Clients { are, but }| {
-                are.is(mesh, caller) && !but.iter().any(|but| but.is(mesh, caller))
+        let (allowed, denied) = (self.allowed(), self.denied());
+        let contains = move |sets: &[ClientSet<'_>], caller: &Caller| {
+            sets.iter().any(|ClientSet { include, exclude }| {
+                include.matches(mesh, caller)
+                    && !exclude.iter().any(|exclude| exclude.matches(mesh, caller))
             })
         };
         move |caller| {
-            if self.is_silent() {
-                return allowed.iter().any(|selector| has(caller, &selector.tags));
+            if self.is_empty() {
+                return legacy.iter().any(|selector| has_tags(caller, &selector.tags));
             }
-            is_one(&lets_in, caller) && !is_one(&denied, caller)
+            contains(&allowed, caller) && !contains(&denied, caller)
         }
     }
 
-    /// Those that are allowed and counted as denied.
-    pub fn counted(&self) -> Vec<Clients<'_>> {
-        self.which(|verdict| verdict == Verdict::AllowAndCount, |_| true)
+    /// Returns the clients that are allowed but counted as denied.
+    pub fn shadow_denied(&self) -> Vec<ClientSet<'_>> {
+        self.client_sets(|decision| decision == Decision::ShadowDeny, |_| true)
     }
 
-    fn which(
+    fn client_sets(
         &self,
-        wanted: impl Fn(Verdict) -> bool,
-        counts: impl Fn(&Client) -> bool,
-    ) -> Vec<Clients<'_>> {
-        let together = self.together.iter().filter(|says| wanted(says.verdict));
-        let together = together.map(|says| Clients { are: &says.client, but: Vec::new() });
-        let in_turn = self.in_turn.iter().enumerate();
-        let in_turn = in_turn.filter(|(_, says)| wanted(says.verdict) && counts(&says.client));
-        let in_turn = in_turn.filter_map(|(at, says)| {
-            let later = self.in_turn[at + 1..].iter().filter(|later| !wanted(later.verdict));
-            let but: Vec<_> = later.map(|later| &later.client).collect();
-            let none_is_left =
-                but.iter().any(|but| **but == Client::Anybody || **but == says.client);
-            (!none_is_left).then_some(Clients { are: &says.client, but })
+        is_selected: impl Fn(Decision) -> bool,
+        is_relevant: impl Fn(&Client) -> bool,
+    ) -> Vec<ClientSet<'_>> {
+        let rules = self.rules.iter().filter(|rule| is_selected(rule.decision));
+        let rules = rules.map(|rule| ClientSet { include: &rule.client, exclude: Vec::new() });
+        let from_items = self.from_items.iter().enumerate();
+        let from_items =
+            from_items.filter(|(_, rule)| is_selected(rule.decision) && is_relevant(&rule.client));
+        let from_items = from_items.filter_map(|(index, rule)| {
+            let later =
+                self.from_items[index + 1..].iter().filter(|later| !is_selected(later.decision));
+            let exclude: Vec<_> = later.map(|later| &later.client).collect();
+            let is_overridden =
+                exclude.iter().any(|exclude| **exclude == Client::Any || **exclude == rule.client);
+            (!is_overridden).then_some(ClientSet { include: &rule.client, exclude })
         });
-        together.chain(in_turn).collect()
+        rules.chain(from_items).collect()
     }
 }

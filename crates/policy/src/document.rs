@@ -1,4 +1,4 @@
-//! The form that all policies with a `targetRef` have, read and checked.
+//! Parsing and validation of the structure that all targetRef policies share.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -7,59 +7,59 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::plan::{By, TrafficPlan};
-use crate::target::{Takes, TargetRef};
+use crate::plan::{PolicyRef, TrafficPlan};
+use crate::target::{AllowedKinds, TargetRef};
 
-/// Something wrong with a document.
+/// A validation error in a policy spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}{reason}", before(.field))]
-pub struct Finding {
-    /// Where, below `spec`: `to[0].default.http`; empty: the whole of it.
+#[error("{}{reason}", field_prefix(.field))]
+pub struct Violation {
+    /// The path relative to `spec`, such as `to[0].default.http`. Empty for the spec itself.
     pub field: String,
     pub reason: String,
 }
 
-fn before(field: &str) -> String {
+fn field_prefix(field: &str) -> String {
     if field.is_empty() { String::new() } else { format!("{field} ") }
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Findings(Vec<Finding>);
+pub(crate) struct Violations(Vec<Violation>);
 
-impl Findings {
-    pub(crate) fn refuse(&mut self, field: impl Into<String>, reason: impl Into<String>) {
-        self.0.push(Finding { field: field.into(), reason: reason.into() });
+impl Violations {
+    pub(crate) fn add(&mut self, field: impl Into<String>, reason: impl Into<String>) {
+        self.0.push(Violation { field: field.into(), reason: reason.into() });
     }
 }
 
-/// Which references a policy takes where.
+/// The targetRef kinds that a policy accepts at each position.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Positions {
-    pub(crate) top: Takes,
-    pub(crate) to: Takes,
-    pub(crate) from: Takes,
+pub(crate) struct AllowedTargets {
+    pub(crate) top: AllowedKinds,
+    pub(crate) to: AllowedKinds,
+    pub(crate) from: AllowedKinds,
 }
 
-/// What one policy sets, as its `default` has it.
+/// The `default` configuration of a policy kind.
 pub(crate) trait Conf: Debug + Send + Sync + Serialize + DeserializeOwned + 'static {
     const NAME: &'static str;
-    const POSITIONS: Positions;
+    const TARGETS: AllowedTargets;
 
-    /// Refuses what means nothing; `at` is its place.
-    fn check(&self, at: &str, findings: &mut Findings);
+    /// Validates the configuration located at `path`.
+    fn validate(&self, path: &str, violations: &mut Violations);
 
-    /// Overwrites what it sets, and nothing else. `from` is whose traffic is meant.
-    fn apply(&self, by: &By, from: &TargetRef, plan: &mut TrafficPlan);
+    /// Overwrites the fields of `plan` that this configuration sets. `from` selects the clients.
+    fn apply(&self, policy: &PolicyRef, from: &TargetRef, plan: &mut TrafficPlan);
 }
 
-/// A [`Conf`] of any policy.
+/// A type-erased [`Conf`].
 pub(crate) trait Setting: Debug + Send + Sync {
-    fn apply(&self, by: &By, from: &TargetRef, plan: &mut TrafficPlan);
+    fn apply(&self, policy: &PolicyRef, from: &TargetRef, plan: &mut TrafficPlan);
 }
 
 impl<C: Conf> Setting for C {
-    fn apply(&self, by: &By, from: &TargetRef, plan: &mut TrafficPlan) {
-        Conf::apply(self, by, from, plan);
+    fn apply(&self, policy: &PolicyRef, from: &TargetRef, plan: &mut TrafficPlan) {
+        Conf::apply(self, policy, from, plan);
     }
 }
 
@@ -91,13 +91,13 @@ struct Rule<C> {
     default: C,
 }
 
-/// A policy's rules, whatever they set.
+/// A type-erased policy spec.
 pub(crate) trait Rules: Debug + Send + Sync {
-    /// None: the whole mesh.
+    /// Returns the top-level targetRef. `None` selects the whole mesh.
     fn target(&self) -> Option<&TargetRef>;
-    /// What is set for traffic of selected proxies to destinations.
+    /// Returns the outbound settings, each with its destination.
     fn outbound(&self) -> Vec<(&TargetRef, &dyn Setting)>;
-    /// What is set for selected inbounds, and for whose traffic.
+    /// Returns the inbound settings, each with the clients it applies to.
     fn inbound(&self) -> Vec<(&TargetRef, &dyn Setting)>;
 }
 
@@ -118,65 +118,72 @@ impl<C: Conf> Rules for Spec<C> {
 }
 
 impl<C: Conf> Spec<C> {
-    fn check(&self, findings: &mut Findings) {
-        let takes = C::POSITIONS;
+    fn validate(&self, violations: &mut Violations) {
+        let allowed = C::TARGETS;
         if let Some(target) = &self.target_ref {
-            target.check(takes.top, true, "targetRef", findings);
+            target.validate(allowed.top, true, "targetRef", violations);
             if target.section_name.is_some() && self.from.is_empty() && self.rules.is_empty() {
-                findings.refuse(
+                violations.add(
                     "targetRef.sectionName",
-                    "needs 'from' or 'rules': it names an inbound",
+                    "requires 'from' or 'rules', because it selects an inbound",
                 );
             }
         }
-        for (name, items, takes) in [("to", &self.to, takes.to), ("from", &self.from, takes.from)] {
-            for (at, item) in items.iter().enumerate() {
-                item.target_ref.check(takes, false, &format!("{name}[{at}].targetRef"), findings);
-                item.default.check(&format!("{name}[{at}].default"), findings);
+        for (name, items, allowed) in
+            [("to", &self.to, allowed.to), ("from", &self.from, allowed.from)]
+        {
+            for (index, item) in items.iter().enumerate() {
+                item.target_ref.validate(
+                    allowed,
+                    false,
+                    &format!("{name}[{index}].targetRef"),
+                    violations,
+                );
+                item.default.validate(&format!("{name}[{index}].default"), violations);
             }
             if !items.is_empty() && !self.rules.is_empty() {
-                findings.refuse(name, "must be empty when 'rules' is defined");
+                violations.add(name, "must be empty when 'rules' is defined");
             }
         }
-        for (at, rule) in self.rules.iter().enumerate() {
+        for (index, rule) in self.rules.iter().enumerate() {
             if rule.matches.is_some() {
-                let reason = "is not in this version yet: a rule is for all clients of the inbound";
-                findings.refuse(format!("rules[{at}].matches"), reason);
+                let reason = "is not supported yet: a rule applies to all clients of the inbound";
+                violations.add(format!("rules[{index}].matches"), reason);
             }
-            rule.default.check(&format!("rules[{at}].default"), findings);
+            rule.default.validate(&format!("rules[{index}].default"), violations);
         }
         if self.to.is_empty() && self.from.is_empty() && self.rules.is_empty() {
-            findings.refuse("", "at least one of 'to', 'from' or 'rules' has to be defined");
+            violations.add("", "at least one of 'to', 'from' or 'rules' has to be defined");
         }
     }
 }
 
-/// A kind of policy: how its documents are read.
+/// A policy kind and its parser.
 #[derive(Debug, Clone, Copy)]
 pub struct PolicyKind {
     pub name: &'static str,
-    read: fn(&Value) -> Reading,
+    parse: fn(&Value) -> ParsedSpec,
 }
 
-/// What became of a document's `spec`.
+/// The result of parsing a policy's `spec`.
 #[derive(Debug, Clone, Default)]
-pub struct Reading {
-    /// The form that is stored: equal specs have equal text.
+pub struct ParsedSpec {
+    /// The canonical JSON to store. Equal specs produce identical text.
     pub canonical: String,
-    /// What is wrong with it; nobody follows such a policy.
-    pub findings: Vec<Finding>,
-    /// Fields that the policy does not have.
+    /// Validation errors. A policy that has any is not enforced.
+    pub violations: Vec<Violation>,
+    /// Paths of unknown fields.
     pub unknown: Vec<String>,
     pub(crate) rules: Option<Arc<dyn Rules>>,
 }
 
 impl PolicyKind {
-    pub(crate) const fn of<C: Conf>() -> Self {
-        Self { name: C::NAME, read: read::<C> }
+    pub(crate) const fn new<C: Conf>() -> Self {
+        Self { name: C::NAME, parse: parse::<C> }
     }
 
-    pub fn read(&self, spec: &Value) -> Reading {
-        (self.read)(spec)
+    pub fn parse(&self, spec: &Value) -> ParsedSpec {
+        (self.parse)(spec)
     }
 }
 
@@ -186,39 +193,41 @@ impl PartialEq for PolicyKind {
     }
 }
 
-fn read<C: Conf>(spec: &Value) -> Reading {
+fn parse<C: Conf>(spec: &Value) -> ParsedSpec {
     let (mut unknown, mut track) = (Vec::new(), serde_path_to_error::Track::new());
-    let reader = serde_path_to_error::Deserializer::new(spec, &mut track);
-    let read = serde_ignored::deserialize(reader, |path| unknown.push(place(&path)));
-    let mut findings = Findings::default();
-    let spec: Spec<C> = match read {
+    let deserializer = serde_path_to_error::Deserializer::new(spec, &mut track);
+    let parse = serde_ignored::deserialize(deserializer, |path| unknown.push(format_path(&path)));
+    let mut violations = Violations::default();
+    let spec: Spec<C> = match parse {
         Ok(spec) => spec,
         Err(error) => {
             let field = track.path().to_string();
-            findings.refuse(if field == "." { String::new() } else { field }, error.to_string());
-            return Reading { findings: findings.0, unknown, ..Reading::default() };
+            violations.add(if field == "." { String::new() } else { field }, error.to_string());
+            return ParsedSpec { violations: violations.0, unknown, ..ParsedSpec::default() };
         }
     };
-    spec.check(&mut findings);
+    spec.validate(&mut violations);
     let canonical = serde_json::to_string(&spec);
-    Reading {
-        canonical: canonical.expect("invariant: what was read from JSON is written as JSON"),
-        findings: findings.0,
+    ParsedSpec {
+        canonical: canonical.expect("invariant: a spec parsed from JSON serializes to JSON"),
+        violations: violations.0,
         unknown,
         rules: Some(Arc::new(spec)),
     }
 }
 
-/// A path as findings have it.
-fn place(path: &serde_ignored::Path<'_>) -> String {
+/// Formats a path for [`Violation::field`].
+fn format_path(path: &serde_ignored::Path<'_>) -> String {
     use serde_ignored::Path::{Map, NewtypeStruct, NewtypeVariant, Root, Seq, Some as Present};
     match path {
         Root => String::new(),
-        Seq { parent, index } => format!("{}[{index}]", place(parent)),
-        Map { parent, key } => match place(parent) {
+        Seq { parent, index } => format!("{}[{index}]", format_path(parent)),
+        Map { parent, key } => match format_path(parent) {
             parent if parent.is_empty() => key.clone(),
             parent => format!("{parent}.{key}"),
         },
-        Present { parent } | NewtypeStruct { parent } | NewtypeVariant { parent } => place(parent),
+        Present { parent } | NewtypeStruct { parent } | NewtypeVariant { parent } => {
+            format_path(parent)
+        }
     }
 }

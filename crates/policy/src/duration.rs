@@ -1,4 +1,4 @@
-//! Durations as Go writes them: `1h30m`, `250ms`, `1.5s`.
+//! Durations in Go's format: `1h30m`, `250ms`, `1.5s`.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,11 +6,11 @@ use std::time::Duration;
 use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A duration of a manifest; never negative. Nothing here takes longer than a century.
+/// A duration in a manifest, between zero and 100 years.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GoDuration(pub Duration);
 
-const MOST: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 const UNITS: [(&str, u64); 7] = [
     ("ns", 1),
@@ -39,23 +39,27 @@ fn parse(text: &str) -> Option<Duration> {
         rest = &rest[unit..];
     }
     let parsed = Duration::try_from_secs_f64(nanos / 1e9).ok()?;
-    (!text.is_empty() && parsed <= MOST).then_some(parsed)
+    (!text.is_empty() && parsed <= MAX_DURATION).then_some(parsed)
 }
 
 impl fmt::Display for GoDuration {
-    /// As Go writes it, so that what comes back from here is what Kuma would answer.
+    /// Formats the duration like Go, so that API responses match Kuma's.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nanos = self.0.as_nanos();
-        let part = |of: u128, unit: &str| {
-            let text =
-                format!("{}.{:0width$}", nanos / of, nanos % of, width = of.ilog10() as usize);
+        let in_unit = |scale: u128, unit: &str| {
+            let text = format!(
+                "{}.{:0width$}",
+                nanos / scale,
+                nanos % scale,
+                width = scale.ilog10() as usize
+            );
             format!("{}{unit}", text.trim_end_matches('0').trim_end_matches('.'))
         };
         match nanos {
             0 => return f.write_str("0s"),
             1..1_000 => return write!(f, "{nanos}ns"),
-            1_000..1_000_000 => return f.write_str(&part(1_000, "µs")),
-            1_000_000..1_000_000_000 => return f.write_str(&part(1_000_000, "ms")),
+            1_000..1_000_000 => return f.write_str(&in_unit(1_000, "µs")),
+            1_000_000..1_000_000_000 => return f.write_str(&in_unit(1_000_000, "ms")),
             _ => {}
         }
         let seconds = self.0.as_secs();
@@ -73,17 +77,17 @@ impl fmt::Display for GoDuration {
 
 impl<'de> Deserialize<'de> for GoDuration {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(Written)
+        deserializer.deserialize_str(DurationVisitor)
     }
 }
 
-struct Written;
+struct DurationVisitor;
 
-impl Visitor<'_> for Written {
+impl Visitor<'_> for DurationVisitor {
     type Value = GoDuration;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a duration such as 30s, 1h30m or 250ms, not negative")
+        f.write_str("a non-negative duration such as 30s, 1h30m or 250ms")
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<GoDuration, E> {
@@ -102,8 +106,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_gos() {
-        for (given, millis, written) in [
+    fn parses_and_formats_go_durations() {
+        for (input, millis, formatted) in [
             ("0", 0, "0s"),
             ("0s", 0, "0s"),
             ("10s", 10_000, "10s"),
@@ -115,14 +119,14 @@ mod tests {
             ("250ms", 250, "250ms"),
             ("1m0.5s", 60_500, "1m0.5s"),
         ] {
-            let duration = parse(given).map(GoDuration);
-            assert_eq!(duration, Some(GoDuration(Duration::from_millis(millis))), "{given}");
-            assert_eq!(duration.unwrap().to_string(), written);
-            assert_eq!(parse(written), parse(given));
+            let duration = parse(input).map(GoDuration);
+            assert_eq!(duration, Some(GoDuration(Duration::from_millis(millis))), "{input}");
+            assert_eq!(duration.unwrap().to_string(), formatted);
+            assert_eq!(parse(formatted), parse(input));
         }
         assert_eq!(GoDuration(Duration::from_nanos(1_500)).to_string(), "1.5µs");
-        for wrong in ["", "10", "s", "-1s", "1d", "1 s", "1e9h", "99999999h", "1s2", "..s"] {
-            assert_eq!(parse(wrong), None, "{wrong}");
+        for invalid in ["", "10", "s", "-1s", "1d", "1 s", "1e9h", "99999999h", "1s2", "..s"] {
+            assert_eq!(parse(invalid), None, "{invalid}");
         }
     }
 }

@@ -1,17 +1,20 @@
-//! What policies say, and the plan that they act on. Pure: it knows neither stores nor Envoy.
+//! Policy parsing, validation and evaluation. This crate does no I/O and depends on neither the
+//! store nor Envoy.
 //!
 //! ```text
-//! document ──PolicyKind::read──► Policy ──┐
-//!                                         ├──Policies::selecting(proxy)──► in their order, over a plan's values
-//!                       another Policy ───┘
+//! document ──PolicyKind::parse──► Policy ──┐
+//!                                          ├──Policies::selecting(proxy)──► TrafficPlan
+//!                         another Policy ──┘
 //! ```
 //!
-//! A plan starts complete, with values that serve without any policy. Policies are applied one after the other, those
-//! that count more last, and each overwrites what it sets: that merges them. Each value remembers who set it.
+//! A plan starts with working defaults. Policies are applied in ascending order of precedence, and
+//! each overwrites the fields it sets. Every value records the policy that set it.
 //!
-//! Kuma's older generation of policies is in `legacy`: there the most specific of those that match rules alone.
+//! [`legacy`] implements Kuma's older policies, where only the most specific match applies.
 //!
-//! To add a policy: one file like `timeout.rs` and one row in `crates/model/src/kind.rs`.
+//! A new policy needs a module like `timeout.rs`, fields in [`TrafficPlan`], their translation in
+//! the `xds` crate, and a row in `crates/model/src/kind.rs`. Only specs with a `default` under
+//! `to`, `from` or `rules` are supported.
 
 mod access;
 mod document;
@@ -25,13 +28,13 @@ mod tags;
 mod target;
 pub mod timeout;
 
-pub use access::{Access, Caller, Client, Clients, Verdict};
-pub use document::{Finding, PolicyKind, Reading};
+pub use access::{Access, Caller, Client, ClientSet, Decision};
+pub use document::{ParsedSpec, PolicyKind, Violation};
 pub use duration::GoDuration;
 pub use order::Origin;
-pub use plan::{By, Limit, PolicyName, Timeouts, TrafficPlan, Value};
-pub use policies::{Policies, Policy, Selected};
-pub use tags::{Tags, narrowing};
+pub use plan::{Limit, PolicyName, PolicyRef, Timeouts, TrafficPlan, Value};
+pub use policies::{Policies, Policy, Selection};
+pub use tags::{Tags, subset_tags};
 pub use target::{Inbound, Labels, Proxy};
 
 /// The tag that names a service.

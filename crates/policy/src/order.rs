@@ -1,32 +1,32 @@
-//! Which of several settings counts: the greater one is applied later, over the others.
+//! Policy precedence. A setting with higher precedence is applied later and overrides the others.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 use crate::target::{TargetKind, TargetRef};
 
-/// Where a policy was written.
+/// The control plane on which a policy was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
     Global,
     Zone,
 }
 
-/// The place of one setting among all that reach an inbound or outbound. How narrowly proxies are selected comes
-/// before how narrowly their destinations are (Kuma).
+/// The sort key of a setting. As in Kuma, the specificity of the top-level targetRef outranks that
+/// of the destination.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Order {
-    /// The kind at the top, and of a Dataplane whether it is named, and whether one inbound is.
+pub(crate) struct Precedence {
+    /// The top-level kind, whether it has a `name`, and whether it has a `sectionName`.
     top: (TargetKind, bool, bool),
     origin: Origin,
     /// The kind of the destination, if it is a resource. A `kuma.io/service` name ranks like the whole mesh.
     to: TargetKind,
-    /// `a` counts more than `b`.
+    /// Reversed, so that policy `a` overrides policy `b`.
     name: Reverse<Arc<str>>,
     item: usize,
 }
 
-impl Order {
+impl Precedence {
     pub(crate) fn new(
         top: &TargetRef,
         origin: Origin,
@@ -35,7 +35,7 @@ impl Order {
         item: usize,
     ) -> Self {
         let top = (top.kind, top.name.is_some(), top.section_name.is_some());
-        let to = if to.is_by_labels() { to.kind } else { TargetKind::Mesh };
+        let to = if to.uses_labels() { to.kind } else { TargetKind::Mesh };
         Self { top, origin, to, name: Reverse(name.clone()), item }
     }
 }

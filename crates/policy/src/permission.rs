@@ -1,17 +1,17 @@
-//! MeshTrafficPermission: who may call, in meshes with mTLS. `from` names clients by their tags, `rules` by their
-//! SPIFFE ids.
+//! MeshTrafficPermission: access control for meshes with mTLS. `from` selects clients by tags, and
+//! `rules` selects them by SPIFFE ID.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::access::{Client, Verdict};
-use crate::document::{Conf, Findings, PolicyKind, Positions};
-use crate::plan::{By, TrafficPlan};
-use crate::target::{Takes, TargetKind, TargetRef};
+use crate::access::{Client, Decision};
+use crate::document::{AllowedTargets, Conf, PolicyKind, Violations};
+use crate::plan::{PolicyRef, TrafficPlan};
+use crate::target::{AllowedKinds, TargetKind, TargetRef};
 
-pub const MESH_TRAFFIC_PERMISSION: PolicyKind = PolicyKind::of::<Permission>();
+pub const MESH_TRAFFIC_PERMISSION: PolicyKind = PolicyKind::new::<Permission>();
 
-/// Of `from` the action, of `rules` the lists.
+/// A `default` block. `from` items use `action`, and `rules` use the three lists.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Permission {
@@ -25,7 +25,7 @@ struct Permission {
     allow_with_shadow_deny: Vec<Match>,
 }
 
-/// The names in capitals are of Kuma 2.0.
+/// The action of a `from` item. The uppercase aliases are the Kuma 2.0 spelling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Action {
     #[serde(alias = "ALLOW")]
@@ -48,124 +48,125 @@ struct Match {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct SpiffeId {
     #[serde(rename = "type")]
-    how: How,
+    match_type: MatchType,
     value: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-enum How {
+enum MatchType {
     Exact,
     Prefix,
 }
 
-const SPIFFE: &str = "spiffe://";
+const SPIFFE_SCHEME: &str = "spiffe://";
 
 impl Match {
-    fn check(&self, at: &str, findings: &mut Findings) {
+    fn validate(&self, field: &str, violations: &mut Violations) {
         if self.sni.is_some() {
-            findings.refuse(
-                format!("{at}.sni"),
-                "is for proxies of zones, and not in this version yet",
-            );
+            violations
+                .add(format!("{field}.sni"), "applies to zone proxies and is not supported yet");
         }
         match &self.spiffe_id {
-            None if self.sni.is_none() => findings.refuse(at, "must name a client: spiffeID"),
+            None if self.sni.is_none() => violations.add(field, "must specify spiffeID"),
             None => {}
             Some(SpiffeId { value, .. }) => {
-                let path = value.strip_prefix(SPIFFE).unwrap_or_default();
-                let plain = |c: u8| c.is_ascii_alphanumeric() || b"-._/:".contains(&c);
-                if path.is_empty() || path.ends_with('/') || !path.bytes().all(plain) {
-                    let reason = "must be a SPIFFE id without a slash at its end, such as spiffe://default/web";
-                    findings.refuse(format!("{at}.spiffeID.value"), reason);
+                let path = value.strip_prefix(SPIFFE_SCHEME).unwrap_or_default();
+                let is_valid_char = |c: u8| c.is_ascii_alphanumeric() || b"-._/:".contains(&c);
+                if path.is_empty() || path.ends_with('/') || !path.bytes().all(is_valid_char) {
+                    let reason = "must be a SPIFFE ID without a trailing slash, such as \
+                         spiffe://default/web";
+                    violations.add(format!("{field}.spiffeID.value"), reason);
                 }
             }
         }
     }
 
     fn client(&self) -> Option<Client> {
-        let SpiffeId { how, value } = self.spiffe_id.clone()?;
-        Some(Client::Spiffe { id: value, and_below: how == How::Prefix })
+        let SpiffeId { match_type, value } = self.spiffe_id.clone()?;
+        Some(Client::Spiffe { id: value, is_prefix: match_type == MatchType::Prefix })
     }
 }
 
 impl Permission {
-    fn lists(&self) -> [(&'static str, Verdict, &Vec<Match>); 3] {
+    fn lists(&self) -> [(&'static str, Decision, &Vec<Match>); 3] {
         [
-            ("deny", Verdict::Deny, &self.deny),
-            ("allow", Verdict::Allow, &self.allow),
-            ("allowWithShadowDeny", Verdict::AllowAndCount, &self.allow_with_shadow_deny),
+            ("deny", Decision::Deny, &self.deny),
+            ("allow", Decision::Allow, &self.allow),
+            ("allowWithShadowDeny", Decision::ShadowDeny, &self.allow_with_shadow_deny),
         ]
     }
 }
 
 impl Conf for Permission {
     const NAME: &'static str = "MeshTrafficPermission";
-    const POSITIONS: Positions = Positions {
-        top: Takes {
-            here: &[
+    const TARGETS: AllowedTargets = AllowedTargets {
+        top: AllowedKinds {
+            supported: &[
                 TargetKind::Mesh,
                 TargetKind::Dataplane,
                 TargetKind::MeshSubset,
                 TargetKind::MeshService,
                 TargetKind::MeshServiceSubset,
             ],
-            not_yet: &[],
+            unimplemented: &[],
         },
-        to: Takes { here: &[], not_yet: &[] },
-        from: Takes {
-            here: &[
+        to: AllowedKinds { supported: &[], unimplemented: &[] },
+        from: AllowedKinds {
+            supported: &[
                 TargetKind::Mesh,
                 TargetKind::MeshSubset,
                 TargetKind::MeshService,
                 TargetKind::MeshServiceSubset,
             ],
-            not_yet: &[],
+            unimplemented: &[],
         },
     };
 
-    fn check(&self, at: &str, findings: &mut Findings) {
+    fn validate(&self, field: &str, violations: &mut Violations) {
         let has_lists = self.lists().iter().any(|(_, _, list)| !list.is_empty());
-        if at.starts_with("rules") {
+        if field.starts_with("rules") {
             if self.action.is_some() {
-                let reason =
-                    "is of 'from': a rule has the lists allow, deny and allowWithShadowDeny";
-                findings.refuse(format!("{at}.action"), reason);
+                let reason = "is only valid in 'from'; in 'rules', use allow, deny or \
+                     allowWithShadowDeny";
+                violations.add(format!("{field}.action"), reason);
             }
             if !has_lists {
-                findings.refuse(
-                    at,
-                    "at least one of allow, deny and allowWithShadowDeny has to be set",
-                );
+                violations
+                    .add(field, "at least one of allow, deny or allowWithShadowDeny must be set");
             }
         } else {
             if self.action.is_none() {
-                findings
-                    .refuse(format!("{at}.action"), "must be Allow, Deny or AllowWithShadowDeny");
+                violations
+                    .add(format!("{field}.action"), "must be Allow, Deny or AllowWithShadowDeny");
             }
             if has_lists {
-                findings.refuse(at, "has an action only: the lists allow, deny and allowWithShadowDeny are of 'rules'");
+                violations.add(
+                    field,
+                    "allow, deny and allowWithShadowDeny are only valid in 'rules'; in \
+                     'from', use action",
+                );
             }
         }
         for (name, _, list) in self.lists() {
-            for (index, one) in list.iter().enumerate() {
-                one.check(&format!("{at}.{name}[{index}]"), findings);
+            for (index, matcher) in list.iter().enumerate() {
+                matcher.validate(&format!("{field}.{name}[{index}]"), violations);
             }
         }
     }
 
-    fn apply(&self, by: &By, from: &TargetRef, plan: &mut TrafficPlan) {
-        let verdict = match self.action {
+    fn apply(&self, policy: &PolicyRef, from: &TargetRef, plan: &mut TrafficPlan) {
+        let decision = match self.action {
             None => None,
-            Some(Action::Allow) => Some(Verdict::Allow),
-            Some(Action::Deny) => Some(Verdict::Deny),
-            Some(Action::AllowWithShadowDeny) => Some(Verdict::AllowAndCount),
+            Some(Action::Allow) => Some(Decision::Allow),
+            Some(Action::Deny) => Some(Decision::Deny),
+            Some(Action::AllowWithShadowDeny) => Some(Decision::ShadowDeny),
         };
-        if let Some(verdict) = verdict {
-            plan.access.say_in_turn(from.client(), verdict, by);
+        if let Some(decision) = decision {
+            plan.access.add_from_item(from.client(), decision, policy);
         }
-        for (_, verdict, list) in self.lists() {
+        for (_, decision, list) in self.lists() {
             for client in list.iter().filter_map(Match::client) {
-                plan.access.say(client, verdict, by);
+                plan.access.add_rule(client, decision, policy);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! What a proxy does with its traffic, in plain values: no Envoy, and serviceable without any policy.
+//! The effective traffic settings of a proxy, independent of Envoy. Every setting has a default.
 
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
@@ -7,49 +7,49 @@ use std::time::Duration;
 
 use crate::access::Access;
 
-/// Names a policy.
+/// The kind and name of a policy.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PolicyName {
     pub kind: &'static str,
-    /// The name that its owner gave it.
+    /// The policy's name at its owner.
     pub name: Arc<str>,
 }
 
-/// Who set a value.
-pub type By = Arc<PolicyName>;
+/// A shared reference to the policy that set a value.
+pub type PolicyRef = Arc<PolicyName>;
 
-/// A value, and the policy that set it. Equal are those that say the same, whoever set them, so that proxies with
-/// equal settings share what is made of them.
+/// A value and the policy that set it. Equality ignores the policy, so that proxies with equal
+/// settings can share generated configuration.
 #[derive(Debug, Clone)]
 pub struct Value<T> {
-    is: T,
-    by: Option<By>,
+    value: T,
+    policy: Option<PolicyRef>,
 }
 
 impl<T> Value<T> {
-    /// A value that holds without a policy.
-    pub fn default(is: T) -> Self {
-        Self { is, by: None }
+    /// Creates a default value, which no policy set.
+    pub fn default(value: T) -> Self {
+        Self { value, policy: None }
     }
 
-    pub(crate) fn of(is: T, by: &By) -> Self {
-        Self { is, by: Some(by.clone()) }
+    pub(crate) fn from_policy(value: T, policy: &PolicyRef) -> Self {
+        Self { value, policy: Some(policy.clone()) }
     }
 
-    pub(crate) fn set(&mut self, is: Option<T>, by: &By) {
-        if let Some(is) = is {
-            *self = Self { is, by: Some(by.clone()) };
+    pub(crate) fn set(&mut self, value: Option<T>, policy: &PolicyRef) {
+        if let Some(value) = value {
+            *self = Self { value, policy: Some(policy.clone()) };
         }
     }
 
-    /// What follows from it, set by the same policy.
-    pub fn map<U>(self, to: impl FnOnce(T) -> U) -> Value<U> {
-        Value { is: to(self.is), by: self.by }
+    /// Transforms the value and keeps its policy.
+    pub fn map<U>(self, f: impl FnOnce(T) -> U) -> Value<U> {
+        Value { value: f(self.value), policy: self.policy }
     }
 
-    /// The policy that set it; none: nobody did.
-    pub fn by(&self) -> Option<&PolicyName> {
-        self.by.as_deref()
+    /// Returns the policy that set the value, or `None` for a default.
+    pub fn policy(&self) -> Option<&PolicyName> {
+        self.policy.as_deref()
     }
 }
 
@@ -57,13 +57,13 @@ impl<T> Deref for Value<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        &self.is
+        &self.value
     }
 }
 
 impl<T: PartialEq> PartialEq for Value<T> {
     fn eq(&self, other: &Self) -> bool {
-        self.is == other.is
+        self.value == other.value
     }
 }
 
@@ -71,11 +71,11 @@ impl<T: Eq> Eq for Value<T> {}
 
 impl<T: Hash> Hash for Value<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.is.hash(state);
+        self.value.hash(state);
     }
 }
 
-/// How long something may take or last.
+/// An optional time limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Limit {
     After(Duration),
@@ -83,45 +83,45 @@ pub enum Limit {
 }
 
 impl Limit {
-    /// 0 stands for no limit in manifests.
-    pub(crate) fn of(duration: Duration) -> Self {
+    /// Converts a duration from a manifest, where zero means no limit.
+    pub(crate) fn from_duration(duration: Duration) -> Self {
         if duration.is_zero() { Self::Never } else { Self::After(duration) }
     }
 }
 
-/// What a proxy does with the traffic of one inbound, or to one destination.
+/// The settings for one inbound or one destination.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct TrafficPlan {
     pub timeouts: Timeouts,
-    /// Of inbounds.
+    /// Used only for inbounds.
     pub access: Access,
 }
 
-/// Times, most of them of HTTP.
+/// Connection and HTTP timeouts.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Timeouts {
-    /// To make a connection.
+    /// Timeout for establishing a connection.
     pub connect: Value<Duration>,
-    /// Of a connection without traffic.
+    /// Idle timeout of a connection.
     pub idle: Value<Limit>,
-    /// Of a connection in all; requests under way end in order.
+    /// Maximum duration of a connection. In-flight requests are drained.
     pub connection: Value<Limit>,
-    /// Until all headers of a request are there.
+    /// Timeout for receiving all request headers.
     pub request_headers: Value<Limit>,
-    /// Of a request, from its end to the end of its answer, retries included.
+    /// Timeout from the end of the request to the end of the response, including retries.
     pub request: Value<Limit>,
-    /// Of a request or an answer without traffic.
+    /// Idle timeout of a stream.
     pub stream_idle: Value<Limit>,
-    /// Of a request with its answer in all.
+    /// Maximum duration of a stream.
     pub stream: Value<Limit>,
 }
 
-/// Kuma's; inbounds have twice as much.
-const CONNECT: Duration = Duration::from_secs(5);
-const IDLE: Duration = Duration::from_secs(3600);
+/// Kuma's defaults for outbounds. Inbounds use twice these values.
+const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 impl TrafficPlan {
-    /// Without a policy no answer is cut, however long it takes, and no plain connection for its silence.
+    /// Creates a plan with no request timeouts and, for TCP, no idle timeout.
     fn new(connect: Duration, idle: Duration, is_http: bool) -> Self {
         let never = || Value::default(Limit::Never);
         let idle = if is_http { Limit::After(idle) } else { Limit::Never };
@@ -139,13 +139,13 @@ impl TrafficPlan {
         }
     }
 
-    /// Of traffic from other proxies to the application.
+    /// Returns the default plan for an inbound.
     pub fn inbound(is_http: bool) -> Self {
-        Self::new(2 * CONNECT, 2 * IDLE, is_http)
+        Self::new(2 * DEFAULT_CONNECT_TIMEOUT, 2 * DEFAULT_IDLE_TIMEOUT, is_http)
     }
 
-    /// Of traffic from the application.
+    /// Returns the default plan for an outbound.
     pub fn outbound(is_http: bool) -> Self {
-        Self::new(CONNECT, IDLE, is_http)
+        Self::new(DEFAULT_CONNECT_TIMEOUT, DEFAULT_IDLE_TIMEOUT, is_http)
     }
 }

@@ -1,19 +1,19 @@
-//! The policies of a mesh, and those of them that rule a proxy.
+//! The policies of a mesh and their selection for a proxy.
 
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use serde_json::Value;
 
-use crate::document::{Finding, PolicyKind, Rules, Setting};
-use crate::order::{Order, Origin};
-use crate::plan::{By, PolicyName, TrafficPlan};
+use crate::document::{PolicyKind, Rules, Setting, Violation};
+use crate::order::{Origin, Precedence};
+use crate::plan::{PolicyName, PolicyRef, TrafficPlan};
 use crate::target::{Proxy, TargetKind, TargetRef};
 
-/// A policy that is in force.
+/// A parsed and validated targetRef policy.
 #[derive(Debug, Clone)]
 pub struct Policy {
-    by: By,
+    id: PolicyRef,
     origin: Origin,
     rules: Arc<dyn Rules>,
     canonical: Arc<str>,
@@ -21,52 +21,53 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Of a stored `spec`. `name` is the one that its owner gave it.
+    /// Parses a stored `spec`. `name` is the policy's name at its owner.
     ///
     /// # Errors
-    /// The first thing that is wrong with it.
-    pub fn new(kind: &PolicyKind, name: &str, origin: Origin, spec: &str) -> Result<Self, Finding> {
-        let whole =
-            |error: serde_json::Error| Finding { field: String::new(), reason: error.to_string() };
-        let spec: Value = serde_json::from_str(spec).map_err(whole)?;
-        let reading = kind.read(&spec);
-        if let Some(finding) = reading.findings.into_iter().next() {
-            return Err(finding);
+    /// Returns the first violation.
+    pub fn new(
+        kind: &PolicyKind,
+        name: &str,
+        origin: Origin,
+        spec: &str,
+    ) -> Result<Self, Violation> {
+        let to_violation = |error: serde_json::Error| Violation {
+            field: String::new(),
+            reason: error.to_string(),
+        };
+        let spec: Value = serde_json::from_str(spec).map_err(to_violation)?;
+        let parsed = kind.parse(&spec);
+        if let Some(violation) = parsed.violations.into_iter().next() {
+            return Err(violation);
         }
-        let rules = reading.rules.expect("invariant: a spec without findings was read");
-        let by = Arc::new(PolicyName { kind: kind.name, name: name.into() });
-        Ok(Self {
-            by,
-            origin,
-            rules,
-            canonical: reading.canonical.into(),
-            unknown: reading.unknown,
-        })
+        let rules = parsed.rules.expect("invariant: a spec without violations has rules");
+        let id = Arc::new(PolicyName { kind: kind.name, name: name.into() });
+        Ok(Self { id, origin, rules, canonical: parsed.canonical.into(), unknown: parsed.unknown })
     }
 
-    /// Paths of the fields that a newer global sent and that this version ignores.
+    /// Returns the paths of ignored fields, which a newer global control plane may have sent.
     pub fn unknown_fields(&self) -> &[String] {
         &self.unknown
     }
 
-    /// Whether it rules anything of a proxy.
+    /// Returns whether the policy selects the proxy or one of its inbounds.
     pub fn selects(&self, proxy: &Proxy<'_>) -> bool {
         self.rules.target().is_none_or(|target| target.selects(proxy))
     }
 
-    /// Whether it is for all proxies of the mesh.
-    pub fn is_for_all(&self) -> bool {
+    /// Returns whether the policy targets the whole mesh.
+    pub fn is_mesh_wide(&self) -> bool {
         self.rules.target().is_none_or(|target| target.kind == TargetKind::Mesh)
     }
 }
 
 impl PartialEq for Policy {
     fn eq(&self, other: &Self) -> bool {
-        (&self.by, self.origin, &self.canonical) == (&other.by, other.origin, &other.canonical)
+        (&self.id, self.origin, &self.canonical) == (&other.id, other.origin, &other.canonical)
     }
 }
 
-/// All policies of a mesh with a `targetRef`, by a key of the caller's. Clones share them.
+/// The targetRef policies of a mesh, indexed by a caller-defined key. Cheap to clone.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Policies<K: Ord + Clone>(OrdMap<K, Arc<Policy>>);
 
@@ -97,67 +98,67 @@ impl<K: Ord + Clone> Policies<K> {
         self.0.is_empty()
     }
 
-    /// Those that rule a proxy, in the order in which they are applied.
-    pub fn selecting<'a>(&'a self, proxy: &'a Proxy<'a>) -> Selected<'a> {
+    /// Returns the settings that select `proxy`, in ascending order of precedence.
+    pub fn selecting<'a>(&'a self, proxy: &'a Proxy<'a>) -> Selection<'a> {
         let mesh = &TargetRef::MESH;
         let (mut outbound, mut inbound) = (Vec::new(), Vec::new());
         for policy in self.0.values().filter(|policy| policy.selects(proxy)) {
             let top = policy.rules.target().unwrap_or(mesh);
-            let order = |to: &TargetRef, item: usize| {
-                Order::new(top, policy.origin, to, &policy.by.name, item)
+            let precedence = |to: &TargetRef, item: usize| {
+                Precedence::new(top, policy.origin, to, &policy.id.name, item)
             };
             for (item, (to, setting)) in policy.rules.outbound().into_iter().enumerate() {
-                let by = &policy.by;
-                let (order, from) = (order(to, item), mesh);
-                outbound.push(Applied { order, target: to, from, setting, by });
+                let id = &policy.id;
+                let (precedence, from) = (precedence(to, item), mesh);
+                outbound.push(Entry { precedence, target: to, from, setting, policy: id });
             }
             for (item, (from, setting)) in policy.rules.inbound().into_iter().enumerate() {
-                let (order, by) = (order(mesh, item), &policy.by);
-                inbound.push(Applied { order, target: top, from, setting, by });
+                let (precedence, id) = (precedence(mesh, item), &policy.id);
+                inbound.push(Entry { precedence, target: top, from, setting, policy: id });
             }
         }
-        outbound.sort_by(|a, b| a.order.cmp(&b.order));
-        inbound.sort_by(|a, b| a.order.cmp(&b.order));
-        Selected { proxy, outbound, inbound }
+        outbound.sort_by(|a, b| a.precedence.cmp(&b.precedence));
+        inbound.sort_by(|a, b| a.precedence.cmp(&b.precedence));
+        Selection { proxy, outbound, inbound }
     }
 }
 
-/// What policies set for one proxy.
+/// The policy settings that apply to one proxy.
 #[derive(Debug)]
-pub struct Selected<'a> {
+pub struct Selection<'a> {
     proxy: &'a Proxy<'a>,
-    outbound: Vec<Applied<'a>>,
-    inbound: Vec<Applied<'a>>,
+    outbound: Vec<Entry<'a>>,
+    inbound: Vec<Entry<'a>>,
 }
 
 #[derive(Debug)]
-struct Applied<'a> {
-    order: Order,
-    /// The destination, or which inbounds.
+struct Entry<'a> {
+    precedence: Precedence,
+    /// The destination of an outbound setting, or the inbounds of an inbound setting.
     target: &'a TargetRef,
-    /// Whose traffic.
+    /// The clients that the setting applies to.
     from: &'a TargetRef,
     setting: &'a dyn Setting,
-    by: &'a By,
+    policy: &'a PolicyRef,
 }
 
-impl Selected<'_> {
-    /// The plan of traffic to a service.
+impl Selection<'_> {
+    /// Computes the plan for traffic to `service`.
     pub fn outbound(&self, service: &str, is_http: bool) -> TrafficPlan {
         let mut plan = TrafficPlan::outbound(is_http);
-        for applied in self.outbound.iter().filter(|applied| applied.target.is_for(service)) {
-            applied.setting.apply(applied.by, applied.from, &mut plan);
+        for entry in self.outbound.iter().filter(|entry| entry.target.selects_service(service)) {
+            entry.setting.apply(entry.policy, entry.from, &mut plan);
         }
         plan
     }
 
-    /// The plan of what comes to an inbound, by its place in the Dataplane.
-    pub fn inbound(&self, at: usize, is_http: bool) -> TrafficPlan {
+    /// Computes the plan for the Dataplane's inbound at `index`.
+    pub fn inbound(&self, index: usize, is_http: bool) -> TrafficPlan {
         let mut plan = TrafficPlan::inbound(is_http);
-        let Some(inbound) = self.proxy.inbounds.get(at) else { return plan };
-        for applied in &self.inbound {
-            if applied.target.selects_inbound(self.proxy, inbound) {
-                applied.setting.apply(applied.by, applied.from, &mut plan);
+        let Some(inbound) = self.proxy.inbounds.get(index) else { return plan };
+        for entry in &self.inbound {
+            if entry.target.selects_inbound(self.proxy, inbound) {
+                entry.setting.apply(entry.policy, entry.from, &mut plan);
             }
         }
         plan

@@ -1,4 +1,4 @@
-//! Tags.
+//! A compact tag map.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::SERVICE_TAG;
 
-/// Tags by key. Proxies have many sets of one tag: a sorted list takes a tenth of a tree's room there.
+/// Tags by key. Many sets hold a single tag, for which a sorted list needs a tenth of the memory of
+/// a tree.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
 #[serde(from = "BTreeMap<String, String>")]
 pub struct Tags(LiteMap<String, String>);
@@ -24,8 +25,8 @@ impl Tags {
     }
 }
 
-/// Tags without the one that names the service.
-pub fn narrowing(tags: &Tags) -> Tags {
+/// Returns `tags` without the service tag.
+pub fn subset_tags(tags: &Tags) -> Tags {
     let mut tags = tags.clone();
     tags.remove(SERVICE_TAG);
     tags
@@ -53,14 +54,14 @@ impl fmt::Debug for Tags {
 
 impl Serialize for Tags {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // An empty one is a map, too; a `LiteMap` would be a list then.
+        // `LiteMap` would serialize an empty map as a list.
         serializer.collect_map(self)
     }
 }
 
 impl From<BTreeMap<String, String>> for Tags {
     fn from(tags: BTreeMap<String, String>) -> Self {
-        // No larger than it is: a list that grows has room for four.
+        // Allocate the exact size. A growing `Vec` reserves at least four elements.
         let mut sorted = Vec::with_capacity(tags.len());
         sorted.extend(tags);
         Self(LiteMap::from_sorted_store_unchecked(sorted))
@@ -108,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_are_a_map_in_json() {
+    fn serializes_as_json_object() {
         let tags = |json: &str| serde_json::from_str::<Tags>(json);
         for json in ["{}", r#"{"a":"1","b":"2"}"#] {
             assert_eq!(serde_json::to_string(&tags(json).unwrap()).unwrap(), json);

@@ -1,4 +1,4 @@
-//! What a targetRef selects, in both generations of Kuma's policies.
+//! Matching and validation of targetRefs, by tags or by Dataplane name and labels.
 
 use std::collections::BTreeMap;
 
@@ -6,16 +6,16 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::SERVICE_TAG;
 use crate::access::Client;
-use crate::document::Findings;
+use crate::document::Violations;
 use crate::tags::Tags;
 
-/// The label that says the name which people gave.
+/// The label that holds a resource's user-assigned name.
 const DISPLAY_NAME: &str = "kuma.io/display-name";
 
 /// Labels by key.
 pub type Labels = BTreeMap<String, String>;
 
-/// What a reference is about; those that come later in this order count more.
+/// The kind of a targetRef, in ascending order of precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum TargetKind {
     Mesh,
@@ -35,7 +35,7 @@ pub(crate) enum ProxyType {
     Gateway,
 }
 
-/// A reference as manifests have it.
+/// A `targetRef` in a manifest.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct TargetRef {
@@ -55,42 +55,42 @@ pub(crate) struct TargetRef {
 }
 
 /// As in Kuma, an empty string is the same as an absent field.
-fn non_empty<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
-    Ok(Option::<String>::deserialize(from)?.filter(|text| !text.is_empty()))
+fn non_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    Ok(Option::<String>::deserialize(deserializer)?.filter(|text| !text.is_empty()))
 }
 
-/// The kinds that a reference may have at one place of a policy.
+/// The targetRef kinds allowed at one position in a policy.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Takes {
-    pub(crate) here: &'static [TargetKind],
-    /// Kuma takes them, this version does not.
-    pub(crate) not_yet: &'static [TargetKind],
+pub(crate) struct AllowedKinds {
+    pub(crate) supported: &'static [TargetKind],
+    /// Kinds that Kuma accepts but this version does not.
+    pub(crate) unimplemented: &'static [TargetKind],
 }
 
-/// What policies ask of a proxy.
+/// The attributes of a proxy that policies match on.
 #[derive(Debug, Clone)]
 pub struct Proxy<'a> {
-    /// The name that its owner gave it.
+    /// The Dataplane's name in its own zone.
     pub name: &'a str,
     pub labels: &'a Labels,
     pub is_gateway: bool,
-    /// In the order of the Dataplane; a delegated gateway has one without a port.
+    /// The inbounds in Dataplane order. A delegated gateway has one, with port 0.
     pub inbounds: Vec<Inbound<'a>>,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub struct Inbound<'a> {
     pub port: u16,
-    /// Empty: it has none.
+    /// Empty if the inbound is unnamed.
     pub name: &'a str,
     pub tags: &'a Tags,
 }
 
 impl Proxy<'_> {
-    /// Whether the Dataplane has all of these labels. Inbound tags are not labels. `kuma.io/display-name` is always
-    /// the proxy's name, although only the global's copy stores it.
-    pub fn has_labels(&self, wanted: &Tags) -> bool {
-        wanted.iter().all(|(key, value)| match key.as_str() {
+    /// Returns whether the Dataplane has all of these labels. Inbound tags are not labels.
+    /// `kuma.io/display-name` is always the proxy's name, although only the synced copy stores it.
+    pub fn has_labels(&self, required: &Tags) -> bool {
+        required.iter().all(|(key, value)| match key.as_str() {
             DISPLAY_NAME => value == self.name,
             _ => self.labels.get(key) == Some(value),
         })
@@ -98,8 +98,8 @@ impl Proxy<'_> {
 }
 
 impl Inbound<'_> {
-    /// Whether a `sectionName` selects this inbound: by its name or, only if it has none, by its port.
-    pub fn is_section(&self, section: &str) -> bool {
+    /// Returns whether a `sectionName` matches the inbound's name or, if it is unnamed, its port.
+    pub fn matches_section(&self, section: &str) -> bool {
         match self.name {
             "" => self.port != 0 && section == self.port.to_string(),
             name => section == name,
@@ -119,23 +119,24 @@ impl TargetRef {
         proxy_types: None,
     };
 
-    /// The service that it names, by its name or by the label that says the same.
+    /// Returns the service name from `name` or from the display name label.
     pub(crate) fn service(&self) -> Option<&str> {
-        let labelled = || self.labels.as_ref()?.get(DISPLAY_NAME);
-        self.name.as_ref().or_else(labelled).map(String::as_str)
+        let from_label = || self.labels.as_ref()?.get(DISPLAY_NAME);
+        self.name.as_ref().or_else(from_label).map(String::as_str)
     }
 
-    /// The clients that it names.
+    /// Converts the reference into a client matcher.
     pub(crate) fn client(&self) -> Client {
         let mut tags = self.tags.clone().unwrap_or_default();
         if let Some(name) = self.service() {
             tags.insert(SERVICE_TAG.to_owned(), name.to_owned());
         }
-        if tags.is_empty() { Client::Anybody } else { Client::Tagged(tags) }
+        if tags.is_empty() { Client::Any } else { Client::Tagged(tags) }
     }
 
-    /// Whether it selects by labels, which in Kuma only match resources and never a `kuma.io/service` tag.
-    pub(crate) fn is_by_labels(&self) -> bool {
+    /// Returns whether `labels` is set. In Kuma, labels match only resources, never a
+    /// `kuma.io/service` tag.
+    pub(crate) fn uses_labels(&self) -> bool {
         self.labels.is_some()
     }
 
@@ -144,36 +145,42 @@ impl TargetRef {
             && self.labels.as_ref().is_none_or(|labels| proxy.has_labels(labels))
     }
 
-    /// Whether it selects a proxy, as a whole or by at least one inbound.
+    /// Returns whether the reference selects the whole proxy or at least one of its inbounds.
     pub(crate) fn selects(&self, proxy: &Proxy<'_>) -> bool {
         match self.kind {
-            TargetKind::Mesh => self.has_type(proxy),
+            TargetKind::Mesh => self.matches_proxy_type(proxy),
             TargetKind::Dataplane if self.section_name.is_none() => self.matches_dataplane(proxy),
             _ => proxy.inbounds.iter().any(|inbound| self.selects_inbound(proxy, inbound)),
         }
     }
 
     pub(crate) fn selects_inbound(&self, proxy: &Proxy<'_>, inbound: &Inbound<'_>) -> bool {
-        let has = |wanted: &Option<Tags>, tags: &Tags| {
-            let mut wanted = wanted.iter().flatten();
-            wanted.all(|(key, value)| tags.get(key) == Some(value))
+        let has_tags = |required: &Option<Tags>, tags: &Tags| {
+            let mut required = required.iter().flatten();
+            required.all(|(key, value)| tags.get(key) == Some(value))
         };
-        let of_service = || self.service() == inbound.tags.get(SERVICE_TAG).map(String::as_str);
+        let service_matches =
+            || self.service() == inbound.tags.get(SERVICE_TAG).map(String::as_str);
         match self.kind {
-            TargetKind::Mesh => self.has_type(proxy),
+            TargetKind::Mesh => self.matches_proxy_type(proxy),
             TargetKind::Dataplane => {
                 let section = self.section_name.as_ref();
-                self.matches_dataplane(proxy) && section.is_none_or(|name| inbound.is_section(name))
+                self.matches_dataplane(proxy)
+                    && section.is_none_or(|name| inbound.matches_section(name))
             }
-            TargetKind::MeshSubset => self.has_type(proxy) && has(&self.tags, inbound.tags),
-            TargetKind::MeshService => of_service(),
-            TargetKind::MeshServiceSubset => of_service() && has(&self.tags, inbound.tags),
+            TargetKind::MeshSubset => {
+                self.matches_proxy_type(proxy) && has_tags(&self.tags, inbound.tags)
+            }
+            TargetKind::MeshService => service_matches(),
+            TargetKind::MeshServiceSubset => {
+                service_matches() && has_tags(&self.tags, inbound.tags)
+            }
             _ => false,
         }
     }
 
-    /// Whether traffic to a service is meant.
-    pub(crate) fn is_for(&self, service: &str) -> bool {
+    /// Returns whether the reference selects `service` as a destination.
+    pub(crate) fn selects_service(&self, service: &str) -> bool {
         match self.kind {
             TargetKind::Mesh => true,
             TargetKind::MeshService => self.service() == Some(service),
@@ -181,68 +188,69 @@ impl TargetRef {
         }
     }
 
-    fn has_type(&self, proxy: &Proxy<'_>) -> bool {
-        let own = if proxy.is_gateway { ProxyType::Gateway } else { ProxyType::Sidecar };
-        self.proxy_types.as_ref().is_none_or(|types| types.contains(&own))
+    fn matches_proxy_type(&self, proxy: &Proxy<'_>) -> bool {
+        let proxy_type = if proxy.is_gateway { ProxyType::Gateway } else { ProxyType::Sidecar };
+        self.proxy_types.as_ref().is_none_or(|types| types.contains(&proxy_type))
     }
 
-    /// Refuses what no proxy or service could be selected by. `selects_proxies`: it stands at the top.
-    pub(crate) fn check(
+    /// Validates the kind and the combination of fields.
+    pub(crate) fn validate(
         &self,
-        takes: Takes,
-        selects_proxies: bool,
-        at: &str,
-        findings: &mut Findings,
+        allowed: AllowedKinds,
+        is_top_level: bool,
+        path: &str,
+        violations: &mut Violations,
     ) {
         let kind = self.kind;
-        let field = |name: &str| format!("{at}.{name}");
-        if takes.not_yet.contains(&kind) {
-            findings.refuse(field("kind"), format!("{kind:?} is not in this version yet"));
+        let field = |name: &str| format!("{path}.{name}");
+        if allowed.unimplemented.contains(&kind) {
+            violations.add(field("kind"), format!("{kind:?} is not supported yet"));
             return;
         }
-        if !takes.here.contains(&kind) {
-            findings.refuse(field("kind"), format!("value '{kind:?}' is not supported"));
+        if !allowed.supported.contains(&kind) {
+            violations.add(field("kind"), format!("value '{kind:?}' is not supported"));
             return;
         }
         let (service, dataplane) = (kind == TargetKind::MeshService, kind == TargetKind::Dataplane);
         let subset = matches!(kind, TargetKind::MeshSubset | TargetKind::MeshServiceSubset);
-        let typed = matches!(kind, TargetKind::Mesh | TargetKind::MeshSubset) && selects_proxies;
-        let named = service || dataplane || kind == TargetKind::MeshServiceSubset;
-        for (name, given, legal) in [
-            ("name", self.name.is_some(), named),
+        let allows_proxy_types =
+            matches!(kind, TargetKind::Mesh | TargetKind::MeshSubset) && is_top_level;
+        let allows_name = service || dataplane || kind == TargetKind::MeshServiceSubset;
+        for (name, is_set, is_allowed) in [
+            ("name", self.name.is_some(), allows_name),
             ("labels", self.labels.is_some(), dataplane || service),
             ("tags", self.tags.is_some(), subset),
             ("sectionName", self.section_name.is_some(), dataplane || service),
             ("namespace", self.namespace.is_some(), dataplane || service),
-            ("proxyTypes", self.proxy_types.is_some(), typed),
+            ("proxyTypes", self.proxy_types.is_some(), allows_proxy_types),
         ] {
-            if given && !legal {
-                findings.refuse(field(name), format!("must not be set with kind {kind:?}"));
+            if is_set && !is_allowed {
+                violations.add(field(name), format!("must not be set with kind {kind:?}"));
             }
         }
         if self.namespace.is_some() {
-            let reason = "is of Kubernetes, and there are no namespaces here: leave it out";
-            findings.refuse(field("namespace"), reason);
+            let reason = "must not be set: Kubernetes namespaces are not supported";
+            violations.add(field("namespace"), reason);
         }
         if service && self.section_name.is_some() {
-            let reason = "is not in this version yet: a service is named as a whole";
-            findings.refuse(field("sectionName"), reason);
+            let reason = "is not supported yet: select the whole service";
+            violations.add(field("sectionName"), reason);
         }
-        let mut others = self.labels.iter().flatten().map(|(label, _)| label);
-        if service && others.any(|label| label != DISPLAY_NAME) {
+        let mut label_keys = self.labels.iter().flatten().map(|(label, _)| label);
+        if service && label_keys.any(|label| label != DISPLAY_NAME) {
             let reason = format!(
-                "has to be {DISPLAY_NAME} alone, with the service's kuma.io/service: others are not in this version \
-                 yet"
+                "must contain only {DISPLAY_NAME}, set to the kuma.io/service name; other \
+                 labels are not supported yet"
             );
-            findings.refuse(field("labels"), reason);
-        } else if named && !dataplane && self.service().is_none_or(str::is_empty) {
-            findings.refuse(field("name"), "must be set");
+            violations.add(field("labels"), reason);
+        } else if allows_name && !dataplane && self.service().is_none_or(str::is_empty) {
+            violations.add(field("name"), "must be set");
         }
         if (dataplane || service) && self.name.is_some() && self.labels.is_some() {
-            findings.refuse(field("labels"), "must not be set together with name");
+            violations.add(field("labels"), "must not be set together with name");
         }
         if self.proxy_types.as_ref().is_some_and(Vec::is_empty) {
-            findings.refuse(field("proxyTypes"), "must not be empty");
+            violations.add(field("proxyTypes"), "must not be empty");
         }
     }
 }

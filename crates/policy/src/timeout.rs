@@ -1,13 +1,13 @@
-//! MeshTimeout: how long connections and requests may take.
+//! MeshTimeout: connection and request timeouts.
 
 use serde::{Deserialize, Serialize};
 
-use crate::document::{Conf, Findings, PolicyKind, Positions};
+use crate::document::{AllowedTargets, Conf, PolicyKind, Violations};
 use crate::duration::GoDuration;
-use crate::plan::{By, Limit, TrafficPlan};
-use crate::target::{Takes, TargetKind, TargetRef};
+use crate::plan::{Limit, PolicyRef, TrafficPlan};
+use crate::target::{AllowedKinds, TargetKind, TargetRef};
 
-pub const MESH_TIMEOUT: PolicyKind = PolicyKind::of::<Timeout>();
+pub const MESH_TIMEOUT: PolicyKind = PolicyKind::new::<Timeout>();
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -37,49 +37,51 @@ struct Http {
 
 impl Conf for Timeout {
     const NAME: &'static str = "MeshTimeout";
-    const POSITIONS: Positions = Positions {
-        top: Takes {
-            here: &[
+    const TARGETS: AllowedTargets = AllowedTargets {
+        top: AllowedKinds {
+            supported: &[
                 TargetKind::Mesh,
                 TargetKind::Dataplane,
                 TargetKind::MeshSubset,
                 TargetKind::MeshService,
                 TargetKind::MeshServiceSubset,
             ],
-            not_yet: &[TargetKind::MeshGateway, TargetKind::MeshHTTPRoute],
+            unimplemented: &[TargetKind::MeshGateway, TargetKind::MeshHTTPRoute],
         },
-        to: Takes {
-            here: &[TargetKind::Mesh, TargetKind::MeshService],
-            not_yet: &[
+        to: AllowedKinds {
+            supported: &[TargetKind::Mesh, TargetKind::MeshService],
+            unimplemented: &[
                 TargetKind::MeshExternalService,
                 TargetKind::MeshMultiZoneService,
                 TargetKind::MeshHTTPRoute,
             ],
         },
-        from: Takes { here: &[TargetKind::Mesh], not_yet: &[] },
+        from: AllowedKinds { supported: &[TargetKind::Mesh], unimplemented: &[] },
     };
 
-    fn check(&self, at: &str, findings: &mut Findings) {
-        if self.connection_timeout.is_some_and(|time| time.0.is_zero()) {
-            findings.refuse(format!("{at}.connectionTimeout"), "must be greater than zero");
+    fn validate(&self, path: &str, violations: &mut Violations) {
+        if self.connection_timeout.is_some_and(|duration| duration.0.is_zero()) {
+            violations.add(format!("{path}.connectionTimeout"), "must be greater than zero");
         }
         let http = self.http.as_ref().is_some_and(|http| *http != Http::default());
         if self.connection_timeout.is_none() && self.idle_timeout.is_none() && !http {
-            findings.refuse(at, "at least one timeout should be configured");
+            violations.add(path, "at least one timeout should be configured");
         }
     }
 
-    fn apply(&self, by: &By, _: &TargetRef, plan: &mut TrafficPlan) {
+    fn apply(&self, policy: &PolicyRef, _: &TargetRef, plan: &mut TrafficPlan) {
         let timeouts = &mut plan.timeouts;
-        let limit = |time: Option<GoDuration>| time.map(|time| Limit::of(time.0));
-        timeouts.connect.set(self.connection_timeout.map(|time| time.0), by);
-        timeouts.idle.set(limit(self.idle_timeout), by);
+        let limit = |duration: Option<GoDuration>| {
+            duration.map(|duration| Limit::from_duration(duration.0))
+        };
+        timeouts.connect.set(self.connection_timeout.map(|duration| duration.0), policy);
+        timeouts.idle.set(limit(self.idle_timeout), policy);
         let Some(http) = &self.http else { return };
-        timeouts.connection.set(limit(http.max_connection_duration), by);
-        timeouts.request_headers.set(limit(http.request_headers_timeout), by);
-        timeouts.request.set(limit(http.request_timeout), by);
-        timeouts.stream_idle.set(limit(http.stream_idle_timeout), by);
-        timeouts.stream.set(limit(http.max_stream_duration), by);
+        timeouts.connection.set(limit(http.max_connection_duration), policy);
+        timeouts.request_headers.set(limit(http.request_headers_timeout), policy);
+        timeouts.request.set(limit(http.request_timeout), policy);
+        timeouts.stream_idle.set(limit(http.stream_idle_timeout), policy);
+        timeouts.stream.set(limit(http.max_stream_duration), policy);
     }
 }
 

@@ -1,11 +1,11 @@
 //! Generates the builtin CAs of meshes.
 
-use higuma_model::spec::CaTerms;
+use higuma_model::spec::CaParams;
 use higuma_serve::pki;
 
 use crate::api::{Authority, AuthorityError, CaPair};
 
-/// Draws the keys of builtin CAs on this node: for a control plane where meshes are written.
+/// Generator of builtin CAs for a control plane that manages meshes.
 pub struct BuiltinAuthority;
 
 impl Authority for BuiltinAuthority {
@@ -13,12 +13,12 @@ impl Authority for BuiltinAuthority {
         &self,
         mesh: &str,
         backend: &str,
-        terms: CaTerms,
+        params: CaParams,
     ) -> Result<CaPair, AuthorityError> {
         let name = format!("{mesh} {backend}");
-        let ca = match terms.rsa_bits {
-            None => pki::Authority::generate(&name, terms.life)?,
-            Some(bits) => pki::Authority::generate_rsa(&name, bits, terms.life)?,
+        let ca = match params.rsa_bits {
+            None => pki::Authority::generate(&name, params.lifetime)?,
+            Some(bits) => pki::Authority::generate_rsa(&name, bits, params.lifetime)?,
         };
         Ok(CaPair { certificate_pem: ca.certificate_pem().to_owned(), key_pem: ca.key_pem() })
     }

@@ -1,5 +1,5 @@
-//! `GET /_backup`: the whole state, at the version that the answer says, as the file that
-//! `higuma restore` reads. It holds secrets: keys of CAs, and of whatever else signs.
+//! `GET /_backup`: the entire state at the response's version, in the format that `higuma restore`
+//! reads. A backup contains secrets, including CA and signing keys.
 
 use std::io;
 use std::time::Duration;
@@ -9,101 +9,107 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use futures::stream;
 use higuma_model::{Role, Violation};
-use higuma_store::{Stamp, write_backup};
+use higuma_store::{BackupMetadata, write_backup};
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 
-use crate::answer::VERSION_HEADER;
 use crate::api::{Api, Shared, now};
-use crate::error::{ApiError, Doing};
+use crate::error::{Action, ApiError};
 use crate::query::Query;
+use crate::response::VERSION_HEADER;
 
-/// Backups under way at one node. Each holds a thread, and a state that may be an old one by its end.
+/// Maximum concurrent backups per node. Each holds a thread and pins a snapshot.
 pub(crate) const MAX_BACKUPS: usize = 2;
 
-/// Pieces, of at most 256 KiB, that wait for the connection.
-const QUEUED: usize = 8;
-/// How long the other end may take none of them.
-const STALL: Duration = Duration::from_secs(30);
+/// Maximum buffered chunks, each of up to 256 KiB.
+const MAX_QUEUED_CHUNKS: usize = 8;
+/// Timeout for a client that stops reading.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn backup(State(api): Shared, request: Request) -> Response {
-    match begin(&api, request.method(), request.uri()).await {
+    match start(&api, request.method(), request.uri()).await {
         Ok(response) => response,
         Err(error) => error.into_response(),
     }
 }
 
-async fn begin(api: &Api, method: &Method, uri: &Uri) -> Result<Response, ApiError> {
+async fn start(api: &Api, method: &Method, uri: &Uri) -> Result<Response, ApiError> {
     if method != Method::GET {
-        return Err(ApiError::not_allowed("a backup is read: use GET"));
+        return Err(ApiError::not_allowed("backups are read-only: use GET"));
     }
     if api.role != Role::Global {
-        let detail = "what a zone has comes back from its global, and from its proxies: back up the \
-                      global";
+        let detail = "a zone recovers its state from the global and from its proxies: back up the \
+             global instead";
         return Err(ApiError::not_allowed(detail));
     }
-    let query = asked(uri)?;
+    let query = parse_query(uri)?;
     let permit = api.slots.backups.clone().try_acquire_owned().map_err(|_| {
-        let detail = format!("{MAX_BACKUPS} backups are under way at this node; use another one");
-        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, Doing::Backup.title(), detail)
+        let detail =
+            format!("{MAX_BACKUPS} backups are already in progress on this node; use another node");
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, Action::Backup.title(), detail)
     })?;
     let read = api.store.read(query.consistency).await;
-    let state = read.map_err(|error| (Doing::Backup, error))?;
-    let stamp = Stamp { made: now(), node: api.store.node(), program: api.version.to_owned() };
+    let state = read.map_err(|error| (Action::Backup, error))?;
+    let stamp = BackupMetadata {
+        created_at: now(),
+        node: api.store.node(),
+        binary_version: api.version.to_owned(),
+    };
     let version = HeaderValue::from(state.version());
-    let (pieces, queue) = mpsc::channel(QUEUED);
-    let sender = Sender { pieces, runtime: Handle::current(), _permit: permit };
-    // Ends with the connection, or after a stall: then nobody takes the pieces.
+    let (chunks, queue) = mpsc::channel(MAX_QUEUED_CHUNKS);
+    let sender = Sender { chunks, runtime: Handle::current(), _permit: permit };
+    // The task exits early if the connection closes or stalls.
     tokio::task::spawn_blocking(move || {
-        let written = write_backup(&state, &stamp, &mut |bytes| sender.send(bytes));
-        if let Err(error) = written {
-            tracing::warn!(%error, "a backup broke off");
-            sender.break_off(error);
+        let result = write_backup(&state, &stamp, &mut |bytes| sender.send(bytes));
+        if let Err(error) = result {
+            tracing::warn!(%error, "backup aborted");
+            sender.abort(error);
         }
     });
-    let pieces = stream::unfold(queue, |mut queue| async { Some((queue.recv().await?, queue)) });
-    let kind = (header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    let fresh = (header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    let headers = [kind, fresh, (VERSION_HEADER, version)];
-    Ok((StatusCode::OK, headers, Body::from_stream(pieces)).into_response())
+    let chunks = stream::unfold(queue, |mut queue| async { Some((queue.recv().await?, queue)) });
+    let content_type = (header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    let cache_control = (header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    let headers = [content_type, cache_control, (VERSION_HEADER, version)];
+    Ok((StatusCode::OK, headers, Body::from_stream(chunks)).into_response())
 }
 
-/// How fresh it is to be; nothing else can be asked for.
-fn asked(uri: &Uri) -> Result<Query, ApiError> {
-    let wrong = |wrong| ApiError::invalid(Doing::Backup, wrong);
-    let query = Query::parse(uri).map_err(wrong)?;
-    let nothing = Query::parse(&Uri::from_static("/")).map_err(wrong)?;
-    if query == (Query { consistency: query.consistency, ..nothing }) {
+/// Parses the query, which may only set the consistency.
+fn parse_query(uri: &Uri) -> Result<Query, ApiError> {
+    let invalid = |invalid| ApiError::invalid(Action::Backup, invalid);
+    let query = Query::parse(uri).map_err(invalid)?;
+    let defaults = Query::parse(&Uri::from_static("/")).map_err(invalid)?;
+    if query == (Query { consistency: query.consistency, ..defaults }) {
         return Ok(query);
     }
-    let reason = "a backup takes `consistency` and `min-version` only".to_owned();
-    Err(wrong(vec![Violation { field: String::new(), reason }]))
+    let reason = "a backup supports only `consistency` and `min-version`".to_owned();
+    Err(invalid(vec![Violation { field: String::new(), reason }]))
 }
 
 /// The writing end of a body.
 struct Sender {
-    pieces: mpsc::Sender<io::Result<Bytes>>,
+    chunks: mpsc::Sender<io::Result<Bytes>>,
     runtime: Handle,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Sender {
     fn send(&self, bytes: &[u8]) -> io::Result<()> {
-        let sent = self.pieces.send(Ok(Bytes::copy_from_slice(bytes)));
-        match self.runtime.block_on(timeout(STALL, sent)) {
+        let sent = self.chunks.send(Ok(Bytes::copy_from_slice(bytes)));
+        match self.runtime.block_on(timeout(STALL_TIMEOUT, sent)) {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(io::Error::other("its reader is gone")),
-            Err(_) => {
-                Err(io::Error::other(format!("its reader took nothing for {} s", STALL.as_secs())))
-            }
+            Ok(Err(_)) => Err(io::Error::other("client disconnected")),
+            Err(_) => Err(io::Error::other(format!(
+                "client read nothing for {} s",
+                STALL_TIMEOUT.as_secs()
+            ))),
         }
     }
 
-    /// An error in the body cuts the connection: its reader sees that the answer is not whole.
-    fn break_off(&self, error: io::Error) {
-        // One that takes nothing sees it by the missing end.
-        self.pieces.try_send(Err(error)).ok();
+    /// Sends an error, which aborts the connection so that the client sees an incomplete response.
+    fn abort(&self, error: io::Error) {
+        // If the queue is full, the client detects the missing end of the backup instead.
+        self.chunks.try_send(Err(error)).ok();
     }
 }

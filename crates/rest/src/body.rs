@@ -1,4 +1,4 @@
-//! What comes with a writing request: a bounded body, and headers that say how it is meant.
+//! Bodies and headers of write requests.
 
 use std::time::Duration;
 
@@ -9,18 +9,19 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::error::{ApiError, Doing};
+use crate::error::{Action, ApiError};
 
-/// Of a resource too: its canonical form is what is bounded by 1 MiB, and a body may be indented.
+/// Maximum body size, also for one resource: its 1 MiB limit applies to the canonical form, and a
+/// body may be indented.
 pub(crate) const MAX_BODY: usize = MAX_TRANSACTION_BYTES;
 
-/// How long a body may take to arrive: a megabyte over a slow link.
-const BODY_LIMIT: Duration = Duration::from_secs(30);
+/// Timeout for reading a body, enough for a megabyte over a slow link.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn read(body: Body) -> Result<Bytes, ApiError> {
-    let collected = timeout(BODY_LIMIT, Limited::new(body, MAX_BODY).collect()).await;
+    let collected = timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY).collect()).await;
     let collected = collected.map_err(|_| {
-        let detail = format!("the body did not arrive within {} s", BODY_LIMIT.as_secs());
+        let detail = format!("timed out reading the body after {} s", BODY_TIMEOUT.as_secs());
         ApiError::new(StatusCode::REQUEST_TIMEOUT, "Request timeout", detail)
     })?;
     let collected = collected.map_err(|error| {
@@ -28,7 +29,7 @@ pub(crate) async fn read(body: Body) -> Result<Bytes, ApiError> {
             let detail = format!("the body is larger than {MAX_BODY} bytes");
             return ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "Bad Request", detail);
         }
-        ApiError::bad_request(format!("the body did not arrive whole: {error}"))
+        ApiError::bad_request(format!("failed to read the body: {error}"))
     })?;
     Ok(collected.to_bytes())
 }
@@ -38,7 +39,7 @@ pub(crate) fn json(body: &Bytes) -> Result<Value, ApiError> {
     read.map_err(|error| ApiError::bad_request(format!("the body is not JSON: {error}")))
 }
 
-pub(crate) fn only_json(headers: &HeaderMap) -> Result<(), ApiError> {
+pub(crate) fn require_json(headers: &HeaderMap) -> Result<(), ApiError> {
     let Some(content) = headers.get(header::CONTENT_TYPE) else { return Ok(()) };
     let content = content.to_str().unwrap_or_default();
     if content.split(';').next().is_some_and(|kind| kind.trim() == "application/json") {
@@ -48,23 +49,24 @@ pub(crate) fn only_json(headers: &HeaderMap) -> Result<(), ApiError> {
     Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "Bad Request", detail))
 }
 
-/// `If-Match: "V"`, `If-Match: *` or `If-None-Match: *`.
+/// Parses `If-Match: "V"`, `If-Match: *` or `If-None-Match: *`.
 pub(crate) fn precondition(headers: &HeaderMap) -> Result<Option<Precondition>, ApiError> {
     let text = |value: &HeaderValue| value.to_str().unwrap_or_default().trim().to_owned();
-    let wrong = |field: &str, reason: &str| {
+    let invalid = |field: &str, reason: &str| {
         let violation = Violation { field: field.to_owned(), reason: reason.to_owned() };
-        Err(ApiError::invalid(Doing::Put, vec![violation]))
+        Err(ApiError::invalid(Action::Put, vec![violation]))
     };
-    let (matches, none) = (headers.get(header::IF_MATCH), headers.get(header::IF_NONE_MATCH));
-    match (matches.map(text).as_deref(), none.map(text).as_deref()) {
+    let (if_match, if_none_match) =
+        (headers.get(header::IF_MATCH), headers.get(header::IF_NONE_MATCH));
+    match (if_match.map(text).as_deref(), if_none_match.map(text).as_deref()) {
         (None, None) => Ok(None),
         (Some("*"), None) => Ok(Some(Precondition::Exists)),
         (None, Some("*")) => Ok(Some(Precondition::Absent)),
         (Some(tag), None) => match tag.trim_matches('"').parse() {
             Ok(version) => Ok(Some(Precondition::Version(version))),
-            Err(_) => wrong("If-Match", "must be an ETag that was answered, or *"),
+            Err(_) => invalid("If-Match", "must be an ETag from an earlier response, or *"),
         },
-        (None, Some(_)) => wrong("If-None-Match", "only * is supported"),
-        (Some(_), Some(_)) => wrong("If-Match", "can't be given together with If-None-Match"),
+        (None, Some(_)) => invalid("If-None-Match", "only * is supported"),
+        (Some(_), Some(_)) => invalid("If-Match", "cannot be used together with If-None-Match"),
     }
 }

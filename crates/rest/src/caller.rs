@@ -1,27 +1,28 @@
-//! Who asks, as far as this server can tell.
+//! Identity and permissions of the caller.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use higuma_model::{Key, Kind, Snapshot, Timestamp};
 use higuma_serve::Peer;
-use higuma_tokens::{BadToken, Proof};
+use higuma_tokens::{TokenError, VerifiedCredential};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Uri, Version, header};
 
-use crate::roles::{Right, Roles, User, Within};
+use crate::roles::{Access, MeshScope, Roles, User};
 
-/// Users and groups that mean something by themselves; Kuma's names.
+/// Built-in users and groups, named as in Kuma.
 pub(crate) const ADMIN: &str = "mesh-system:admin";
 pub(crate) const AUTHENTICATED: &str = "mesh-system:authenticated";
 pub(crate) const ANONYMOUS: &str = "mesh-system:anonymous";
 pub(crate) const UNAUTHENTICATED: &str = "mesh-system:unauthenticated";
 
-/// What the history says of a caller by the loopback.
+/// Name recorded in the history for a loopback caller.
 const LOCALHOST: &str = "localhost admin";
 
-/// How the headers begin that proxies in front of servers add: then the caller is not who connected.
-const FORWARDED: [&str; 14] = [
+/// Prefixes of headers that reverse proxies add. If one is present, the peer is not the real
+/// caller.
+const FORWARDING_HEADERS: [&str; 14] = [
     "cdn-loop",
     "cf-",
     "client-ip",
@@ -40,61 +41,61 @@ const FORWARDED: [&str; 14] = [
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// A user, and how it is known who that is.
+/// A user and their authentication method.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Caller {
     pub(crate) name: Arc<str>,
     pub(crate) groups: Vec<Arc<str>>,
-    by: KnownBy,
-    /// What they may do, beside what is theirs as administrators.
+    auth: AuthMethod,
+    /// Role bindings, which apply unless the user is an administrator.
     roles: Arc<Roles>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum KnownBy {
-    /// Where the request came from.
+enum AuthMethod {
+    /// The request's source address.
     Address,
-    Token(Proof),
-    Nothing,
+    Token(VerifiedCredential),
+    Anonymous,
 }
 
 impl Caller {
-    /// Whoever reaches the loopback of this host is its administrator, as in Kuma; else nobody.
-    pub(crate) fn by_address(request: &Parts) -> Self {
+    /// Treats a loopback caller as administrator, as Kuma does, and any other as anonymous.
+    pub(crate) fn from_address(request: &Parts) -> Self {
         if is_local(request) {
             let groups = vec![ADMIN.into(), AUTHENTICATED.into()];
             return Self {
                 name: ADMIN.into(),
                 groups,
-                by: KnownBy::Address,
+                auth: AuthMethod::Address,
                 roles: Arc::default(),
             };
         }
         Self::anonymous()
     }
 
-    /// By what it showed.
-    pub(crate) fn known<'a>(
+    /// Creates a caller from a verified token.
+    pub(crate) fn from_token<'a>(
         name: &str,
         groups: impl Iterator<Item = &'a str>,
-        token: Proof,
+        token: VerifiedCredential,
     ) -> Self {
         let groups = groups.map(Into::into).collect();
-        Self { name: name.into(), groups, by: KnownBy::Token(token), roles: Arc::default() }
+        Self { name: name.into(), groups, auth: AuthMethod::Token(token), roles: Arc::default() }
     }
 
     pub(crate) fn anonymous() -> Self {
         let groups = vec![UNAUTHENTICATED.into()];
-        Self { name: ANONYMOUS.into(), groups, by: KnownBy::Nothing, roles: Arc::default() }
+        Self { name: ANONYMOUS.into(), groups, auth: AuthMethod::Anonymous, roles: Arc::default() }
     }
 
-    /// The one that the guard found; without it nobody.
-    pub(crate) fn of(request: &Parts) -> Self {
+    /// Returns the caller that the guard authenticated, or the anonymous caller.
+    pub(crate) fn from_request(request: &Parts) -> Self {
         request.extensions.get().cloned().unwrap_or_else(Self::anonymous)
     }
 
     pub(crate) fn is_anonymous(&self) -> bool {
-        self.by == KnownBy::Nothing
+        self.auth == AuthMethod::Anonymous
     }
 
     pub(crate) fn is_admin(&self) -> bool {
@@ -105,83 +106,90 @@ impl Caller {
         self.roles = roles;
     }
 
-    /// What they showed.
-    pub(crate) fn token(&self) -> Option<&Proof> {
-        match &self.by {
-            KnownBy::Token(token) => Some(token),
-            KnownBy::Address | KnownBy::Nothing => None,
+    /// Returns the caller's token, if any.
+    pub(crate) fn token(&self) -> Option<&VerifiedCredential> {
+        match &self.auth {
+            AuthMethod::Token(token) => Some(token),
+            AuthMethod::Address | AuthMethod::Anonymous => None,
         }
     }
 
-    /// Whether what they showed is still good.
-    pub(crate) fn is_known(&self, snapshot: &Snapshot, now: Timestamp) -> Result<(), BadToken> {
-        self.token().map_or(Ok(()), |token| token.is_good(snapshot, now))
+    /// Checks that the caller's token is still valid.
+    pub(crate) fn revalidate(&self, snapshot: &Snapshot, now: Timestamp) -> Result<(), TokenError> {
+        self.token().map_or(Ok(()), |token| token.check(snapshot, now))
     }
 
     fn user(&self) -> User<'_> {
         User { name: &self.name, groups: &self.groups }
     }
 
-    /// Whether they may see a resource.
-    pub(crate) fn sees(&self, key: &Key) -> bool {
-        self.is_admin() || self.roles.allow(&self.user(), Right::Read, key.kind(), &Within::of(key))
+    /// Returns whether the caller may read a resource.
+    pub(crate) fn can_read(&self, key: &Key) -> bool {
+        self.is_admin()
+            || self.roles.allow(&self.user(), Access::Read, key.kind(), &MeshScope::from_key(key))
     }
 
-    /// The first of these that they may not.
-    pub(crate) fn lacks(&self, rights: &[(Right, Kind, Within)]) -> Option<String> {
+    /// Describes the first of these permissions that the caller lacks.
+    pub(crate) fn missing_permission(
+        &self,
+        permissions: &[(Access, Kind, MeshScope)],
+    ) -> Option<String> {
         if self.is_admin() {
             return None;
         }
-        let lacking = |(right, kind, within): &&(Right, Kind, Within)| {
-            !self.roles.allow(&self.user(), *right, *kind, within)
+        let is_missing = |(access, kind, scope): &&(Access, Kind, MeshScope)| {
+            !self.roles.allow(&self.user(), *access, *kind, scope)
         };
-        let (right, kind, within) = rights.iter().find(lacking)?;
-        Some(format!("may not {} {kind} {within}", right.verb()))
+        let (access, kind, scope) = permissions.iter().find(is_missing)?;
+        Some(format!("may not {} {kind} {scope}", access.verb()))
     }
 
-    pub(crate) fn may_make_tokens(&self, within: &Within) -> bool {
-        self.is_admin() || self.roles.allow_tokens(&self.user(), within)
+    pub(crate) fn can_issue_tokens(&self, scope: &MeshScope) -> bool {
+        self.is_admin() || self.roles.allow_tokens(&self.user(), scope)
     }
 
-    pub(crate) fn may_something(&self, right: Right) -> bool {
-        self.is_admin() || self.roles.allow_something(&self.user(), right)
+    pub(crate) fn has_any_access(&self, access: Access) -> bool {
+        self.is_admin() || self.roles.allow_any(&self.user(), access)
     }
 
-    /// For the history.
-    pub(crate) fn shown(&self) -> &str {
-        if self.by == KnownBy::Address { LOCALHOST } else { &self.name }
+    /// Returns the name to record in the history.
+    pub(crate) fn audit_name(&self) -> &str {
+        if self.auth == AuthMethod::Address { LOCALHOST } else { &self.name }
     }
 }
 
-/// Whether a request was made on this host, by somebody who is here: not by a proxy on behalf of
-/// others, and not by a browser for a page of elsewhere (Kuma's `localhostIsAdmin`).
+/// Returns whether a request originates on this host, excluding reverse proxies and cross-origin
+/// browser requests (Kuma's `localhostIsAdmin`).
 fn is_local(request: &Parts) -> bool {
     let Some(peer) = request.extensions.get::<Peer>() else { return false };
     let headers = &request.headers;
     let host = host(&request.uri, headers);
     is_loopback(peer.addr.ip())
         && !is_forwarded(request)
-        && host.as_deref().is_none_or(names_loopback)
-        && is_own_page(headers, host.as_deref())
+        && host.as_deref().is_none_or(is_loopback_host)
+        && is_same_origin(headers, host.as_deref())
 }
 
-/// A plain `proxy_pass` of nginx adds no header, but speaks HTTP/1.0, which no client of ours does.
+/// Detects a reverse proxy. A plain nginx `proxy_pass` adds no header but uses HTTP/1.0, unlike
+/// Higuma's clients.
 fn is_forwarded(request: &Parts) -> bool {
-    let added = |name: &HeaderName| FORWARDED.iter().any(|by| name.as_str().starts_with(by));
-    request.version < Version::HTTP_11 || request.headers.keys().any(added)
+    let is_forwarding = |name: &HeaderName| {
+        FORWARDING_HEADERS.iter().any(|prefix| name.as_str().starts_with(prefix))
+    };
+    request.version < Version::HTTP_11 || request.headers.keys().any(is_forwarding)
 }
 
 fn is_loopback(ip: IpAddr) -> bool {
     ip.to_canonical().is_loopback()
 }
 
-/// The authority that was asked: of the URL in HTTP/2, of the header in HTTP/1.1.
+/// Returns the request's authority: from the URI in HTTP/2, from the `Host` header in HTTP/1.1.
 fn host(uri: &Uri, headers: &HeaderMap) -> Option<String> {
     let header = headers.get(header::HOST).map(|host| String::from_utf8_lossy(host.as_bytes()));
     uri.authority().map(ToString::to_string).or_else(|| header.map(|host| host.into_owned()))
 }
 
-fn names_loopback(authority: &str) -> bool {
+fn is_loopback_host(authority: &str) -> bool {
     let host = match authority.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|c| c.is_ascii_digit()) => host,
         _ => authority,
@@ -190,15 +198,16 @@ fn names_loopback(authority: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || bare.parse().is_ok_and(is_loopback)
 }
 
-/// What browsers say of the page that asks.
-fn is_own_page(headers: &HeaderMap, host: Option<&str>) -> bool {
+/// Returns false if browser headers indicate a cross-origin request.
+fn is_same_origin(headers: &HeaderMap, host: Option<&str>) -> bool {
     let site = headers.get(FETCH_SITE).map(|site| site.as_bytes());
     let origin = headers.get(header::ORIGIN).map(|origin| origin.as_bytes());
-    let is_own = |origin: &[u8]| {
+    let matches_host = |origin: &[u8]| {
         let page = std::str::from_utf8(origin).ok().and_then(|origin| origin.split_once("://"));
         page.is_some_and(|(_, page)| Some(page) == host)
     };
-    site.is_none_or(|site| matches!(site, b"same-origin" | b"none")) && origin.is_none_or(is_own)
+    site.is_none_or(|site| matches!(site, b"same-origin" | b"none"))
+        && origin.is_none_or(matches_host)
 }
 
 #[cfg(test)]
@@ -207,7 +216,7 @@ mod tests {
 
     use super::*;
 
-    fn by_address(from: &str, uri: &str, headers: &[(&str, &str)]) -> Caller {
+    fn from_address(from: &str, uri: &str, headers: &[(&str, &str)]) -> Caller {
         let mut request = Request::get(uri);
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -215,11 +224,11 @@ mod tests {
         let mut parts = request.body(()).unwrap().into_parts().0;
         let addr = from.parse().unwrap();
         parts.extensions.insert(Peer { addr, tls: false, certificate: None });
-        Caller::by_address(&parts)
+        Caller::from_address(&parts)
     }
 
     #[test]
-    fn whoever_is_on_this_host_is_admin_and_nobody_else() {
+    fn only_local_callers_are_admin() {
         let host = ("host", "127.0.0.1:5681");
         for (from, uri, headers, expected) in [
             ("127.0.0.1:9", "/", &[host][..], true),
@@ -246,14 +255,18 @@ mod tests {
             ("127.0.0.1:9", "/", &[host, ("origin", "https://evil.example")], false),
             ("127.0.0.1:9", "/", &[host, ("origin", "null")], false),
         ] {
-            let caller = by_address(from, uri, headers);
+            let caller = from_address(from, uri, headers);
             assert_eq!(caller.is_admin(), expected, "{from} {uri} {headers:?}: {caller:?}");
         }
         let mut parts = Request::get("/").body(()).unwrap().into_parts().0;
-        assert_eq!(Caller::by_address(&parts), Caller::anonymous(), "no connection, no address");
+        assert_eq!(Caller::from_address(&parts), Caller::anonymous(), "no peer address");
         let addr = "127.0.0.1:9".parse().unwrap();
         parts.extensions.insert(Peer { addr, tls: false, certificate: None });
         parts.version = Version::HTTP_10;
-        assert_eq!(Caller::by_address(&parts), Caller::anonymous(), "nginx, as it is by default");
+        assert_eq!(
+            Caller::from_address(&parts),
+            Caller::anonymous(),
+            "default nginx configuration"
+        );
     }
 }

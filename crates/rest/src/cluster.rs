@@ -1,4 +1,4 @@
-//! What the control plane says of itself.
+//! Server and cluster status.
 
 use std::sync::Arc;
 
@@ -8,14 +8,15 @@ use higuma_store::{Cluster, Member};
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use crate::answer::Answer;
 use crate::api::Shared;
 use crate::caller::Caller;
+use crate::response::ApiResponse;
 
-/// `GET /`: who answers. Kuma's fields; strangers learn no more than what it is.
-pub(crate) async fn index(State(api): Shared, request: Request) -> Answer {
-    if Caller::of(&request.into_parts().0).is_anonymous() {
-        return answer(&api, json!({"product": "Higuma"}));
+/// `GET /`: server information with Kuma's fields. Unauthenticated clients get only the product
+/// name.
+pub(crate) async fn index(State(api): Shared, request: Request) -> ApiResponse {
+    if Caller::from_request(&request.into_parts().0).is_anonymous() {
+        return respond(&api, json!({"product": "Higuma"}));
     }
     let body = json!({
         "product": "Higuma",
@@ -24,15 +25,15 @@ pub(crate) async fn index(State(api): Shared, request: Request) -> Answer {
         "clusterId": api.store.cluster_id().to_string(),
         "basedOnKuma": "2.13.10",
     });
-    answer(&api, body)
+    respond(&api, body)
 }
 
-/// `GET /_cluster`: every member as it says it is.
-pub(crate) async fn cluster(State(api): Shared) -> Answer {
+/// `GET /_cluster`: the status that each member reports.
+pub(crate) async fn cluster(State(api): Shared) -> ApiResponse {
     let cluster = api.store.cluster().await;
-    let ahead = cluster.last_index();
+    let last_index = cluster.last_index();
     let members: Vec<Value> =
-        cluster.members.iter().map(|member| described(&cluster, member, ahead)).collect();
+        cluster.members.iter().map(|member| member_json(&cluster, member, last_index)).collect();
     let diverged = cluster.divergences();
     let diverged: Vec<Value> =
         diverged.iter().map(|d| json!({"version": d.version, "members": d.members})).collect();
@@ -43,56 +44,57 @@ pub(crate) async fn cluster(State(api): Shared) -> Answer {
         "leader": cluster.leader,
         "term": cluster.term,
         "version": snapshot.version(),
-        "epoch": format!("{:016x}", api.store.own_state().epoch),
+        "epoch": format!("{:016x}", api.store.local_state().epoch),
         "clusterVersion": snapshot.cluster_version().0,
         "members": members,
         "secrets": secrets(&snapshot),
         "diverged": diverged,
     });
-    answer(&api, body)
+    respond(&api, body)
 }
 
-/// How secrets are stored.
+/// Summarizes the encryption of stored secrets.
 fn secrets(snapshot: &Snapshot) -> Value {
     let key = snapshot.encryption().map(|encryption| encryption.key);
-    let otherwise = |resource: &&Arc<Resource>| resource.secret().is_some_and(|s| s.key() != key);
+    let uses_other_key =
+        |resource: &&Arc<Resource>| resource.secret().is_some_and(|s| s.key() != key);
     json!({
         "key": key.map(|key| key.to_string()),
         "number": snapshot.secrets().count(),
-        "otherwise": snapshot.secrets().filter(otherwise).count(),
+        "otherwise": snapshot.secrets().filter(uses_other_key).count(),
     })
 }
 
-fn described(cluster: &Cluster, member: &Member, ahead: u64) -> Value {
+fn member_json(cluster: &Cluster, member: &Member, last_index: u64) -> Value {
     match &member.state {
         Ok(state) => json!({
             "id": member.id,
             "address": member.address,
-            "votes": member.votes,
+            "votes": member.is_voter,
             "role": role(cluster, member),
             "term": state.term,
             "version": state.version,
             "epoch": format!("{:016x}", state.epoch),
-            "lag": ahead.saturating_sub(state.applied_index),
+            "lag": last_index.saturating_sub(state.applied_index),
             "resources": state.resources,
-            "hash": state.content.map(|content| format!("{content:032x}")),
+            "hash": state.content_hash.map(|content| format!("{content:032x}")),
             "snapshot": (state.snapshot_bytes > 0)
                 .then(|| json!({"version": state.snapshot_version, "bytes": state.snapshot_bytes})),
             "disk": {"free": state.disk_free, "low": state.disk_low},
             "secretsKeys": state.secrets_keys.iter().map(ToString::to_string).collect::<Vec<_>>(),
             "formerSecrets": {
-                "log": state.former_secrets_in_log,
-                "snapshots": state.former_secrets_in_snapshots,
+                "log": state.stale_secrets_in_log,
+                "snapshots": state.stale_secrets_in_snapshots,
             },
-            "supports": {"oldest": state.supports.oldest.0, "newest": state.supports.newest.0},
+            "supports": {"oldest": state.supported_versions.oldest.0, "newest": state.supported_versions.newest.0},
             "error": null,
         }),
-        Err(why) => json!({
+        Err(error) => json!({
             "id": member.id,
             "address": member.address,
-            "votes": member.votes,
+            "votes": member.is_voter,
             "role": "unreachable",
-            "error": why.to_string(),
+            "error": error.to_string(),
         }),
     }
 }
@@ -100,12 +102,12 @@ fn described(cluster: &Cluster, member: &Member, ahead: u64) -> Value {
 fn role(cluster: &Cluster, member: &Member) -> &'static str {
     match member {
         _ if cluster.leader == Some(member.id) => "leader",
-        Member { votes: true, .. } => "follower",
-        Member { votes: false, .. } => "learner",
+        Member { is_voter: true, .. } => "follower",
+        Member { is_voter: false, .. } => "learner",
     }
 }
 
-pub(crate) fn answer(api: &crate::Api, body: Value) -> Answer {
+pub(crate) fn respond(api: &crate::Api, body: Value) -> ApiResponse {
     let version = api.store.snapshot().version();
-    Answer { status: StatusCode::OK, version, modified_at: None, body, replayed: false }
+    ApiResponse { status: StatusCode::OK, version, modified_at: None, body, replayed: false }
 }

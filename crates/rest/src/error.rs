@@ -1,38 +1,38 @@
-//! What is answered when something is wrong: Kuma's error JSON (its REST API, Errors).
+//! Error responses, in the JSON format of Kuma's REST API.
 
 use std::fmt;
 
 use axum::response::{IntoResponse, Response};
-use higuma_model::{Refusal, Rejection, Violation};
+use higuma_model::{ApplyRejection, Rejection, Violation};
 use higuma_store::{HistoryError, ReadError, WriteError};
 use http::{HeaderValue, StatusCode, header};
 use serde_json::{Value, json};
 
-use crate::answer::{self, VERSION_HEADER};
 use crate::caller::Caller;
+use crate::response::{self, VERSION_HEADER};
 
-/// When a caller may try again, in seconds: an election takes about one.
+/// Retry delay in seconds. An election takes about one second.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("1");
 
-/// What a caller shows to be known.
+/// The `WWW-Authenticate` challenge.
 const BEARER: HeaderValue = HeaderValue::from_static("Bearer realm=\"higuma\"");
 
-/// An error as its caller sees it.
+/// An error returned to an API client.
 #[derive(Debug)]
 pub struct ApiError {
     status: StatusCode,
     title: String,
     detail: String,
     violations: Vec<Violation>,
-    /// The version from which on the history is kept.
+    /// The oldest version that the history retains.
     compacted: Option<u64>,
-    /// The version of what was read; none: the error is not about a state.
+    /// The version that was read, if the error depends on the state.
     version: Option<u64>,
 }
 
-/// What was being done, as Kuma titles its errors.
+/// The action that failed. It determines the error's title, as in Kuma.
 #[derive(Debug, Clone, Copy)]
-pub enum Doing {
+pub enum Action {
     Put,
     Delete,
     Get,
@@ -40,7 +40,7 @@ pub enum Doing {
     History,
     Transact,
     Tokens,
-    Order,
+    Admin,
     Backup,
     ReplaceZone,
     RotateCas,
@@ -49,7 +49,7 @@ pub enum Doing {
     VerifyZone,
 }
 
-impl Doing {
+impl Action {
     pub(crate) fn title(self) -> &'static str {
         match self {
             Self::Put => "Could not process a resource",
@@ -59,19 +59,19 @@ impl Doing {
             Self::History => "Could not read the history",
             Self::Transact => "Could not apply a transaction",
             Self::Tokens => "Could not serve tokens",
-            Self::Order => "Could not change the cluster",
+            Self::Admin => "Could not change the cluster",
             Self::Backup => "Could not back up the state",
             Self::ReplaceZone => "Could not replace a zone's control plane",
-            Self::RotateCas => "Could not give a zone new CAs",
+            Self::RotateCas => "Could not rotate a zone's CAs",
             Self::RevokeZone => "Could not revoke a zone's certificates",
             Self::VerifyZone => "Could not verify the zone",
-            Self::DrainZone => "Could not change whether a zone drains",
+            Self::DrainZone => "Could not change a zone's drain state",
         }
     }
 }
 
 impl ApiError {
-    /// An error with a title for programs and a detail for people.
+    /// Creates an error with a machine-readable title and a human-readable detail.
     pub fn new(status: StatusCode, title: impl Into<String>, detail: impl Into<String>) -> Self {
         Self {
             status,
@@ -83,32 +83,32 @@ impl ApiError {
         }
     }
 
-    /// Says of which version it is true: the state may have moved on when it is answered.
+    /// Sets the version that the error applies to. The state may advance before the response is
+    /// sent.
     pub(crate) fn at(mut self, version: u64) -> Self {
         self.version = Some(version);
         self
     }
 
-    /// A request that can't be read.
+    /// Creates a 400 error for a malformed request.
     pub fn bad_request(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "Bad Request", detail)
     }
 
-    /// It must be known who asks; `why` says what is missing.
-    pub(crate) fn unauthenticated(why: impl Into<String>) -> Self {
-        Self::new(StatusCode::UNAUTHORIZED, "Unauthenticated", why)
+    /// Creates a 401 error.
+    pub(crate) fn unauthenticated(reason: impl Into<String>) -> Self {
+        Self::new(StatusCode::UNAUTHORIZED, "Unauthenticated", reason)
     }
 
-    /// It is known who asks, and they may not; `why` says what, after their name.
-    pub(crate) fn forbidden(caller: &Caller, why: impl fmt::Display) -> Self {
+    /// Creates a 403 error. `reason` follows the user's name in the message.
+    pub(crate) fn forbidden(caller: &Caller, reason: impl fmt::Display) -> Self {
         let groups = caller.groups.join(", ");
-        let detail = format!("user {:?} of {groups} {why}", caller.name);
+        let detail = format!("user {:?} (groups: {groups}) {reason}", caller.name);
         Self::new(StatusCode::FORBIDDEN, "Access Denied", detail)
     }
 
     pub(crate) fn no_route(path: &str) -> Self {
-        let detail =
-            format!("nothing is served at {path:?}; resources are at /meshes/MESH/TYPE/NAME");
+        let detail = format!("no route for {path:?}; resources are at /meshes/MESH/TYPE/NAME");
         Self::new(StatusCode::NOT_FOUND, "Not Found", detail)
     }
 
@@ -116,61 +116,68 @@ impl ApiError {
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "Method not allowed", detail)
     }
 
-    /// A resource, or a query, with everything that is wrong in it.
-    pub fn invalid(doing: Doing, violations: Vec<Violation>) -> Self {
-        let mut error = Self::new(StatusCode::BAD_REQUEST, doing.title(), "Resource is not valid");
+    /// Creates a 400 error that lists the violations of a resource or query.
+    pub fn invalid(action: Action, violations: Vec<Violation>) -> Self {
+        let mut error = Self::new(StatusCode::BAD_REQUEST, action.title(), "Resource is not valid");
         error.violations = violations;
         error
     }
 
-    /// What admission refused.
-    pub fn rejected(doing: Doing, rejection: Rejection) -> Self {
-        let title = doing.title();
+    /// Converts a rejection by admission.
+    pub fn rejected(action: Action, rejection: Rejection) -> Self {
+        let title = action.title();
         match rejection {
-            Rejection::Invalid(violations) => Self::invalid(doing, violations),
-            Rejection::NotHere { detail } => Self::not_allowed(detail),
+            Rejection::Invalid(violations) => Self::invalid(action, violations),
+            Rejection::ReadOnly { detail } => Self::not_allowed(detail),
             Rejection::MeshNotFound(mesh) => Self::new(
                 StatusCode::NOT_FOUND,
                 "Failed to retrieve Mesh",
-                format!("mesh {mesh:?} is not found; apply it first"),
+                format!("mesh {mesh:?} not found; apply it first"),
             ),
             Rejection::NotFound(_) => Self::new(StatusCode::NOT_FOUND, title, "Not found"),
-            Rejection::Foreign { .. } => Self::not_allowed(rejection.to_string()),
-            Rejection::Precondition { key, have } => Self::precondition(&key.to_string(), have),
-        }
-    }
-
-    /// The transaction was refused where it was applied.
-    pub(crate) fn refused(doing: Doing, refusal: &Refusal) -> Self {
-        match refusal {
-            Refusal::Demand { key, have } => Self::precondition(&key.to_string(), *have),
-            Refusal::Foreign { .. } => Self::not_allowed(refusal.to_string()),
-            Refusal::KeyReused => {
-                Self::new(StatusCode::UNPROCESSABLE_ENTITY, doing.title(), refusal.to_string())
-            }
-            Refusal::Full { .. } => {
-                Self::new(StatusCode::INSUFFICIENT_STORAGE, doing.title(), refusal.to_string())
-            }
-            Refusal::Stale { .. } | Refusal::Expired | Refusal::OtherStore { .. } => {
-                Self::new(StatusCode::CONFLICT, doing.title(), refusal.to_string())
+            Rejection::NotOwner { .. } => Self::not_allowed(rejection.to_string()),
+            Rejection::Precondition { key, current } => {
+                Self::precondition(&key.to_string(), current)
             }
         }
     }
 
-    /// The same of one part of what was sent: `place` is its path there, `what` says what it is.
-    pub(crate) fn within(mut self, doing: Doing, place: &str, what: &str) -> Self {
+    /// Converts a rejection by the store.
+    pub(crate) fn from_store_rejection(action: Action, rejection: &ApplyRejection) -> Self {
+        match rejection {
+            ApplyRejection::Precondition { key, current } => {
+                Self::precondition(&key.to_string(), *current)
+            }
+            ApplyRejection::NotOwner { .. } => Self::not_allowed(rejection.to_string()),
+            ApplyRejection::KeyReused => {
+                Self::new(StatusCode::UNPROCESSABLE_ENTITY, action.title(), rejection.to_string())
+            }
+            ApplyRejection::QuotaExceeded { .. } => {
+                Self::new(StatusCode::INSUFFICIENT_STORAGE, action.title(), rejection.to_string())
+            }
+            ApplyRejection::Stale { .. }
+            | ApplyRejection::Expired
+            | ApplyRejection::StoreMismatch { .. } => {
+                Self::new(StatusCode::CONFLICT, action.title(), rejection.to_string())
+            }
+        }
+    }
+
+    /// Attributes the error to one operation: `path` locates it in the body, and `subject`
+    /// describes it.
+    pub(crate) fn in_operation(mut self, action: Action, path: &str, subject: &str) -> Self {
         if self.violations.is_empty() {
             self.violations.push(Violation { field: String::new(), reason: self.detail.clone() });
         }
         for violation in &mut self.violations {
             violation.field = match &*violation.field {
-                "" => place.to_owned(),
-                field if field.starts_with('[') => format!("{place}{field}"),
-                field => format!("{place}.{field}"),
+                "" => path.to_owned(),
+                field if field.starts_with('[') => format!("{path}{field}"),
+                field => format!("{path}.{field}"),
             };
         }
-        doing.title().clone_into(&mut self.title);
-        self.detail = format!("{what}: {}. Nothing was applied", self.detail);
+        action.title().clone_into(&mut self.title);
+        self.detail = format!("{subject}: {}. Nothing was applied", self.detail);
         self
     }
 
@@ -180,14 +187,14 @@ impl ApiError {
     }
 
     #[cfg(test)]
-    pub(crate) fn is_about(&self, place: &str) -> bool {
-        self.violations.iter().all(|violation| violation.field.starts_with(place))
+    pub(crate) fn is_about(&self, path: &str) -> bool {
+        self.violations.iter().all(|violation| violation.field.starts_with(path))
     }
 
-    fn precondition(key: &str, have: Option<u64>) -> Self {
-        let detail = match have {
+    fn precondition(key: &str, current: Option<u64>) -> Self {
+        let detail = match current {
             Some(version) => {
-                format!("{key} exists, at version {version}; read it again and decide")
+                format!("{key} exists at version {version}; read it again before retrying")
             }
             None => format!("{key} does not exist"),
         };
@@ -195,38 +202,39 @@ impl ApiError {
     }
 }
 
-impl From<(Doing, WriteError)> for ApiError {
-    fn from((doing, error): (Doing, WriteError)) -> Self {
+impl From<(Action, WriteError)> for ApiError {
+    fn from((action, error): (Action, WriteError)) -> Self {
         let detail = error.to_string();
         match error {
-            WriteError::Refused(refusal) => Self::refused(doing, &refusal),
+            WriteError::Rejected(rejection) => Self::from_store_rejection(action, &rejection),
             WriteError::TooLarge(_) => {
-                Self::new(StatusCode::PAYLOAD_TOO_LARGE, doing.title(), detail)
+                Self::new(StatusCode::PAYLOAD_TOO_LARGE, action.title(), detail)
             }
             WriteError::NoLeader(_) | WriteError::Busy(_) => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, doing.title(), detail)
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, action.title(), detail)
             }
-            WriteError::TooNew { .. } | WriteError::NoSecretsKey(_) => {
-                Self::new(StatusCode::CONFLICT, doing.title(), detail)
+            WriteError::UpgradeRequired { .. } | WriteError::NoSecretsKey(_) => {
+                Self::new(StatusCode::CONFLICT, action.title(), detail)
             }
             WriteError::Unknown(_) => {
-                Self::new(StatusCode::GATEWAY_TIMEOUT, "Fate unknown", detail)
+                Self::new(StatusCode::GATEWAY_TIMEOUT, "Outcome unknown", detail)
             }
         }
     }
 }
 
-impl From<(Doing, ReadError)> for ApiError {
-    fn from((doing, error): (Doing, ReadError)) -> Self {
-        let hint = "add ?consistency=stale to see what this node has";
-        let reads = matches!(doing, Doing::Get | Doing::List | Doing::History | Doing::Backup);
+impl From<(Action, ReadError)> for ApiError {
+    fn from((action, error): (Action, ReadError)) -> Self {
+        let hint = "add ?consistency=stale to read this node's local state";
+        let is_read =
+            matches!(action, Action::Get | Action::List | Action::History | Action::Backup);
         let detail = match &error {
-            ReadError::Unavailable(_) if reads => format!("{error}: {hint}"),
-            // It is read before it is written.
-            ReadError::Unavailable(why) => WriteError::NoLeader(why.clone()).to_string(),
+            ReadError::Unavailable(_) if is_read => format!("{error}: {hint}"),
+            // A write starts with a read, so report this as a write error.
+            ReadError::Unavailable(reason) => WriteError::NoLeader(reason.clone()).to_string(),
             ReadError::Behind { .. } => error.to_string(),
         };
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, doing.title(), detail)
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, action.title(), detail)
     }
 }
 
@@ -234,19 +242,19 @@ impl From<HistoryError> for ApiError {
     fn from(error: HistoryError) -> Self {
         let (status, title) = match error {
             HistoryError::Compacted { .. } => (StatusCode::GONE, "Compacted"),
-            HistoryError::NotYet { .. } => (StatusCode::NOT_FOUND, Doing::History.title()),
-            HistoryError::NotKept(_) | HistoryError::TooMuch(_) => {
-                (StatusCode::BAD_REQUEST, Doing::History.title())
+            HistoryError::FutureVersion { .. } => (StatusCode::NOT_FOUND, Action::History.title()),
+            HistoryError::UnrecordedKind(_) | HistoryError::DiffTooLarge(_) => {
+                (StatusCode::BAD_REQUEST, Action::History.title())
             }
-            HistoryError::Filling { .. } | HistoryError::Unusable(_) => {
-                (StatusCode::SERVICE_UNAVAILABLE, Doing::History.title())
+            HistoryError::CatchingUp { .. } | HistoryError::Unavailable(_) => {
+                (StatusCode::SERVICE_UNAVAILABLE, Action::History.title())
             }
         };
-        let mut answer = Self::new(status, title, error.to_string());
+        let mut api_error = Self::new(status, title, error.to_string());
         if let HistoryError::Compacted { compacted } = error {
-            answer.compacted = Some(compacted);
+            api_error.compacted = Some(compacted);
         }
-        answer
+        api_error
     }
 }
 
@@ -260,17 +268,17 @@ impl IntoResponse for ApiError {
             "details": self.detail,
         });
         if !self.violations.is_empty() {
-            let each = |name: &str| -> Value {
-                let one = |v: &Violation| json!({"field": v.field, name: v.reason});
-                self.violations.iter().map(one).collect()
+            let violations_json = |name: &str| -> Value {
+                let to_json = |v: &Violation| json!({"field": v.field, name: v.reason});
+                self.violations.iter().map(to_json).collect()
             };
-            body["invalid_parameters"] = each("reason");
-            body["causes"] = each("message");
+            body["invalid_parameters"] = violations_json("reason");
+            body["causes"] = violations_json("message");
         }
         if let Some(compacted) = self.compacted {
             body["compacted"] = compacted.into();
         }
-        let mut response = answer::json(self.status, &body);
+        let mut response = response::json(self.status, &body);
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER);
         }
@@ -289,15 +297,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_writes_is_told_of_no_stale_reads() {
-        let of = |doing| {
-            let why = ReadError::Unavailable("2 of 3 do not answer".to_owned());
-            ApiError::from((doing, why)).detail
+    fn suggests_stale_read_only_for_reads() {
+        let detail_for = |action| {
+            let reason = ReadError::Unavailable("2 of 3 are unreachable".to_owned());
+            ApiError::from((action, reason)).detail
         };
-        assert!(of(Doing::List).contains("add ?consistency=stale"), "{}", of(Doing::List));
-        for doing in [Doing::Put, Doing::Delete, Doing::Transact] {
-            let why = of(doing);
-            assert!(why.starts_with("no leader: 2 of 3") && !why.contains("stale"), "{why}");
+        assert!(
+            detail_for(Action::List).contains("add ?consistency=stale"),
+            "{}",
+            detail_for(Action::List)
+        );
+        for action in [Action::Put, Action::Delete, Action::Transact] {
+            let reason = detail_for(action);
+            assert!(
+                reason.starts_with("no leader: 2 of 3") && !reason.contains("stale"),
+                "{reason}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! When tokens, certificates and CAs expire. One list feeds the metric, the log, the warnings of
+//! Expiry of tokens, certificates and CAs. One list feeds the metric, the log, the warnings of
 //! `apply` and `GET /_credentials`, which `higuma inspect` prints.
 
 mod monitor;
@@ -10,15 +10,15 @@ use axum::extract::{Request, State};
 use higuma_model::spec::Mesh;
 use higuma_model::{Key, Kind, Snapshot, Timestamp, ca_certificate_key, rfc3339, zone_ca_key};
 use higuma_serve::Transport;
-use higuma_serve::pki::Described;
-use higuma_tokens::Proof;
+use higuma_serve::pki::CertInfo;
+use higuma_tokens::VerifiedCredential;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::answer::Answer;
 use crate::api::{Api, Shared, now};
 use crate::caller::Caller;
 use crate::cluster;
+use crate::response::ApiResponse;
 
 pub use monitor::monitor;
 
@@ -27,7 +27,7 @@ const DAY: i64 = 24 * 60 * 60;
 /// Users whose last token is tracked. Each is one time series.
 const MAX_USERS: usize = 1024;
 
-/// What expires.
+/// A kind of credential that expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CredentialKind {
     MeshCa,
@@ -41,7 +41,7 @@ pub enum CredentialKind {
 }
 
 impl CredentialKind {
-    /// The `kind` label of the metric, the name in messages, and how to renew it.
+    /// Returns the metric's `kind` label, the name in messages, and the renewal instructions.
     fn texts(self) -> [&'static str; 3] {
         const FILE: &str = "replace the file; no restart is needed";
         match self {
@@ -102,24 +102,24 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// Whether it has expired, or will within 30 days (a CA) or 7 days (anything else).
+    /// Returns whether it has expired, or will within 30 days (a CA) or 7 days (anything else).
     pub fn is_due(&self, now: Timestamp) -> bool {
         self.at.saturating_sub(now.0 / 1000) < self.kind.warning_period()
     }
 
-    /// Whether the expiry time has passed.
+    /// Returns whether the expiry time has passed.
     pub fn is_expired(&self, now: Timestamp) -> bool {
         self.at <= now.0 / 1000
     }
 
-    /// Says when it expires and what to do, if it [is due](Self::is_due).
+    /// Returns a warning with the expiry time and remedy, if it [is due](Self::is_due).
     pub fn warning(&self, now: Timestamp) -> Option<String> {
         let verb = if self.is_expired(now) { "expired" } else { "expires" };
         let at = Timestamp(self.at.saturating_mul(1000));
         self.is_due(now).then(|| self.message(&format!("{verb} at {}", rfc3339(at))))
     }
 
-    /// Says that the credential has a `problem`, such as "is revoked", and what to do.
+    /// Formats a `problem`, such as "is revoked", with its remedy.
     pub fn message(&self, problem: &str) -> String {
         let [_, noun, remedy] = self.kind.texts();
         format!("the {noun} {} {problem}; {remedy}", self.name)
@@ -144,7 +144,7 @@ pub struct Notice {
 pub struct Credentials {
     transports: Vec<Transport>,
     /// The token that each user presented last. Tokens are not stored when they are issued.
-    users: Arc<Mutex<BTreeMap<Arc<str>, Proof>>>,
+    users: Arc<Mutex<BTreeMap<Arc<str>, VerifiedCredential>>>,
 }
 
 impl Credentials {
@@ -153,7 +153,7 @@ impl Credentials {
         Self { transports: transports.into_iter().collect(), users: Arc::default() }
     }
 
-    /// The TLS files in use, named by path.
+    /// Returns the TLS files in use, named by path.
     pub fn files(&self) -> Vec<Expiry> {
         let mut files = BTreeMap::new();
         for transport in &self.transports {
@@ -178,7 +178,7 @@ impl Credentials {
     fn user_tokens(&self, snapshot: &Snapshot) -> Vec<Expiry> {
         let yesterday = Timestamp(now().0 - DAY * 1000);
         let mut users = self.users();
-        users.retain(|_, token| token.is_good(snapshot, yesterday).is_ok());
+        users.retain(|_, token| token.check(snapshot, yesterday).is_ok());
         let kind = CredentialKind::UserToken;
         users
             .iter()
@@ -186,16 +186,16 @@ impl Credentials {
             .collect()
     }
 
-    fn users(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Proof>> {
+    fn users(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, VerifiedCredential>> {
         self.users.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The CAs of the Mesh at `key`, and those that they signed for `zones`.
+/// Returns the CAs of the Mesh at `key`, and those that they signed for `zones`.
 fn authorities(snapshot: &Snapshot, key: &Key, zones: &[String]) -> Vec<Expiry> {
     let expiry = |key: Key| {
         let pem = std::str::from_utf8(&snapshot.get(&key)?.secret()?.bytes).ok()?;
-        Some(Described::of_pem(pem).ok()?.ends)
+        Some(CertInfo::from_pem(pem).ok()?.not_after)
     };
     let resource = snapshot.get(key).filter(|_| key.kind() == Kind::Mesh);
     let mtls = resource.and_then(|mesh| mesh.decode::<Mesh>().ok()?.mtls);
@@ -213,7 +213,7 @@ fn authorities(snapshot: &Snapshot, key: &Key, zones: &[String]) -> Vec<Expiry> 
     all
 }
 
-/// Warnings about the CAs of the resource at `key`, if it is a Mesh.
+/// Returns warnings about the CAs of the resource at `key`, if it is a Mesh.
 pub(crate) fn mesh_warnings(snapshot: &Snapshot, key: &Key) -> Vec<String> {
     authorities(snapshot, key, &[]).iter().filter_map(|ca| ca.warning(now())).collect()
 }
@@ -225,7 +225,7 @@ fn zones(api: &Api, snapshot: &Snapshot) -> Vec<String> {
     }
 }
 
-/// Everything that this node knows the expiry of, with the earliest time for each name.
+/// Returns all expiries known to this node, with the earliest time for each name.
 fn all(api: &Api) -> Vec<Expiry> {
     let snapshot = api.store.snapshot();
     let zones = zones(api, &snapshot);
@@ -241,8 +241,8 @@ fn all(api: &Api) -> Vec<Expiry> {
 }
 
 /// `GET /_credentials`: the notices about resources that the caller may read.
-pub(crate) async fn list(State(api): Shared, request: Request) -> Answer {
-    let caller = Caller::of(&request.into_parts().0);
+pub(crate) async fn list(State(api): Shared, request: Request) -> ApiResponse {
+    let caller = Caller::from_request(&request.into_parts().0);
     api.progress.refresh().await;
     let snapshot = api.store.snapshot();
     let zones = zones(&api, &snapshot);
@@ -260,7 +260,7 @@ pub(crate) async fn list(State(api): Shared, request: Request) -> Answer {
         items.extend(cas.iter().filter_map(|ca| notice(mesh.key.name(), ca)));
     }
     items.retain(|item| {
-        caller.sees(&match (&*item.mesh, &*item.proxy) {
+        caller.can_read(&match (&*item.mesh, &*item.proxy) {
             ("", "") => Key::new(Kind::Zone, "", &item.zone),
             ("", proxy) => Key::new(Kind::ZoneIngress, "", proxy),
             (mesh, proxy) => Key::new(Kind::Dataplane, mesh, proxy),
@@ -269,7 +269,7 @@ pub(crate) async fn list(State(api): Shared, request: Request) -> Answer {
     let mut users = api.credentials.user_tokens(&snapshot);
     users.retain(|token| caller.is_admin() || token.name == caller.name);
     items.extend(users.iter().filter_map(|token| notice("", token)));
-    cluster::answer(&api, json!({"items": items}))
+    cluster::respond(&api, json!({"items": items}))
 }
 
 #[cfg(test)]
@@ -283,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mesh_and_zone_cas_are_announced_thirty_days_ahead() {
+    fn warns_thirty_days_before_ca_expiry() {
         let root = Authority::generate("m", Duration::from_hours(100 * 24)).unwrap();
         let zone = root.subordinate("east", Duration::from_hours(40 * 24)).unwrap();
         let stored = |key: Key, ca: &Authority| {

@@ -1,4 +1,4 @@
-//! What every request passes first: who asks, and whether they may.
+//! Authentication and authorization middleware for all requests.
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
@@ -9,21 +9,22 @@ use http::StatusCode;
 use http::request::Parts;
 use serde_json::json;
 
-use crate::answer::Answer;
 use crate::api::{Api, Shared, now};
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::needs::Needs;
+use crate::permission::RequiredPermission;
+use crate::response::ApiResponse;
 use crate::{body, cluster, tokens};
 
-/// Bytes of requests that users with tokens may have in progress, and the least that a request is
-/// charged. Together they match the store's limits of 64 MiB and 1,024 pending writes.
+/// Total bytes of in-flight requests from token users, and the minimum charge per request. Together
+/// they match the store's limits of 64 MiB and 1,024 pending writes.
 pub(crate) const REQUEST_BUDGET: usize = 64 << 20;
 const MIN_CHARGE: usize = 64 << 10;
 
 pub(crate) async fn guard(State(api): Shared, request: Request, next: Next) -> Response {
     let (mut parts, body) = request.into_parts();
-    match who(&api, &parts).and_then(|caller| may(&caller, &parts).map(|()| caller)) {
+    match authenticate(&api, &parts).and_then(|caller| authorize(&caller, &parts).map(|()| caller))
+    {
         Ok(caller) => {
             let _permit = match charge(&api, &caller, &parts, &body) {
                 Ok(permit) => permit,
@@ -32,7 +33,7 @@ pub(crate) async fn guard(State(api): Shared, request: Request, next: Next) -> R
             parts.extensions.insert(caller);
             next.run(Request::from_parts(parts, body)).await
         }
-        Err(refused) => refused.into_response(),
+        Err(error) => error.into_response(),
     }
 }
 
@@ -60,56 +61,59 @@ fn charge(
     })
 }
 
-/// A token counts wherever it comes from: a caller on this host who shows one is who it says.
-fn who(api: &Api, parts: &Parts) -> Result<Caller, ApiError> {
-    let shown =
+/// Identifies the caller. A token takes precedence over a loopback address.
+fn authenticate(api: &Api, parts: &Parts) -> Result<Caller, ApiError> {
+    let token_caller =
         tokens::caller(&parts.headers, &api.store.snapshot(), now(), api.localhost_is_admin)?;
-    let mut caller = match shown {
+    let mut caller = match token_caller {
         Some(caller) => caller,
-        None if api.localhost_is_admin => Caller::by_address(parts),
+        None if api.localhost_is_admin => Caller::from_address(parts),
         None => Caller::anonymous(),
     };
     caller.bind(api.roles.borrow().clone());
     Ok(caller)
 }
 
-/// Who is answered for longer than a request takes, and what they need for it.
-pub(crate) struct Listener {
+/// The caller of a long-lived request, and the permission that it requires.
+pub(crate) struct StreamAuth {
     caller: Caller,
-    needs: Needs,
+    required: RequiredPermission,
 }
 
-impl Listener {
-    pub(crate) fn of(request: &Parts) -> Self {
-        Self { caller: Caller::of(request), needs: Needs::of(&request.method, &request.uri) }
+impl StreamAuth {
+    pub(crate) fn from_request(request: &Parts) -> Self {
+        Self {
+            caller: Caller::from_request(request),
+            required: RequiredPermission::for_request(&request.method, &request.uri),
+        }
     }
 
-    /// Why they may not listen any more: their token ended, or their roles changed.
-    pub(crate) fn lost(&mut self, api: &Api) -> Option<String> {
-        if let Err(why) = self.caller.is_known(&api.store.snapshot(), now()) {
-            return Some(why.to_string());
+    /// Returns the reason if the caller has lost access through an invalid token or changed roles.
+    pub(crate) fn recheck(&mut self, api: &Api) -> Option<String> {
+        if let Err(reason) = self.caller.revalidate(&api.store.snapshot(), now()) {
+            return Some(reason.to_string());
         }
         self.caller.bind(api.roles.borrow().clone());
-        let why = self.needs.missing(&self.caller)?;
-        Some(format!("user {:?} {why}", self.caller.name))
+        let reason = self.required.missing(&self.caller)?;
+        Some(format!("user {:?} {reason}", self.caller.name))
     }
 }
 
-fn may(caller: &Caller, parts: &Parts) -> Result<(), ApiError> {
-    match Needs::of(&parts.method, &parts.uri).missing(caller) {
+fn authorize(caller: &Caller, parts: &Parts) -> Result<(), ApiError> {
+    match RequiredPermission::for_request(&parts.method, &parts.uri).missing(caller) {
         None => Ok(()),
         Some(_) if caller.is_anonymous() => Err(ApiError::unauthenticated(
-            "this needs a user token, sent as \"Authorization: Bearer TOKEN\": an administrator \
-             makes one with `higuma generate user-token`, and `higuma` sends it by --token-file, \
-             HIGUMA_TOKEN or its context",
+            "a user token is required, sent as \"Authorization: Bearer TOKEN\": an \
+             administrator can issue one with `higuma generate user-token`; pass it to \
+             `higuma` with --token-file, HIGUMA_TOKEN or a context",
         )),
-        Some(why) => Err(ApiError::forbidden(caller, why)),
+        Some(reason) => Err(ApiError::forbidden(caller, reason)),
     }
 }
 
 /// `GET /who-am-i`, as in Kuma.
-pub(crate) async fn who_am_i(State(api): Shared, request: Request) -> Answer {
-    let caller = Caller::of(&request.into_parts().0);
+pub(crate) async fn who_am_i(State(api): Shared, request: Request) -> ApiResponse {
+    let caller = Caller::from_request(&request.into_parts().0);
     let groups: Vec<&str> = caller.groups.iter().map(|group| &**group).collect();
-    cluster::answer(&api, json!({"name": *caller.name, "groups": groups}))
+    cluster::respond(&api, json!({"name": *caller.name, "groups": groups}))
 }

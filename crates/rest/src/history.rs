@@ -1,4 +1,4 @@
-//! What was: the changes of a resource, a mesh or of all; a resource as it was; what differs.
+//! History routes: change lists, past versions of a resource, and diffs.
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -11,18 +11,18 @@ use http::request::Parts;
 use http::{Method, StatusCode, Uri, header};
 use serde_json::{Value, json};
 
-use crate::answer::Answer;
 use crate::api::{Api, Shared};
-use crate::error::{ApiError, Doing};
+use crate::error::{Action, ApiError};
 use crate::path::Target;
+use crate::response::ApiResponse;
 
-/// What ends the path of a history.
+/// Path suffix of history requests.
 const SUFFIX: &str = "/_history";
-/// Changes on a page, unless asked for, and at most.
+/// Default and maximum number of changes per page.
 const DEFAULT_SIZE: usize = 100;
 const MAX_SIZE: usize = 1000;
 
-/// What a history is asked of; none: the path asks for no history.
+/// Parses a history path into a filter. Returns `None` for other paths.
 pub(crate) fn target(path: &str) -> Option<Filter> {
     let path = path.trim_end_matches('/').strip_suffix(SUFFIX)?;
     let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
@@ -30,46 +30,50 @@ pub(crate) fn target(path: &str) -> Option<Filter> {
         [""] => Some(Filter::default()),
         ["meshes", mesh] => Some(Filter { mesh: Some(mesh.to_owned()), ..Filter::default() }),
         _ => match Target::parse(path)? {
-            Target::One(key) => Some(Filter::of(&key)),
+            Target::One(key) => Some(Filter::for_key(&key)),
             Target::All { kind, mesh } => Some(Filter { kind: Some(kind), mesh, name: None }),
         },
     }
 }
 
-/// Answers a request for a history.
-pub(crate) async fn answer(api: &Api, filter: Filter, request: &Parts) -> Result<Answer, ApiError> {
+/// Handles a history request.
+pub(crate) async fn handle(
+    api: &Api,
+    filter: Filter,
+    request: &Parts,
+) -> Result<ApiResponse, ApiError> {
     if request.method != Method::GET {
-        return Err(ApiError::not_allowed("the history is read only: use GET"));
+        return Err(ApiError::not_allowed("the history is read-only: use GET"));
     }
-    let mut asked = Asked::parse(&request.uri, &["type", "size", "before"])?;
-    asked.filter.kind = asked.filter.kind.or(filter.kind);
-    let filter = Filter { kind: asked.filter.kind, ..filter };
-    let version = current(api, asked.consistency).await?;
-    let page = api.store.history().page(filter, asked.before, asked.size).await?;
+    let mut query = HistoryQuery::parse(&request.uri, &["type", "size", "before"])?;
+    query.filter.kind = query.filter.kind.or(filter.kind);
+    let filter = Filter { kind: query.filter.kind, ..filter };
+    let version = current_version(api, query.consistency).await?;
+    let page = api.store.history().page(filter, query.before, query.size).await?;
     let items: Vec<Value> = page.changes.iter().map(change).collect();
     let next = page.before.map(|before| next_page(request, before));
     let body = json!({"items": items, "next": next, "compacted": page.compacted});
-    Ok(Answer { status: StatusCode::OK, version, modified_at: None, body, replayed: false })
+    Ok(ApiResponse { status: StatusCode::OK, version, modified_at: None, body, replayed: false })
 }
 
-/// Whether a resource is asked for as it was.
-pub(crate) fn asks_at(uri: &Uri) -> bool {
+/// Returns whether the query requests a past version.
+pub(crate) fn has_at_param(uri: &Uri) -> bool {
     let pairs = uri.query().unwrap_or_default().split('&');
     pairs.into_iter().any(|pair| pair.split('=').next() == Some("at"))
 }
 
-/// `GET …?at=VERSION|TIME`: a resource as it was.
-pub(crate) async fn at(api: &Api, key: &Key, request: &Parts) -> Result<Answer, ApiError> {
-    let asked = Asked::parse(&request.uri, &["at"])?;
-    let now = current(api, asked.consistency).await?;
+/// `GET …?at=VERSION|TIME`: a past version of a resource.
+pub(crate) async fn at(api: &Api, key: &Key, request: &Parts) -> Result<ApiResponse, ApiError> {
+    let query = HistoryQuery::parse(&request.uri, &["at"])?;
+    let now = current_version(api, query.consistency).await?;
     let history = api.store.history();
-    let moment = asked.at.unwrap_or(Moment::Version(now));
-    let version = moment.version(history).await?;
+    let point = query.at.unwrap_or(PointInTime::Version(now));
+    let version = point.version(history).await?;
     let resource = history.at(key, version).await?.ok_or_else(|| {
         let detail = format!("{key} did not exist at version {version}");
-        ApiError::new(StatusCode::NOT_FOUND, Doing::Get.title(), detail)
+        ApiError::new(StatusCode::NOT_FOUND, Action::Get.title(), detail)
     })?;
-    Ok(Answer {
+    Ok(ApiResponse {
         status: StatusCode::OK,
         version,
         modified_at: None,
@@ -78,39 +82,45 @@ pub(crate) async fn at(api: &Api, key: &Key, request: &Parts) -> Result<Answer, 
     })
 }
 
-/// `GET /_diff?from=&to=`: what leads from one version to another.
+/// `GET /_diff?from=&to=`: the changes between two versions.
 pub(crate) async fn diff(State(api): Shared, request: Request) -> Response {
     difference(&api, &request.into_parts().0).await.into_response()
 }
 
-async fn difference(api: &Api, request: &Parts) -> Result<Answer, ApiError> {
-    let asked = Asked::parse(&request.uri, &["from", "to", "type", "mesh", "name"])?;
-    let now = current(api, asked.consistency).await?;
+async fn difference(api: &Api, request: &Parts) -> Result<ApiResponse, ApiError> {
+    let query = HistoryQuery::parse(&request.uri, &["from", "to", "type", "mesh", "name"])?;
+    let now = current_version(api, query.consistency).await?;
     let history = api.store.history();
-    let from = asked.from.unwrap_or(Moment::Version(now)).version(history).await?;
-    let to = asked.to.unwrap_or(Moment::Version(now)).version(history).await?;
-    let edits = history.diff(from, to, asked.filter).await?;
+    let from = query.from.unwrap_or(PointInTime::Version(now)).version(history).await?;
+    let to = query.to.unwrap_or(PointInTime::Version(now)).version(history).await?;
+    let edits = history.diff(from, to, query.filter).await?;
     let changes: Vec<Value> = edits.iter().map(edit).collect();
     let body = json!({"from": from, "to": to, "changes": changes});
-    Ok(Answer { status: StatusCode::OK, version: now, modified_at: None, body, replayed: false })
+    Ok(ApiResponse {
+        status: StatusCode::OK,
+        version: now,
+        modified_at: None,
+        body,
+        replayed: false,
+    })
 }
 
-/// The version of the state, once the history has all of it.
-async fn current(api: &Api, consistency: Consistency) -> Result<u64, ApiError> {
+/// Returns the current version once the history has caught up with it.
+async fn current_version(api: &Api, consistency: Consistency) -> Result<u64, ApiError> {
     let read = api.store.read(consistency).await;
-    let version = read.map_err(|error| (Doing::List, error))?.version();
-    api.store.history().reaches(version).await?;
+    let version = read.map_err(|error| (Action::List, error))?.version();
+    api.store.history().wait_for_version(version).await?;
     Ok(version)
 }
 
-/// One version as JSON: what it changed, who asked for it, when, from where and why.
+/// Renders one version as JSON, with its edits, author, time, source and reason.
 pub(crate) fn change(change: &Change) -> Value {
     let origin = &change.origin;
     json!({
         "version": change.version,
         "at": rfc3339(change.at),
-        "who": origin.who.as_deref(),
-        "from": origin.from.as_deref(),
+        "who": origin.actor.as_deref(),
+        "from": origin.address.as_deref(),
         "node": (origin.node != 0).then_some(origin.node),
         "reason": origin.reason.as_deref(),
         "changes": change.edits.iter().map(edit).collect::<Vec<_>>(),
@@ -126,25 +136,25 @@ fn edit(edit: &Edit) -> Value {
     let value = |resource: &Option<std::sync::Arc<Resource>>| {
         resource.as_ref().map(|resource| render(resource))
     };
-    let mut shown = json!({"operation": operation, "type": edit.key.kind().name()});
+    let mut body = json!({"operation": operation, "type": edit.key.kind().name()});
     if edit.key.kind().scope() == Scope::Mesh {
-        shown["mesh"] = edit.key.mesh().into();
+        body["mesh"] = edit.key.mesh().into();
     }
-    shown["name"] = edit.key.name().into();
-    shown["value"] = value(&edit.after).into();
-    shown["previous"] = value(&edit.before).into();
-    shown["previousVersion"] = edit.before.as_ref().map(|before| before.modified_at).into();
-    shown
+    body["name"] = edit.key.name().into();
+    body["value"] = value(&edit.after).into();
+    body["previous"] = value(&edit.before).into();
+    body["previousVersion"] = edit.before.as_ref().map(|before| before.modified_at).into();
+    body
 }
 
 /// A version, or the newest one at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Moment {
+enum PointInTime {
     Version(u64),
     Time(Timestamp),
 }
 
-impl Moment {
+impl PointInTime {
     fn parse(text: &str) -> Option<Self> {
         let version = text.parse().ok().map(Self::Version);
         version.or_else(|| parse_rfc3339(text).map(Self::Time))
@@ -158,25 +168,25 @@ impl Moment {
     }
 }
 
-/// What a URL asks of the history; anything else is refused.
+/// Query parameters of a history request. Unknown parameters are rejected.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct HistoryQuery {
     pub(crate) filter: Filter,
     consistency: Consistency,
     size: usize,
     before: Option<u64>,
-    at: Option<Moment>,
-    from: Option<Moment>,
-    to: Option<Moment>,
+    at: Option<PointInTime>,
+    from: Option<PointInTime>,
+    to: Option<PointInTime>,
 }
 
-impl Asked {
-    /// Reads the parameters named in `taken`, and how fresh the answer must be.
-    pub(crate) fn parse(uri: &Uri, taken: &[&str]) -> Result<Self, ApiError> {
-        let invalid = |wrong: Vec<Violation>| ApiError::invalid(Doing::History, wrong);
+impl HistoryQuery {
+    /// Parses `consistency` and the parameters listed in `allowed`.
+    pub(crate) fn parse(uri: &Uri, allowed: &[&str]) -> Result<Self, ApiError> {
+        let invalid = |violations: Vec<Violation>| ApiError::invalid(Action::History, violations);
         let pairs = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(uri)
             .map_err(|error| invalid(vec![violation("", error.to_string())]))?;
-        let mut asked = Self {
+        let mut query = Self {
             filter: Filter::default(),
             consistency: Consistency::Linearizable,
             size: DEFAULT_SIZE,
@@ -185,19 +195,19 @@ impl Asked {
             from: None,
             to: None,
         };
-        let mut wrong = Vec::new();
+        let mut violations = Vec::new();
         for (key, value) in &pairs.0 {
-            let known = taken.contains(&&**key) || key == "consistency";
+            let known = allowed.contains(&&**key) || key == "consistency";
             let set =
-                if known { asked.set(key, value) } else { Err("is not supported here".into()) };
-            wrong.extend(set.err().map(|reason: String| violation(key, reason)));
+                if known { query.set(key, value) } else { Err("is not supported here".into()) };
+            violations.extend(set.err().map(|reason: String| violation(key, reason)));
         }
-        if wrong.is_empty() { Ok(asked) } else { Err(invalid(wrong)) }
+        if violations.is_empty() { Ok(query) } else { Err(invalid(violations)) }
     }
 
     fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
-        let moment = || {
-            Moment::parse(value).map(Some).ok_or_else(|| {
+        let point = || {
+            PointInTime::parse(value).map(Some).ok_or_else(|| {
                 "must be a version, or a time such as 2026-01-31T14:00:00Z".to_owned()
             })
         };
@@ -215,9 +225,9 @@ impl Asked {
                 let before = value.parse().map_err(|_| "must be a version".to_owned())?;
                 self.before = Some(before);
             }
-            "at" => self.at = moment()?,
-            "from" => self.from = moment()?,
-            "to" => self.to = moment()?,
+            "at" => self.at = point()?,
+            "from" => self.from = point()?,
+            "to" => self.to = point()?,
             "type" => {
                 let kind: Kind = value.parse().map_err(|error| format!("{error}"))?;
                 self.filter.kind = Some(kind);
@@ -228,14 +238,14 @@ impl Asked {
         Ok(())
     }
 
-    /// The version that a watch begins after.
-    pub(crate) fn begins_after(&self) -> Result<Option<u64>, ApiError> {
+    /// Returns the version after which a watch starts.
+    pub(crate) fn start_version(&self) -> Result<Option<u64>, ApiError> {
         match self.from {
             None => Ok(None),
-            Some(Moment::Version(version)) => Ok(Some(version)),
-            Some(Moment::Time(_)) => {
-                let wrong = vec![violation("from", "must be a version")];
-                Err(ApiError::invalid(Doing::History, wrong))
+            Some(PointInTime::Version(version)) => Ok(Some(version)),
+            Some(PointInTime::Time(_)) => {
+                let violations = vec![violation("from", "must be a version")];
+                Err(ApiError::invalid(Action::History, violations))
             }
         }
     }
@@ -265,16 +275,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_name_what_a_history_is_of() {
+    fn parses_history_paths() {
         let mesh = |name: &str| Some(name.to_owned());
         for (path, expected) in [
             ("/_history", Some(Filter::default())),
             ("/meshes/m/_history", Some(Filter { mesh: mesh("m"), ..Filter::default() })),
             (
                 "/meshes/m/traffic-routes/r/_history",
-                Some(Filter::of(&Key::new(Kind::TrafficRoute, "m", "r"))),
+                Some(Filter::for_key(&Key::new(Kind::TrafficRoute, "m", "r"))),
             ),
-            ("/zones/east/_history", Some(Filter::of(&Key::new(Kind::Zone, "", "east")))),
+            ("/zones/east/_history", Some(Filter::for_key(&Key::new(Kind::Zone, "", "east")))),
             ("/meshes/m/traffic-routes/r", None),
             ("/nothing/_history", None),
         ] {
@@ -283,12 +293,12 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_versions_or_times() {
-        assert_eq!(Moment::parse("12"), Some(Moment::Version(12)));
-        let time = Moment::parse("1970-01-01T00:00:01.5Z");
-        assert_eq!(time, Some(Moment::Time(Timestamp(1_500))));
-        for wrong in ["", "-1", "yesterday", "2026-01-31"] {
-            assert_eq!(Moment::parse(wrong), None, "{wrong}");
+    fn parses_version_or_time() {
+        assert_eq!(PointInTime::parse("12"), Some(PointInTime::Version(12)));
+        let time = PointInTime::parse("1970-01-01T00:00:01.5Z");
+        assert_eq!(time, Some(PointInTime::Time(Timestamp(1_500))));
+        for invalid in ["", "-1", "yesterday", "2026-01-31"] {
+            assert_eq!(PointInTime::parse(invalid), None, "{invalid}");
         }
     }
 }

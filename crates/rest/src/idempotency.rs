@@ -1,45 +1,48 @@
-//! `Idempotency-Key`: a caller's own name for a writing request, so that a retry of it is applied
-//! once, through whichever node, and answered as the first was.
+//! `Idempotency-Key` support. A retry with the same key, through any node, is applied once and gets
+//! the original response.
 //!
-//! The key leads to what was applied under it (`Snapshot::keyed`), which is remembered with the
-//! request's id and forgotten with it. A request that was refused is not remembered: it changed
-//! nothing, and may be sent again.
+//! The result is stored under the key (`Snapshot::keyed`) and expires with the request ID. A
+//! rejected request changes nothing and is not recorded, so it can be sent again.
 
-use higuma_model::{Effect, Idempotency, Key, Keyed, Refusal, Snapshot, Violation};
+use higuma_model::{ApplyRejection, Effect, Idempotency, Key, KeyedRequest, Snapshot, Violation};
 use http::request::Parts;
 use http::{HeaderName, header};
 use sha2::{Digest, Sha256};
 
-use crate::error::{ApiError, Doing};
+use crate::error::{Action, ApiError};
 
 const HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// A key is a UUID or a hash; a digest of it is what is kept.
+/// Maximum key length, enough for a UUID or a hash. Only a digest is stored.
 const MAX_KEY_BYTES: usize = 255;
 
-/// A request that its caller named.
+/// Digests of an idempotency key and of its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Named {
+pub(crate) struct IdempotencyKey {
     pub(crate) key: u128,
     request: u128,
 }
 
-impl Named {
-    /// By its header; none without one.
-    pub(crate) fn read(doing: Doing, parts: &Parts, body: &[u8]) -> Result<Option<Self>, ApiError> {
-        let mut given = parts.headers.get_all(&HEADER).iter();
-        let Some(value) = given.next() else { return Ok(None) };
+impl IdempotencyKey {
+    /// Parses the header. Returns `None` if it is absent.
+    pub(crate) fn from_request(
+        action: Action,
+        parts: &Parts,
+        body: &[u8],
+    ) -> Result<Option<Self>, ApiError> {
+        let mut values = parts.headers.get_all(&HEADER).iter();
+        let Some(value) = values.next() else { return Ok(None) };
         let text = value.to_str().unwrap_or_default();
-        // A quoted string, as the IETF's draft writes it, or bare, as most send it.
+        // Accept a quoted string, as in the IETF draft, or the bare form that most clients send.
         let bare = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
-        let plain = bare.bytes().all(|c| c.is_ascii_graphic() && c != b'"' && c != b',');
-        if bare.is_empty() || bare.len() > MAX_KEY_BYTES || !plain || given.next().is_some() {
+        let is_valid = bare.bytes().all(|c| c.is_ascii_graphic() && c != b'"' && c != b',');
+        if bare.is_empty() || bare.len() > MAX_KEY_BYTES || !is_valid || values.next().is_some() {
             let reason = format!(
                 "must be one key of 1 to {MAX_KEY_BYTES} visible ASCII characters without quotes \
                  and commas, such as a UUID"
             );
             let violation = Violation { field: "Idempotency-Key".to_owned(), reason };
-            return Err(ApiError::invalid(doing, vec![violation]));
+            return Err(ApiError::invalid(action, vec![violation]));
         }
         let header = |name| parts.headers.get(name).map_or(&b""[..], |value| value.as_bytes());
         let target = parts.uri.path_and_query().map_or("", |target| target.as_str());
@@ -53,27 +56,27 @@ impl Named {
         Ok(Some(Self { key: digest(&[bare.as_bytes()]), request }))
     }
 
-    /// What was applied under this key, if anything was.
-    pub(crate) fn first<'a>(
+    /// Returns the recorded result for this key, if any.
+    pub(crate) fn lookup<'a>(
         &self,
-        doing: Doing,
+        action: Action,
         snapshot: &'a Snapshot,
-    ) -> Result<Option<&'a Keyed>, ApiError> {
-        match snapshot.keyed(self.key) {
+    ) -> Result<Option<&'a KeyedRequest>, ApiError> {
+        match snapshot.keyed_request(self.key) {
             Some(first) if first.request != self.request => {
-                Err(ApiError::refused(doing, &Refusal::KeyReused))
+                Err(ApiError::from_store_rejection(action, &ApplyRejection::KeyReused))
             }
             first => Ok(first),
         }
     }
 
-    /// With what is answered.
-    pub(crate) fn with(&self, effects: &[Effect]) -> Idempotency {
+    /// Builds the record to store with a transaction.
+    pub(crate) fn record(&self, effects: &[Effect]) -> Idempotency {
         Idempotency { key: self.key, request: self.request, effects: effects.into() }
     }
 }
 
-/// What a change of `key` does, by the state before and after it.
+/// Determines the effect on `key` from the states before and after a change.
 pub(crate) fn effect(key: &Key, before: &Snapshot, after: &Snapshot) -> Effect {
     let (before, after) = (before.get(key), after.get(key));
     match (before.map(|r| r.modified_at), after.map(|r| r.modified_at)) {
@@ -84,7 +87,7 @@ pub(crate) fn effect(key: &Key, before: &Snapshot, after: &Snapshot) -> Effect {
     }
 }
 
-/// The version that a resource has after an effect of a write at `version`; none once it is gone.
+/// Returns a resource's version after a write at `version`, or `None` if it was deleted.
 pub(crate) fn modified_at(effect: Effect, version: u64) -> Option<u64> {
     match effect {
         Effect::Created | Effect::Updated => Some(version),
@@ -93,7 +96,7 @@ pub(crate) fn modified_at(effect: Effect, version: u64) -> Option<u64> {
     }
 }
 
-/// 16 bytes of SHA-256 over the parts, each with its length: no two requests are taken for one.
+/// Returns 16 bytes of SHA-256 over the parts, which are length-prefixed to avoid ambiguity.
 fn digest(parts: &[&[u8]]) -> u128 {
     let mut hash = Sha256::new();
     for part in parts {
@@ -110,33 +113,33 @@ mod tests {
 
     use super::*;
 
-    fn named(keys: &[&str], path: &str, body: &str) -> Result<Option<Named>, ApiError> {
+    fn parse(keys: &[&str], path: &str, body: &str) -> Result<Option<IdempotencyKey>, ApiError> {
         let mut request = Request::put(path);
         for key in keys {
             request = request.header(HEADER, *key);
         }
         let parts = request.body(()).expect("a request").into_parts().0;
-        Named::read(Doing::Put, &parts, body.as_bytes())
+        IdempotencyKey::from_request(Action::Put, &parts, body.as_bytes())
     }
 
     #[test]
-    fn keys_are_bounded_and_quotes_are_no_part_of_them() {
-        assert_eq!(named(&[], "/a", "").unwrap(), None);
-        let plain = named(&["0b7f-1"], "/a", "x").unwrap().unwrap();
-        assert_eq!(named(&["\"0b7f-1\""], "/a", "x").unwrap(), Some(plain));
+    fn validates_and_unquotes_key() {
+        assert_eq!(parse(&[], "/a", "").unwrap(), None);
+        let plain = parse(&["0b7f-1"], "/a", "x").unwrap().unwrap();
+        assert_eq!(parse(&["\"0b7f-1\""], "/a", "x").unwrap(), Some(plain));
         let longest = "k".repeat(MAX_KEY_BYTES);
-        assert!(named(&[&longest], "/a", "").is_ok());
+        assert!(parse(&[&longest], "/a", "").is_ok());
         let long = "k".repeat(MAX_KEY_BYTES + 1);
-        for wrong in [&[""][..], &["\"\""], &["a b"], &["\"a"], &["a,b"], &["a", "a"], &[&long]] {
-            assert!(named(wrong, "/a", "").is_err(), "{wrong:?}");
+        for invalid in [&[""][..], &["\"\""], &["a b"], &["\"a"], &["a,b"], &["a", "a"], &[&long]] {
+            assert!(parse(invalid, "/a", "").is_err(), "{invalid:?}");
         }
     }
 
     #[test]
-    fn a_request_is_told_from_another_by_all_that_decides_it() {
-        let first = named(&["k"], "/a", "x").unwrap().unwrap();
+    fn digest_covers_path_query_and_body() {
+        let first = parse(&["k"], "/a", "x").unwrap().unwrap();
         for (path, body) in [("/a", "y"), ("/b", "x"), ("/a?strict=true", "x"), ("/ax", "")] {
-            let other = named(&["k"], path, body).unwrap().unwrap();
+            let other = parse(&["k"], path, body).unwrap().unwrap();
             assert_eq!(other.key, first.key);
             assert_ne!(other.request, first.request, "{path} {body}");
         }

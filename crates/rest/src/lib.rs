@@ -1,10 +1,10 @@
 //! Kuma's REST API over a store, for the global and the zone control planes.
 //!
-//! A request becomes a [`Document`](higuma_model::Document), admission makes it a transaction,
-//! the store applies it; reads look at a snapshot as fresh as they ask for. This crate decides
-//! nothing about resources: `model` does.
+//! A write request is parsed into a [`Document`](higuma_model::Document), admitted as a transaction
+//! and applied by the store. Reads use a snapshot with the requested consistency. Resource
+//! semantics belong to `model`, not to this crate.
 
-mod answer;
+mod admin;
 mod api;
 mod authority;
 mod backup;
@@ -18,14 +18,14 @@ mod history;
 mod idempotency;
 mod members;
 mod mutant;
-mod needs;
-mod orders;
 mod origin;
 mod overview;
 mod path;
+mod permission;
 mod progress;
 mod query;
 mod read;
+mod response;
 mod roles;
 mod tokens;
 mod transaction;
@@ -34,8 +34,8 @@ mod write;
 
 pub use api::{Api, Authority, AuthorityError, CaPair, Slots, router};
 pub use authority::BuiltinAuthority;
-pub use error::{ApiError, Doing};
-pub use members::{BadMembers, MemberFlag, member_list, members_tls};
+pub use error::{Action, ApiError};
+pub use members::{MemberFlag, MembersError, member_list, members_tls};
 pub use mutant::Mutant;
 pub use progress::{Laggard, NoProgress, Progress, ProxyProgress, ReplicaProgress, ZoneProgress};
-pub use roles::{BadRoles, Roles, WrongBinding, WrongRoles, roles};
+pub use roles::{BindingError, Roles, RolesError, RolesFileError, roles};

@@ -4,22 +4,22 @@
 pub enum Mutant {
     /// A transaction of several operations is written as two.
     SplitTransaction,
-    /// A request that comes again under its `Idempotency-Key` is taken for a new one.
+    /// A retry with the same `Idempotency-Key` is treated as a new request.
     ForgetKeys,
-    /// Some versions are left out of a watch.
+    /// A watch skips some versions.
     SkipVersions,
 }
 
 impl Mutant {
-    /// As people name them.
+    /// All mutants with their names.
     pub const NAMES: &[(&str, Self)] = &[
         ("split-transaction", Self::SplitTransaction),
         ("forget-keys", Self::ForgetKeys),
         ("skip-versions", Self::SkipVersions),
     ];
 
-    /// The defect that a process was given. Only debug builds with the feature `mutants` have any.
-    pub(crate) fn in_force(given: Option<Self>) -> Option<Self> {
-        given.filter(|_| cfg!(all(feature = "mutants", debug_assertions)))
+    /// Returns the configured defect, but only in debug builds with the `mutants` feature.
+    pub(crate) fn active(configured: Option<Self>) -> Option<Self> {
+        configured.filter(|_| cfg!(all(feature = "mutants", debug_assertions)))
     }
 }

@@ -1,5 +1,5 @@
-//! Overviews: a zone or a proxy with its insight, as Kuma shows them, and in `higuma` what it
-//! runs.
+//! Overviews: a zone or proxy with its insight, as in Kuma, plus its delivery status in the
+//! `higuma` field.
 
 use std::sync::Arc;
 
@@ -12,32 +12,36 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 
-use crate::answer::Answer;
 use crate::api::Api;
-use crate::error::{ApiError, Doing};
+use crate::error::{Action, ApiError};
 use crate::path::Target;
 use crate::progress::{Laggard, ProxyProgress, ZoneProgress};
 use crate::read;
+use crate::response::ApiResponse;
 
-/// What ends the path of an overview, and Kuma's older form of it within the path.
+/// Path suffix of overviews, and Kuma's legacy form.
 const SUFFIX: &str = "/_overview";
 const OLD_SUFFIX: &str = "+insights";
 
-/// The resource or list that an overview is asked of; none: the path asks for no overview.
+/// Parses an overview path into its resource or list. Returns `None` for other paths.
 pub(crate) fn target(path: &str) -> Option<Target> {
     let path = path.trim_end_matches('/');
-    let plain = match path.strip_suffix(SUFFIX) {
-        Some(plain) => plain.to_owned(),
+    let base = match path.strip_suffix(SUFFIX) {
+        Some(base) => base.to_owned(),
         None if path.contains(OLD_SUFFIX) => path.replacen(OLD_SUFFIX, "", 1),
         None => return None,
     };
-    Target::parse(&plain).filter(|target| names(target.kind()).is_some())
+    Target::parse(&base).filter(|target| field_names(target.kind()).is_some())
 }
 
-/// Answers a request for an overview.
-pub(crate) async fn answer(api: &Api, target: Target, request: &Parts) -> Result<Answer, ApiError> {
+/// Handles an overview request.
+pub(crate) async fn handle(
+    api: &Api,
+    target: Target,
+    request: &Parts,
+) -> Result<ApiResponse, ApiError> {
     if request.method != Method::GET {
-        return Err(ApiError::not_allowed("overviews are read only: use GET"));
+        return Err(ApiError::not_allowed("overviews are read-only: use GET"));
     }
     api.progress.refresh().await;
     match target {
@@ -46,9 +50,9 @@ pub(crate) async fn answer(api: &Api, target: Target, request: &Parts) -> Result
             read::list(api, kind, mesh.as_deref(), request, show).await
         }
         Target::One(key) => {
-            let snapshot = read::snapshot(api, Doing::Get, &request.uri).await?.0;
-            let resource = read::found(&snapshot, &key)?;
-            Ok(Answer {
+            let snapshot = read::snapshot(api, Action::Get, &request.uri).await?.0;
+            let resource = read::find(&snapshot, &key)?;
+            Ok(ApiResponse {
                 status: StatusCode::OK,
                 version: snapshot.version(),
                 modified_at: Some(resource.modified_at),
@@ -59,8 +63,8 @@ pub(crate) async fn answer(api: &Api, target: Target, request: &Parts) -> Result
     }
 }
 
-/// Kuma's names for a kind's overview: its type, the field of the spec, and that of the insight.
-fn names(kind: Kind) -> Option<[&'static str; 3]> {
+/// Returns Kuma's names for a kind's overview type, spec field and insight field.
+fn field_names(kind: Kind) -> Option<[&'static str; 3]> {
     match kind {
         Kind::Zone => Some(["ZoneOverview", "zone", "zoneInsight"]),
         Kind::Dataplane => Some(["DataplaneOverview", "dataplane", "dataplaneInsight"]),
@@ -71,22 +75,22 @@ fn names(kind: Kind) -> Option<[&'static str; 3]> {
 
 fn view(api: &Api, snapshot: &Snapshot, resource: &Resource) -> Value {
     let key = &resource.key;
-    let Some([overview, spec, insight]) = names(key.kind()) else { return render(resource) };
+    let Some([overview, spec, insight]) = field_names(key.kind()) else { return render(resource) };
     let bare = Resource { spec: Spec::Json("{}".into()), ..resource.clone() };
     let mut view = render(&bare);
     view["type"] = overview.into();
-    view[spec] = plain(resource);
+    view[spec] = spec_json(resource);
     let stored = insight_key(key).and_then(|key| snapshot.get(&key));
     if let Some(stored) = stored {
-        view[insight] = plain(stored);
+        view[insight] = spec_json(stored);
     }
     let state = match key.kind() {
         Kind::Zone => {
             let progress = api.progress.zone(key.name());
             let state = zone_state(api, snapshot, resource, progress.as_ref());
-            drained(with_mesh_keys(state, snapshot, key.name()), snapshot, key.name())
+            with_drain_status(with_mesh_keys(state, snapshot, key.name()), snapshot, key.name())
         }
-        _ => with_applications(proxy_state(api, snapshot, resource, stored), resource),
+        _ => with_app_health(proxy_state(api, snapshot, resource, stored), resource),
     };
     view["higuma"] = json!({
         "version": state.version,
@@ -95,7 +99,7 @@ fn view(api: &Api, snapshot: &Snapshot, resource: &Resource) -> Value {
             State { fenced: true, .. } => "Fenced",
             State { online: true, draining: true, .. } => "Draining",
             State { online: true, not_ready: None, .. } => "Online",
-            State { online: true, not_ready: Some(Applications::Some), .. } => "Partially degraded",
+            State { online: true, not_ready: Some(NotReady::Some), .. } => "Partially degraded",
             State { unknown: true, .. } => "Unknown",
             _ => "Offline",
         },
@@ -104,49 +108,49 @@ fn view(api: &Api, snapshot: &Snapshot, resource: &Resource) -> Value {
     view
 }
 
-/// What `higuma` says of a zone or a proxy.
+/// Status of a zone or proxy, rendered in the `higuma` field.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct State {
     online: bool,
-    /// Connected, but it does not follow this global.
+    /// The zone is connected but does not sync from this global.
     fenced: bool,
-    /// Other zones leave it alone where they can.
+    /// Other zones avoid sending traffic to this zone.
     draining: bool,
-    /// Nobody says here whether it is online.
+    /// This control plane cannot determine whether it is online.
     unknown: bool,
     version: Option<u64>,
     up_to_date: Option<bool>,
     reason: Option<String>,
-    /// Behind a connected proxy.
-    not_ready: Option<Applications>,
+    /// Set if applications behind a connected proxy are not ready.
+    not_ready: Option<NotReady>,
 }
 
-/// How many of a proxy's applications.
+/// The share of a proxy's applications that are not ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Applications {
+enum NotReady {
     Some,
     All,
 }
 
-/// A connected proxy is as good as the applications behind it, as in Kuma.
-fn with_applications(mut state: State, proxy: &Resource) -> State {
+/// Adds application health to the status of a connected proxy, as Kuma does.
+fn with_app_health(mut state: State, proxy: &Resource) -> State {
     let inbounds = match proxy.decode::<Dataplane>() {
         Ok(dataplane) if state.online => dataplane.networking.inbound,
         _ => return state,
     };
     let not_ready = inbounds.iter().filter(|inbound| !inbound.is_ready());
-    let named = |inbound: &Inbound| format!("{} ({})", inbound.port, inbound.service());
-    let named: Vec<String> = not_ready.map(named).collect();
-    if !named.is_empty() {
-        let all = named.len() == inbounds.len();
-        state.not_ready = Some(if all { Applications::All } else { Applications::Some });
-        let other = state.reason.map(|reason| format!("; {reason}")).unwrap_or_default();
-        state.reason = Some(format!("not ready: inbound {}{other}", named.join(", ")));
+    let label = |inbound: &Inbound| format!("{} ({})", inbound.port, inbound.service());
+    let label: Vec<String> = not_ready.map(label).collect();
+    if !label.is_empty() {
+        let all = label.len() == inbounds.len();
+        state.not_ready = Some(if all { NotReady::All } else { NotReady::Some });
+        let suffix = state.reason.map(|reason| format!("; {reason}")).unwrap_or_default();
+        state.reason = Some(format!("not ready: inbound {}{suffix}", label.join(", ")));
     }
     state
 }
 
-/// Which meshes' own keys a zone has, if it could do without them.
+/// Lists the meshes whose CA key a zone still holds although zone CAs are available.
 fn with_mesh_keys(mut state: State, snapshot: &Snapshot, zone: &str) -> State {
     if snapshot.cluster_version() < ClusterVersion::ZONE_CAS {
         return state;
@@ -161,21 +165,21 @@ fn with_mesh_keys(mut state: State, snapshot: &Snapshot, zone: &str) -> State {
     let meshes = snapshot.of_kind(Kind::Mesh).filter(has_key);
     let meshes: Vec<_> = meshes.map(|mesh| mesh.key.name()).collect();
     if !meshes.is_empty() {
-        let other = state.reason.map(|reason| format!("; {reason}")).unwrap_or_default();
+        let suffix = state.reason.map(|reason| format!("; {reason}")).unwrap_or_default();
         let meshes = meshes.join(", ");
         state.reason = Some(format!(
-            "it has the key of the CA of {meshes} until its program is upgraded{other}"
+            "zone holds the key of the CA of {meshes} until its binary is upgraded{suffix}"
         ));
     }
     state
 }
 
-/// Whether other zones leave it alone.
-fn drained(mut state: State, snapshot: &Snapshot, zone: &str) -> State {
+/// Adds the zone's drain status.
+fn with_drain_status(mut state: State, snapshot: &Snapshot, zone: &str) -> State {
     state.draining = snapshot.zone_status(zone).draining;
     if state.draining && !state.online {
-        let other = state.reason.map(|reason| format!("; {reason}")).unwrap_or_default();
-        state.reason = Some(format!("it is draining{other}"));
+        let suffix = state.reason.map(|reason| format!("; {reason}")).unwrap_or_default();
+        state.reason = Some(format!("zone is draining{suffix}"));
     }
     state
 }
@@ -192,24 +196,24 @@ fn zone_state(
         return offline("the zone is disabled");
     }
     let Some(holder) = holder(snapshot, zone.key.name()) else {
-        return offline("its control plane is not connected");
+        return offline("zone control plane is not connected");
     };
     let online = State { online: true, ..State::default() };
     match progress {
-        Some(ZoneProgress { fenced: Some(why), .. }) => {
-            let reason = format!("it does not follow this global: {why}");
+        Some(ZoneProgress { fenced: Some(cause), .. }) => {
+            let reason = format!("zone does not sync from this global: {cause}");
             State { fenced: true, up_to_date: Some(false), reason: Some(reason), ..online }
         }
         Some(progress) => State {
             version: Some(progress.version),
             up_to_date: Some(progress.up_to_date),
-            reason: (!progress.up_to_date).then(|| behind(progress)),
+            reason: (!progress.up_to_date).then(|| lag_reason(progress)),
             ..online
         },
         None if holder == api.store.node().to_string() => {
-            State { reason: Some("it has not reported yet".to_owned()), ..online }
+            State { reason: Some("zone has not reported yet".to_owned()), ..online }
         }
-        None => State { reason: Some(elsewhere(&holder)), ..online },
+        None => State { reason: Some(unreachable_node_reason(&holder)), ..online },
     }
 }
 
@@ -219,29 +223,32 @@ fn proxy_state(
     proxy: &Resource,
     insight: Option<&Arc<Resource>>,
 ) -> State {
-    let own = api.role.zone().map(ToString::to_string);
-    let zone = proxy.labels.get(labels::ZONE).cloned().or_else(|| own.clone()).unwrap_or_default();
-    if proxy.key.kind() == Kind::ZoneIngress && own.as_ref().is_some_and(|own| *own != zone) {
-        return of_another_zone(api, proxy, &zone);
+    let own_zone = api.role.zone().map(ToString::to_string);
+    let zone =
+        proxy.labels.get(labels::ZONE).cloned().or_else(|| own_zone.clone()).unwrap_or_default();
+    if proxy.key.kind() == Kind::ZoneIngress
+        && own_zone.as_ref().is_some_and(|own_zone| *own_zone != zone)
+    {
+        return remote_ingress_state(api, proxy, &zone);
     }
     if proxy.is_silent() {
-        let reason = "its proxy disconnected without leaving; its endpoints are tried last";
+        let reason = "proxy disconnected without leaving; its endpoints are tried last";
         return State { reason: Some(reason.to_owned()), ..State::default() };
     }
     let progress = api.progress.proxy(&proxy.key, &zone);
-    // A zone knows its own; elsewhere what the zone wrote last counts as long as it is there.
+    // A zone knows its own proxies. Other control planes rely on what the zone last wrote.
     let holder = holder(snapshot, &zone);
-    let zone_is_here = own.as_ref() == Some(&zone);
-    let zone_is_online = zone_is_here || holder.is_some();
+    let is_local_zone = own_zone.as_ref() == Some(&zone);
+    let zone_is_online = is_local_zone || holder.is_some();
     let online = match (proxy.key.kind(), insight) {
-        // An ingress leaves the store with its stream: it has no insight of its own.
-        (Kind::ZoneIngress, _) if zone_is_here => progress.is_some(),
+        // An ingress has no insight: it is removed from the store after its stream closes.
+        (Kind::ZoneIngress, _) if is_local_zone => progress.is_some(),
         (Kind::ZoneIngress, _) => zone_is_online,
         (_, Some(insight)) => insight.decode::<DataplaneInsight>().is_ok_and(|i| i.is_online()),
         (_, None) => false,
     };
     if !online {
-        let reason = "its proxy is not connected to the zone".to_owned();
+        let reason = "proxy is not connected to the zone".to_owned();
         return State { reason: Some(reason), ..State::default() };
     }
     match (progress, holder) {
@@ -250,34 +257,34 @@ fn proxy_state(
             State { online, version, up_to_date, reason, ..State::default() }
         }
         (None, _) if !zone_is_online => {
-            let reason = format!("zone {zone} is offline; this is what it said last");
+            let reason = format!("zone {zone} is offline; showing its last report");
             State { online, reason: Some(reason), ..State::default() }
         }
-        (None, Some(holder)) if !zone_is_here && holder != api.store.node().to_string() => {
-            State { online, reason: Some(elsewhere(&holder)), ..State::default() }
+        (None, Some(holder)) if !is_local_zone && holder != api.store.node().to_string() => {
+            State { online, reason: Some(unreachable_node_reason(&holder)), ..State::default() }
         }
         (None, _) => {
-            let reason = "what it runs is not reported yet".to_owned();
+            let reason = "applied version is not reported yet".to_owned();
             State { online, reason: Some(reason), ..State::default() }
         }
     }
 }
 
-/// A zone knows of another's ingress where it is, not how it is.
-fn of_another_zone(api: &Api, ingress: &Resource, zone: &str) -> State {
-    let known = || format!("zone {zone} and the global know how it is");
-    let reason = api.progress.unused(&ingress.key).unwrap_or_else(known);
+/// Returns the state of another zone's ingress. A zone knows its address but not its status.
+fn remote_ingress_state(api: &Api, ingress: &Resource, zone: &str) -> State {
+    let default_reason = || format!("status is known only to zone {zone} and the global");
+    let reason = api.progress.ingress_problem(&ingress.key).unwrap_or_else(default_reason);
     State { unknown: true, reason: Some(reason), ..State::default() }
 }
 
-/// Whether a zone without a report is online, and why it has none.
+/// Returns whether a zone without a report is online, and why it has no report.
 pub(crate) fn unreported(api: &Api, snapshot: &Snapshot, zone: &str) -> Option<(bool, String)> {
     let zone = snapshot.get(&Key::new(Kind::Zone, "", zone))?;
     let State { online, reason, .. } = zone_state(api, snapshot, zone, None);
     Some((online, reason.unwrap_or_default()))
 }
 
-/// Which node of the global holds a zone's stream; none: the zone is offline.
+/// Returns the global node that holds a zone's stream, or `None` if the zone is offline.
 fn holder(snapshot: &Snapshot, zone: &str) -> Option<String> {
     let insight = snapshot.get(&Key::new(Kind::ZoneInsight, "", zone))?;
     let insight: ZoneInsight = insight.decode().ok()?;
@@ -285,23 +292,23 @@ fn holder(snapshot: &Snapshot, zone: &str) -> Option<String> {
     Some(open.global_instance_id)
 }
 
-fn elsewhere(node: &str) -> String {
-    format!("node {node} of the global holds the zone's stream, and does not answer this one")
+fn unreachable_node_reason(node: &str) -> String {
+    format!("zone is connected to global node {node}, which is unreachable from this node")
 }
 
-fn behind(progress: &ZoneProgress) -> String {
+fn lag_reason(progress: &ZoneProgress) -> String {
     if let Some(pending) = progress.pending.as_ref().filter(|_| progress.behind == 0) {
         return pending.clone();
     }
     let Some(Laggard { mesh, name, version, reason }) = progress.laggards.first() else {
-        return format!("what was written after version {} is on its way", progress.received);
+        return format!("changes after version {} are being delivered", progress.received);
     };
-    let why = if reason.is_empty() { "it has not confirmed yet" } else { reason };
+    let cause = if reason.is_empty() { "not acknowledged yet" } else { reason };
     let mesh = if mesh.is_empty() { String::new() } else { format!(" of mesh {mesh}") };
     if *version == 0 {
-        return format!("proxy {name}{mesh}: {why}");
+        return format!("proxy {name}{mesh}: {cause}");
     }
-    format!("the proxy furthest behind, {name}{mesh}, runs version {version}: {why}")
+    format!("the proxy furthest behind, {name}{mesh}, runs version {version}: {cause}")
 }
 
 fn insight_key(key: &Key) -> Option<Key> {
@@ -312,8 +319,8 @@ fn insight_key(key: &Key) -> Option<Key> {
     }
 }
 
-/// The spec alone. One that can't be read shows as an empty one, as everywhere.
-fn plain(resource: &Resource) -> Value {
+/// Returns the spec as JSON, or an empty object if it cannot be decoded.
+fn spec_json(resource: &Resource) -> Value {
     let Spec::Json(json) = &resource.spec else { return Value::Object(Map::new()) };
     serde_json::from_str(json).unwrap_or_else(|_| Value::Object(Map::new()))
 }

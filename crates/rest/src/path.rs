@@ -1,4 +1,4 @@
-//! From a URL to the resource or the list that it names.
+//! Routing of resource paths.
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -9,11 +9,11 @@ use crate::api::Shared;
 use crate::error::ApiError;
 use crate::{history, overview, read, write};
 
-/// What a path names.
+/// The resource or list that a path refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Target {
     One(Key),
-    /// All of a kind; in one mesh if it is given.
+    /// All resources of a kind, optionally in one mesh.
     All {
         kind: Kind,
         mesh: Option<String>,
@@ -28,7 +28,7 @@ impl Target {
         }
     }
 
-    /// Kuma's paths: `/P`, `/P/{name}`, `/meshes/{mesh}/P`, `/meshes/{mesh}/P/{name}`.
+    /// Parses Kuma's paths: `/P`, `/P/{name}`, `/meshes/{mesh}/P`, `/meshes/{mesh}/P/{name}`.
     pub(crate) fn parse(path: &str) -> Option<Self> {
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
         let global = |kind: &Kind| kind.scope() == Scope::Global;
@@ -48,54 +48,54 @@ impl Target {
     }
 }
 
-const SECRETS_STAY: &str = "GlobalSecrets are kept inside the control plane";
+const INTERNAL_SECRETS: &str = "GlobalSecrets are internal to the control plane";
 
-/// Why nobody writes a kind over REST, wherever that is; none of what operators write.
-pub(crate) fn not_written_here(kind: Kind) -> Option<String> {
+/// Returns the reason if a kind cannot be written through REST on any control plane.
+pub(crate) fn read_only_reason(kind: Kind) -> Option<String> {
     match kind {
-        Kind::GlobalSecret => Some(SECRETS_STAY.to_owned()),
+        Kind::GlobalSecret => Some(INTERNAL_SECRETS.to_owned()),
         Kind::ZoneIngress => Some(
-            "a ZoneIngress comes and goes with its proxy, in its zone: `higuma ingress run \
-             --ingress-file …`"
+            "a ZoneIngress is registered and removed by its proxy: run `higuma ingress run \
+             --ingress-file …` in its zone"
                 .to_owned(),
         ),
         kind if kind.info().author == Author::ControlPlane => {
-            Some(format!("{kind} is written by the control plane itself"))
+            Some(format!("{kind} is managed by the control plane"))
         }
         _ => None,
     }
 }
 
-/// Any request about resources.
+/// Handles all resource requests.
 pub(crate) async fn resource(State(api): Shared, request: Request) -> Response {
     if let Some(target) = overview::target(request.uri().path()) {
         let parts = request.into_parts().0;
-        return overview::answer(&api, target, &parts).await.into_response();
+        return overview::handle(&api, target, &parts).await.into_response();
     }
     if let Some(filter) = history::target(request.uri().path()) {
         let parts = request.into_parts().0;
-        return history::answer(&api, filter, &parts).await.into_response();
+        return history::handle(&api, filter, &parts).await.into_response();
     }
     let Some(target) = Target::parse(request.uri().path()) else {
         return ApiError::no_route(request.uri().path()).into_response();
     };
     if target.kind() == Kind::GlobalSecret {
-        return ApiError::not_allowed(SECRETS_STAY).into_response();
+        return ApiError::not_allowed(INTERNAL_SECRETS).into_response();
     }
     let (parts, body) = request.into_parts();
-    let answered = match (parts.method.clone(), target) {
-        (Method::GET, Target::One(key)) if history::asks_at(&parts.uri) => {
+    let result = match (parts.method.clone(), target) {
+        (Method::GET, Target::One(key)) if history::has_at_param(&parts.uri) => {
             history::at(&api, &key, &parts).await
         }
-        (Method::GET, Target::One(key)) => read::one(&api, &key, &parts.uri).await,
+        (Method::GET, Target::One(key)) => read::get(&api, &key, &parts.uri).await,
         (Method::GET, Target::All { kind, mesh }) => {
-            // What a Secret holds, one by one alone.
+            // Lists omit the data of Secrets.
             let show = |_: &Snapshot, resource: &Resource| render(resource);
             read::list(&api, kind, mesh.as_deref(), &parts, show).await
         }
         (method @ (Method::PUT | Method::DELETE), Target::One(key)) => {
-            if let Some(why) = not_written_here(key.kind()) {
-                Err(ApiError::not_allowed(why))
+            if let Some(reason) = read_only_reason(key.kind()) {
+                Err(ApiError::not_allowed(reason))
             } else if method == Method::PUT {
                 write::put(&api, &key, &parts, body).await
             } else {
@@ -103,10 +103,10 @@ pub(crate) async fn resource(State(api): Shared, request: Request) -> Response {
             }
         }
         (method, target) => {
-            Err(ApiError::not_allowed(format!("{method} is not served for {}", target.kind())))
+            Err(ApiError::not_allowed(format!("{method} is not supported for {}", target.kind())))
         }
     };
-    answered.into_response()
+    result.into_response()
 }
 
 #[cfg(test)]
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_name_what_kumas_name() {
+    fn parses_kuma_paths() {
         let one = |kind, mesh, name| Some(Target::One(Key::new(kind, mesh, name)));
         let all =
             |kind, mesh: Option<&str>| Some(Target::All { kind, mesh: mesh.map(str::to_owned) });

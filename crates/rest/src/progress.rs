@@ -1,7 +1,7 @@
-//! How far zones and their proxies are, as whoever holds their streams knows it.
+//! Delivery progress of zones and their proxies.
 //!
-//! Held in memory by those who know, never in the store: acknowledged versions would feed
-//! themselves. The nodes of a global ask each other.
+//! The node that holds a stream keeps its progress in memory, because storing an acknowledgment
+//! would create another version to acknowledge. Global nodes query each other.
 
 use std::collections::BTreeSet;
 
@@ -12,43 +12,42 @@ use http::StatusCode;
 use serde::Serialize;
 use serde_json::{Map, json};
 
-use crate::answer::Answer;
 use crate::api::Shared;
 use crate::expiry::{Expiry, Notice};
 use crate::overview;
+use crate::response::ApiResponse;
 
-/// What this node knows of progress. Its answers are immediate; those about zones that other nodes hold
-/// are as old as the last `refresh`.
+/// A source of delivery progress. Lookups do not block. Data about zones connected to other nodes
+/// is as old as the last `refresh`.
 pub trait Progress: Send + Sync {
-    /// Asks the other nodes what they know.
+    /// Fetches progress from the other nodes.
     fn refresh(&self) -> BoxFuture<'_, ()> {
         future::ready(()).boxed()
     }
 
-    /// How far a zone is; none where nobody who can be reached holds its streams.
+    /// Returns a zone's progress, or `None` if no reachable node holds its streams.
     fn zone(&self, zone: &str) -> Option<ZoneProgress>;
 
-    /// What a proxy of a zone runs, by the key under which it is stored here; none where that is
-    /// not known here.
+    /// Returns the progress of the proxy stored under `key` on this control plane, if known.
     fn proxy(&self, key: &Key, zone: &str) -> Option<ProxyProgress>;
 
-    /// The expiring and rejected credentials that a zone reported.
+    /// Returns the expiring and rejected credentials that a zone reported.
     fn credential_notices(&self, _zone: &str) -> Vec<Notice> {
         Vec::new()
     }
 
-    /// The credentials that proxies use at this node.
+    /// Returns the credentials that proxies use at this node.
     fn proxy_credentials(&self) -> Vec<Expiry> {
         Vec::new()
     }
 
-    /// Why this zone does not use an ingress of another.
-    fn unused(&self, _ingress: &Key) -> Option<String> {
+    /// Returns the reason this zone does not use another zone's ingress.
+    fn ingress_problem(&self, _ingress: &Key) -> Option<String> {
         None
     }
 }
 
-/// How far a zone is. Versions are the global's.
+/// Delivery progress of a zone, in versions of the global.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ZoneProgress {
@@ -75,15 +74,15 @@ pub struct ZoneProgress {
     pub replicas: Vec<ReplicaProgress>,
     /// Proxies whose streams are open.
     pub proxies: u32,
-    /// Those of them that do not run `received` yet.
+    /// Connected proxies that have not applied `received` yet.
     pub behind: u32,
-    /// The proxies furthest behind, and others with something wrong; bounded by whoever reports.
+    /// The proxies furthest behind, and others with faults. The reporter limits the length.
     pub laggards: Vec<Laggard>,
-    /// How old this knowledge is.
+    /// Age of this report.
     pub age_ms: u64,
-    /// Whether nothing that concerns the zone's proxies was written since.
+    /// Whether no later write affects the zone's proxies.
     pub up_to_date: bool,
-    /// Why the zone does not follow the global; none: it does.
+    /// The reason the zone is fenced, if it is.
     pub fenced: Option<String>,
 }
 
@@ -100,29 +99,29 @@ pub struct ReplicaProgress {
     pub in_sync: bool,
 }
 
-/// A proxy that has not confirmed the newest version, or that something is wrong with.
+/// A proxy that has not confirmed the latest version, or that has a fault.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Laggard {
     pub mesh: String,
-    /// The name that the zone gave it.
+    /// The proxy's name in its zone.
     pub name: String,
     pub version: u64,
-    /// Empty: it takes its time.
+    /// The fault; empty if the proxy is only slow.
     pub reason: String,
 }
 
-/// What a proxy runs.
+/// Delivery progress of a proxy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProxyProgress {
-    /// It runs every change up to here, at least.
+    /// The proxy has applied every change up to at least this version.
     pub version: u64,
     pub up_to_date: bool,
-    /// Why it is not, or what it refused.
+    /// The reason the proxy is behind, or the configuration that it rejected.
     pub reason: Option<String>,
 }
 
-/// Knows nothing: for a control plane that holds no streams.
+/// An empty progress source, for a control plane without streams.
 pub struct NoProgress;
 
 impl Progress for NoProgress {
@@ -135,15 +134,15 @@ impl Progress for NoProgress {
     }
 }
 
-/// `GET /_progress`: how far each zone is, and why that is not known of the others. Any node of a global
-/// answers for all zones.
-pub(crate) async fn progress(State(api): Shared) -> Answer {
+/// `GET /_progress`: the progress of each zone, or the reason it is unknown. Any global node
+/// reports on all zones.
+pub(crate) async fn progress(State(api): Shared) -> ApiResponse {
     api.progress.refresh().await;
     let snapshot = api.store.snapshot();
-    let own = api.role.zone().map(ToString::to_string);
+    let own_zone = api.role.zone().map(ToString::to_string);
     let stored = snapshot.of_kind(Kind::Zone).map(|zone| zone.key.name().to_owned());
     let (mut zones, mut unreported) = (Map::new(), Map::new());
-    for zone in stored.chain(own).collect::<BTreeSet<_>>() {
+    for zone in stored.chain(own_zone).collect::<BTreeSet<_>>() {
         if let Some(progress) = api.progress.zone(&zone) {
             zones.insert(zone, json!(progress));
         } else if let Some((online, reason)) = overview::unreported(&api, &snapshot, &zone) {
@@ -155,10 +154,10 @@ pub(crate) async fn progress(State(api): Shared) -> Answer {
     }
     let version = snapshot.version();
     let body = json!({"version": version, "zones": zones, "unreported": unreported});
-    Answer { status: StatusCode::OK, version, modified_at: None, body, replayed: false }
+    ApiResponse { status: StatusCode::OK, version, modified_at: None, body, replayed: false }
 }
 
-/// Why a zone is not expected to receive changes, if it is not.
+/// Returns the reason if a zone is not expected to receive changes.
 fn exclusion(snapshot: &Snapshot, zone: &str) -> Option<&'static str> {
     if snapshot.is_disabled(zone) {
         return Some("the zone is disabled");

@@ -4,23 +4,23 @@ use higuma_model::Violation;
 use higuma_store::Consistency;
 use http::Uri;
 
-/// Resources on a page, unless asked for, and at most (Kuma's numbers).
+/// Default and maximum number of resources per page, as in Kuma.
 const DEFAULT_SIZE: usize = 100;
 const MAX_SIZE: usize = 1000;
 
-/// What a request may ask for; unknown parameters are refused, since one that is silently
-/// ignored answers something else than was asked.
+/// Query parameters. Unknown ones are rejected, because ignoring them would give misleading
+/// results.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Query {
     pub(crate) consistency: Consistency,
     pub(crate) strict: bool,
-    /// Of a deletion: what the resource owns may go with it.
+    /// Whether a delete also removes owned resources.
     pub(crate) cascade: bool,
-    /// The mesh that is put may lose its mTLS.
+    /// Whether a put may disable a mesh's mTLS.
     pub(crate) disable_mtls: bool,
     pub(crate) size: usize,
     pub(crate) offset: usize,
-    /// Part of the display name.
+    /// Substring filter on the display name.
     pub(crate) name: String,
 }
 
@@ -37,9 +37,9 @@ impl Query {
         };
         let pairs = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(uri)
             .map_err(|error| vec![violation("", error.to_string())])?;
-        let wrong: Vec<_> =
+        let violations: Vec<_> =
             pairs.0.iter().filter_map(|(key, value)| query.set(key, value).err()).collect();
-        if wrong.is_empty() { Ok(query) } else { Err(wrong) }
+        if violations.is_empty() { Ok(query) } else { Err(violations) }
     }
 
     fn set(&mut self, key: &str, value: &str) -> Result<(), Violation> {
@@ -84,14 +84,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_is_read_whole_or_refused_with_every_reason() {
+    fn parses_query_or_reports_all_violations() {
         let parse = |text: &str| Query::parse(&text.parse().unwrap());
         let query = parse("/meshes?size=7&offset=14&name=a&min-version=5&strict=true").unwrap();
         assert_eq!((query.size, query.offset, query.strict), (7, 14, true));
         assert_eq!(query.consistency, Consistency::AtLeast(5));
         assert_eq!(parse("/meshes").unwrap().consistency, Consistency::Linearizable);
-        let wrong = parse("/meshes?size=1001&offset=x&consistency=maybe&colour=red").unwrap_err();
-        let fields: Vec<_> = wrong.iter().map(|v| v.field.as_str()).collect();
-        assert_eq!(fields, ["size", "offset", "consistency", "colour"]);
+        let violations =
+            parse("/meshes?size=1001&offset=x&consistency=maybe&color=red").unwrap_err();
+        let fields: Vec<_> = violations.iter().map(|v| v.field.as_str()).collect();
+        assert_eq!(fields, ["size", "offset", "consistency", "color"]);
     }
 }

@@ -2,65 +2,65 @@
 
 use std::sync::Arc;
 
-use higuma_model::{Key, Kind, Resource, Scope, Snapshot, is_kept_inside, render_secret};
+use higuma_model::{Key, Kind, Resource, Scope, Snapshot, is_internal_secret, render_secret};
 use higuma_serve::Peer;
 use http::request::Parts;
 use http::{StatusCode, Uri, header};
 use serde_json::{Value, json};
 
-use crate::answer::Answer;
 use crate::api::Api;
 use crate::caller::Caller;
-use crate::error::{ApiError, Doing};
+use crate::error::{Action, ApiError};
 use crate::query::Query;
+use crate::response::ApiResponse;
 
-pub(crate) async fn one(api: &Api, key: &Key, uri: &Uri) -> Result<Answer, ApiError> {
-    let (snapshot, _) = snapshot(api, Doing::Get, uri).await?;
-    let resource = found(&snapshot, key)?;
-    Ok(Answer {
+pub(crate) async fn get(api: &Api, key: &Key, uri: &Uri) -> Result<ApiResponse, ApiError> {
+    let (snapshot, _) = snapshot(api, Action::Get, uri).await?;
+    let resource = find(&snapshot, key)?;
+    Ok(ApiResponse {
         status: StatusCode::OK,
         version: snapshot.version(),
         modified_at: Some(resource.modified_at),
-        // Of a Secret with its bytes: only administrators come here for one.
+        // Includes the data of a Secret, which only administrators can request.
         body: render_secret(resource),
         replayed: false,
     })
 }
 
-pub(crate) fn found<'a>(snapshot: &'a Snapshot, key: &Key) -> Result<&'a Arc<Resource>, ApiError> {
+pub(crate) fn find<'a>(snapshot: &'a Snapshot, key: &Key) -> Result<&'a Arc<Resource>, ApiError> {
     let missing = || {
         ApiError::new(StatusCode::NOT_FOUND, "Could not retrieve a resource", "Not found")
             .at(snapshot.version())
     };
-    snapshot.get(key).filter(|_| is_shown(key)).ok_or_else(missing)
+    snapshot.get(key).filter(|_| is_visible(key)).ok_or_else(missing)
 }
 
-/// Whether a resource is one of those that people write, or may know of.
-fn is_shown(key: &Key) -> bool {
-    !matches!(key.kind(), Kind::Secret | Kind::GlobalSecret) || !is_kept_inside(key)
+/// Returns false for internal secrets, which the API hides.
+fn is_visible(key: &Key) -> bool {
+    !matches!(key.kind(), Kind::Secret | Kind::GlobalSecret) || !is_internal_secret(key)
 }
 
-/// A page of a kind's resources, each as `show` shows it.
+/// Returns a page of a kind's resources, each rendered by `show`.
 pub(crate) async fn list(
     api: &Api,
     kind: Kind,
     mesh: Option<&str>,
     request: &Parts,
     show: impl Fn(&Snapshot, &Resource) -> Value,
-) -> Result<Answer, ApiError> {
-    let (snapshot, query) = snapshot(api, Doing::List, &request.uri).await?;
+) -> Result<ApiResponse, ApiError> {
+    let (snapshot, query) = snapshot(api, Action::List, &request.uri).await?;
     if let Some(mesh) = mesh
         && kind.scope() == Scope::Mesh
         && snapshot.get(&Key::mesh_resource(mesh)).is_none()
     {
-        let detail = format!("mesh {mesh:?} is not found");
+        let detail = format!("mesh {mesh:?} not found");
         let missing = ApiError::new(StatusCode::NOT_FOUND, "Failed to retrieve Mesh", detail);
         return Err(missing.at(snapshot.version()));
     }
-    let caller = Caller::of(request);
+    let caller = Caller::from_request(request);
     let matching: Vec<&Arc<Resource>> = snapshot
         .of_kind(kind)
-        .filter(|resource| caller.sees(&resource.key) && is_shown(&resource.key))
+        .filter(|resource| caller.can_read(&resource.key) && is_visible(&resource.key))
         .filter(|resource| mesh.is_none_or(|mesh| resource.key.mesh() == mesh))
         .filter(|resource| resource.display_name().contains(&query.name))
         .collect();
@@ -69,7 +69,7 @@ pub(crate) async fn list(
     let items: Vec<Value> = page.map(|resource| show(&snapshot, resource)).collect();
     let after = query.offset + items.len();
     let next = (after < total).then(|| next_page(request, &query, after));
-    Ok(Answer {
+    Ok(ApiResponse {
         status: StatusCode::OK,
         version: snapshot.version(),
         modified_at: None,
@@ -80,15 +80,15 @@ pub(crate) async fn list(
 
 pub(crate) async fn snapshot(
     api: &Api,
-    doing: Doing,
+    action: Action,
     uri: &Uri,
 ) -> Result<(Arc<Snapshot>, Query), ApiError> {
-    let query = Query::parse(uri).map_err(|wrong| ApiError::invalid(doing, wrong))?;
+    let query = Query::parse(uri).map_err(|violations| ApiError::invalid(action, violations))?;
     let read = api.store.read(query.consistency).await;
-    Ok((read.map_err(|error| (doing, error))?, query))
+    Ok((read.map_err(|error| (action, error))?, query))
 }
 
-/// The absolute URL of the next page, as Kuma's clients expect it.
+/// Returns the absolute URL of the next page, as Kuma's clients expect.
 fn next_page(request: &Parts, query: &Query, offset: usize) -> String {
     let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let is_tls = request.extensions.get::<Peer>().is_some_and(|peer| peer.tls);
@@ -111,14 +111,14 @@ mod tests {
     use higuma_model::testing::{snapshot, zone};
 
     use super::*;
-    use crate::answer::VERSION_HEADER;
+    use crate::response::VERSION_HEADER;
 
-    /// The state may have the resource by the time at which the answer is stamped.
+    /// The resource may exist by the time the middleware adds the version header.
     #[test]
-    fn what_is_not_there_is_told_with_the_version_that_was_read() {
+    fn not_found_carries_read_version() {
         let read = snapshot([zone("east").resource(Owner::Global, 14)]);
         assert_eq!(read.version(), 14);
-        let missing = found(&read, &Key::new(Kind::Zone, "", "west")).unwrap_err();
+        let missing = find(&read, &Key::new(Kind::Zone, "", "west")).unwrap_err();
         let response = missing.into_response();
         assert_eq!(response.headers()[VERSION_HEADER], "14");
     }

@@ -1,17 +1,17 @@
-//! What users may do: a file that binds users and groups to meshes and types, to read or to write.
+//! Access control: a file that grants users and groups read or write access to meshes and types.
 //!
 //! ```yaml
 //! bindings:
 //! - groups: [team-shop]
 //!   meshes: [shop]
 //!   types: [TrafficPermission, TrafficRoute]
-//!   access: write             # and read
+//!   access: write             # includes read
 //! - users: [ci@shop]
 //!   meshes: [shop]
-//!   types: [DataplaneToken]   # to make them; '*' is not for these
+//!   types: [DataplaneToken]   # issue tokens; not included in '*'
 //!   access: write
 //! - groups: ['mesh-system:authenticated']
-//!   meshes: ['*']             # and what is in no mesh, such as zones
+//!   meshes: ['*']             # includes global resources, such as zones
 //!   types: ['*']
 //!   access: read
 //! ```
@@ -20,60 +20,60 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use higuma_model::{Key, Kind, Scope, UnknownKind};
-use higuma_serve::{Tasks, follow};
+use higuma_serve::{Tasks, poll};
 use serde::Deserialize;
 use tokio::sync::watch;
 
 const ALL: &str = "*";
-/// Stands among the types, and is none: whoever makes such a token makes a proxy's identity.
+/// Pseudo-type that grants issuing dataplane tokens, and therefore proxy identities.
 const DATAPLANE_TOKEN: &str = "DataplaneToken";
 
 /// A few hundred bytes for each binding.
 const MAX_FILE_BYTES: u64 = 1 << 20;
-/// Each is looked at with each request.
+/// Every request scans all bindings.
 const MAX_BINDINGS: usize = 1_000;
 
-/// Why a file of roles can't be used.
+/// Failure to load a roles file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the roles of {} can't be used: {why}", path.display())]
-pub struct BadRoles {
+#[error("failed to load roles from {}: {reason}", path.display())]
+pub struct RolesFileError {
     pub path: PathBuf,
-    pub why: WrongRoles,
+    pub reason: RolesError,
 }
 
-/// What is wrong with a file of roles.
+/// An error in a roles file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum WrongRoles {
+pub enum RolesError {
     #[error("{0}")]
     Unreadable(String),
-    #[error("it has more than {MAX_BINDINGS} bindings")]
+    #[error("more than {MAX_BINDINGS} bindings")]
     TooMany,
-    #[error("bindings[{at}]: {why}")]
-    Binding { at: usize, why: WrongBinding },
+    #[error("bindings[{index}]: {reason}")]
+    Binding { index: usize, reason: BindingError },
 }
 
-/// What is wrong with one binding.
+/// An error in one binding.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum WrongBinding {
-    #[error("it names neither users nor groups")]
-    OfNobody,
-    #[error("{0} is empty; '*' means all")]
+pub enum BindingError {
+    #[error("must list users or groups")]
+    NoSubjects,
+    #[error("{0} is empty; use '*' to match all")]
     Empty(&'static str),
-    #[error("{0} has '*' beside others; '*' means all")]
-    AllAndOthers(&'static str),
-    #[error("a {0} is in no mesh: bind it with meshes: ['*']")]
-    InNoMesh(Kind),
-    #[error("a {0} is shown to nobody and written by nobody")]
-    Hidden(Kind),
-    #[error("a Secret is shown to administrators alone: bind it with access: write")]
-    SecretsAreWritten,
-    #[error("a {DATAPLANE_TOKEN} is made and never shown: bind it with access: write")]
-    TokensAreMade,
+    #[error("{0} must not combine '*' with other values")]
+    MixedWildcard(&'static str),
+    #[error("{0} is not mesh-scoped: bind it with meshes: ['*']")]
+    NotMeshScoped(Kind),
+    #[error("{0} is internal and cannot be granted")]
+    Internal(Kind),
+    #[error("only administrators can read a Secret: bind it with access: write")]
+    SecretRequiresWrite,
+    #[error("a {DATAPLANE_TOKEN} can be issued but not read: bind it with access: write")]
+    TokenRequiresWrite,
     #[error(transparent)]
     Unknown(#[from] UnknownKind),
 }
 
-/// Who is bound to what. Administrators need no binding; whoever has none reads nothing.
+/// The role bindings. Administrators need none; other users without a binding have no access.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Roles {
     bindings: Vec<Binding>,
@@ -83,24 +83,24 @@ pub struct Roles {
 struct Binding {
     users: Vec<String>,
     groups: Vec<String>,
-    /// None: all, and what is in none.
+    /// `None` matches all meshes and global resources.
     meshes: Option<Vec<String>>,
-    /// None: all.
+    /// `None` matches all kinds.
     kinds: Option<Vec<Kind>>,
-    /// Whether they make dataplane tokens.
+    /// Whether the binding allows issuing dataplane tokens.
     tokens: bool,
-    access: Right,
+    access: Access,
 }
 
-/// To write includes to read.
+/// An access level. Write includes read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Right {
+pub(crate) enum Access {
     Read,
     Write,
 }
 
-impl Right {
+impl Access {
     pub(crate) fn verb(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -109,19 +109,19 @@ impl Right {
     }
 }
 
-/// Where something is that a right is asked for.
+/// The scope for which access is requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Within {
+pub(crate) enum MeshScope {
     Mesh(String),
-    /// In all meshes, and in none.
+    /// All meshes and global resources.
     All,
-    /// In any mesh: what is shown is chosen later.
+    /// At least one mesh. The results are filtered later.
     Any,
 }
 
-impl Within {
-    /// A Mesh is in itself.
-    pub(crate) fn of(key: &Key) -> Self {
+impl MeshScope {
+    /// Returns the scope of a resource. A Mesh is in its own scope.
+    pub(crate) fn from_key(key: &Key) -> Self {
         match (key.kind(), key.kind().scope()) {
             (Kind::Mesh, _) => Self::Mesh(key.name().to_owned()),
             (_, Scope::Mesh) => Self::Mesh(key.mesh().to_owned()),
@@ -130,7 +130,7 @@ impl Within {
     }
 }
 
-impl std::fmt::Display for Within {
+impl std::fmt::Display for MeshScope {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Mesh(mesh) => write!(f, "in mesh {mesh}"),
@@ -143,99 +143,107 @@ impl std::fmt::Display for Within {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
-    bindings: Vec<Written>,
+    bindings: Vec<RawBinding>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct RawBinding {
     #[serde(default)]
     users: Vec<String>,
     #[serde(default)]
     groups: Vec<String>,
     meshes: Vec<String>,
     types: Vec<String>,
-    access: Right,
+    access: Access,
 }
 
 impl Roles {
-    /// Reads the text of a file.
+    /// Parses a roles file.
     ///
     /// # Errors
-    /// The first thing that is wrong with it.
-    pub fn parse(yaml: &str) -> Result<Self, WrongRoles> {
-        let unreadable = |error: serde_saphyr::Error| WrongRoles::Unreadable(error.to_string());
+    /// Returns the first error in the file.
+    pub fn parse(yaml: &str) -> Result<Self, RolesError> {
+        let unreadable = |error: serde_saphyr::Error| RolesError::Unreadable(error.to_string());
         let file: File = serde_saphyr::from_str(yaml).map_err(unreadable)?;
         if file.bindings.len() > MAX_BINDINGS {
-            return Err(WrongRoles::TooMany);
+            return Err(RolesError::TooMany);
         }
-        let binding = |(at, written): (usize, Written)| {
-            written.checked().map_err(|why| WrongRoles::Binding { at, why })
+        let binding = |(index, raw): (usize, RawBinding)| {
+            raw.validate().map_err(|reason| RolesError::Binding { index, reason })
         };
         let bindings: Result<_, _> = file.bindings.into_iter().enumerate().map(binding).collect();
         Ok(Self { bindings: bindings? })
     }
 
-    pub(crate) fn allow(&self, user: &User<'_>, right: Right, kind: Kind, within: &Within) -> bool {
+    pub(crate) fn allow(
+        &self,
+        user: &User<'_>,
+        access: Access,
+        kind: Kind,
+        scope: &MeshScope,
+    ) -> bool {
         self.bindings
             .iter()
-            .any(|binding| binding.is_of(user) && binding.allows(right, kind, within))
+            .any(|binding| binding.applies_to(user) && binding.allows(access, kind, scope))
     }
 
-    /// Whether the user may make dataplane tokens.
-    pub(crate) fn allow_tokens(&self, user: &User<'_>, within: &Within) -> bool {
-        self.bindings.iter().any(|one| one.tokens && one.is_of(user) && one.is_within(within))
+    /// Returns whether the user may issue dataplane tokens.
+    pub(crate) fn allow_tokens(&self, user: &User<'_>, scope: &MeshScope) -> bool {
+        self.bindings
+            .iter()
+            .any(|entry| entry.tokens && entry.applies_to(user) && entry.covers(scope))
     }
 
-    /// Whether there is anything that the user may do so.
-    pub(crate) fn allow_something(&self, user: &User<'_>, right: Right) -> bool {
-        self.bindings.iter().any(|binding| binding.is_of(user) && binding.access >= right)
+    /// Returns whether any binding grants the user this access level.
+    pub(crate) fn allow_any(&self, user: &User<'_>, access: Access) -> bool {
+        self.bindings.iter().any(|binding| binding.applies_to(user) && binding.access >= access)
     }
 }
 
-/// Whom a binding may name.
+/// The subject of an access check.
 pub(crate) struct User<'a> {
     pub(crate) name: &'a str,
     pub(crate) groups: &'a [Arc<str>],
 }
 
 impl Binding {
-    fn is_of(&self, user: &User<'_>) -> bool {
-        let in_group = |group: &String| user.groups.iter().any(|has| **has == **group);
+    fn applies_to(&self, user: &User<'_>) -> bool {
+        let in_group = |group: &String| user.groups.iter().any(|member_of| **member_of == **group);
         self.users.iter().any(|name| name == user.name) || self.groups.iter().any(in_group)
     }
 
-    fn is_within(&self, within: &Within) -> bool {
-        match (&self.meshes, within) {
-            (None, _) | (Some(_), Within::Any) => true,
-            (Some(meshes), Within::Mesh(mesh)) => meshes.contains(mesh),
-            (Some(_), Within::All) => false,
+    fn covers(&self, scope: &MeshScope) -> bool {
+        match (&self.meshes, scope) {
+            (None, _) | (Some(_), MeshScope::Any) => true,
+            (Some(meshes), MeshScope::Mesh(mesh)) => meshes.contains(mesh),
+            (Some(_), MeshScope::All) => false,
         }
     }
 
-    fn allows(&self, right: Right, kind: Kind, within: &Within) -> bool {
-        self.is_within(within)
-            && self.access >= right
+    fn allows(&self, access: Access, kind: Kind, scope: &MeshScope) -> bool {
+        self.covers(scope)
+            && self.access >= access
             && self.kinds.as_ref().is_none_or(|kinds| kinds.contains(&kind))
     }
 }
 
-impl Written {
-    fn checked(self) -> Result<Binding, WrongBinding> {
+impl RawBinding {
+    fn validate(self) -> Result<Binding, BindingError> {
         if self.users.is_empty() && self.groups.is_empty() {
-            return Err(WrongBinding::OfNobody);
+            return Err(BindingError::NoSubjects);
         }
         for (field, list) in [("meshes", &self.meshes), ("types", &self.types)] {
             if list.is_empty() {
-                return Err(WrongBinding::Empty(field));
+                return Err(BindingError::Empty(field));
             }
-            if list.len() > 1 && list.iter().any(|one| one == ALL) {
-                return Err(WrongBinding::AllAndOthers(field));
+            if list.len() > 1 && list.iter().any(|entry| entry == ALL) {
+                return Err(BindingError::MixedWildcard(field));
             }
         }
         let tokens = self.types.iter().any(|name| name == DATAPLANE_TOKEN);
-        if tokens && self.access != Right::Write {
-            return Err(WrongBinding::TokensAreMade);
+        if tokens && self.access != Access::Write {
+            return Err(BindingError::TokenRequiresWrite);
         }
         let all = |list: &[String]| list == [ALL];
         let meshes = if all(&self.meshes) { None } else { Some(self.meshes) };
@@ -245,11 +253,11 @@ impl Written {
             let kinds = self.types.iter().filter(|name| *name != DATAPLANE_TOKEN);
             let kinds: Result<Vec<_>, _> = kinds.map(|name| kind(name)).collect();
             let kinds = kinds?;
-            if kinds.contains(&Kind::Secret) && self.access != Right::Write {
-                return Err(WrongBinding::SecretsAreWritten);
+            if kinds.contains(&Kind::Secret) && self.access != Access::Write {
+                return Err(BindingError::SecretRequiresWrite);
             }
-            if let (Some(_), Some(kind)) = (&meshes, kinds.iter().find(|kind| is_in_none(**kind))) {
-                return Err(WrongBinding::InNoMesh(*kind));
+            if let (Some(_), Some(kind)) = (&meshes, kinds.iter().find(|kind| is_global(**kind))) {
+                return Err(BindingError::NotMeshScoped(*kind));
             }
             Some(kinds)
         };
@@ -258,87 +266,86 @@ impl Written {
     }
 }
 
-fn is_in_none(kind: Kind) -> bool {
+fn is_global(kind: Kind) -> bool {
     kind.scope() == Scope::Global && kind != Kind::Mesh
 }
 
-fn kind(name: &str) -> Result<Kind, WrongBinding> {
+fn kind(name: &str) -> Result<Kind, BindingError> {
     match name.parse()? {
-        kind @ Kind::GlobalSecret => Err(WrongBinding::Hidden(kind)),
+        kind @ Kind::GlobalSecret => Err(BindingError::Internal(kind)),
         kind => Ok(kind),
     }
 }
 
-/// The roles of a file, which is followed while the process runs; without one there are none.
+/// Loads a roles file and reloads it when it changes. Without a file there are no bindings.
 ///
 /// # Errors
-/// A file that can't be used. Later on one that can't be is said in the log, and the roles before
-/// stay.
+/// Fails if the initial load fails. A failed reload is logged and keeps the previous roles.
 pub fn roles(
     file: Option<&Path>,
     tasks: &mut Tasks,
-) -> Result<watch::Receiver<Arc<Roles>>, BadRoles> {
+) -> Result<watch::Receiver<Arc<Roles>>, RolesFileError> {
     let Some(path) = file else {
         return Ok(watch::channel(Arc::new(Roles::default())).1);
     };
     let text = read(path)?;
-    let roles = parsed(path, &text)?;
-    let (roles_in, roles) = watch::channel(Arc::new(roles));
-    let follower = Follower { path: path.to_owned(), text, trouble: None, roles: roles_in };
-    tasks.spawn("roles", follow(follower, Follower::look, tasks.token()));
+    let roles = parse_file(path, &text)?;
+    let (roles_tx, roles) = watch::channel(Arc::new(roles));
+    let reloader = RolesReloader { path: path.to_owned(), text, last_error: None, roles: roles_tx };
+    tasks.spawn("roles", poll_files(reloader, RolesReloader::poll, tasks.token()));
     Ok(roles)
 }
 
-struct Follower {
+struct RolesReloader {
     path: PathBuf,
-    /// What was last looked at and used.
+    /// The content that was last loaded successfully.
     text: String,
-    trouble: Option<BadRoles>,
+    last_error: Option<RolesFileError>,
     roles: watch::Sender<Arc<Roles>>,
 }
 
-impl Follower {
-    fn look(&mut self) {
-        match self.take() {
-            Ok(false) => self.trouble = None,
+impl RolesReloader {
+    fn poll(&mut self) {
+        match self.reload() {
+            Ok(false) => self.last_error = None,
             Ok(true) => {
-                self.trouble = None;
+                self.last_error = None;
                 let path = &self.path;
-                tracing::info!(?path, "roles changed: new requests go by them");
+                tracing::info!(?path, "roles reloaded");
             }
-            Err(error) if self.trouble.as_ref() != Some(&error) => {
-                tracing::warn!(%error, "roles changed and can't be used: those before stay");
-                self.trouble = Some(error);
+            Err(error) if self.last_error.as_ref() != Some(&error) => {
+                tracing::warn!(%error, "failed to reload roles; keeping the previous ones");
+                self.last_error = Some(error);
             }
             Err(_) => {}
         }
     }
 
-    fn take(&mut self) -> Result<bool, BadRoles> {
+    fn reload(&mut self) -> Result<bool, RolesFileError> {
         let text = read(&self.path)?;
         if text == self.text {
             return Ok(false);
         }
-        let roles = parsed(&self.path, &text)?;
+        let roles = parse_file(&self.path, &text)?;
         self.roles.send_replace(Arc::new(roles));
         self.text = text;
         Ok(true)
     }
 }
 
-fn read(path: &Path) -> Result<String, BadRoles> {
-    let bad = |error: std::io::Error| {
-        let why = WrongRoles::Unreadable(error.to_string());
-        BadRoles { path: path.to_owned(), why }
+fn read(path: &Path) -> Result<String, RolesFileError> {
+    let file_error = |error: std::io::Error| {
+        let reason = RolesError::Unreadable(error.to_string());
+        RolesFileError { path: path.to_owned(), reason }
     };
-    // Everybody may know the roles; whoever writes them has them all.
-    higuma_files::exposure(path)
+    // The roles are not secret, but anyone who can write the file can grant themselves access.
+    higuma_files::check_permissions(path)
         .and_then(|_| higuma_files::read_text(path, MAX_FILE_BYTES))
-        .map_err(bad)
+        .map_err(file_error)
 }
 
-fn parsed(path: &Path, text: &str) -> Result<Roles, BadRoles> {
-    Roles::parse(text).map_err(|why| BadRoles { path: path.to_owned(), why })
+fn parse_file(path: &Path, text: &str) -> Result<Roles, RolesFileError> {
+    Roles::parse(text).map_err(|reason| RolesFileError { path: path.to_owned(), reason })
 }
 
 #[cfg(test)]
@@ -365,106 +372,115 @@ bindings:
   access: write
 ";
 
-    fn allowed(who: &str, right: Right, kind: Kind, within: &Within) -> bool {
-        let groups = [Arc::from(who)];
-        let user = User { name: who, groups: &groups };
-        Roles::parse(FILE).unwrap().allow(&user, right, kind, within)
+    fn allowed(name: &str, access: Access, kind: Kind, scope: &MeshScope) -> bool {
+        let groups = [Arc::from(name)];
+        let user = User { name, groups: &groups };
+        Roles::parse(FILE).unwrap().allow(&user, access, kind, scope)
     }
 
     #[test]
-    fn a_binding_allows_what_it_says_and_no_more() {
-        use Right::{Read, Write};
-        let mesh = |name: &str| Within::Mesh(name.to_owned());
-        for (who, right, kind, within, expected) in [
+    fn binding_grants_only_listed_access() {
+        use Access::{Read, Write};
+        let mesh = |name: &str| MeshScope::Mesh(name.to_owned());
+        for (name, access, kind, scope, expected) in [
             ("ann", Write, Kind::TrafficRoute, mesh("shop"), true),
             ("team-shop", Write, Kind::TrafficRoute, mesh("shop"), true),
             ("team-shop", Read, Kind::TrafficRoute, mesh("shop"), true),
-            ("team-shop", Read, Kind::TrafficRoute, Within::Any, true),
-            ("team-shop", Read, Kind::TrafficRoute, Within::All, false),
+            ("team-shop", Read, Kind::TrafficRoute, MeshScope::Any, true),
+            ("team-shop", Read, Kind::TrafficRoute, MeshScope::All, false),
             ("team-shop", Write, Kind::TrafficRoute, mesh("shop2"), false),
             ("team-shop", Read, Kind::TrafficPermission, mesh("shop"), false),
-            ("team-shop", Read, Kind::Zone, Within::All, false),
+            ("team-shop", Read, Kind::Zone, MeshScope::All, false),
             ("team", Read, Kind::TrafficRoute, mesh("shop"), false),
-            ("all", Read, Kind::Zone, Within::All, true),
+            ("all", Read, Kind::Zone, MeshScope::All, true),
             ("all", Read, Kind::Dataplane, mesh("any"), true),
             ("all", Write, Kind::Dataplane, mesh("any"), false),
-            ("zones", Write, Kind::Zone, Within::All, true),
-            ("zones", Read, Kind::Mesh, Within::Any, false),
-            ("nobody", Read, Kind::Mesh, Within::Any, false),
+            ("zones", Write, Kind::Zone, MeshScope::All, true),
+            ("zones", Read, Kind::Mesh, MeshScope::Any, false),
+            ("nobody", Read, Kind::Mesh, MeshScope::Any, false),
         ] {
-            let has = allowed(who, right, kind, &within);
-            assert_eq!(has, expected, "{who} {right:?} {kind} {within}");
+            let actual = allowed(name, access, kind, &scope);
+            assert_eq!(actual, expected, "{name} {access:?} {kind} {scope}");
         }
     }
 
     #[test]
-    fn a_file_is_taken_whole_or_refused_with_the_place() {
-        let one = |fields: &str| format!("bindings:\n- {fields}\n");
-        for (yaml, why) in [
+    fn rejects_invalid_file() {
+        let binding = |fields: &str| format!("bindings:\n- {fields}\n");
+        for (yaml, reason) in [
             ("", "end of input"),
             ("bindings: []\nroles: []\n", "roles"),
-            (&one("{meshes: [a], types: [Mesh], access: read}"), "neither users nor groups"),
-            (&one("{users: [a], meshes: [], types: [Mesh], access: read}"), "meshes is empty"),
-            (&one("{users: [a], meshes: ['*', b], types: [Mesh], access: read}"), "beside others"),
-            (&one("{users: [a], meshes: [a], types: [Pod], access: read}"), "unknown type \"Pod\""),
-            (&one("{users: [a], meshes: [a], types: [Zone], access: read}"), "is in no mesh"),
+            (&binding("{meshes: [a], types: [Mesh], access: read}"), "must list users or groups"),
+            (&binding("{users: [a], meshes: [], types: [Mesh], access: read}"), "meshes is empty"),
             (
-                &one("{users: [a], meshes: ['*'], types: [Secret], access: read}"),
-                "to administrators alone",
+                &binding("{users: [a], meshes: ['*', b], types: [Mesh], access: read}"),
+                "with other values",
             ),
             (
-                &one("{users: [a], meshes: ['*'], types: [GlobalSecret], access: read}"),
-                "shown to nobody",
+                &binding("{users: [a], meshes: [a], types: [Pod], access: read}"),
+                "unknown type \"Pod\"",
             ),
             (
-                &one("{users: [a], meshes: [a], types: [DataplaneToken], access: read}"),
+                &binding("{users: [a], meshes: [a], types: [Zone], access: read}"),
+                "is not mesh-scoped",
+            ),
+            (
+                &binding("{users: [a], meshes: ['*'], types: [Secret], access: read}"),
+                "only administrators",
+            ),
+            (
+                &binding("{users: [a], meshes: ['*'], types: [GlobalSecret], access: read}"),
+                "is internal",
+            ),
+            (
+                &binding("{users: [a], meshes: [a], types: [DataplaneToken], access: read}"),
                 "access: write",
             ),
-            (&one("{users: [a], meshes: [a], types: [Mesh], access: admin}"), "admin"),
-            (&one("{users: [a], meshes: [a], types: [Mesh], access: read, x: 1}"), "x"),
+            (&binding("{users: [a], meshes: [a], types: [Mesh], access: admin}"), "admin"),
+            (&binding("{users: [a], meshes: [a], types: [Mesh], access: read, x: 1}"), "x"),
             (r#"{"bindings": [], "bindings": []}"#, "duplicate"),
             (
-                &one("{users: [a], users: [b], meshes: [a], types: [Mesh], access: read}"),
+                &binding("{users: [a], users: [b], meshes: [a], types: [Mesh], access: read}"),
                 "duplicate",
             ),
         ] {
-            let refused = Roles::parse(yaml).expect_err(yaml).to_string();
-            assert!(refused.contains(why), "{yaml}: {refused}");
+            let error = Roles::parse(yaml).expect_err(yaml).to_string();
+            assert!(error.contains(reason), "{yaml}: {error}");
         }
         assert_eq!(Roles::parse("bindings: []\n"), Ok(Roles::default()));
     }
 
     #[test]
-    fn a_changed_file_is_used_and_a_broken_one_left_aside() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("roles.yaml");
-        let none = "bindings: []\n";
-        std::fs::write(&path, none).unwrap();
-        let (roles_in, roles) = watch::channel(Arc::new(Roles::default()));
-        let (text, trouble) = (none.to_owned(), None);
-        let mut follower = Follower { path: path.clone(), text, trouble, roles: roles_in };
-        follower.look();
+    fn reloads_valid_file_and_ignores_invalid() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("roles.yaml");
+        let empty = "bindings: []\n";
+        std::fs::write(&path, empty).unwrap();
+        let (roles_tx, roles) = watch::channel(Arc::new(Roles::default()));
+        let (text, last_error) = (empty.to_owned(), None);
+        let mut reloader = RolesReloader { path: path.clone(), text, last_error, roles: roles_tx };
+        reloader.poll();
         assert_eq!(**roles.borrow(), Roles::default());
         std::fs::write(&path, FILE).unwrap();
-        follower.look();
+        reloader.poll();
         assert_eq!(**roles.borrow(), Roles::parse(FILE).unwrap());
-        let breaks: [&dyn Fn(); 2] =
+        let faults: [&dyn Fn(); 2] =
             [&|| std::fs::write(&path, "x").unwrap(), &|| std::fs::remove_file(&path).unwrap()];
-        for broken in breaks {
-            broken();
-            follower.look();
-            assert!(follower.trouble.is_some());
-            assert_eq!(**roles.borrow(), Roles::parse(FILE).unwrap(), "those before stay");
+        for inject in faults {
+            inject();
+            reloader.poll();
+            assert!(reloader.last_error.is_some());
+            assert_eq!(**roles.borrow(), Roles::parse(FILE).unwrap(), "previous roles are kept");
         }
-        std::fs::write(&path, none).unwrap();
+        std::fs::write(&path, empty).unwrap();
         let mode = |mode| std::fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
         mode(0o666);
-        follower.look();
-        let why = follower.trouble.clone().unwrap().why.to_string();
-        assert!(why.contains("everybody on this host can write it"), "{why}");
+        reloader.poll();
+        let reason = reloader.last_error.clone().unwrap().reason.to_string();
+        assert!(reason.contains("everybody on this host can write it"), "{reason}");
         mode(0o644);
-        follower.look();
+        reloader.poll();
         assert_eq!((**roles.borrow()).clone(), Roles::default());
-        assert_eq!(follower.trouble, None);
+        assert_eq!(reloader.last_error, None);
     }
 }

@@ -1,7 +1,7 @@
-//! `POST /_transactions`: several changes, each admitted on the state that those before it lead to,
-//! and all of them applied as one entry of the log, or none.
+//! `POST /_transactions`: several changes applied atomically as one log entry. Each is admitted
+//! against the state that the preceding ones produce.
 
-mod asked;
+mod request;
 
 use std::sync::Arc;
 
@@ -9,8 +9,9 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use higuma_model::{
-    Admission, Effect, Key, MAX_BULK_OPERATIONS, MAX_OPERATIONS, Origin, Refusal, Rejection, Scope,
-    Snapshot, Terms, Timestamp, Together, Transaction, Violation, advice, render,
+    Admission, ApplyRejection, Effect, Key, MAX_BULK_OPERATIONS, MAX_OPERATIONS, Origin, Rejection,
+    Scope, Snapshot, Timestamp, Transaction, TransactionBuilder, Violation, WriteOptions, render,
+    warnings,
 };
 use higuma_store::{Consistency, WriteError, preview};
 use http::request::Parts;
@@ -18,275 +19,308 @@ use http::{Method, StatusCode, Uri, header};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
-use crate::answer::Answer;
 use crate::api::{Api, Shared, now};
 use crate::body;
 use crate::caller::Caller;
-use crate::error::{ApiError, Doing};
+use crate::error::{Action, ApiError};
 use crate::expiry::mesh_warnings;
-use crate::idempotency::{Named, effect, modified_at};
+use crate::idempotency::{IdempotencyKey, effect, modified_at};
 use crate::mutant::Mutant;
-use crate::needs::to_write;
 use crate::origin;
-use crate::write::{MAX_ROUNDS, provide, random};
-use asked::{Asked, Change};
+use crate::permission::write_permissions;
+use crate::response::ApiResponse;
+use crate::write::{MAX_ATTEMPTS, provide_cas, random};
+use request::{Change, RequestOp};
 
-const DOING: Doing = Doing::Transact;
+const ACTION: Action = Action::Transact;
 
 pub(crate) async fn transactions(State(api): Shared, request: Request) -> Response {
     if request.method() != Method::POST {
-        let why = format!("{} is not served for /_transactions; POST is", request.method());
-        return ApiError::not_allowed(why).into_response();
+        let reason = format!("{} is not supported for /_transactions; use POST", request.method());
+        return ApiError::not_allowed(reason).into_response();
     }
     let (parts, body) = request.into_parts();
     post(&api, &parts, body).await.into_response()
 }
 
-async fn post(api: &Api, parts: &Parts, body: Body) -> Result<Answer, ApiError> {
-    let query = Query::parse(&parts.uri).map_err(|wrong| ApiError::invalid(DOING, wrong))?;
+async fn post(api: &Api, parts: &Parts, body: Body) -> Result<ApiResponse, ApiError> {
+    let query =
+        Query::parse(&parts.uri).map_err(|violations| ApiError::invalid(ACTION, violations))?;
     for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
         if parts.headers.contains_key(&name) {
-            let reason = "a transaction has conditions for each operation: ifMatch, ifAbsent";
-            return Err(ApiError::invalid(DOING, vec![violation(name.as_str(), reason)]));
+            let reason =
+                "is not supported for transactions; set ifMatch or ifAbsent on each operation";
+            return Err(ApiError::invalid(ACTION, vec![violation(name.as_str(), reason)]));
         }
     }
-    body::only_json(&parts.headers)?;
+    body::require_json(&parts.headers)?;
     let body = body::read(body).await?;
-    let named = Named::read(DOING, parts, &body)?;
-    let named = named.filter(|_| Mutant::in_force(api.mutant) != Some(Mutant::ForgetKeys));
-    if query.dry_run && named.is_some() {
-        let reason = "a dry run writes nothing that could be repeated: leave it out";
-        return Err(ApiError::invalid(DOING, vec![violation("Idempotency-Key", reason)]));
+    let idempotency_key = IdempotencyKey::from_request(ACTION, parts, &body)?;
+    let idempotency_key =
+        idempotency_key.filter(|_| Mutant::active(api.mutant) != Some(Mutant::ForgetKeys));
+    if query.dry_run && idempotency_key.is_some() {
+        let reason = "must not be set for a dry run";
+        return Err(ApiError::invalid(ACTION, vec![violation("Idempotency-Key", reason)]));
     }
-    let caller = Caller::of(parts);
+    let caller = Caller::from_request(parts);
     if query.bulk && !caller.is_admin() {
         return Err(ApiError::forbidden(&caller, "bulk transactions require an administrator"));
     }
     let limit = if query.bulk { MAX_BULK_OPERATIONS } else { MAX_OPERATIONS };
-    let asked = asked::parse(body::json(&body)?, &api.role, query.strict, limit)
-        .map_err(|wrong| ApiError::invalid(DOING, wrong))?;
-    may(&caller, &asked)?;
-    let origin = origin::of(api, DOING, parts)?;
-    apply(api, &Work { asked, query, named, origin }).await
+    let ops = request::parse(body::json(&body)?, &api.role, query.strict, limit)
+        .map_err(|violations| ApiError::invalid(ACTION, violations))?;
+    authorize(&caller, &ops)?;
+    let origin = origin::from_request(api, ACTION, parts)?;
+    apply(api, &TransactionRequest { ops, query, idempotency_key, origin }).await
 }
 
-/// Every operation by itself, before any is looked at.
-fn may(caller: &Caller, asked: &[Asked]) -> Result<(), ApiError> {
-    for (at, one) in asked.iter().enumerate() {
-        let deletes = matches!(one.change, Change::Delete);
-        if let Some(why) = caller.lacks(&to_write(&one.key, deletes)) {
-            let refused = ApiError::forbidden(caller, why);
-            return Err(refused.within(DOING, &one.place(at), &one.what()));
+/// Authorizes every operation before any is admitted.
+fn authorize(caller: &Caller, ops: &[RequestOp]) -> Result<(), ApiError> {
+    for (index, op) in ops.iter().enumerate() {
+        let is_delete = matches!(op.change, Change::Delete);
+        if let Some(reason) = caller.missing_permission(&write_permissions(&op.key, is_delete)) {
+            let error = ApiError::forbidden(caller, reason);
+            return Err(error.in_operation(ACTION, &op.path(index), &op.subject()));
         }
     }
     Ok(())
 }
 
-/// A transaction that can be read.
-struct Work {
-    asked: Vec<Asked>,
+/// A parsed transaction request.
+struct TransactionRequest {
+    ops: Vec<RequestOp>,
     query: Query,
-    named: Option<Named>,
+    idempotency_key: Option<IdempotencyKey>,
     origin: Origin,
 }
 
-async fn apply(api: &Api, work: &Work) -> Result<Answer, ApiError> {
-    for round in 1.. {
+async fn apply(api: &Api, request: &TransactionRequest) -> Result<ApiResponse, ApiError> {
+    for attempt in 1.. {
         let read = api.store.read(Consistency::Linearizable).await;
-        let snapshot = read.map_err(|error| (DOING, error))?;
-        if let Some(named) = &work.named
-            && let Some(first) = named.first(DOING, &snapshot)?
+        let snapshot = read.map_err(|error| (ACTION, error))?;
+        if let Some(idempotency_key) = &request.idempotency_key
+            && let Some(first) = idempotency_key.lookup(ACTION, &snapshot)?
         {
-            return Ok(Answer { replayed: true, ..work.answer(&first.effects, first.version) });
+            return Ok(ApiResponse {
+                replayed: true,
+                ..request.response(&first.effects, first.version)
+            });
         }
         let now = now();
-        let plan = work.plan(api, &snapshot, now).await?;
-        if work.query.dry_run {
-            let mut answer = plan.shown(work, &snapshot)?;
-            let expiring = work.asked.iter().flat_map(|one| mesh_warnings(&plan.after, &one.key));
-            let mut advice: Vec<_> = expiring.collect();
-            advice.extend(plan.advised(work, snapshot).await);
-            answer.body["advice"] = json!(advice);
-            return Ok(answer);
+        let plan = request.plan(api, &snapshot, now).await?;
+        if request.query.dry_run {
+            let mut response = plan.dry_run_response(request, &snapshot)?;
+            let expiring = request.ops.iter().flat_map(|op| mesh_warnings(&plan.after, &op.key));
+            let mut warnings: Vec<_> = expiring.collect();
+            warnings.extend(plan.collect_warnings(request, snapshot).await);
+            response.body["advice"] = json!(warnings);
+            return Ok(response);
         }
-        if plan.transaction.operations.is_empty() && work.named.is_none() {
-            return Ok(work.answer(&plan.effects, snapshot.version()));
+        if plan.transaction.operations.is_empty() && request.idempotency_key.is_none() {
+            return Ok(request.response(&plan.effects, snapshot.version()));
         }
-        let written = match Mutant::in_force(api.mutant) {
-            Some(Mutant::SplitTransaction) => in_two(api, &plan.transaction, &work.origin).await,
-            _ => api.store.write_from(&plan.transaction, &work.origin).await,
+        let result = match Mutant::active(api.mutant) {
+            Some(Mutant::SplitTransaction) => {
+                write_split(api, &plan.transaction, &request.origin).await
+            }
+            _ => api.store.write_with_origin(&plan.transaction, &request.origin).await,
         };
-        match written {
+        match result {
             Ok(version) => {
-                let have = api.store.snapshot();
-                if let Some(named) = &work.named
-                    && let Some(first) = named.first(DOING, &have)?
+                let current = api.store.snapshot();
+                if let Some(idempotency_key) = &request.idempotency_key
+                    && let Some(first) = idempotency_key.lookup(ACTION, &current)?
                 {
                     let replayed = first.id != plan.transaction.id;
-                    return Ok(Answer { replayed, ..work.answer(&first.effects, first.version) });
+                    return Ok(ApiResponse {
+                        replayed,
+                        ..request.response(&first.effects, first.version)
+                    });
                 }
-                return Ok(work.answer(&plan.effects, version));
+                return Ok(request.response(&plan.effects, version));
             }
-            Err(WriteError::Refused(Refusal::Stale { what })) if round < MAX_ROUNDS => {
-                tracing::debug!(what, "admitted again: the state changed");
+            Err(WriteError::Rejected(ApplyRejection::Stale { detail }))
+                if attempt < MAX_ATTEMPTS =>
+            {
+                tracing::debug!(detail, "state changed; retrying admission");
             }
-            Err(WriteError::Refused(refusal)) => return Err(work.refused(&refusal)),
-            Err(error) => return Err((DOING, error).into()),
+            Err(WriteError::Rejected(rejection)) => return Err(request.rejection_error(&rejection)),
+            Err(error) => return Err((ACTION, error).into()),
         }
     }
-    unreachable!("the last round returns")
+    unreachable!("the last attempt returns")
 }
 
-/// A deliberate defect: the first half by itself, then the rest, whatever became of the state.
-async fn in_two(api: &Api, transaction: &Transaction, origin: &Origin) -> Result<u64, WriteError> {
+/// Implements a deliberate defect: writes the first half, then the rest unconditionally.
+async fn write_split(
+    api: &Api,
+    transaction: &Transaction,
+    origin: &Origin,
+) -> Result<u64, WriteError> {
     let (first, rest) = transaction.operations.split_at(transaction.operations.len() / 2);
     let id = api.store.snapshot().request_id(transaction.at, random());
-    let terms = Terms::default();
-    let first = Transaction { id, operations: first.to_vec(), terms, ..transaction.clone() };
-    api.store.write_from(&first, origin).await?;
-    let (demands, checks) = (Vec::new(), Vec::new());
+    let options = WriteOptions::default();
+    let first = Transaction { id, operations: first.to_vec(), options, ..transaction.clone() };
+    api.store.write_with_origin(&first, origin).await?;
+    let (preconditions, checks) = (Vec::new(), Vec::new());
     let operations = rest.to_vec();
-    let rest = Transaction { demands, checks, operations, ..transaction.clone() };
-    api.store.write_from(&rest, origin).await
+    let rest = Transaction { preconditions, checks, operations, ..transaction.clone() };
+    api.store.write_with_origin(&rest, origin).await
 }
 
-/// What a transaction would do to one state.
+/// The outcome of admitting a transaction against one state.
 struct Plan {
     transaction: Transaction,
     effects: Vec<Effect>,
     after: Snapshot,
-    /// About the CAs that it installs.
+    /// Warnings about the CAs that it installs.
     warnings: Vec<String>,
 }
 
-impl Work {
+impl TransactionRequest {
     async fn plan(&self, api: &Api, before: &Snapshot, now: Timestamp) -> Result<Plan, ApiError> {
         let id = before.request_id(now, random());
         let Query { strict, disable_mtls, .. } = self.query;
         let (role, loopback) = (&api.role, api.loopback);
         let first = Admission { snapshot: before, role, id, now, strict, disable_mtls, loopback };
-        let mut together = Together::new(&first);
-        let mut effects = Vec::with_capacity(self.asked.len());
+        let mut builder = TransactionBuilder::new(&first);
+        let mut effects = Vec::with_capacity(self.ops.len());
         let (mut state, mut warnings) = (before.clone(), Vec::new());
-        let pending: Vec<_> = self.asked.iter().filter_map(Asked::secret).collect();
-        for (at, asked) in self.asked.iter().enumerate() {
-            let wrong = |error: ApiError| error.within(DOING, &asked.place(at), &asked.what());
-            let rejected = |why: Rejection| wrong(ApiError::rejected(DOING, why));
+        let pending: Vec<_> = self.ops.iter().filter_map(RequestOp::secret).collect();
+        for (index, op) in self.ops.iter().enumerate() {
+            let locate =
+                |error: ApiError| error.in_operation(ACTION, &op.path(index), &op.subject());
+            let rejected = |reason: Rejection| locate(ApiError::rejected(ACTION, reason));
             let admission = Admission { snapshot: &state, ..first };
-            let admitted = match &asked.change {
+            let admitted = match &op.change {
                 Change::Put { document, .. } => {
-                    admission.put_with(document.clone(), asked.precondition, &pending)
+                    admission.put_with(document.clone(), op.precondition, &pending)
                 }
-                Change::Delete => admission.delete(&asked.key, asked.precondition),
+                Change::Delete => admission.delete(&op.key, op.precondition),
             };
             let mut admitted = admitted.map_err(rejected)?;
             // The document's own warnings are reported with its operation.
             admitted.warnings.clear();
-            provide(api, &mut admitted).await.map_err(wrong)?;
+            provide_cas(api, &mut admitted).await.map_err(locate)?;
             warnings.append(&mut admitted.warnings);
             let next = match &admitted.transaction {
-                Some(transaction) => preview(&state, transaction)
-                    .map_err(|refusal| wrong(ApiError::refused(DOING, &refusal)))?,
+                Some(transaction) => preview(&state, transaction).map_err(|rejection| {
+                    locate(ApiError::from_store_rejection(ACTION, &rejection))
+                })?,
                 None => state.clone(),
             };
-            together.add(&state, &asked.key, admitted).map_err(rejected)?;
-            effects.push(effect(&asked.key, &state, &next));
+            builder.add(&state, &op.key, admitted).map_err(rejected)?;
+            effects.push(effect(&op.key, &state, &next));
             state = next;
         }
-        let mut transaction = together.transaction();
-        transaction.terms.quota = Some(api.quota);
-        transaction.terms.idempotency = self.named.map(|named| named.with(&effects));
+        let mut transaction = builder.build();
+        transaction.options.quota = Some(api.quota);
+        transaction.options.idempotency =
+            self.idempotency_key.map(|idempotency_key| idempotency_key.record(&effects));
         Ok(Plan { transaction, effects, after: state, warnings })
     }
 
-    fn answer(&self, effects: &[Effect], version: u64) -> Answer {
-        let each = self.asked.iter().zip(effects);
+    fn response(&self, effects: &[Effect], version: u64) -> ApiResponse {
+        let pairs = self.ops.iter().zip(effects);
         let operations: Vec<Value> =
-            each.map(|(asked, effect)| described(asked, *effect, version)).collect();
+            pairs.map(|(op, effect)| operation_json(op, *effect, version)).collect();
         let body = json!({"version": version, "operations": operations});
-        Answer { status: StatusCode::OK, version, modified_at: None, body, replayed: false }
+        ApiResponse { status: StatusCode::OK, version, modified_at: None, body, replayed: false }
     }
 
-    /// Why nothing was applied, by the operation that it is about, if it is about one.
-    fn refused(&self, refusal: &Refusal) -> ApiError {
-        let error = ApiError::refused(DOING, refusal);
-        let (Refusal::Demand { key, .. } | Refusal::Foreign { key, .. }) = refusal else {
+    /// Converts a rejection by the store, attributing it to an operation if possible.
+    fn rejection_error(&self, rejection: &ApplyRejection) -> ApiError {
+        let error = ApiError::from_store_rejection(ACTION, rejection);
+        let (ApplyRejection::Precondition { key, .. } | ApplyRejection::NotOwner { key, .. }) =
+            rejection
+        else {
             return error;
         };
-        match self.asked.iter().enumerate().find(|(_, asked)| asked.key == *key) {
-            Some((at, asked)) => error.within(DOING, &asked.place(at), &asked.what()),
+        match self.ops.iter().enumerate().find(|(_, op)| op.key == *key) {
+            Some((index, op)) => error.in_operation(ACTION, &op.path(index), &op.subject()),
             None => error,
         }
     }
 }
 
 impl Plan {
-    /// What would change: each resource before and after.
-    fn shown(&self, work: &Work, before: &Snapshot) -> Result<Answer, ApiError> {
-        // Applied as it would be, so that what is refused only there is refused here.
-        let after = preview(before, &self.transaction).map_err(|refusal| work.refused(&refusal))?;
-        let mut answer = work.answer(&self.effects, before.version());
-        let operations = answer.body["operations"].as_array_mut().into_iter().flatten();
-        for (shown, (asked, effect)) in operations.zip(work.asked.iter().zip(&self.effects)) {
-            let was = before.get(&asked.key);
-            // What a later write must find, to be the one that was looked at.
-            shown["modifiedAt"] = json!(was.map(|resource| resource.modified_at));
+    /// Builds the response to a dry run, with each resource before and after.
+    fn dry_run_response(
+        &self,
+        request: &TransactionRequest,
+        before: &Snapshot,
+    ) -> Result<ApiResponse, ApiError> {
+        // Preview the entire transaction, so that a dry run also reports rejections at apply time.
+        let after = preview(before, &self.transaction)
+            .map_err(|rejection| request.rejection_error(&rejection))?;
+        let mut response = request.response(&self.effects, before.version());
+        let operations = response.body["operations"].as_array_mut().into_iter().flatten();
+        for (item, (op, effect)) in operations.zip(request.ops.iter().zip(&self.effects)) {
+            let old = before.get(&op.key);
+            // The version to pass as `ifMatch` to apply exactly what was previewed.
+            item["modifiedAt"] = json!(old.map(|resource| resource.modified_at));
             if matches!(effect, Effect::Updated | Effect::Deleted) {
-                shown["before"] = was.map_or(Value::Null, |resource| render(resource));
+                item["before"] = old.map_or(Value::Null, |resource| render(resource));
             }
             if matches!(effect, Effect::Updated | Effect::Created) {
-                let is = self.after.get(&asked.key);
-                shown["after"] = is.map_or(Value::Null, |resource| render(resource));
+                let new = self.after.get(&op.key);
+                item["after"] = new.map_or(Value::Null, |resource| render(resource));
             }
         }
-        let asked_for = |key: &Key| work.asked.iter().any(|asked| asked.key == *key);
-        let gone = after.since(before).removed;
-        let also = gone.iter().filter(|resource| !asked_for(&resource.key)).count();
-        answer.body["dryRun"] = json!(true);
-        answer.body["alsoDeleted"] = json!(also);
-        Ok(answer)
+        let is_requested = |key: &Key| request.ops.iter().any(|op| op.key == *key);
+        let removed = after.since(before).removed;
+        let also_deleted = removed.iter().filter(|resource| !is_requested(&resource.key)).count();
+        response.body["dryRun"] = json!(true);
+        response.body["alsoDeleted"] = json!(also_deleted);
+        Ok(response)
     }
 
-    /// What to say of it. It looks at all proxies of a mesh, and other requests don't wait for that.
-    async fn advised(self, work: &Work, before: Arc<Snapshot>) -> Vec<String> {
-        let is_put = |asked: &&Asked| matches!(asked.change, Change::Put { .. });
-        let put: Vec<Key> =
-            work.asked.iter().filter(is_put).map(|asked| asked.key.clone()).collect();
-        let advised = spawn_blocking(move || {
-            [advice(&before, &self.after, &put), higuma_xds::disruptions(&before, &self.after)]
-                .concat()
+    /// Computes the warnings on a blocking thread, because this scans all proxies of a mesh.
+    async fn collect_warnings(
+        self,
+        request: &TransactionRequest,
+        before: Arc<Snapshot>,
+    ) -> Vec<String> {
+        let is_put = |op: &&RequestOp| matches!(op.change, Change::Put { .. });
+        let put: Vec<Key> = request.ops.iter().filter(is_put).map(|op| op.key.clone()).collect();
+        let task = spawn_blocking(move || {
+            [
+                change_warnings(&before, &self.after, &put),
+                higuma_xds::disruptions(&before, &self.after),
+            ]
+            .concat()
         });
-        [self.warnings, advised.await.unwrap_or_default()].concat()
+        [self.warnings, task.await.unwrap_or_default()].concat()
     }
 }
 
-fn described(asked: &Asked, effect: Effect, version: u64) -> Value {
+fn operation_json(op: &RequestOp, effect: Effect, version: u64) -> Value {
     let result = match effect {
         Effect::Created => "created",
         Effect::Updated => "updated",
         Effect::Unchanged { .. } => "unchanged",
         Effect::Deleted => "deleted",
     };
-    let mut shown = json!({"result": result, "type": asked.key.kind().name()});
-    if asked.key.kind().scope() == Scope::Mesh {
-        shown["mesh"] = asked.key.mesh().into();
+    let mut item = json!({"result": result, "type": op.key.kind().name()});
+    if op.key.kind().scope() == Scope::Mesh {
+        item["mesh"] = op.key.mesh().into();
     }
-    shown["name"] = asked.key.name().into();
-    shown["modifiedAt"] = json!(modified_at(effect, version));
-    if let Change::Put { warnings, .. } = &asked.change
+    item["name"] = op.key.name().into();
+    item["modifiedAt"] = json!(modified_at(effect, version));
+    if let Change::Put { warnings, .. } = &op.change
         && !warnings.is_empty()
     {
-        shown["warnings"] = json!(warnings);
+        item["warnings"] = json!(warnings);
     }
-    shown
+    item
 }
 
-/// What the URL may ask for; anything else is refused.
+/// Query parameters of a transaction. Unknown parameters are rejected.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Query {
     dry_run: bool,
     strict: bool,
-    /// Meshes that are put may lose their mTLS.
+    /// Whether puts may disable a mesh's mTLS.
     disable_mtls: bool,
     /// Allows [`MAX_BULK_OPERATIONS`].
     bulk: bool,
@@ -297,7 +331,7 @@ impl Query {
         let pairs = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(uri)
             .map_err(|error| vec![violation("", error.to_string())])?;
         let mut query = Self::default();
-        let mut wrong = Vec::new();
+        let mut violations = Vec::new();
         for (key, value) in &pairs.0 {
             let field = match &**key {
                 "dry-run" => &mut query.dry_run,
@@ -306,17 +340,17 @@ impl Query {
                 "disable-mtls" => &mut query.disable_mtls,
                 _ => {
                     let reason =
-                        "is not supported here; bulk, dry-run, strict and disable-mtls are";
-                    wrong.push(violation(key, reason));
+                        "is not supported here; expected bulk, dry-run, strict or disable-mtls";
+                    violations.push(violation(key, reason));
                     continue;
                 }
             };
             match value.parse() {
                 Ok(value) => *field = value,
-                Err(_) => wrong.push(violation(key, "must be true or false")),
+                Err(_) => violations.push(violation(key, "must be true or false")),
             }
         }
-        if wrong.is_empty() { Ok(query) } else { Err(wrong) }
+        if violations.is_empty() { Ok(query) } else { Err(violations) }
     }
 }
 

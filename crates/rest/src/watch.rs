@@ -1,18 +1,18 @@
-//! `GET /_watch`: every change of what operators write, as server-sent events.
+//! `GET /_watch`: all changes to operator-managed resources, as server-sent events.
 //!
 //! ```text
-//! id: 12                     all of version 12 was told
-//! event: change              one version, never split: as in a history
+//! id: 12                     version 12 has been sent completely
+//! event: change              one version, never split, in the format of the history
 //! data: {"version":12,…}
 //!
 //! id: 40
-//! event: progress            nothing else that is asked for changed up to version 40
+//! event: progress            no other matching change up to version 40
 //! data: {"version":40}
 //!
-//! event: compacted           the watch was too slow: begin again at that version
+//! event: compacted           the watch fell behind: restart from this version
 //! data: {"compacted":30}
 //!
-//! event: ended               the user's token ended, or their roles: no more is told
+//! event: ended               the user's token or roles no longer allow the watch
 //! data: {"reason":"the token is revoked"}
 //!
 //! : heartbeat
@@ -28,7 +28,7 @@ use axum::response::{IntoResponse, Response};
 use futures::stream;
 use higuma_model::Violation;
 use higuma_serve::Permit;
-use higuma_store::{Change, HistoryError, Seen, Watcher};
+use higuma_store::{Change, HistoryError, WatchEvent, Watcher};
 use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode, header};
 use serde_json::{Value, json};
@@ -36,84 +36,87 @@ use tokio::time::timeout;
 
 use crate::api::{Api, Shared};
 use crate::caller::Caller;
-use crate::error::{ApiError, Doing};
-use crate::guard::Listener;
-use crate::history::{self, Asked};
+use crate::error::{Action, ApiError};
+use crate::guard::StreamAuth;
+use crate::history::{self, HistoryQuery};
 use crate::mutant::Mutant;
 
-/// Watches of one node. Each holds at most a megabyte of what it reads from disk and a connection.
+/// Maximum watches per node. Each holds a connection and up to a megabyte read from disk.
 pub(crate) const MAX_WATCHES: usize = 512;
 
-/// After this long without an event a comment shows that the connection lives; shorter than the
-/// idle limits of usual proxies (60 s).
-const HEARTBEAT: Duration = Duration::from_secs(10);
+/// Idle time before a keep-alive comment. Shorter than the typical proxy idle timeout of 60 s.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 const HEARTBEAT_TEXT: &str = ": heartbeat\n\n";
 
-/// One that is broken on purpose leaves out every so many-th version.
-const SKIPPED: u64 = 16;
+/// The `skip-versions` mutant skips multiples of this number.
+const SKIP_MODULUS: u64 = 16;
 
-struct Open {
+struct WatchStream {
     api: Arc<Api>,
-    listener: Listener,
+    auth: StreamAuth,
     watcher: Watcher,
-    /// A deliberate defect: some versions are left out.
+    /// Whether the `skip-versions` mutant is active.
     skips: bool,
     _permit: Permit,
 }
 
 pub(crate) async fn watch(State(api): Shared, request: Request) -> Response {
     match open(api, &request.into_parts().0) {
-        Ok(open) => {
-            let events = stream::unfold(Some(open), next);
-            let kind = (header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-            let fresh = (header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-            (StatusCode::OK, [kind, fresh], Body::from_stream(events)).into_response()
+        Ok(state) => {
+            let events = stream::unfold(Some(state), next);
+            let content_type =
+                (header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+            let cache_control = (header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+            (StatusCode::OK, [content_type, cache_control], Body::from_stream(events))
+                .into_response()
         }
         Err(error) => error.into_response(),
     }
 }
 
-fn open(api: Arc<Api>, request: &Parts) -> Result<Open, ApiError> {
+fn open(api: Arc<Api>, request: &Parts) -> Result<WatchStream, ApiError> {
     if request.method != Method::GET {
-        return Err(ApiError::not_allowed("a watch is read: use GET"));
+        return Err(ApiError::not_allowed("watches are read-only: use GET"));
     }
-    let asked = Asked::parse(&request.uri, &["from", "type", "mesh", "name"])?;
-    // What a browser sends when it connects again; it is newer than what the URL says.
+    let query = HistoryQuery::parse(&request.uri, &["from", "type", "mesh", "name"])?;
+    // Browsers send this header on reconnect. It is newer than the version in the URL.
     let last = match request.headers.get("last-event-id") {
         None => None,
         Some(id) => Some(id.to_str().ok().and_then(|id| id.parse().ok()).ok_or_else(|| {
-            let reason = "must be the id of an event of this watch".to_owned();
-            let wrong = Violation { field: "Last-Event-ID".to_owned(), reason };
-            ApiError::invalid(Doing::History, vec![wrong])
+            let reason = "must be the ID of an event from this watch".to_owned();
+            let violation = Violation { field: "Last-Event-ID".to_owned(), reason };
+            ApiError::invalid(Action::History, vec![violation])
         })?),
     };
     let from = match last {
         Some(last) => last,
-        None => asked.begins_after()?.unwrap_or_else(|| api.store.snapshot().version()),
+        None => query.start_version()?.unwrap_or_else(|| api.store.snapshot().version()),
     };
-    let permit = api.slots.watches.try_acquire(&Caller::of(request).name, 1).ok_or_else(|| {
+    let permit = api.slots.watches.try_acquire(&Caller::from_request(request).name, 1).ok_or_else(|| {
         let detail = format!("this user's share of the node's {MAX_WATCHES} watches is in use; close some, or use another node");
-        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, Doing::History.title(), detail)
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, Action::History.title(), detail)
     })?;
-    let watcher = api.store.history().watch(from, asked.filter)?;
-    let skips = Mutant::in_force(api.mutant) == Some(Mutant::SkipVersions);
-    let listener = Listener::of(request);
-    Ok(Open { api, listener, watcher, skips, _permit: permit })
+    let watcher = api.store.history().watch(from, query.filter)?;
+    let skips = Mutant::active(api.mutant) == Some(Mutant::SkipVersions);
+    let auth = StreamAuth::from_request(request);
+    Ok(WatchStream { api, auth, watcher, skips, _permit: permit })
 }
 
-async fn next(open: Option<Open>) -> Option<(Result<String, Infallible>, Option<Open>)> {
-    let mut open = open?;
-    let seen = timeout(HEARTBEAT, open.watcher.next()).await;
-    if let Some(reason) = open.listener.lost(&open.api) {
+async fn next(
+    state: Option<WatchStream>,
+) -> Option<(Result<String, Infallible>, Option<WatchStream>)> {
+    let mut state = state?;
+    let result = timeout(HEARTBEAT_INTERVAL, state.watcher.next()).await;
+    if let Some(reason) = state.auth.recheck(&state.api) {
         return Some((Ok(event(None, "ended", &json!({"reason": reason}))), None));
     }
-    let text = match seen {
+    let text = match result {
         Err(_) => HEARTBEAT_TEXT.to_owned(),
-        Ok(Ok(Seen::Change(change))) if open.skips && is_skipped(&change) => {
+        Ok(Ok(WatchEvent::Change(change))) if state.skips && is_skipped(&change) => {
             HEARTBEAT_TEXT.to_owned()
         }
-        Ok(Ok(Seen::Change(change))) => changed(&change),
-        Ok(Ok(Seen::Mark(version))) => {
+        Ok(Ok(WatchEvent::Change(change))) => change_event(&change),
+        Ok(Ok(WatchEvent::Bookmark(version))) => {
             event(Some(version), "progress", &json!({"version": version}))
         }
         Ok(Err(HistoryError::Compacted { compacted })) => {
@@ -121,23 +124,25 @@ async fn next(open: Option<Open>) -> Option<(Result<String, Infallible>, Option<
             return Some((Ok(text), None));
         }
         Ok(Err(error)) => {
-            tracing::debug!(%error, "a watch ends");
+            tracing::debug!(%error, "watch closed");
             return None;
         }
     };
-    Some((Ok(text), Some(open)))
+    Some((Ok(text), Some(state)))
 }
 
-/// Never one that only creates: somebody may wait for the last of them.
+/// Selects the versions to skip. Never skips one that only creates, because a client may be waiting
+/// for it.
 fn is_skipped(change: &Change) -> bool {
-    change.version.is_multiple_of(SKIPPED) && change.edits.iter().any(|edit| edit.before.is_some())
+    change.version.is_multiple_of(SKIP_MODULUS)
+        && change.edits.iter().any(|edit| edit.before.is_some())
 }
 
-fn changed(change: &Change) -> String {
+fn change_event(change: &Change) -> String {
     event(Some(change.version), "change", &history::change(change))
 }
 
-/// JSON holds no line ends, so its text is one line of data.
+/// Formats an event. Compact JSON has no newlines, so it fits in one data line.
 fn event(id: Option<u64>, name: &str, data: &Value) -> String {
     let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
     format!("{id}event: {name}\ndata: {data}\n\n")

@@ -2,8 +2,8 @@
 
 use axum::body::Body;
 use higuma_model::{
-    Admission, Admitted, Document, Effect, Expected, Key, Made, Need, Origin, Refusal, Rejection,
-    RequestId, Role, Snapshot, Violation, check,
+    Admission, AdmittedChange, ApplyRejection, CaRequest, CaSource, Document, Effect, ExpectedKey,
+    Key, Origin, Rejection, RequestId, Role, Snapshot, Violation, check,
 };
 use higuma_serve::pki::{InvalidCa, ProvidedCa};
 use higuma_store::{Consistency, WriteError, preview};
@@ -11,26 +11,26 @@ use http::StatusCode;
 use http::request::Parts;
 use serde_json::json;
 
-use crate::answer::Answer;
 use crate::api::{Api, now};
 use crate::body;
-use crate::error::{ApiError, Doing};
+use crate::error::{Action, ApiError};
 use crate::expiry::mesh_warnings;
-use crate::idempotency::{Named, effect, modified_at};
+use crate::idempotency::{IdempotencyKey, effect, modified_at};
 use crate::origin;
 use crate::query::Query;
+use crate::response::ApiResponse;
 
-/// Rounds of admission when the state changes under it.
-pub(crate) const MAX_ROUNDS: u32 = 3;
+/// Maximum admission attempts when the state changes concurrently.
+pub(crate) const MAX_ATTEMPTS: u32 = 3;
 
-/// One change that is asked for.
-struct Wish<'a> {
-    doing: Doing,
+/// A request to change one resource.
+struct WriteRequest<'a> {
+    action: Action,
     key: &'a Key,
     query: Query,
-    named: Option<Named>,
+    idempotency_key: Option<IdempotencyKey>,
     origin: Origin,
-    /// What is said of the document when the request is answered from memory.
+    /// The document's warnings, for a replayed response.
     warnings: Vec<String>,
 }
 
@@ -39,135 +39,145 @@ pub(crate) async fn put(
     key: &Key,
     request: &Parts,
     body: Body,
-) -> Result<Answer, ApiError> {
-    let doing = Doing::Put;
-    let query = Query::parse(&request.uri).map_err(|wrong| ApiError::invalid(doing, wrong))?;
+) -> Result<ApiResponse, ApiError> {
+    let action = Action::Put;
+    let query =
+        Query::parse(&request.uri).map_err(|violations| ApiError::invalid(action, violations))?;
     let precondition = body::precondition(&request.headers)?;
-    body::only_json(&request.headers)?;
+    body::require_json(&request.headers)?;
     let body = body::read(body).await?;
-    let named = Named::read(doing, request, &body)?;
-    let expected = Expected { kind: key.kind(), mesh: key.mesh(), name: key.name() };
+    let idempotency_key = IdempotencyKey::from_request(action, request, &body)?;
+    let expected = ExpectedKey { kind: key.kind(), mesh: key.mesh(), name: key.name() };
     let document = Document::parse_at(body::json(&body)?, expected)
-        .map_err(|wrong| ApiError::invalid(doing, wrong))?;
-    let warnings = match named.map(|_| check(&document, query.strict)) {
+        .map_err(|violations| ApiError::invalid(action, violations))?;
+    let warnings = match idempotency_key.map(|_| check(&document, query.strict)) {
         Some(Ok(checked)) => checked.warnings,
-        // What is wrong with it is admission's to say.
+        // Admission reports the violations.
         Some(Err(_)) | None => Vec::new(),
     };
-    let origin = origin::of(api, doing, request)?;
-    let wish = Wish { doing, key, query, named, warnings, origin };
-    admitted(api, wish, |admission| admission.put(document.clone(), precondition)).await
+    let origin = origin::from_request(api, action, request)?;
+    let write = WriteRequest { action, key, query, idempotency_key, warnings, origin };
+    admit_and_write(api, write, |admission| admission.put(document.clone(), precondition)).await
 }
 
-pub(crate) async fn delete(api: &Api, key: &Key, request: &Parts) -> Result<Answer, ApiError> {
-    let doing = Doing::Delete;
-    let query = Query::parse(&request.uri).map_err(|wrong| ApiError::invalid(doing, wrong))?;
+pub(crate) async fn delete(api: &Api, key: &Key, request: &Parts) -> Result<ApiResponse, ApiError> {
+    let action = Action::Delete;
+    let query =
+        Query::parse(&request.uri).map_err(|violations| ApiError::invalid(action, violations))?;
     let precondition = body::precondition(&request.headers)?;
-    let named = Named::read(doing, request, &[])?;
-    let origin = origin::of(api, doing, request)?;
+    let idempotency_key = IdempotencyKey::from_request(action, request, &[])?;
+    let origin = origin::from_request(api, action, request)?;
     let cascade = query.cascade;
-    let wish = Wish { doing, key, query, named, warnings: Vec::new(), origin };
-    admitted(api, wish, |admission| match cascade {
-        true => admission.delete_with_owned(key, precondition),
+    let write = WriteRequest { action, key, query, idempotency_key, warnings: Vec::new(), origin };
+    admit_and_write(api, write, |admission| match cascade {
+        true => admission.delete_cascading(key, precondition),
         false => admission.delete(key, precondition),
     })
     .await
 }
 
-/// Admits against what is known for certain, and again when that changed meanwhile.
-async fn admitted(
+/// Admits a change against the current state and writes it, retrying on conflict.
+async fn admit_and_write(
     api: &Api,
-    wish: Wish<'_>,
-    admit: impl Fn(&Admission<'_>) -> Result<Admitted, Rejection>,
-) -> Result<Answer, ApiError> {
-    let (doing, key) = (wish.doing, wish.key);
-    for round in 1.. {
-        // Not a stale one: a mesh that was acknowledged on another node is there, and "nothing
-        // to change" is said of the state as it is.
+    write: WriteRequest<'_>,
+    admit: impl Fn(&Admission<'_>) -> Result<AdmittedChange, Rejection>,
+) -> Result<ApiResponse, ApiError> {
+    let (action, key) = (write.action, write.key);
+    for attempt in 1.. {
+        // A stale read could miss a mesh that another node acknowledged, or wrongly report no
+        // change.
         let read = api.store.read(Consistency::Linearizable).await;
-        let snapshot = read.map_err(|error| (doing, error))?;
+        let snapshot = read.map_err(|error| (action, error))?;
         let now = now();
         let id = snapshot.request_id(now, random());
-        if let Some(answer) = wish.remembered(&snapshot, id)? {
-            return Ok(answer);
+        if let Some(response) = write.recorded_response(&snapshot, id)? {
+            return Ok(response);
         }
-        let Query { strict, disable_mtls, .. } = wish.query;
+        let Query { strict, disable_mtls, .. } = write.query;
         let (role, loopback) = (&api.role, api.loopback);
         let admission =
             Admission { snapshot: &snapshot, role, id, now, strict, disable_mtls, loopback };
-        let mut admitted = admit(&admission).map_err(|why| ApiError::rejected(doing, why))?;
-        provide(api, &mut admitted).await?;
-        if let Some(named) = &wish.named {
-            // Remembered though it may change nothing: at the time of a retry it might.
-            let transaction = admitted.transaction.get_or_insert_with(|| admission.note(key));
+        let mut admitted = admit(&admission).map_err(|error| ApiError::rejected(action, error))?;
+        provide_cas(api, &mut admitted).await?;
+        if let Some(idempotency_key) = &write.idempotency_key {
+            // Record the key even for a no-op, because a later retry might not be one.
+            let transaction =
+                admitted.transaction.get_or_insert_with(|| admission.noop_transaction(key));
             let after = preview(&snapshot, transaction);
-            let after = after.map_err(|refusal| ApiError::refused(doing, &refusal))?;
+            let after =
+                after.map_err(|rejection| ApiError::from_store_rejection(action, &rejection))?;
             let effects = [effect(key, &snapshot, &after)];
-            transaction.terms.idempotency = Some(named.with(&effects));
+            transaction.options.idempotency = Some(idempotency_key.record(&effects));
         }
         let Some(transaction) = &mut admitted.transaction else {
             admitted.warnings.extend(mesh_warnings(&snapshot, key));
-            let have = snapshot.get(key).map(|resource| resource.modified_at);
-            return Ok(answer(admitted.created, &admitted.warnings, snapshot.version(), have));
+            let current = snapshot.get(key).map(|resource| resource.modified_at);
+            return Ok(respond(admitted.created, &admitted.warnings, snapshot.version(), current));
         };
-        transaction.terms.quota = Some(api.quota);
-        match api.store.write_from(transaction, &wish.origin).await {
+        transaction.options.quota = Some(api.quota);
+        match api.store.write_with_origin(transaction, &write.origin).await {
             Ok(version) => {
-                let have = api.store.snapshot();
-                if let Some(answer) = wish.remembered(&have, id)? {
-                    return Ok(answer);
+                let current = api.store.snapshot();
+                if let Some(response) = write.recorded_response(&current, id)? {
+                    return Ok(response);
                 }
-                admitted.warnings.extend(mesh_warnings(&have, key));
-                let have = have.get(key).map(|resource| tag(version, resource.modified_at));
-                return Ok(answer(admitted.created, &admitted.warnings, version, have));
+                admitted.warnings.extend(mesh_warnings(&current, key));
+                let current = current.get(key).map(|resource| etag(version, resource.modified_at));
+                return Ok(respond(admitted.created, &admitted.warnings, version, current));
             }
-            Err(WriteError::Refused(Refusal::Stale { what })) if round < MAX_ROUNDS => {
-                tracing::debug!(%key, what, "admitted again: the state changed");
+            Err(WriteError::Rejected(ApplyRejection::Stale { detail }))
+                if attempt < MAX_ATTEMPTS =>
+            {
+                tracing::debug!(%key, detail, "state changed; retrying admission");
             }
-            Err(error) => return Err((doing, error).into()),
+            Err(error) => return Err((action, error).into()),
         }
     }
-    unreachable!("the last round returns")
+    unreachable!("the last attempt returns")
 }
 
-impl Wish<'_> {
-    /// What the first request under this one's name was answered; by `id` it is told whether that
-    /// was this one.
-    fn remembered(&self, snapshot: &Snapshot, id: RequestId) -> Result<Option<Answer>, ApiError> {
-        let Some(named) = &self.named else { return Ok(None) };
-        let Some(first) = named.first(self.doing, snapshot)? else { return Ok(None) };
+impl WriteRequest<'_> {
+    /// Returns the response recorded for the idempotency key. It is a replay unless request `id`
+    /// recorded it.
+    fn recorded_response(
+        &self,
+        snapshot: &Snapshot,
+        id: RequestId,
+    ) -> Result<Option<ApiResponse>, ApiError> {
+        let Some(idempotency_key) = &self.idempotency_key else { return Ok(None) };
+        let Some(first) = idempotency_key.lookup(self.action, snapshot)? else { return Ok(None) };
         let Some(effect) = first.effects.first().copied() else { return Ok(None) };
-        let have = modified_at(effect, first.version);
+        let current = modified_at(effect, first.version);
         let warnings = [self.warnings.clone(), mesh_warnings(snapshot, self.key)].concat();
-        let answer = answer(effect == Effect::Created, &warnings, first.version, have);
-        Ok(Some(Answer { replayed: first.id != id, ..answer }))
+        let response = respond(effect == Effect::Created, &warnings, first.version, current);
+        Ok(Some(ApiResponse { replayed: first.id != id, ..response }))
     }
 }
 
-/// The ETag of what was written at `version` where the state now has `have`. A later one is
-/// somebody else's: whoever got it would replace, by `If-Match`, what they never saw. (An earlier
-/// one: the write was equal to what was there.)
-fn tag(version: u64, have: u64) -> u64 {
-    have.min(version)
+/// Returns the ETag for a write at `version`. A later `current` belongs to another writer, and
+/// would let the client overwrite a change it never saw. An earlier one means that the write was a
+/// no-op.
+fn etag(version: u64, current: u64) -> u64 {
+    current.min(version)
 }
 
-pub(crate) async fn provide(api: &Api, admitted: &mut Admitted) -> Result<(), ApiError> {
-    for need in admitted.needs.clone() {
-        let Need { mesh, backend, field, made } = need;
-        let terms = match made {
-            Made::Here(terms) => terms,
-            Made::Provided { certificate, key } => {
+pub(crate) async fn provide_cas(api: &Api, admitted: &mut AdmittedChange) -> Result<(), ApiError> {
+    for need in admitted.ca_requests.clone() {
+        let CaRequest { mesh, backend, field, source: ca_source } = need;
+        let params = match ca_source {
+            CaSource::Builtin(params) => params,
+            CaSource::Provided { certificate, key } => {
                 let ca = ProvidedCa::new(&certificate.1.bytes, &key.1.bytes, now().0 / 1000);
-                let ProvidedCa { authority, allows_zone_cas } = ca.map_err(|why| {
-                    let part = if matches!(why, InvalidCa::Key(_)) { "key" } else { "cert" };
-                    let (field, reason) = (format!("{field}.conf.{part}"), why.to_string());
-                    ApiError::invalid(Doing::Put, vec![Violation { field, reason }])
+                let ProvidedCa { authority, allows_zone_cas } = ca.map_err(|error| {
+                    let part = if matches!(error, InvalidCa::Key(_)) { "key" } else { "cert" };
+                    let (field, reason) = (format!("{field}.conf.{part}"), error.to_string());
+                    ApiError::invalid(Action::Put, vec![Violation { field, reason }])
                 })?;
                 if api.role == Role::Global && !allows_zone_cas {
                     admitted.warnings.push(format!(
-                        "the path length constraint of CA {backend} in mesh {mesh} leaves no room for the CAs of \
-                         zones. Higuma's proxies accept their certificates, but other verifiers may not: use a CA \
-                         with pathlen 1 or more"
+                        "the path length constraint of CA {backend} in mesh {mesh} does not \
+                         allow zone CAs. Higuma's proxies accept their certificates, but \
+                         other verifiers may not: use a CA with pathlen 1 or more"
                     ));
                 }
                 let (certificate, key) = (authority.certificate_pem(), authority.key_pem());
@@ -175,26 +185,33 @@ pub(crate) async fn provide(api: &Api, admitted: &mut Admitted) -> Result<(), Ap
                 continue;
             }
         };
-        let (authority, of) = (api.authority.clone(), (mesh.clone(), backend.clone()));
-        let made = tokio::task::spawn_blocking(move || authority.builtin_ca(&of.0, &of.1, terms));
-        let failed = |why: &dyn std::fmt::Display| {
-            let detail = format!("no CA could be made for mesh {mesh}: {why}");
+        let (authority, names) = (api.authority.clone(), (mesh.clone(), backend.clone()));
+        let ca_source =
+            tokio::task::spawn_blocking(move || authority.builtin_ca(&names.0, &names.1, params));
+        let failed = |error: &dyn std::fmt::Display| {
+            let detail = format!("failed to generate a CA for mesh {mesh}: {error}");
             ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error", detail)
         };
-        let pair = made.await.map_err(|why| failed(&why))?.map_err(|why| failed(&why))?;
+        let pair =
+            ca_source.await.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
         let (certificate, key) = (pair.certificate_pem.as_bytes(), pair.key_pem.as_bytes());
         admitted.provide_ca(&mesh, &backend, certificate, key);
     }
     Ok(())
 }
 
-fn answer(created: bool, warnings: &[String], version: u64, modified_at: Option<u64>) -> Answer {
+fn respond(
+    created: bool,
+    warnings: &[String],
+    version: u64,
+    modified_at: Option<u64>,
+) -> ApiResponse {
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     let body = if warnings.is_empty() { json!({}) } else { json!({"warnings": warnings}) };
-    Answer { status, version, modified_at, body, replayed: false }
+    ApiResponse { status, version, modified_at, body, replayed: false }
 }
 
-/// Tells requests of one millisecond apart; std's hasher keys come from the system.
+/// Returns a number that distinguishes requests within one millisecond. The OS seeds std's hasher.
 pub(crate) fn random() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one(now().0)

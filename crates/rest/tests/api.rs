@@ -1,4 +1,4 @@
-//! The API over a real store of one member.
+//! Integration tests of the API with a single-member store.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[path = "api/backup.rs"]
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
-use higuma_model::spec::CaTerms;
+use higuma_model::spec::CaParams;
 use higuma_model::{Loopback, Role};
 use higuma_rest::{Api, Authority, AuthorityError, CaPair, NoProgress, Roles, Slots, router};
 use higuma_serve::Peer;
@@ -31,33 +31,33 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tower::ServiceExt;
 
-/// Small, so that a test reaches it; above the largest resource.
+/// Small enough for a test to reach, but larger than the largest resource.
 const QUOTA: u64 = 4 << 20;
 
-/// From a caller on this host, unless the request says otherwise.
-fn here(mut request: Request<Body>) -> Request<Body> {
+/// Adds a loopback peer unless the request already has a peer.
+fn from_localhost(mut request: Request<Body>) -> Request<Body> {
     let addr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9);
     let peer = Peer { addr, tls: false, certificate: None };
     request.extensions_mut().get_or_insert_with(|| peer);
     request
 }
 
-struct Keys;
+struct FakeAuthority;
 
-impl Authority for Keys {
-    fn builtin_ca(&self, mesh: &str, _: &str, _: CaTerms) -> Result<CaPair, AuthorityError> {
+impl Authority for FakeAuthority {
+    fn builtin_ca(&self, mesh: &str, _: &str, _: CaParams) -> Result<CaPair, AuthorityError> {
         Ok(CaPair { certificate_pem: format!("cert of {mesh}"), key_pem: "key".to_owned() })
     }
 }
 
 struct Server {
-    _folder: Option<tempfile::TempDir>,
+    _dir: Option<tempfile::TempDir>,
     store: Store,
     router: axum::Router,
 }
 
 #[derive(Debug)]
-struct Answered {
+struct TestResponse {
     status: StatusCode,
     etag: Option<String>,
     replayed: bool,
@@ -71,9 +71,9 @@ impl Server {
     }
 
     async fn start_with(roles: Roles) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let store = Store::open(Options {
-            folder: folder.path().to_owned(),
+            data_dir: dir.path().to_owned(),
             node: 1,
             members: BTreeMap::from([(1, "127.0.0.1:1".to_owned())]),
             listener: None,
@@ -84,21 +84,21 @@ impl Server {
         })
         .await
         .unwrap();
-        Self::with(store, Some(folder), roles)
+        Self::new(store, Some(dir), roles)
     }
 
-    fn over(store: Store, folder: Option<tempfile::TempDir>) -> Self {
-        Self::with(store, folder, Roles::default())
+    fn from_store(store: Store, dir: Option<tempfile::TempDir>) -> Self {
+        Self::new(store, dir, Roles::default())
     }
 
-    fn with(store: Store, folder: Option<tempfile::TempDir>, roles: Roles) -> Self {
+    fn new(store: Store, dir: Option<tempfile::TempDir>, roles: Roles) -> Self {
         let api = Api {
             store: store.clone(),
             role: Role::Global,
-            authority: Arc::new(Keys),
+            authority: Arc::new(FakeAuthority),
             progress: Arc::new(NoProgress),
             quota: QUOTA,
-            loopback: Loopback::Refused,
+            loopback: Loopback::Denied,
             localhost_is_admin: true,
             roles: watch::channel(Arc::new(roles)).1,
             version: "0.0.0-test",
@@ -106,11 +106,11 @@ impl Server {
             slots: Slots::default(),
             credentials: Default::default(),
         };
-        Self { _folder: folder, store, router: router(Arc::new(api), axum::Router::new()) }
+        Self { _dir: dir, store, router: router(Arc::new(api), axum::Router::new()) }
     }
 
-    async fn send(&self, request: Request<Body>) -> Answered {
-        let response = self.router.clone().oneshot(here(request)).await.unwrap();
+    async fn send(&self, request: Request<Body>) -> TestResponse {
+        let response = self.router.clone().oneshot(from_localhost(request)).await.unwrap();
         let header = |name: &str| {
             response.headers().get(name).map(|value| value.to_str().unwrap().to_owned())
         };
@@ -118,11 +118,11 @@ impl Server {
         let replayed = header("idempotent-replayed").is_some();
         let status = response.status();
         let bytes = response.into_body().collect().await.unwrap().to_bytes();
-        Answered {
+        TestResponse {
             status,
             etag,
             replayed,
-            version: version.expect("every answer says a version").parse().unwrap(),
+            version: version.expect("every response has a version").parse().unwrap(),
             body: serde_json::from_slice(&bytes).unwrap(),
         }
     }
@@ -133,7 +133,7 @@ impl Server {
         path: &str,
         headers: &[(&str, &str)],
         body: &str,
-    ) -> Answered {
+    ) -> TestResponse {
         let mut request = Request::builder().method(method).uri(path);
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -141,11 +141,11 @@ impl Server {
         self.send(request.body(Body::from(body.to_owned())).unwrap()).await
     }
 
-    async fn put(&self, path: &str, body: Value) -> Answered {
+    async fn put(&self, path: &str, body: Value) -> TestResponse {
         self.call("PUT", path, &[], &body.to_string()).await
     }
 
-    async fn get(&self, path: &str) -> Answered {
+    async fn get(&self, path: &str) -> TestResponse {
         self.call("GET", path, &[], "").await
     }
 }
@@ -164,29 +164,33 @@ fn permission(service: &str) -> Value {
 const PERMISSION: &str = "/meshes/default/traffic-permissions/p";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_resource_is_created_changed_read_and_deleted() {
+async fn creates_updates_reads_and_deletes_resource() {
     let server = Server::start().await;
     let created = server.put("/meshes/default", mesh()).await;
     assert_eq!((created.status, created.body), (StatusCode::CREATED, json!({})));
     let created = server.put(PERMISSION, permission("backend")).await;
     assert_eq!(created.status, StatusCode::CREATED, "{}", created.body);
     let same = server.put(PERMISSION, permission("backend")).await;
-    assert_eq!((same.status, same.version), (StatusCode::OK, created.version), "no entry at all");
+    assert_eq!(
+        (same.status, same.version),
+        (StatusCode::OK, created.version),
+        "no log entry is written"
+    );
     assert_eq!(same.etag, created.etag);
 
-    let got = server.get(PERMISSION).await;
-    assert_eq!((got.status, got.etag.clone()), (StatusCode::OK, created.etag.clone()));
+    let fetched = server.get(PERMISSION).await;
+    assert_eq!((fetched.status, fetched.etag.clone()), (StatusCode::OK, created.etag.clone()));
     let expected = permission("backend");
     for field in ["type", "name", "mesh", "sources", "destinations"] {
-        assert_eq!(got.body[field], expected[field], "{field}");
+        assert_eq!(fetched.body[field], expected[field], "{field}");
     }
 
     let tag = created.etag.unwrap();
     let body = permission("billing").to_string();
     let changed = server.call("PUT", PERMISSION, &[("if-match", &tag)], &body).await;
     assert_eq!(changed.status, StatusCode::OK, "{}", changed.body);
-    let refused = server.call("PUT", PERMISSION, &[("if-match", &tag)], &body).await;
-    assert_eq!(refused.status, StatusCode::PRECONDITION_FAILED);
+    let rejected = server.call("PUT", PERMISSION, &[("if-match", &tag)], &body).await;
+    assert_eq!(rejected.status, StatusCode::PRECONDITION_FAILED);
     assert_eq!(server.get(PERMISSION).await.etag, changed.etag, "nothing changed");
 
     let deleted = server.call("DELETE", PERMISSION, &[], "").await;
@@ -197,7 +201,7 @@ async fn a_resource_is_created_changed_read_and_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_is_answered_in_kumas_form_and_changes_nothing() {
+async fn rejects_bad_input_in_kuma_format() {
     let server = Server::start().await;
     server.put("/meshes/default", mesh()).await;
     let before = server.store.snapshot();
@@ -205,10 +209,10 @@ async fn bad_input_is_answered_in_kumas_form_and_changes_nothing() {
     let wrong_name = permission("b").to_string().replace("\"p\"", "\"q\"");
     let plain = permission("b").to_string();
     let dataplane = json!({"type": "Dataplane", "name": "d", "mesh": "default"}).to_string();
-    for (what, method, path, body, status, text) in [
+    for (case, method, path, body, status, text) in [
         ("malformed", "PUT", "/meshes/default", "{\"type\":", 400, "not JSON"),
         (
-            "two equal keys",
+            "duplicate key",
             "PUT",
             "/meshes/default",
             r#"{"type": "Mesh", "name": "default", "labels": {"a": "1", "a": "2"}}"#,
@@ -216,7 +220,7 @@ async fn bad_input_is_answered_in_kumas_form_and_changes_nothing() {
             "key \\\"a\\\" stands twice",
         ),
         (
-            "two equal keys of a token",
+            "duplicate key in a token request",
             "POST",
             "/tokens/user",
             r#"{"name": "ann", "validFor": "1h", "name": "root"}"#,
@@ -224,7 +228,7 @@ async fn bad_input_is_answered_in_kumas_form_and_changes_nothing() {
             "key \\\"name\\\" stands twice",
         ),
         (
-            "two equal keys of an order",
+            "duplicate key in an admin request",
             "POST",
             "/_cluster/leader",
             r#"{"to": 1, "to": 2}"#,
@@ -232,7 +236,7 @@ async fn bad_input_is_answered_in_kumas_form_and_changes_nothing() {
             "key \\\"to\\\" stands twice",
         ),
         (
-            "two equal keys in a transaction",
+            "duplicate key in a transaction",
             "POST",
             "/_transactions",
             r#"{"operations": [{"put": {"type": "Mesh", "name": "a", "name": "b"}}]}"#,
@@ -249,28 +253,28 @@ async fn bad_input_is_answered_in_kumas_form_and_changes_nothing() {
             404,
             "Failed to retrieve Mesh",
         ),
-        ("type", "PUT", "/meshes/default/timeouts/t", &plain, 404, "nothing is served"),
+        ("type", "PUT", "/meshes/default/timeouts/t", &plain, 404, "no route"),
         ("dataplane", "PUT", "/meshes/default/dataplanes/d", &dataplane, 405, "zone"),
         ("ingress", "PUT", "/zoneingresses/i", "{}", 405, "higuma ingress run"),
-        ("secret", "GET", "/globalsecrets", "", 405, "kept inside"),
-        ("method", "POST", "/meshes", "", 405, "POST is not served"),
+        ("secret", "GET", "/globalsecrets", "", 405, "internal to"),
+        ("method", "POST", "/meshes", "", 405, "POST is not supported"),
         ("query", "GET", "/meshes?size=0", "", 400, "from 1 to 1000"),
-        ("delete's query", "DELETE", "/meshes/default?dry-run=true", "", 400, "not supported here"),
-        ("unknown page", "GET", "/nothing/at/all/there/x", "", 404, "nothing is served"),
+        ("delete query", "DELETE", "/meshes/default?dry-run=true", "", 400, "not supported here"),
+        ("unknown path", "GET", "/nothing/at/all/there/x", "", 404, "no route"),
     ] {
-        let answered = server.call(method, path, &[], body).await;
-        assert_eq!(answered.status.as_u16(), status, "{what}: {}", answered.body);
-        assert!(answered.body.to_string().contains(text), "{what}: {}", answered.body);
-        assert!(answered.body["title"].is_string() && answered.body["detail"].is_string());
-        assert_eq!(answered.body["status"], status, "{what}");
+        let response = server.call(method, path, &[], body).await;
+        assert_eq!(response.status.as_u16(), status, "{case}: {}", response.body);
+        assert!(response.body.to_string().contains(text), "{case}: {}", response.body);
+        assert!(response.body["title"].is_string() && response.body["detail"].is_string());
+        assert_eq!(response.body["status"], status, "{case}");
     }
-    // The cluster's version may rise meanwhile.
+    // The cluster version may be upgraded concurrently.
     let after = server.store.snapshot();
-    assert_eq!((after.version(), after.content()), (before.version(), before.content()));
+    assert_eq!((after.version(), after.content_hash()), (before.version(), before.content_hash()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mesh_loses_its_mtls_only_where_that_is_meant() {
+async fn disabling_mtls_requires_confirmation() {
     let server = Server::start().await;
     let plain = || json!({"type": "Mesh", "name": "default"});
     let off = || {
@@ -279,9 +283,13 @@ async fn a_mesh_loses_its_mtls_only_where_that_is_meant() {
     };
     let kuma_0 = json!({"type": "Mesh", "name": "default", "mtls": {
         "enabled": true, "ca": {"builtin": {}}}});
-    // Of a mesh that never had it, too: it would have none, though the document asks for it.
-    let refused = server.put("/meshes/default", kuma_0.clone()).await;
-    assert_eq!(refused.body["invalid_parameters"][0]["field"], "mtls.enabled", "{}", refused.body);
+    // Also rejected for a new mesh, which would have no mTLS although the document requests it.
+    let rejected = server.put("/meshes/default", kuma_0.clone()).await;
+    assert_eq!(
+        rejected.body["invalid_parameters"][0]["field"], "mtls.enabled",
+        "{}",
+        rejected.body
+    );
     assert_eq!(server.put("/meshes/default", plain()).await.status, StatusCode::CREATED);
     assert_eq!(server.put("/meshes/default", mesh()).await.status, StatusCode::OK);
     let before = server.store.snapshot();
@@ -293,26 +301,29 @@ async fn a_mesh_loses_its_mtls_only_where_that_is_meant() {
             ("PUT", "/meshes/default?disable-mtls=false", document.to_string()),
             ("POST", "/_transactions", put(&document)),
         ] {
-            let refused = server.call(method, path, &[], &body).await;
-            assert_eq!(refused.status, StatusCode::BAD_REQUEST, "{document}: {}", refused.body);
-            let named = &refused.body["invalid_parameters"][0];
-            assert!(named["field"].as_str().unwrap().ends_with("mtls"), "{}", refused.body);
-            assert!(named["reason"].as_str().unwrap().contains("--disable-mtls"), "{named}");
+            let rejected = server.call(method, path, &[], &body).await;
+            assert_eq!(rejected.status, StatusCode::BAD_REQUEST, "{document}: {}", rejected.body);
+            let violation = &rejected.body["invalid_parameters"][0];
+            assert!(violation["field"].as_str().unwrap().ends_with("mtls"), "{}", rejected.body);
+            assert!(
+                violation["reason"].as_str().unwrap().contains("--disable-mtls"),
+                "{violation}"
+            );
         }
     }
-    assert_eq!(server.store.snapshot().content(), before.content());
+    assert_eq!(server.store.snapshot().content_hash(), before.content_hash());
 
     let without = off().to_string();
-    let meant = server.call("PUT", "/meshes/default?disable-mtls=true", &[], &without).await;
-    assert_eq!(meant.status, StatusCode::OK);
+    let confirmed = server.call("PUT", "/meshes/default?disable-mtls=true", &[], &without).await;
+    assert_eq!(confirmed.status, StatusCode::OK);
     assert_eq!(server.put("/meshes/default", mesh()).await.status, StatusCode::OK);
     let path = "/_transactions?disable-mtls=true";
-    let meant = server.call("POST", path, &[], &put(&off())).await;
-    assert_eq!(meant.status, StatusCode::OK, "{}", meant.body);
+    let confirmed = server.call("POST", path, &[], &put(&off())).await;
+    assert_eq!(confirmed.status, StatusCode::OK, "{}", confirmed.body);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lists_come_in_pages() {
+async fn paginates_lists() {
     let server = Server::start().await;
     for n in 0..5 {
         let name = format!("m{n}");
@@ -332,7 +343,7 @@ async fn lists_come_in_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_mesh_goes_with_what_it_holds_and_secrets_stay_inside() {
+async fn deleting_mesh_removes_policies_and_secrets() {
     let server = Server::start().await;
     server.put("/meshes/default", mesh()).await;
     server.put(PERMISSION, permission("backend")).await;
@@ -340,14 +351,14 @@ async fn the_mesh_goes_with_what_it_holds_and_secrets_stay_inside() {
     let cluster = async || server.get("/_cluster").await.body;
     let settled = |cluster: &Value| cluster["leader"] == 1 && cluster["members"][0]["lag"] == 0;
     let limit = Duration::from_secs(30);
-    let what = "a leader that has applied all";
-    higuma_testkit::poll_until(what, limit, cluster, settled).await.unwrap();
+    let case = "a leader without lag";
+    higuma_testkit::poll_until(case, limit, cluster, settled).await.unwrap();
     assert_eq!(server.call("DELETE", "/meshes/default", &[], "").await.status, StatusCode::OK);
     assert!(server.store.snapshot().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_etag_is_of_the_write_that_it_answers() {
+async fn etag_matches_own_write() {
     let server = Server::start().await;
     server.put("/meshes/default", mesh()).await;
     let put = |n: u32| {
@@ -356,13 +367,13 @@ async fn an_etag_is_of_the_write_that_it_answers() {
     };
     let (a, b, c, d) = tokio::join!(put(1), put(2), put(3), put(4));
     for written in [a, b, c, d] {
-        let own = format!("\"{}\"", written.version);
-        assert_eq!(written.etag, Some(own), "another one's would let its holder overwrite it");
+        let expected = format!("\"{}\"", written.version);
+        assert_eq!(written.etag, Some(expected), "another write's ETag would allow overwriting it");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_history_says_what_was_changed_by_whom_and_why() {
+async fn history_records_changes_and_reasons() {
     let server = Server::start().await;
     server.put("/meshes/default", mesh()).await;
     let put = async |service: &str, reason: &str| {
@@ -372,17 +383,17 @@ async fn the_history_says_what_was_changed_by_whom_and_why() {
         written.version
     };
     let (first, second) = (put("backend", "ticket 7").await, put("billing", "größer").await);
-    let gone = server.call("DELETE", PERMISSION, &[], "").await.version;
+    let deleted = server.call("DELETE", PERMISSION, &[], "").await.version;
 
     let history = server.get(&format!("{PERMISSION}/_history")).await;
     let items = history.body["items"].as_array().unwrap();
-    let told: Vec<_> = items
+    let actual: Vec<_> = items
         .iter()
         .map(|item| (item["version"].as_u64(), item["changes"][0]["operation"].as_str()))
         .collect();
-    let expected = [(gone, "deleted"), (second, "updated"), (first, "created")]
+    let expected = [(deleted, "deleted"), (second, "updated"), (first, "created")]
         .map(|(v, o)| (Some(v), Some(o)));
-    assert_eq!(told, expected, "{}", history.body);
+    assert_eq!(actual, expected, "{}", history.body);
     assert_eq!(items[1]["reason"], "größer");
     assert_eq!((&items[0]["reason"], &items[0]["node"]), (&Value::Null, &json!(1)));
     let change = &items[1]["changes"][0];
@@ -390,33 +401,33 @@ async fn the_history_says_what_was_changed_by_whom_and_why() {
         .map(|side| &change[side]["destinations"][0]["match"]["kuma.io/service"]);
     assert_eq!(services, ["backend", "billing"]);
 
-    let of_mesh = server.get("/meshes/default/_history?size=2").await;
-    let older = of_mesh.body["next"].as_str().unwrap().split_once("//").unwrap().1;
+    let mesh_history = server.get("/meshes/default/_history?size=2").await;
+    let older = mesh_history.body["next"].as_str().unwrap().split_once("//").unwrap().1;
     let older = server.get(&older[older.find('/').unwrap()..]).await;
-    assert_eq!(of_mesh.body["items"].as_array().unwrap().len(), 2);
+    assert_eq!(mesh_history.body["items"].as_array().unwrap().len(), 2);
     assert_eq!(older.body["items"][1]["changes"][0]["type"], "Mesh", "{}", older.body);
 
     let at = server.get(&format!("{PERMISSION}?at={first}")).await;
     assert_eq!(at.body["destinations"][0]["match"]["kuma.io/service"], "backend");
     assert_eq!((at.version, at.etag), (first, None));
-    let missing = server.get(&format!("{PERMISSION}?at={gone}")).await;
+    let missing = server.get(&format!("{PERMISSION}?at={deleted}")).await;
     assert_eq!(missing.status, StatusCode::NOT_FOUND, "{}", missing.body);
     let long_ago = server.get(&format!("{PERMISSION}?at=2001-01-31T14:00:00Z")).await;
     assert_eq!(long_ago.status, StatusCode::NOT_FOUND, "{}", long_ago.body);
 
-    let back = server.get(&format!("/_diff?from={gone}&to={first}&mesh=default")).await;
-    let changes = back.body["changes"].as_array().unwrap();
-    assert_eq!(changes.len(), 1, "{}", back.body);
+    let reverse = server.get(&format!("/_diff?from={deleted}&to={first}&mesh=default")).await;
+    let changes = reverse.body["changes"].as_array().unwrap();
+    assert_eq!(changes.len(), 1, "{}", reverse.body);
     assert_eq!(changes[0]["operation"], "created");
     assert_eq!(changes[0]["previousVersion"], Value::Null);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_history_has_not_is_refused_with_a_reason() {
+async fn rejects_invalid_history_requests() {
     let server = Server::start().await;
     server.put("/meshes/default", mesh()).await;
-    for (path, status, words) in [
-        (format!("{PERMISSION}?at=99999"), StatusCode::NOT_FOUND, "the state is at version"),
+    for (path, status, message) in [
+        (format!("{PERMISSION}?at=99999"), StatusCode::NOT_FOUND, "the current version is"),
         (format!("{PERMISSION}?at=yesterday"), StatusCode::BAD_REQUEST, "a version, or a time"),
         (format!("{PERMISSION}?at=1&colour=red"), StatusCode::BAD_REQUEST, "not supported here"),
         (
@@ -426,20 +437,20 @@ async fn what_the_history_has_not_is_refused_with_a_reason() {
         ),
         ("/_watch?from=yesterday".to_owned(), StatusCode::BAD_REQUEST, "must be a version"),
         ("/_watch?type=Secret".to_owned(), StatusCode::BAD_REQUEST, "of Secret are not kept"),
-        ("/_diff?to=99999".to_owned(), StatusCode::NOT_FOUND, "the state is at version"),
+        ("/_diff?to=99999".to_owned(), StatusCode::NOT_FOUND, "the current version is"),
     ] {
-        let refused = server.get(&path).await;
-        assert_eq!(refused.status, status, "{path}: {}", refused.body);
-        assert!(refused.body.to_string().contains(words), "{path}: {}", refused.body);
+        let rejected = server.get(&path).await;
+        assert_eq!(rejected.status, status, "{path}: {}", rejected.body);
+        assert!(rejected.body.to_string().contains(message), "{path}: {}", rejected.body);
     }
     let long = "x".repeat(300);
     let body = permission("backend").to_string();
-    let refused = server.call("PUT", PERMISSION, &[("higuma-reason", &long)], &body).await;
-    assert_eq!(refused.status, StatusCode::BAD_REQUEST);
-    assert!(refused.body.to_string().contains("at most 256"), "{}", refused.body);
+    let rejected = server.call("PUT", PERMISSION, &[("higuma-reason", &long)], &body).await;
+    assert_eq!(rejected.status, StatusCode::BAD_REQUEST);
+    assert!(rejected.body.to_string().contains("at most 256"), "{}", rejected.body);
 }
 
-/// The next event of a watch that is no heartbeat: its name, its id and its data.
+/// Returns the name, ID and data of the next watch event, skipping heartbeats.
 async fn event(body: &mut Body, text: &mut String) -> (String, Option<u64>, Value) {
     loop {
         if let Some((event, rest)) = text.split_once("\n\n") {
@@ -455,18 +466,18 @@ async fn event(body: &mut Body, text: &mut String) -> (String, Option<u64>, Valu
                 None => continue,
             }
         }
-        let frame = body.frame().await.expect("a watch does not end").unwrap();
+        let frame = body.frame().await.expect("the watch stays open").unwrap();
         text.push_str(std::str::from_utf8(frame.data_ref().unwrap()).unwrap());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_tells_each_version_and_how_far_it_is() {
+async fn watch_sends_changes_and_progress() {
     let server = Server::start().await;
     let mesh = server.put("/meshes/default", mesh()).await.version;
     let open = async |path: &str| {
         let request = Request::builder().uri(path).body(Body::empty()).unwrap();
-        let response = server.router.clone().oneshot(here(request)).await.unwrap();
+        let response = server.router.clone().oneshot(from_localhost(request)).await.unwrap();
         assert_eq!(response.status(), StatusCode::OK);
         assert_eq!(response.headers()["content-type"], "text/event-stream");
         response.into_body()
@@ -475,7 +486,7 @@ async fn a_watch_tells_each_version_and_how_far_it_is() {
     let (name, id, data) = event(&mut all, &mut text).await;
     assert_eq!((&*name, id, &data["version"]), ("change", Some(mesh), &json!(mesh)));
     assert_eq!(data["changes"][0]["type"], "Mesh");
-    assert_eq!(data["changes"].as_array().unwrap().len(), 1, "no secret is shown: {data}");
+    assert_eq!(data["changes"].as_array().unwrap().len(), 1, "secrets are omitted: {data}");
 
     let (mut meshes, mut other) = (open("/_watch?type=Mesh").await, String::new());
     let written = server.put(PERMISSION, permission("backend")).await.version;
@@ -483,5 +494,5 @@ async fn a_watch_tells_each_version_and_how_far_it_is() {
     assert_eq!((&*name, id), ("change", Some(written)));
     assert_eq!(data["changes"][0]["previous"], Value::Null);
     let (name, id, _) = event(&mut meshes, &mut other).await;
-    assert_eq!((&*name, id), ("progress", Some(written)), "what it does not ask for is not told");
+    assert_eq!((&*name, id), ("progress", Some(written)), "filtered changes are not sent");
 }

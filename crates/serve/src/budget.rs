@@ -31,11 +31,11 @@ impl Budget {
         Self(Arc::new(Mutex::new(Accounts { free: capacity, held: BTreeMap::new() })))
     }
 
-    /// Whether a client that holds `held` units may take `amount` of the `free` ones. A client
-    /// that holds nothing may take the last units.
+    /// Returns whether a client that holds `held` units may acquire `amount` of the `free` ones. A
+    /// client that holds nothing may acquire the last units.
     pub fn allows(held: usize, amount: usize, free: usize) -> bool {
-        let left = free.checked_sub(amount);
-        left.is_some_and(|left| held == 0 || held + amount <= left.saturating_mul(7))
+        let remaining = free.checked_sub(amount);
+        remaining.is_some_and(|remaining| held == 0 || held + amount <= remaining.saturating_mul(7))
     }
 
     /// Takes `amount` units for `client`, or returns `None` if that would exceed its share.
@@ -75,17 +75,17 @@ mod tests {
     }
 
     #[test]
-    fn a_greedy_client_leaves_room_for_the_next() {
+    fn greedy_client_leaves_capacity_for_others() {
         let budget = Budget::new(512);
-        let taken = ["a", "b", "c", "d", "e"].map(|client| take_all(&budget, client));
-        assert_eq!(taken.each_ref().map(Vec::len), [448, 56, 7, 1, 0]);
-        drop(taken);
+        let permits = ["a", "b", "c", "d", "e"].map(|client| take_all(&budget, client));
+        assert_eq!(permits.each_ref().map(Vec::len), [448, 56, 7, 1, 0]);
+        drop(permits);
         assert!(budget.accounts().held.is_empty());
         assert_eq!(take_all(&budget, "e").len(), 448);
     }
 
     #[test]
-    fn one_credential_serves_ten_thousand_proxies_with_twenty_thousand_files() {
+    fn one_credential_serves_10k_proxies_with_20k_descriptors() {
         let budget = Budget::new(crate::slots::protected_slots(20_000 / 16 * 10));
         assert!(take_all(&budget, "web").len() >= 10_000);
     }

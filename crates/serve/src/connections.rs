@@ -1,4 +1,4 @@
-//! The connections of a listener: one loop and one bound for all that strangers can reach.
+//! The accept loop and connection limit for all listeners that unauthenticated clients can reach.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::seldom::Seldom;
+use crate::log_limiter::LogRateLimiter;
 use crate::slots::{Slot, Slots};
 
-/// Connections that lost their slot and are not closed yet; they are within moments.
-const MAX_LEAVING: usize = 16;
-/// Pause after a failed accept (out of file descriptors), so that the loop does not spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Maximum number of evicted connections that are still closing.
+const MAX_CLOSING: usize = 16;
+/// Delay after a failed accept (out of file descriptors), so that the loop does not spin.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// A listener with its open connections.
 pub struct Connections {
@@ -30,8 +30,9 @@ impl Connections {
         Self { listener, max: max.max(1), open: JoinSet::new() }
     }
 
-    /// Does `serve` with each connection until `stop`. A connection without an authenticated request
-    /// ([`crate::InRequest::protect`]) is closed when another needs its slot.
+    /// Calls `serve` for each connection until `stop` is canceled. A connection without an
+    /// authenticated request ([`crate::RequestGuard::protect`]) is evicted when another needs its
+    /// slot.
     pub async fn serve<F>(
         &mut self,
         stop: &CancellationToken,
@@ -40,65 +41,65 @@ impl Connections {
         F: Future<Output = ()> + Send + 'static,
     {
         let slots = Slots::new(self.max);
-        let (refusals, failures) = (Seldom::default(), Seldom::default());
+        let (rejections, failures) = (LogRateLimiter::default(), LogRateLimiter::default());
         loop {
             let accepted = tokio::select! {
                 () = stop.cancelled() => return,
-                Some(ended) = self.open.join_next() => {
-                    log_panic(ended);
+                Some(joined) = self.open.join_next() => {
+                    log_panic(joined);
                     continue;
                 }
                 accepted = self.listener.accept(),
-                    if self.open.len() < self.max + MAX_LEAVING => accepted,
+                    if self.open.len() < self.max + MAX_CLOSING => accepted,
             };
             match accepted {
                 Ok((stream, peer)) => {
-                    let Some(slot) = slots.take(peer.ip()) else {
-                        refusals.say(|unsaid| {
-                            tracing::warn!(%peer, unsaid, "refused: too many connections are busy");
+                    let Some(slot) = slots.acquire(peer.ip()) else {
+                        rejections.log(|suppressed| {
+                            tracing::warn!(%peer, suppressed, "connection rejected: too many active connections");
                         });
                         continue;
                     };
-                    // Boxed: a task that moves a future keeps room for it twice.
-                    let mut served = Box::pin(serve(stream, peer, slot.clone()));
+                    // Boxed because an async block that captures a future reserves space for it
+                    // twice.
+                    let mut connection = Box::pin(serve(stream, peer, slot.clone()));
                     self.open.spawn(async move {
                         tokio::select! {
-                            () = &mut served => {}
+                            () = &mut connection => {}
                             () = slot.evicted() => {
-                                tracing::debug!(%peer, "cut: another connection needs its slot");
+                                tracing::debug!(%peer, "connection evicted");
                             }
                         }
                     });
                 }
                 Err(error) => {
-                    failures.say(|unsaid| {
-                        tracing::warn!(%error, unsaid, "cannot accept connections");
+                    failures.log(|suppressed| {
+                        tracing::warn!(%error, suppressed, "failed to accept connection");
                     });
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
     }
 
-    /// Lets the open ones end by themselves, and cuts them after `limit`.
-    pub async fn drain(mut self, limit: Duration) {
+    /// Waits for open connections to finish and aborts any that remain after `grace`.
+    pub async fn drain(mut self, grace: Duration) {
         drop(self.listener);
-        let ended = timeout(limit, async {
-            while let Some(ended) = self.open.join_next().await {
-                log_panic(ended);
+        let joined = timeout(grace, async {
+            while let Some(joined) = self.open.join_next().await {
+                log_panic(joined);
             }
         });
-        if ended.await.is_err() {
-            tracing::debug!(open = self.open.len(), "cutting connections that did not end");
+        if joined.await.is_err() {
+            tracing::debug!(open = self.open.len(), "drain timed out; closing connections");
             self.open.shutdown().await;
         }
     }
 }
 
-/// A panic in a request's code costs its connection, not the process: it is the caller's request
-/// that broke it, and the next one must be served.
-fn log_panic(ended: Result<(), JoinError>) {
-    if let Err(error) = ended {
-        tracing::error!(%error, "a connection's task panicked");
+/// Logs a handler panic. It closes only that connection, so one bad request cannot stop the server.
+fn log_panic(joined: Result<(), JoinError>) {
+    if let Err(error) = joined {
+        tracing::error!(%error, "connection task panicked");
     }
 }

@@ -1,34 +1,34 @@
-//! How many files and sockets this process may have open.
+//! File descriptor limits.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the limit to what an administrator allows. Many systems begin with 1,024 for the sake of
-/// programs that use `select`; a control plane holds a socket for each proxy.
-pub(crate) fn raise() {
+/// Raises the soft limit to the hard limit. Many systems default to 1,024 for compatibility with
+/// `select`, but a control plane holds one socket per proxy.
+pub(crate) fn raise_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current == maximum {
         return;
     }
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        tracing::warn!(%error, "cannot raise the limit of open files");
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
 }
 
-/// As many connections as one listener may take. A process has at most five listeners, one of which may be
-/// [`most_connections`]' own: an eighth of its files is always left to its data folder and to the connections that
-/// it makes itself.
-pub(crate) fn connections(wanted: usize) -> usize {
-    part(wanted, 1)
+/// Returns the connection limit of a listener. A process has at most five listeners, including one
+/// that uses [`primary_connection_limit`], which leaves an eighth of its descriptors for data files
+/// and outbound connections.
+pub(crate) fn connection_limit(requested: usize) -> usize {
+    cap(requested, 1)
 }
 
-/// The same for the one listener that the process is there for.
-pub(crate) fn most_connections(wanted: usize) -> usize {
-    part(wanted, 10)
+/// Returns the connection limit of the process's primary listener.
+pub(crate) fn primary_connection_limit(requested: usize) -> usize {
+    cap(requested, 10)
 }
 
-/// At most so many sixteenths of the files that the process may open.
-fn part(wanted: usize, sixteenths: u64) -> usize {
+/// Caps `requested` at the given number of sixteenths of the descriptor limit.
+fn cap(requested: usize, sixteenths: u64) -> usize {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let files = limit / 16 * sixteenths;
-    wanted.min(usize::try_from(files).unwrap_or(usize::MAX)).max(1)
+    requested.min(usize::try_from(files).unwrap_or(usize::MAX)).max(1)
 }

@@ -1,5 +1,5 @@
-//! The diagnostics port: `/healthy`, `/ready` and `/metrics`. For probes and scrapers; it shows
-//! names and numbers but no configuration, and takes no input.
+//! The diagnostics port: `/healthy`, `/ready` and `/metrics`, for probes and scrapers. It is
+//! read-only and exposes status and metrics, but no configuration.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,67 +17,67 @@ use tokio_util::sync::CancellationToken;
 
 use crate::HttpServer;
 
-/// Probes and scrapers of one process: a few of each.
+/// Connection limit. A process has only a few probes and scrapers.
 const MAX_CONNECTIONS: usize = 64;
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// What a process still waits for before it can do its work. Ready when nothing is left.
+/// The readiness of a process, which is ready when no component is waiting.
 ///
-/// One `watch::Sender<Readiness>` belongs to the process; its parts call `send_modify` with
+/// Each process has one `watch::Sender<Readiness>`. Components call `send_modify` with
 /// [`Readiness::wait`] and [`Readiness::done`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Readiness {
-    /// Part of the process → why it is not ready.
+    /// Components that are not ready, with the reason.
     waiting: BTreeMap<&'static str, String>,
-    /// Part of the process → what is not as it should be, and keeps nothing from being ready.
+    /// Components that are degraded but ready, with the reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     notes: BTreeMap<&'static str, String>,
 }
 
 impl Readiness {
-    /// `part` is not ready, because of `reason`.
-    pub fn wait(&mut self, part: &'static str, reason: impl Into<String>) {
-        self.waiting.insert(part, reason.into());
+    /// Marks `component` as not ready.
+    pub fn wait(&mut self, component: &'static str, reason: impl Into<String>) {
+        self.waiting.insert(component, reason.into());
     }
 
-    /// `part` is ready, but not as it should be, because of `reason`.
-    pub fn note(&mut self, part: &'static str, reason: impl Into<String>) {
-        self.waiting.remove(part);
-        self.notes.insert(part, reason.into());
+    /// Marks `component` as ready but degraded.
+    pub fn note(&mut self, component: &'static str, reason: impl Into<String>) {
+        self.waiting.remove(component);
+        self.notes.insert(component, reason.into());
     }
 
-    /// `part` is ready.
-    pub fn done(&mut self, part: &'static str) {
-        self.waiting.remove(part);
-        self.notes.remove(part);
+    /// Marks `component` as ready.
+    pub fn done(&mut self, component: &'static str) {
+        self.waiting.remove(component);
+        self.notes.remove(component);
     }
 
-    /// Whether nothing is waited for.
+    /// Returns whether all components are ready.
     pub fn is_ready(&self) -> bool {
         self.waiting.is_empty()
     }
 }
 
-/// The process's metrics, shared by those who register and the one who encodes.
+/// The shared metrics registry of a process.
 #[derive(Clone, Default)]
 pub struct Metrics(Arc<Mutex<Registry>>);
 
 impl Metrics {
-    /// No metrics yet.
+    /// Creates an empty registry.
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Registers metrics; the closure must only register, since a scrape waits for it.
     pub fn register<R>(&self, register: impl FnOnce(&mut Registry) -> R) -> R {
-        // A panic while registering leaves a registry that is still whole.
+        // A panic during registration leaves the registry consistent.
         register(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The OpenMetrics text.
+    /// Encodes all metrics in the OpenMetrics text format.
     ///
     /// # Errors
-    /// A metric that fails to encode itself.
+    /// Fails if a metric cannot be encoded.
     pub fn encode(&self) -> Result<String, std::fmt::Error> {
         let registry = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut text = String::new();
@@ -86,10 +86,11 @@ impl Metrics {
     }
 }
 
-/// Serves the port until `stop` is cancelled. Readiness without a sender stays what it last was.
+/// Serves the port until `stop` is canceled. If the sender is dropped, readiness keeps its last
+/// value.
 ///
 /// # Errors
-/// As [`HttpServer::run`].
+/// See [`HttpServer::run`].
 pub async fn run(
     listener: TcpListener,
     readiness: watch::Receiver<Readiness>,
@@ -103,7 +104,7 @@ pub async fn run(
         .await
 }
 
-/// The three routes.
+/// Returns the router for the diagnostics endpoints.
 pub fn router(readiness: watch::Receiver<Readiness>, metrics: Metrics) -> Router {
     Router::new()
         .route("/healthy", get(|| async { "healthy\n" }))
@@ -112,7 +113,7 @@ pub fn router(readiness: watch::Receiver<Readiness>, metrics: Metrics) -> Router
 }
 
 #[derive(Serialize)]
-struct ReadyAnswer {
+struct ReadyResponse {
     ready: bool,
     #[serde(flatten)]
     readiness: Readiness,
@@ -122,7 +123,7 @@ async fn ready(State(readiness): State<watch::Receiver<Readiness>>) -> impl Into
     let readiness = readiness.borrow().clone();
     let ready = readiness.is_ready();
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, Json(ReadyAnswer { ready, readiness }))
+    (status, Json(ReadyResponse { ready, readiness }))
 }
 
 async fn scrape(State(metrics): State<Metrics>) -> impl IntoResponse {
@@ -131,7 +132,7 @@ async fn scrape(State(metrics): State<Metrics>) -> impl IntoResponse {
         Err(_) => (
             StatusCode::INTERNAL_SERVER_ERROR,
             [(header::CONTENT_TYPE, "text/plain")],
-            "a metric could not be encoded\n".to_owned(),
+            "failed to encode metrics\n".to_owned(),
         ),
     }
 }
@@ -147,17 +148,18 @@ mod tests {
 
     async fn call(router: &Router, path: &str) -> (StatusCode, String, String) {
         let request = Request::get(path).body(Body::empty()).expect("request");
-        let answer = router.clone().oneshot(request).await.expect("infallible");
-        let status = answer.status();
-        let kind = answer.headers()[header::CONTENT_TYPE].to_str().expect("text").to_owned();
-        let body = to_bytes(answer.into_body(), 64 * 1024).await.expect("body");
-        (status, kind, String::from_utf8(body.to_vec()).expect("text"))
+        let response = router.clone().oneshot(request).await.expect("infallible");
+        let status = response.status();
+        let content_type =
+            response.headers()[header::CONTENT_TYPE].to_str().expect("text").to_owned();
+        let body = to_bytes(response.into_body(), 64 * 1024).await.expect("body");
+        (status, content_type, String::from_utf8(body.to_vec()).expect("text"))
     }
 
     #[tokio::test]
-    async fn ready_says_what_is_waited_for() {
-        let (readiness, watched) = watch::channel(Readiness::default());
-        let router = router(watched, Metrics::new());
+    async fn ready_reports_waiting_components() {
+        let (readiness, receiver) = watch::channel(Readiness::default());
+        let router = router(receiver, Metrics::new());
         readiness.send_modify(|r| r.wait("store", "no leader is known"));
         let (status, _, body) = call(&router, "/ready").await;
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
@@ -170,15 +172,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn metrics_are_open_metrics() {
+    async fn metrics_use_open_metrics_format() {
         let metrics = Metrics::new();
         let writes = Counter::<u64>::default();
         metrics.register(|registry| registry.register("writes", "Entries", writes.clone()));
         writes.inc();
-        let (_, watched) = watch::channel(Readiness::default());
-        let (status, kind, body) = call(&router(watched, metrics), "/metrics").await;
+        let (_, receiver) = watch::channel(Readiness::default());
+        let (status, content_type, body) = call(&router(receiver, metrics), "/metrics").await;
         assert_eq!(status, StatusCode::OK);
-        assert_eq!(kind, OPEN_METRICS);
+        assert_eq!(content_type, OPEN_METRICS);
         assert!(body.contains("writes_total 1\n") && body.ends_with("# EOF\n"), "{body}");
     }
 }

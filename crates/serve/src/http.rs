@@ -1,8 +1,8 @@
-//! One HTTP server for REST, diagnostics, bootstrap and gRPC: HTTP/1.1 and HTTP/2, plain or TLS, bounded,
-//! with an orderly stop. It adds a [`Peer`] to each request. A connection can be evicted until a handler
-//! calls [`authenticated`].
+//! The HTTP server for REST, diagnostics, bootstrap and gRPC. It supports HTTP/1.1 and HTTP/2,
+//! optional TLS, resource limits and graceful shutdown, and adds a [`Peer`] to each request. A
+//! connection can be evicted until a handler calls [`authenticated`].
 
-mod answer;
+mod body;
 mod connection;
 mod tls;
 
@@ -22,52 +22,52 @@ pub use self::tls::RevocationCheck;
 use self::tls::Tls;
 use crate::connections::Connections;
 use crate::descriptors;
-use crate::pki::Described;
-use crate::slots::{InRequest, network, protected_slots};
+use crate::pki::CertInfo;
+use crate::slots::{RequestGuard, network, protected_slots};
 
-/// Connections of one listener; each costs a file and some 50 KiB with TLS and HTTP/2. A process that may open
-/// fewer than 131,072 files takes a sixteenth of those.
+/// Default connection limit of a listener, capped at a sixteenth of the descriptor limit. Each
+/// connection uses one descriptor and about 50 KiB with TLS and HTTP/2.
 pub const MAX_CONNECTIONS: usize = 8_192;
-/// Connections of the listener that a process is there for, such as a zone's for its proxies. At most five
-/// eighths of the files that it may open.
-pub const MOST_CONNECTIONS: usize = 65_536;
-/// A TLS handshake and the first bytes of a request: what a healthy client on a slow link needs,
-/// and as long as an idle stranger may hold a connection.
+/// Connection limit of a process's primary listener, such as a zone's proxy port. Capped at five
+/// eighths of the descriptor limit.
+pub const MAX_PRIMARY_CONNECTIONS: usize = 65_536;
+/// Timeout for the TLS handshake and for the first request bytes. It allows for slow links while
+/// limiting how long a silent, unauthenticated client can hold a connection.
 pub const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
-/// The head of an HTTP/1.1 request. It also bounds how long a keep-alive connection may idle.
+/// Timeout for reading HTTP/1.1 request headers. Also limits keep-alive idle time.
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// A connection without a request, whatever pings it answers. Clients make a new one when they need it.
+/// Timeout for connections without requests. Pings do not count as activity.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// A client that takes nothing of its answer: it holds memory, and whatever the answer is made with.
+/// Timeout for a client that stops reading its response, which pins memory and other resources.
 pub const UNREAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// HTTP/2 pings find a peer that vanished without a FIN in interval plus timeout; Envoy's streams
-/// are silent for hours otherwise.
+/// HTTP/2 ping interval. Pings detect a peer that disappeared without a FIN within the interval
+/// plus the timeout. Envoy's streams can otherwise be idle for hours.
 pub const PING_INTERVAL: Duration = Duration::from_secs(20);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Streams within one HTTP/2 connection: an Envoy needs one or two, a remote a few more.
+/// Maximum streams per HTTP/2 connection. Envoy needs one or two, a zone a few more.
 const MAX_STREAMS: u32 = 256;
-/// After the stop, requests in flight get this long; streams that never end are then cut.
-pub const CONNECTION_DRAIN: Duration = Duration::from_secs(3);
-/// Who sent a request; an extension of every request.
+/// Time allowed for in-flight requests at shutdown. Remaining streams are then closed.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The client of a request, available as a request extension.
 #[derive(Clone, Debug)]
 pub struct Peer {
     pub addr: SocketAddr,
     /// Whether the connection is TLS.
     pub tls: bool,
-    /// The verified certificate (DER), if the connection is TLS and the client showed one.
+    /// The verified client certificate (DER), if one was presented.
     pub certificate: Option<CertificateDer<'static>>,
 }
 
 impl Peer {
-    /// The name under which shared limits account for a client that has no credential.
+    /// Returns the key under which shared limits track a client that has no credential.
     pub fn network(&self) -> Arc<str> {
         format!("address {}", network(self.addr.ip())).into()
     }
 
     /// Identifies the client by its certificate, or else by its address.
     fn client(&self) -> Arc<str> {
-        match self.certificate.as_ref().and_then(|der| Described::of(der).ok()) {
-            Some(certificate) if certificate.uris.is_empty() => certificate.serial_text().into(),
+        match self.certificate.as_ref().and_then(|der| CertInfo::from_der(der).ok()) {
+            Some(certificate) if certificate.uris.is_empty() => certificate.serial_hex().into(),
             Some(certificate) => certificate.uris.join(" ").into(),
             None => self.network(),
         }
@@ -77,17 +77,17 @@ impl Peer {
 /// Records that the request with these extensions comes from the verified `client`. Its connection
 /// is not evicted before the response ends, unless the client exceeds its share of connections.
 pub fn authenticated(request: &Extensions, client: &Arc<str>) {
-    if let Some(request) = request.get::<Arc<InRequest>>() {
+    if let Some(request) = request.get::<Arc<RequestGuard>>() {
         request.protect(client);
     }
 }
 
-/// How many of [`most_connections`] authenticated clients can keep.
-pub fn most_authenticated_connections() -> usize {
-    protected_slots(most_connections())
+/// Returns how many of [`max_primary_connections`] authenticated clients can hold.
+pub fn max_authenticated_connections() -> usize {
+    protected_slots(max_primary_connections())
 }
 
-/// What a connection may do, and for how long.
+/// Per-connection limits and timeouts.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
     first_bytes: Duration,
@@ -107,7 +107,7 @@ impl Default for Limits {
             first_bytes: FIRST_BYTES_TIMEOUT,
             idle: IDLE_TIMEOUT,
             unread: UNREAD_TIMEOUT,
-            drain: CONNECTION_DRAIN,
+            drain: DRAIN_TIMEOUT,
             ping_interval: PING_INTERVAL,
             ping_timeout: PING_TIMEOUT,
             streams: MAX_STREAMS,
@@ -117,12 +117,12 @@ impl Default for Limits {
     }
 }
 
-/// What [`HttpServer::most_connections`] comes to in this process.
-pub fn most_connections() -> usize {
-    descriptors::most_connections(MOST_CONNECTIONS)
+/// Returns the effective connection limit of [`HttpServer::primary`] in this process.
+pub fn max_primary_connections() -> usize {
+    descriptors::primary_connection_limit(MAX_PRIMARY_CONNECTIONS)
 }
 
-/// A router on a listener.
+/// A server for one router on one listener.
 pub struct HttpServer {
     listener: TcpListener,
     router: Router,
@@ -132,13 +132,13 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Plaintext; [`crate::transport::plaintext_allowed`] says where that may be.
+    /// Creates a plaintext server. See [`crate::transport::plaintext_allowed`] for restrictions.
     pub fn new(listener: TcpListener, router: Router) -> Self {
-        let max_connections = descriptors::connections(MAX_CONNECTIONS);
+        let max_connections = descriptors::connection_limit(MAX_CONNECTIONS);
         Self { listener, router, tls: None, max_connections, limits: Limits::default() }
     }
 
-    /// TLS, with a configuration of [`crate::Transport::rustls_server`].
+    /// Enables TLS with a configuration from [`crate::Transport::rustls_server`].
     #[must_use]
     pub fn tls(mut self, config: Arc<ServerConfig>) -> Self {
         self.tls = Some(Tls { acceptor: config.into(), revocation: None });
@@ -156,17 +156,17 @@ impl HttpServer {
         self
     }
 
-    /// Another bound than [`MAX_CONNECTIONS`].
+    /// Overrides [`MAX_CONNECTIONS`].
     #[must_use]
     pub fn max_connections(mut self, max: usize) -> Self {
         self.max_connections = max;
         self
     }
 
-    /// Takes up to [`MOST_CONNECTIONS`].
+    /// Marks this as the primary listener, which accepts up to [`MAX_PRIMARY_CONNECTIONS`].
     #[must_use]
-    pub fn most_connections(self) -> Self {
-        self.max_connections(most_connections())
+    pub fn primary(self) -> Self {
+        self.max_connections(max_primary_connections())
     }
 
     /// Treats every request that is not rejected as [`authenticated`]. For listeners that require
@@ -185,31 +185,31 @@ impl HttpServer {
         self
     }
 
-    /// Another bound than 256 for the streams of one HTTP/2 connection.
+    /// Overrides the default of 256 streams per HTTP/2 connection.
     #[must_use]
     pub fn max_streams(mut self, max: u32) -> Self {
         self.limits.streams = max;
         self
     }
 
-    /// Other pings than each [`PING_INTERVAL`], for peers whose end has to be known soon.
+    /// Overrides [`PING_INTERVAL`] and the ping timeout, to detect dead peers sooner.
     #[must_use]
     pub fn pings(mut self, interval: Duration, timeout: Duration) -> Self {
         (self.limits.ping_interval, self.limits.ping_timeout) = (interval, timeout);
         self
     }
 
-    /// Another time than [`UNREAD_TIMEOUT`].
+    /// Overrides [`UNREAD_TIMEOUT`].
     #[must_use]
-    pub fn unread_timeout(mut self, limit: Duration) -> Self {
-        self.limits.unread = limit;
+    pub fn unread_timeout(mut self, timeout: Duration) -> Self {
+        self.limits.unread = timeout;
         self
     }
 
-    /// Serves until `stop` is cancelled, then lets requests in flight end.
+    /// Serves until `stop` is canceled, then drains in-flight requests.
     ///
     /// # Errors
-    /// None after start-up: a bad connection is that connection's problem.
+    /// Never fails after startup. Connection errors affect only that connection.
     pub async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
         let Self { listener, router, tls, max_connections, limits } = self;
         let mut connections = Connections::new(listener, max_connections);
@@ -218,7 +218,7 @@ impl HttpServer {
             let connection = Connection { router, tls, addr, slot, stop, limits };
             async move {
                 if let Err(error) = connection.serve(stream).await {
-                    tracing::debug!(peer = %addr, error = format!("{error:#}"), "connection ended");
+                    tracing::debug!(peer = %addr, error = format!("{error:#}"), "connection closed");
                 }
             }
         };

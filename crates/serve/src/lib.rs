@@ -1,23 +1,23 @@
-//! What every Higuma process needs to run: owned tasks and signals, logging, TLS material, the
-//! diagnostics port, listeners, and one HTTP server.
+//! Runtime support shared by all Higuma processes: task supervision and signals, logging, TLS, the
+//! diagnostics port, listeners and the HTTP server.
 //!
-//! It knows nothing of meshes, stores or protocols, and decides nothing: it is the edge that the
-//! binaries are wired with. REST and gRPC share nothing else.
+//! This crate is independent of meshes, stores and protocols. It is the only code that the REST and
+//! gRPC servers share.
 
 mod budget;
 mod connections;
 mod descriptors;
 pub mod diagnostics;
 pub mod flags;
-mod follow;
 pub mod http;
 pub mod listen;
+mod log_limiter;
 pub mod logging;
 pub mod mutant;
 pub mod pki;
+mod poll;
 mod rest;
 mod secrets_file;
-mod seldom;
 mod slots;
 pub mod tasks;
 pub mod transport;
@@ -27,10 +27,10 @@ pub use axum;
 pub use budget::{Budget, Permit};
 pub use connections::Connections;
 pub use diagnostics::{Metrics, Readiness};
-pub use follow::follow;
 pub use http::{HttpServer, Peer};
+pub use log_limiter::LogRateLimiter;
+pub use poll::poll_files;
 pub use rest::{Https, RestListeners};
-pub use seldom::Seldom;
-pub use slots::{InRequest, Slot};
+pub use slots::{RequestGuard, Slot};
 pub use tasks::Tasks;
 pub use transport::{ClientAuth, Transport, TransportPaths, install_crypto_provider};

@@ -1,110 +1,119 @@
-//! Binding listeners, with one clear message when that fails.
+//! Listener binding with actionable error messages.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 
-/// A listener that could not be had.
+/// A failure to bind a listener.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     #[error(
-        "{what} wants to listen on {addr}, which is in use by another process: stop that one, or choose another address with {setting}"
+        "failed to listen on {addr} ({purpose}): address is in use by another process; stop \
+         that process or set {setting}"
     )]
-    InUse { what: String, addr: SocketAddr, setting: String },
+    InUse { purpose: String, addr: SocketAddr, setting: String },
+    #[error("failed to listen on {addr} ({purpose}): not an address of this host; set {setting}")]
+    NotLocal { purpose: String, addr: SocketAddr, setting: String },
     #[error(
-        "{what} wants to listen on {addr}, which is not an address of this host: choose one with {setting}"
+        "failed to listen on {addr} ({purpose}): ports below 1024 require privileges; set \
+         {setting}"
     )]
-    NotOurs { what: String, addr: SocketAddr, setting: String },
-    #[error(
-        "{what} may not listen on {addr}: ports below 1024 need a privilege; choose another with {setting}"
-    )]
-    Denied { what: String, addr: SocketAddr, setting: String },
-    #[error("{what} cannot listen on {addr} (set by {setting}): {source}")]
-    Other { what: String, addr: SocketAddr, setting: String, source: std::io::Error },
+    Denied { purpose: String, addr: SocketAddr, setting: String },
+    #[error("failed to listen on {addr} ({purpose}, set by {setting}): {source}")]
+    Other { purpose: String, addr: SocketAddr, setting: String, source: std::io::Error },
 }
 
-/// Binds `addr`. `what` wants it ("the diagnostics port"); `setting` is the flag or the
-/// environment variable that changes it ("--diagnostics or HIGUMA_DIAGNOSTICS").
+/// Binds a TCP listener. `purpose` names the listener ("the diagnostics port"), and `setting` is
+/// the flag or variable that configures it ("--diagnostics or HIGUMA_DIAGNOSTICS").
 ///
 /// # Errors
-/// One message that says all three.
-pub async fn bind(addr: SocketAddr, what: &str, setting: &str) -> Result<TcpListener, ListenError> {
+/// The error includes the address, purpose and setting.
+pub async fn bind(
+    addr: SocketAddr,
+    purpose: &str,
+    setting: &str,
+) -> Result<TcpListener, ListenError> {
     let listener = TcpListener::bind(addr).await;
-    listener.map_err(|source| explain(addr, what, setting, source))
+    listener.map_err(|source| classify_error(addr, purpose, setting, source))
 }
 
-/// As [`bind`], for datagrams.
+/// Like [`bind`], but for UDP.
 ///
 /// # Errors
-/// As [`bind`].
+/// See [`bind`].
 pub async fn bind_udp(
     addr: SocketAddr,
-    what: &str,
+    purpose: &str,
     setting: &str,
 ) -> Result<UdpSocket, ListenError> {
     let socket = UdpSocket::bind(addr).await;
-    socket.map_err(|source| explain(addr, what, setting, source))
+    socket.map_err(|source| classify_error(addr, purpose, setting, source))
 }
 
-/// Connections that wait to be accepted; tokio's own.
+/// The accept backlog. Matches Tokio's default.
 const BACKLOG: u32 = 1024;
 
-/// An address that is this process's, where nobody can connect yet: callers go on to the next server
-/// at once, and do not wait until this one has read its disk.
-pub struct Reserved {
+/// A socket that is bound but not yet listening. Connections are refused, so clients fail over
+/// immediately instead of waiting for this process to load its state.
+pub struct BoundSocket {
     socket: TcpSocket,
     address: SocketAddr,
-    what: &'static str,
+    purpose: &'static str,
     setting: &'static str,
 }
 
-impl Reserved {
-    /// Takes `address`; see [`bind`].
+impl BoundSocket {
+    /// Binds `address` without listening.
     ///
     /// # Errors
-    /// As [`bind`].
+    /// See [`bind`].
     pub fn new(
         address: SocketAddr,
-        what: &'static str,
+        purpose: &'static str,
         setting: &'static str,
     ) -> Result<Self, ListenError> {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
         let bound = socket.and_then(|socket| {
-            // Connections of the process before may linger.
+            // Connections of the previous process may still be in TIME_WAIT.
             socket.set_reuseaddr(true)?;
             socket.bind(address)?;
             Ok(socket)
         });
-        let socket = bound.map_err(|source| explain(address, what, setting, source))?;
-        Ok(Self { socket, address, what, setting })
+        let socket = bound.map_err(|source| classify_error(address, purpose, setting, source))?;
+        Ok(Self { socket, address, purpose, setting })
     }
 
-    /// Lets callers in.
+    /// Starts listening.
     ///
     /// # Errors
-    /// Another process took the address in the same way, and listens there.
-    pub fn open(self) -> Result<TcpListener, ListenError> {
-        let Self { socket, address, what, setting } = self;
-        socket.listen(BACKLOG).map_err(|source| explain(address, what, setting, source))
+    /// Fails if another process bound the same address and started listening first.
+    pub fn listen(self) -> Result<TcpListener, ListenError> {
+        let Self { socket, address, purpose, setting } = self;
+        socket.listen(BACKLOG).map_err(|source| classify_error(address, purpose, setting, source))
     }
 }
 
-/// Tells the process manager, where one waits for it (systemd's `Type=notify`), that the process has
-/// all its addresses, and that its flags are good.
-pub fn all_bound() {
+/// Notifies the service manager (systemd's `Type=notify`), if any, that the flags are valid and all
+/// addresses are bound.
+pub fn notify_ready() {
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-        tracing::warn!(%error, "the process manager can't be told that this process has started");
+        tracing::warn!(%error, "failed to notify the service manager of startup");
     }
 }
 
-fn explain(addr: SocketAddr, what: &str, setting: &str, source: std::io::Error) -> ListenError {
-    let (what, setting) = (what.to_owned(), setting.to_owned());
+fn classify_error(
+    addr: SocketAddr,
+    purpose: &str,
+    setting: &str,
+    source: std::io::Error,
+) -> ListenError {
+    let (purpose, setting) = (purpose.to_owned(), setting.to_owned());
     match source.kind() {
-        ErrorKind::AddrInUse => ListenError::InUse { what, addr, setting },
-        ErrorKind::AddrNotAvailable => ListenError::NotOurs { what, addr, setting },
-        ErrorKind::PermissionDenied => ListenError::Denied { what, addr, setting },
-        _ => ListenError::Other { what, addr, setting, source },
+        ErrorKind::AddrInUse => ListenError::InUse { purpose, addr, setting },
+        ErrorKind::AddrNotAvailable => ListenError::NotLocal { purpose, addr, setting },
+        ErrorKind::PermissionDenied => ListenError::Denied { purpose, addr, setting },
+        _ => ListenError::Other { purpose, addr, setting, source },
     }
 }
 
@@ -113,7 +122,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_address_in_use_is_explained() {
+    async fn reports_address_in_use() {
         let any = "127.0.0.1:0".parse().expect("address");
         let first = bind(any, "REST", "--rest").await.expect("a free port");
         let addr = first.local_addr().expect("address");
@@ -121,40 +130,40 @@ mod tests {
         assert_eq!(
             error.to_string(),
             format!(
-                "REST wants to listen on {addr}, which is in use by another process: stop that \
-                 one, or choose another address with --rest or HIGUMA_REST"
+                "failed to listen on {addr} (REST): address is in use by another process; \
+                 stop that process or set --rest or HIGUMA_REST"
             )
         );
     }
 
     #[tokio::test]
-    async fn a_reserved_address_refuses_callers_until_it_is_open() {
+    async fn bound_socket_refuses_connections_until_listening() {
         let any = "127.0.0.1:0".parse().expect("address");
         let first = bind(any, "REST", "--rest").await.expect("a free port");
         let addr = first.local_addr().expect("address");
-        let taken = Reserved::new(addr, "REST", "--rest").err().expect("in use").to_string();
-        assert!(taken.contains("which is in use by another process"), "{taken}");
+        let message = BoundSocket::new(addr, "REST", "--rest").err().expect("in use").to_string();
+        assert!(message.contains("is in use by another process"), "{message}");
         drop(first);
-        let reserved = Reserved::new(addr, "REST", "--rest").expect("free again");
-        let refused = tokio::net::TcpStream::connect(addr).await.expect_err("nobody listens");
-        assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
-        let _open = reserved.open().expect("still its own");
+        let reserved = BoundSocket::new(addr, "REST", "--rest").expect("free again");
+        let error = tokio::net::TcpStream::connect(addr).await.expect_err("not listening yet");
+        assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+        let _listener = reserved.listen().expect("address is still bound");
         tokio::net::TcpStream::connect(addr).await.expect("a listener");
     }
 
     #[tokio::test]
-    async fn a_udp_address_in_use_is_explained() {
+    async fn reports_udp_address_in_use() {
         let any = "127.0.0.1:0".parse().expect("address");
         let first = bind_udp(any, "DNS", "--dns-port").await.expect("a free port");
         let addr = first.local_addr().expect("address");
         let error = bind_udp(addr, "DNS", "--dns-port").await.expect_err("in use");
-        assert!(error.to_string().contains("which is in use by another process"), "{error}");
+        assert!(error.to_string().contains("is in use by another process"), "{error}");
     }
 
     #[tokio::test]
-    async fn an_address_of_another_host_is_explained() {
+    async fn reports_non_local_address() {
         let addr = "192.0.2.1:0".parse().expect("address");
-        let error = bind(addr, "KDS", "--kds").await.expect_err("not ours");
+        let error = bind(addr, "KDS", "--kds").await.expect_err("not local");
         assert!(error.to_string().contains("not an address of this host"), "{error}");
     }
 }

@@ -1,7 +1,7 @@
-//! Logging to standard error: for people on a terminal, as JSON lines elsewhere.
+//! Logging to standard error, as text on a terminal and as JSON lines otherwise.
 //!
-//! `HIGUMA_LOG` filters (`info`, `higuma_store=debug,info`, …). Standard output stays free for
-//! what a command answers.
+//! `HIGUMA_LOG` sets the filter (`info`, `higuma_store=debug,info`, …). Standard output is reserved
+//! for command results.
 
 use std::io::{IsTerminal as _, stderr};
 use std::str::FromStr;
@@ -9,14 +9,14 @@ use std::str::FromStr;
 use tracing_subscriber::EnvFilter;
 
 /// The environment variable that holds the filter.
-pub const FILTER_VARIABLE: &str = "HIGUMA_LOG";
+pub const FILTER_ENV: &str = "HIGUMA_LOG";
 const DEFAULT_FILTER: &str = "info";
-/// openraft tells every vote and heartbeat, and ten times a second of a member that is down; what
-/// operators need of it, the store says itself. hickory's server tells every query, twice.
-const QUIET: &str = "openraft=warn,openraft::core=error,openraft::replication=error,\
+/// Silences noisy dependencies. openraft logs every vote and heartbeat, and an unreachable member
+/// ten times a second; the store logs the relevant events itself. hickory logs every query twice.
+const DEPENDENCY_FILTER: &str = "openraft=warn,openraft::core=error,openraft::replication=error,\
     openraft::engine::handler=error,hickory_server=warn";
 
-/// How log lines look.
+/// The log output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
     /// Text on a terminal, JSON otherwise.
@@ -41,46 +41,45 @@ impl FromStr for Format {
     }
 }
 
-/// Why logging could not be set up.
+/// A failure to initialize logging.
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
-    #[error("log format `{0}` is not known: use one of auto, text, json")]
+    #[error("unknown log format `{0}`: expected auto, text or json")]
     Format(String),
     #[error(
-        "{FILTER_VARIABLE}=`{filter}` is not a valid filter: {reason}; \
+        "{FILTER_ENV}=`{filter}` is not a valid filter: {reason}; \
          examples: `debug`, `higuma_store=debug,info`"
     )]
     Filter { filter: String, reason: String },
-    #[error("logging was already set up in this process")]
-    Twice,
+    #[error("logging is already initialized")]
+    AlreadyInitialized,
 }
 
-/// Sets the process-wide subscriber. Call it once, first thing in `main`.
+/// Installs the global subscriber. Call it once at the start of `main`.
 ///
 /// # Errors
-/// A filter that does not parse, or a second call.
+/// Fails if the filter is invalid or logging is already initialized.
 pub fn init(format: Format) -> Result<(), LoggingError> {
-    let text = std::env::var(FILTER_VARIABLE).unwrap_or_else(|_| DEFAULT_FILTER.to_owned());
-    let lines = tracing_subscriber::fmt().with_env_filter(filter(&text)?).with_writer(stderr);
+    let text = std::env::var(FILTER_ENV).unwrap_or_else(|_| DEFAULT_FILTER.to_owned());
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter(&text)?).with_writer(stderr);
     let json = match format {
         Format::Auto => !stderr().is_terminal(),
         Format::Text => false,
         Format::Json => true,
     };
-    let set = if json {
-        lines.json().flatten_event(true).try_init()
+    let result = if json {
+        subscriber.json().flatten_event(true).try_init()
     } else {
-        lines.with_ansi(stderr().is_terminal()).try_init()
+        subscriber.with_ansi(stderr().is_terminal()).try_init()
     };
-    set.map_err(|_| LoggingError::Twice)
+    result.map_err(|_| LoggingError::AlreadyInitialized)
 }
 
 fn filter(text: &str) -> Result<EnvFilter, LoggingError> {
     let text = if text.trim().is_empty() { DEFAULT_FILTER } else { text };
-    // What is given counts more: `openraft=debug` too.
-    EnvFilter::try_new(format!("{QUIET},{text}")).map_err(|error| LoggingError::Filter {
-        filter: text.to_owned(),
-        reason: error.to_string(),
+    // The user's directives come last, so `openraft=debug` overrides the default.
+    EnvFilter::try_new(format!("{DEPENDENCY_FILTER},{text}")).map_err(|error| {
+        LoggingError::Filter { filter: text.to_owned(), reason: error.to_string() }
     })
 }
 
@@ -90,14 +89,14 @@ mod tests {
 
     #[test]
     fn filters_and_formats_are_validated() {
-        let usual = filter("").expect("empty").to_string();
+        let default = filter("").expect("empty").to_string();
         assert!(
-            usual.contains("openraft::replication=error,") && usual.ends_with("info"),
-            "{usual}"
+            default.contains("openraft::replication=error,") && default.ends_with("info"),
+            "{default}"
         );
-        let given = filter("openraft=debug,info").expect("given").to_string();
-        assert!(given.contains("openraft=debug") && !given.contains("openraft=warn"), "{given}");
-        assert!(given.contains("hickory_server=warn"), "{given}");
+        let custom = filter("openraft=debug,info").expect("given").to_string();
+        assert!(custom.contains("openraft=debug") && !custom.contains("openraft=warn"), "{custom}");
+        assert!(custom.contains("hickory_server=warn"), "{custom}");
         let error = filter("higuma_store=loud").expect_err("no such level").to_string();
         assert!(
             error.starts_with("HIGUMA_LOG=`higuma_store=loud` is not a valid filter"),
@@ -106,7 +105,7 @@ mod tests {
         assert_eq!("json".parse::<Format>().expect("json"), Format::Json);
         assert_eq!(
             "xml".parse::<Format>().expect_err("xml").to_string(),
-            "log format `xml` is not known: use one of auto, text, json"
+            "unknown log format `xml`: expected auto, text or json"
         );
     }
 }

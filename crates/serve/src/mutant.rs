@@ -1,56 +1,54 @@
-//! Deliberate defects, which prove that tests under faults find such ones. Only debug builds with the
-//! feature `mutants` have them: those of tests.
+//! Mutants: deliberate defects that verify that the fault-injection tests detect real bugs. They
+//! exist only in debug builds with the `mutants` feature.
 //!
-//! Each crate names those it has; a process refuses to start with one that it does not have.
+//! Each crate lists its mutants. A process refuses to start with an unknown one.
 
-/// Names the defect.
-pub const VARIABLE: &str = "HIGUMA_MUTANT";
+/// The environment variable that selects a mutant.
+pub const MUTANT_ENV: &str = "HIGUMA_MUTANT";
 
-/// Has control planes keep so little of their log that tests under faults cross snapshots, purges and
-/// files of it within seconds.
-pub const LITTLE_LOG: &str = "HIGUMA_LITTLE_LOG";
+/// The environment variable that shrinks log retention, so that fault-injection tests trigger
+/// snapshots, purges and log file rollover within seconds.
+pub const SMALL_LOG_ENV: &str = "HIGUMA_LITTLE_LOG";
 
-/// Whether this build has any.
-const BUILT: bool = cfg!(all(feature = "mutants", debug_assertions));
+/// Whether this build includes mutants.
+const ENABLED: bool = cfg!(all(feature = "mutants", debug_assertions));
 
-/// Why a process does not start.
+/// An invalid mutant setting, which prevents startup.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MutantError {
-    #[error(
-        "{0} is set, which is for tests, and this build is not: unset it, or use what `make build` builds"
-    )]
-    NotBuilt(&'static str),
-    #[error("{VARIABLE}={name:?} is no defect that this process has; there are {known}")]
+    #[error("{0} is only supported in test builds; unset it or build with `make build`")]
+    NotEnabled(&'static str),
+    #[error("unknown mutant {MUTANT_ENV}={name:?}; available: {known}")]
     Unknown { name: String, known: String },
 }
 
-/// The defect that the environment asks for, one of `known`, with a warning in the log.
+/// Returns the mutant selected by the environment, if any, and logs a warning.
 ///
 /// # Errors
-/// A build without defects, or a name that is not known.
+/// Fails if this build has no mutants or the name is not in `known`.
 pub fn from_environment<M: Copy>(known: &[(&str, M)]) -> Result<Option<M>, MutantError> {
-    let Some(name) = std::env::var_os(VARIABLE) else { return Ok(None) };
+    let Some(name) = std::env::var_os(MUTANT_ENV) else { return Ok(None) };
     let name = name.to_string_lossy();
-    let mutant = named(&name, known, BUILT)?;
-    tracing::warn!(mutant = %name, "THIS PROCESS IS BROKEN ON PURPOSE ({VARIABLE})");
+    let mutant = lookup(&name, known, ENABLED)?;
+    tracing::warn!(mutant = %name, "THIS PROCESS IS BROKEN ON PURPOSE ({MUTANT_ENV})");
     Ok(Some(mutant))
 }
 
-/// Whether [`LITTLE_LOG`] is set.
+/// Returns whether [`SMALL_LOG_ENV`] is set.
 ///
 /// # Errors
-/// It is, and this build does not know it.
-pub fn keeps_little() -> Result<bool, MutantError> {
-    match std::env::var_os(LITTLE_LOG) {
+/// Fails if it is set in a build without mutants.
+pub fn uses_small_log() -> Result<bool, MutantError> {
+    match std::env::var_os(SMALL_LOG_ENV) {
         None => Ok(false),
-        Some(_) if BUILT => Ok(true),
-        Some(_) => Err(MutantError::NotBuilt(LITTLE_LOG)),
+        Some(_) if ENABLED => Ok(true),
+        Some(_) => Err(MutantError::NotEnabled(SMALL_LOG_ENV)),
     }
 }
 
-fn named<M: Copy>(name: &str, known: &[(&str, M)], built: bool) -> Result<M, MutantError> {
-    if !built {
-        return Err(MutantError::NotBuilt(VARIABLE));
+fn lookup<M: Copy>(name: &str, known: &[(&str, M)], enabled: bool) -> Result<M, MutantError> {
+    if !enabled {
+        return Err(MutantError::NotEnabled(MUTANT_ENV));
     }
     let mutant = known.iter().find(|(known, _)| *known == name).map(|(_, mutant)| *mutant);
     mutant.ok_or_else(|| MutantError::Unknown {
@@ -64,11 +62,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_builds_for_tests_have_mutants_and_only_known_ones() {
+    fn accepts_only_known_mutants_in_test_builds() {
         let known = [("stale-read", 1), ("ack-before-sync", 2)];
-        assert_eq!(named("ack-before-sync", &known, true), Ok(2));
-        assert_eq!(named("ack-before-sync", &known, false), Err(MutantError::NotBuilt(VARIABLE)));
-        let error = named("stale", &known, true).unwrap_err().to_string();
+        assert_eq!(lookup("ack-before-sync", &known, true), Ok(2));
+        assert_eq!(
+            lookup("ack-before-sync", &known, false),
+            Err(MutantError::NotEnabled(MUTANT_ENV))
+        );
+        let error = lookup("stale", &known, true).unwrap_err().to_string();
         assert!(error.contains("\"stale\"") && error.contains("ack-before-sync"), "{error}");
     }
 }

@@ -1,7 +1,7 @@
-//! A small certificate authority: ECDSA P-256 keys, for the lab, for tests and for a first
-//! cluster. Certificates serve both sides of mutual TLS.
+//! A minimal certificate authority with ECDSA P-256 keys, for the lab, tests and cluster bootstrap.
+//! Its certificates are valid for both sides of mutual TLS.
 //!
-//! A mesh's CA is made of the same, and lives in the control plane's state.
+//! Mesh CAs use the same code and are stored in the control plane's state.
 
 mod provided;
 mod zones;
@@ -28,9 +28,9 @@ use x509_parser::error::X509Error;
 use x509_parser::extensions::GeneralName;
 use x509_parser::nom::Finish as _;
 
-/// How far `notBefore` lies in the past, so that a reader whose clock is behind by less accepts a
-/// fresh certificate.
-pub const CLOCK_SLACK: Duration = Duration::from_hours(1);
+/// The amount by which `notBefore` is backdated, so that peers with slow clocks accept a new
+/// certificate.
+pub const CLOCK_SKEW: Duration = Duration::from_hours(1);
 
 /// A certificate authority that can sign.
 pub struct Authority {
@@ -40,16 +40,16 @@ pub struct Authority {
 
 /// A certificate and its private key, both PEM (the key is PKCS #8).
 #[derive(Clone)]
-pub struct Issued {
+pub struct IssuedCert {
     pub certificate_pem: String,
-    /// Secret.
+    /// The private key. Sensitive.
     pub key_pem: String,
 }
 
-/// What a certificate says about its holder. Without any name it cannot be a server's.
+/// The subject of a certificate. A server certificate needs at least one alternative name.
 #[derive(Clone, Debug, Default)]
 pub struct Subject {
-    /// Appears in tools that list certificates; nothing is decided by it.
+    /// Informational only; never used for authorization.
     pub common_name: String,
     pub dns: Vec<String>,
     pub ips: Vec<IpAddr>,
@@ -57,42 +57,46 @@ pub struct Subject {
     pub uris: Vec<String>,
 }
 
-/// Why a certificate could not be made or written.
+/// A failure to create or write a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
-    #[error("name `{0}` cannot stand in a certificate: it must be ASCII")]
+    #[error("invalid certificate name `{0}`: must be ASCII")]
     Name(String),
-    #[error("the CA's certificate or key cannot be used: {0}")]
+    #[error("invalid CA certificate or key: {0}")]
     Authority(rcgen::Error),
-    #[error("cannot make a certificate: {0}")]
+    #[error("failed to create certificate: {0}")]
     Sign(rcgen::Error),
-    #[error("cannot make an RSA key: {0}")]
+    #[error("failed to generate RSA key: {0}")]
     Rsa(String),
-    #[error("cannot write {}: {source}", path.display())]
+    #[error("failed to write {}: {source}", path.display())]
     Write { path: PathBuf, source: std::io::Error },
 }
 
 impl Authority {
-    /// A new CA with a key of its own, valid from now (less [`CLOCK_SLACK`]) for `validity`.
+    /// Generates a self-signed CA that is valid for `validity`, backdated by [`CLOCK_SKEW`].
     ///
     /// # Errors
-    /// The system's random source or the encoder failed.
+    /// Fails if key generation or encoding fails.
     pub fn generate(common_name: &str, validity: Duration) -> Result<Self, PkiError> {
         Self::self_signed(new_key()?, common_name, validity)
     }
 
-    /// As [`Authority::generate`], with an RSA key of `bits`: 2048 take some hundred milliseconds, 4096 some seconds.
+    /// Generates a CA with an RSA key. This takes hundreds of milliseconds for 2048 bits and
+    /// seconds for 4096.
     ///
     /// # Errors
-    /// As there.
+    /// See [`Authority::generate`].
     pub fn generate_rsa(
         common_name: &str,
         bits: u32,
         validity: Duration,
     ) -> Result<Self, PkiError> {
-        let failed = |what: &dyn std::fmt::Display| PkiError::Rsa(what.to_string());
+        let to_error = |cause: &dyn std::fmt::Display| PkiError::Rsa(cause.to_string());
         let key = rsa::RsaPrivateKey::new(&mut rsa::rand_core::OsRng, bits as usize);
-        let der = key.map_err(|why| failed(&why))?.to_pkcs8_der().map_err(|why| failed(&why))?;
+        let der = key
+            .map_err(|error| to_error(&error))?
+            .to_pkcs8_der()
+            .map_err(|error| to_error(&error))?;
         let der = PrivatePkcs8KeyDer::from(der.as_bytes());
         let key = KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_RSA_SHA256);
         Self::self_signed(key.map_err(PkiError::Sign)?, common_name, validity)
@@ -100,25 +104,25 @@ impl Authority {
 
     fn self_signed(key: KeyPair, common_name: &str, validity: Duration) -> Result<Self, PkiError> {
         let mut params = params(common_name, validity);
-        // One level below it, for the CAs of zones.
+        // Allow one level of intermediates, for zone CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate_pem = params.self_signed(&key).map_err(PkiError::Sign)?.pem();
         Ok(Self { certificate_pem, issuer: Issuer::new(params, key) })
     }
 
-    /// A CA from its certificate and key, as [`Authority::generate`] made them.
+    /// Loads a CA from a certificate and key in the format of [`Authority::generate`].
     ///
     /// # Errors
-    /// Not PEM, or not a key that can sign.
+    /// Fails if the PEM is invalid or the key cannot sign.
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, PkiError> {
         let key = KeyPair::from_pem(key_pem).map_err(PkiError::Authority)?;
         let issuer = Issuer::from_ca_cert_pem(certificate_pem, key).map_err(PkiError::Authority)?;
         Ok(Self { certificate_pem: certificate_pem.to_owned(), issuer })
     }
 
-    /// Whether the key belongs to the certificate.
-    pub fn fits(&self) -> bool {
+    /// Returns whether the key matches the certificate.
+    pub fn key_matches(&self) -> bool {
         let certificate = CertificateDer::from_pem_slice(self.certificate_pem.as_bytes());
         certificate.is_ok_and(|certificate| {
             let parsed = x509_parser::parse_x509_certificate(&certificate).finish();
@@ -127,12 +131,12 @@ impl Authority {
         })
     }
 
-    /// The CA's certificate.
+    /// Returns the CA certificate.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
 
-    /// The CA's private key. Secret.
+    /// Returns the CA's private key. Sensitive.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
@@ -140,136 +144,135 @@ impl Authority {
     /// Issues a certificate with a new key, for both server and client authentication.
     ///
     /// # Errors
-    /// A name that is not ASCII.
-    pub fn issue(&self, subject: &Subject, validity: Duration) -> Result<Issued, PkiError> {
+    /// Fails if a name is not ASCII.
+    pub fn issue(&self, subject: &Subject, validity: Duration) -> Result<IssuedCert, PkiError> {
         let key = new_key()?;
         let mut params = params(&subject.common_name, validity);
-        params.subject_alt_names = names(subject)?;
+        params.subject_alt_names = subject_alt_names(subject)?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
         let certificate = params.signed_by(&key, &self.issuer).map_err(PkiError::Sign)?;
-        Ok(Issued { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
+        Ok(IssuedCert { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
     }
 }
 
-/// What a certificate says, for those who decide by it.
+/// The parsed certificate fields used for authorization and expiry checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Described {
-    /// Of its holder.
+pub struct CertInfo {
+    /// URI subject alternative names.
     pub uris: Vec<String>,
-    /// By which its issuer tells it from others.
+    /// Serial number, unique per issuer.
     pub serial: Vec<u8>,
-    /// From when to when it is valid, in Unix seconds.
-    pub begins: i64,
-    pub ends: i64,
-    /// It signed itself, and may sign others.
+    /// Validity period, in Unix seconds.
+    pub not_before: i64,
+    pub not_after: i64,
+    /// Whether the certificate is a self-signed CA.
     pub is_root: bool,
-    /// It signs for some names alone.
+    /// Whether the certificate has name constraints.
     pub is_constrained: bool,
 }
 
-/// Why nothing can be said of a certificate.
+/// A failure to parse a certificate.
 #[derive(Debug, thiserror::Error)]
-pub enum UnreadableCertificate {
-    #[error("it holds no certificate in PEM: {0}")]
+pub enum CertParseError {
+    #[error("no PEM certificate found: {0}")]
     Pem(pem::Error),
-    #[error("it holds no X.509 certificate: {0}")]
+    #[error("invalid X.509 certificate: {0}")]
     X509(X509Error),
-    #[error("its names can't be read: {0}")]
+    #[error("invalid subject alternative names: {0}")]
     Names(X509Error),
 }
 
-impl Described {
-    /// Of a certificate as it is in TLS.
+impl CertInfo {
+    /// Parses a DER certificate.
     ///
     /// # Errors
-    /// It is no X.509 certificate, or its names cannot be read.
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, UnreadableCertificate> {
+    /// Fails if the certificate or its alternative names are malformed.
+    pub fn from_der(certificate: &CertificateDer<'_>) -> Result<Self, CertParseError> {
         let parsed = x509_parser::parse_x509_certificate(certificate).finish();
-        let (_, parsed) = parsed.map_err(UnreadableCertificate::X509)?;
-        let names = parsed.subject_alternative_name().map_err(UnreadableCertificate::Names)?;
+        let (_, parsed) = parsed.map_err(CertParseError::X509)?;
+        let names = parsed.subject_alternative_name().map_err(CertParseError::Names)?;
         let names = names.iter().flat_map(|names| &names.value.general_names);
         let uris = names.filter_map(|name| match name {
             GeneralName::URI(uri) => Some((*uri).to_owned()),
             _ => None,
         });
         let (serial, validity) = (parsed.serial.to_bytes_be(), parsed.validity());
-        let (begins, ends) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+        let (not_before, not_after) =
+            (validity.not_before.timestamp(), validity.not_after.timestamp());
         let usage = parsed.key_usage().ok().flatten();
-        let signs = parsed.is_ca() && usage.is_none_or(|usage| usage.value.key_cert_sign());
-        let is_root = signs && parsed.verify_signature(None).is_ok();
+        let can_sign = parsed.is_ca() && usage.is_none_or(|usage| usage.value.key_cert_sign());
+        let is_root = can_sign && parsed.verify_signature(None).is_ok();
         let is_constrained = !matches!(parsed.name_constraints(), Ok(None));
-        Ok(Self { uris: uris.collect(), serial, begins, ends, is_root, is_constrained })
+        Ok(Self { uris: uris.collect(), serial, not_before, not_after, is_root, is_constrained })
     }
 
-    /// Why it is not valid at a time (Unix seconds), if it is not.
-    pub fn is_outdated(&self, now: i64) -> Option<String> {
+    /// Returns the reason why the certificate is not valid at `now` (Unix seconds), if any.
+    pub fn validity_error(&self, now: i64) -> Option<String> {
         let day = |at| {
             OffsetDateTime::from_unix_timestamp(at)
                 .map_or_else(|_| at.to_string(), |at| at.date().to_string())
         };
-        if self.begins > now {
-            return Some(format!("it is not valid before {}", day(self.begins)));
+        if self.not_before > now {
+            return Some(format!("certificate is not valid before {}", day(self.not_before)));
         }
-        (self.ends <= now).then(|| format!("it ended on {}", day(self.ends)))
+        (self.not_after <= now).then(|| format!("certificate expired on {}", day(self.not_after)))
     }
 
-    /// The serial number as people read it, in hexadecimal.
-    pub fn serial_text(&self) -> String {
+    /// Returns the serial number in hexadecimal.
+    pub fn serial_hex(&self) -> String {
         self.serial.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Of the first certificate in PEM text.
+    /// Parses the first certificate in PEM text.
     ///
     /// # Errors
-    /// There is none.
-    pub fn of_pem(pem: &str) -> Result<Self, UnreadableCertificate> {
+    /// Fails if the text contains no valid certificate.
+    pub fn from_pem(pem: &str) -> Result<Self, CertParseError> {
         let first = CertificateDer::from_pem_slice(pem.as_bytes());
-        Self::of(&first.map_err(UnreadableCertificate::Pem)?)
+        Self::from_der(&first.map_err(CertParseError::Pem)?)
     }
 }
 
-/// Writes a certificate, readable by everyone. An existing file is replaced at once: nobody reads
-/// half of it.
+/// Writes a world-readable certificate, atomically replacing any existing file.
 ///
 /// # Errors
-/// The file cannot be written.
+/// Fails if the file cannot be written.
 pub fn write_certificate(path: &Path, pem: &str) -> Result<(), PkiError> {
     write(path, pem, 0o644)
 }
 
-/// Writes a private key with mode 0600. An existing file is replaced at once, and its older, wider
-/// mode with it.
+/// Writes a private key with mode 0600, atomically replacing any existing file and its mode.
 ///
 /// # Errors
-/// The file cannot be written.
+/// Fails if the file cannot be written.
 pub fn write_key(path: &Path, pem: &str) -> Result<(), PkiError> {
     write(path, pem, 0o600)
 }
 
 fn write(path: &Path, pem: &str, mode: u32) -> Result<(), PkiError> {
-    let failed = |source| PkiError::Write { path: path.to_owned(), source };
-    let mut new = path.as_os_str().to_owned();
-    new.push(".new");
-    let new = Path::new(&new);
-    // Left over from a process that was killed here; its mode may be another.
-    match std::fs::remove_file(new) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
+    let to_error = |source| PkiError::Write { path: path.to_owned(), source };
+    let mut temp = path.as_os_str().to_owned();
+    temp.push(".new");
+    let temp = Path::new(&temp);
+    // Remove any temporary file left by a killed process, since it may have a different mode.
+    match std::fs::remove_file(temp) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(to_error(error)),
         _ => {}
     }
-    let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(new);
+    let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(temp);
     let written = file.and_then(|mut file| {
-        // Whoever could read the file before is to read the new one.
+        // Preserve ownership so that the same user can read the new file.
         if let Ok(old) = std::fs::metadata(path) {
             fchown(&file, Some(old.uid()), Some(old.gid()))?;
         }
         file.write_all(pem.as_bytes())?;
         file.sync_all()
     });
-    written.and_then(|()| std::fs::rename(new, path)).map_err(failed)
+    written.and_then(|()| std::fs::rename(temp, path)).map_err(to_error)
 }
 
 fn new_key() -> Result<KeyPair, PkiError> {
@@ -279,17 +282,17 @@ fn new_key() -> Result<KeyPair, PkiError> {
 fn params(common_name: &str, validity: Duration) -> CertificateParams {
     let now = OffsetDateTime::now_utc();
     let mut params = CertificateParams::default();
-    params.not_before = now - CLOCK_SLACK;
+    params.not_before = now - CLOCK_SKEW;
     params.not_after = now + validity;
     params.distinguished_name = rcgen::DistinguishedName::new();
-    // Envoy refuses a certificate whose common name is there and empty.
+    // Envoy rejects a certificate whose common name is present but empty.
     if !common_name.is_empty() {
         params.distinguished_name.push(DnType::CommonName, common_name);
     }
     params
 }
 
-fn names(subject: &Subject) -> Result<Vec<SanType>, PkiError> {
+fn subject_alt_names(subject: &Subject) -> Result<Vec<SanType>, PkiError> {
     let ascii = |name: &String| {
         name.as_str().try_into().map_err(|_: rcgen::Error| PkiError::Name(name.clone()))
     };
@@ -313,45 +316,51 @@ mod tests {
     const DAY: Duration = Duration::from_hours(24);
 
     #[test]
-    fn an_authority_survives_its_files() {
+    fn authority_round_trips_through_pem() {
         let first = Authority::generate("lab", DAY).expect("generate");
-        let again =
+        let reloaded =
             Authority::from_pem(first.certificate_pem(), &first.key_pem()).expect("from_pem");
-        assert_eq!(first.certificate_pem(), again.certificate_pem());
+        assert_eq!(first.certificate_pem(), reloaded.certificate_pem());
         let other = Authority::generate("lab", DAY).expect("generate").key_pem();
         let mixed = Authority::from_pem(first.certificate_pem(), &other).expect("from_pem");
-        assert!(again.fits() && !mixed.fits());
-        assert!(again.issue(&Subject::default(), DAY).is_ok());
+        assert!(reloaded.key_matches() && !mixed.key_matches());
+        assert!(reloaded.issue(&Subject::default(), DAY).is_ok());
         assert!(matches!(Authority::from_pem("no", "no"), Err(PkiError::Authority(_))));
     }
 
     #[test]
-    fn a_ca_may_have_an_rsa_key() {
+    fn supports_rsa_ca() {
         let ca = Authority::generate_rsa("mesh", 2048, DAY).expect("generate");
-        let again = Authority::from_pem(ca.certificate_pem(), &ca.key_pem()).expect("from_pem");
-        assert!(again.issue(&Subject::default(), DAY).is_ok());
+        let reloaded = Authority::from_pem(ca.certificate_pem(), &ca.key_pem()).expect("from_pem");
+        assert!(reloaded.issue(&Subject::default(), DAY).is_ok());
         assert!(
-            again.subordinate("east", DAY).expect("a CA").issue(&Subject::default(), DAY).is_ok()
+            reloaded
+                .subordinate("east", DAY)
+                .expect("a CA")
+                .issue(&Subject::default(), DAY)
+                .is_ok()
         );
         assert!(Authority::generate_rsa("mesh", 16, DAY).is_err());
     }
 
     #[test]
-    fn a_certificate_says_what_was_asked_for() {
+    fn issued_certificate_matches_request() {
         let ca = Authority::generate("lab", DAY).expect("generate");
         let uris = vec!["higuma://cluster/a/node/1".to_owned(), "spiffe://a/b".to_owned()];
         let subject = Subject { uris: uris.clone(), ..Subject::default() };
         let issued = ca.issue(&subject, DAY).expect("issue");
-        let described = Described::of_pem(&issued.certificate_pem).expect("a certificate");
-        assert_eq!(described.uris, uris);
-        let left = described.ends - OffsetDateTime::now_utc().unix_timestamp();
-        assert!((86_300..=86_400).contains(&left), "{left}");
-        let of_ca = Described::of_pem(ca.certificate_pem()).expect("a certificate");
-        assert!(of_ca.uris.is_empty() && of_ca.is_root && !described.is_root);
-        let below = ca.subordinate("east", DAY).expect("a CA");
-        assert!(!Described::of_pem(below.certificate_pem()).expect("a certificate").is_root);
-        for wrong in ["", &*issued.key_pem, &issued.certificate_pem[..99]] {
-            assert!(Described::of_pem(wrong).is_err());
+        let info = CertInfo::from_pem(&issued.certificate_pem).expect("a certificate");
+        assert_eq!(info.uris, uris);
+        let remaining = info.not_after - OffsetDateTime::now_utc().unix_timestamp();
+        assert!((86_300..=86_400).contains(&remaining), "{remaining}");
+        let ca_info = CertInfo::from_pem(ca.certificate_pem()).expect("a certificate");
+        assert!(ca_info.uris.is_empty() && ca_info.is_root && !info.is_root);
+        let intermediate = ca.subordinate("east", DAY).expect("a CA");
+        assert!(
+            !CertInfo::from_pem(intermediate.certificate_pem()).expect("a certificate").is_root
+        );
+        for invalid in ["", &*issued.key_pem, &issued.certificate_pem[..99]] {
+            assert!(CertInfo::from_pem(invalid).is_err());
         }
     }
 
@@ -360,20 +369,21 @@ mod tests {
         let ca = Authority::generate("lab", DAY).expect("generate");
         let subject = Subject { dns: vec!["ヒグマ.mesh".into()], ..Subject::default() };
         let error = ca.issue(&subject, DAY).err().expect("not ASCII").to_string();
-        assert_eq!(error, "name `ヒグマ.mesh` cannot stand in a certificate: it must be ASCII");
+        assert_eq!(error, "invalid certificate name `ヒグマ.mesh`: must be ASCII");
     }
 
     #[test]
-    fn keys_are_written_for_their_owner_only() {
-        let folder = tempfile::tempdir().expect("tempdir");
-        let path = folder.path().join("key.pem");
+    fn keys_are_written_with_mode_0600() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let path = dir.path().join("key.pem");
         std::fs::write(&path, "old, readable by everyone").expect("write");
         write_key(&path, "new").expect("write_key");
         let mode = std::fs::metadata(&path).expect("metadata").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         assert_eq!(std::fs::read_to_string(&path).expect("read"), "new");
 
-        let error = write_key(&folder.path().join("none/key.pem"), "x").expect_err("no folder");
+        let error =
+            write_key(&dir.path().join("none/key.pem"), "x").expect_err("missing directory");
         assert!(error.to_string().contains("none/key.pem"), "{error}");
     }
 }

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::budget::{Budget, Permit};
 
-/// How many of a listener's slots can be protected. The rest let new clients authenticate.
+/// Returns the number of slots that can be protected. The rest let new clients authenticate.
 pub(crate) fn protected_slots(capacity: usize) -> usize {
     capacity - capacity / 16
 }
@@ -40,7 +40,7 @@ impl Table {
     /// connections are protected.
     fn evict(&mut self, new: IpAddr) -> Option<()> {
         let queues = self.evictable.iter();
-        let (address, queue) = queues.max_by_key(|(at, queue)| (queue.len(), **at == new))?;
+        let (address, queue) = queues.max_by_key(|(ip, queue)| (queue.len(), **ip == new))?;
         let (address, position) = (*address, *queue.keys().next()?);
         self.dequeue(address, position)?.cancel();
         self.used -= 1;
@@ -70,8 +70,8 @@ impl Slots {
         Arc::new(Self { capacity, protected, table: Mutex::default() })
     }
 
-    /// A slot for a connection from `ip`, or `None` if all slots are protected.
-    pub(crate) fn take(self: &Arc<Self>, ip: IpAddr) -> Option<Arc<Slot>> {
+    /// Acquires a slot for a connection from `ip`. Returns `None` if all slots are protected.
+    pub(crate) fn acquire(self: &Arc<Self>, ip: IpAddr) -> Option<Arc<Slot>> {
         let address = network(ip);
         let mut table = self.table();
         if table.used >= self.capacity {
@@ -114,10 +114,10 @@ pub struct Slot {
 #[derive(Debug)]
 struct State {
     requests: usize,
-    /// How many of the requests are authenticated.
+    /// Number of authenticated requests.
     authenticated: usize,
     last_active: Instant,
-    /// Its place in the eviction queue while it is not protected.
+    /// Position in the eviction queue while the connection is unprotected.
     position: u64,
     protection: Option<Permit>,
 }
@@ -128,14 +128,15 @@ impl Slot {
         self.evicted.cancelled().await;
     }
 
-    /// Resolves when there has been no request for `limit`.
-    pub(crate) async fn idle_for(&self, limit: Duration) {
+    /// Resolves when there has been no request for `timeout`.
+    pub(crate) async fn idle_for(&self, timeout: Duration) {
         loop {
             match self.idle_since() {
-                Some(since) if since.elapsed() >= limit => return,
-                Some(since) => sleep_until(since + limit).await,
-                // A connection that becomes idle meanwhile is seen before its limit passes.
-                None => sleep(limit).await,
+                Some(since) if since.elapsed() >= timeout => return,
+                Some(since) => sleep_until(since + timeout).await,
+                // A connection that becomes idle during this sleep is noticed before its own
+                // deadline.
+                None => sleep(timeout).await,
             }
         }
     }
@@ -146,9 +147,9 @@ impl Slot {
     }
 
     /// Starts a request, which lasts until the returned value is dropped.
-    pub fn request(self: &Arc<Self>) -> Arc<InRequest> {
+    pub fn request(self: &Arc<Self>) -> Arc<RequestGuard> {
         self.state().requests += 1;
-        Arc::new(InRequest { slot: self.clone(), authenticated: AtomicBool::new(false) })
+        Arc::new(RequestGuard { slot: self.clone(), authenticated: AtomicBool::new(false) })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -168,12 +169,12 @@ impl Drop for Slot {
 
 /// A request in progress, including its response.
 #[derive(Debug)]
-pub struct InRequest {
+pub struct RequestGuard {
     slot: Arc<Slot>,
     authenticated: AtomicBool,
 }
 
-impl InRequest {
+impl RequestGuard {
     /// Protects the connection from eviction during this request, if `client` is within its share.
     pub fn protect(&self, client: &Arc<str>) {
         let (slot, mut state) = (&self.slot, self.slot.state());
@@ -196,7 +197,7 @@ impl InRequest {
     }
 }
 
-impl Drop for InRequest {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.unprotect();
         let mut state = self.slot.state();
@@ -209,27 +210,27 @@ impl Drop for InRequest {
 mod tests {
     use super::*;
 
-    const ONE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
-    const TWO: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
+    const IP_A: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
+    const IP_B: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
 
     fn is_evicted(slot: &Slot) -> bool {
         slot.evicted.is_cancelled()
     }
 
     #[test]
-    fn the_oldest_unprotected_connection_of_the_busiest_address_is_evicted() {
+    fn evicts_oldest_unprotected_connection_of_busiest_address() {
         let slots = Slots::new(4);
-        let alone = slots.take(TWO).unwrap();
-        let many = [(); 3].map(|()| slots.take(ONE).unwrap());
+        let alone = slots.acquire(IP_B).unwrap();
+        let many = [(); 3].map(|()| slots.acquire(IP_A).unwrap());
         let requests = many.each_ref().map(|slot| slot.request());
         requests[0].protect(&"web".into());
-        let new = slots.take(TWO).unwrap();
+        let new = slots.acquire(IP_B).unwrap();
         assert_eq!(many.each_ref().map(|slot| is_evicted(slot)), [false, true, false]);
         assert!(!is_evicted(&alone));
         // Too late: it must not get its slot back.
         requests[1].protect(&"api".into());
         drop(requests);
-        let another = slots.take(ONE).unwrap();
+        let another = slots.acquire(IP_A).unwrap();
         assert!(is_evicted(&many[2]), "the first was protected until just now");
         drop((many, new, alone, another));
         let table = slots.table();
@@ -240,7 +241,7 @@ mod tests {
     fn one_credential_cannot_lock_out_another_at_the_same_address() {
         let slots = Slots::new(64);
         let connect = |client: &str| {
-            let request = slots.take(ONE).unwrap().request();
+            let request = slots.acquire(IP_A).unwrap().request();
             request.protect(&client.into());
             request
         };
@@ -252,10 +253,10 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_one_network_are_one() {
+    fn groups_addresses_by_network() {
         let [a, b, c] = ["2001:db8::1", "2001:db8::ffff:1", "2001:db8:0:1::1"];
         assert_eq!(network(a.parse().unwrap()), network(b.parse().unwrap()));
         assert_ne!(network(a.parse().unwrap()), network(c.parse().unwrap()));
-        assert_eq!(network("::ffff:10.0.0.1".parse().unwrap()), ONE);
+        assert_eq!(network("::ffff:10.0.0.1".parse().unwrap()), IP_A);
     }
 }

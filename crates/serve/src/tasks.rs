@@ -1,8 +1,8 @@
-//! Ownership of every task of a process.
+//! Ownership of a process's tasks.
 //!
-//! A detached task that dies leaves a process that looks alive and does nothing. Here each task
-//! has a name and an owner; one that ends before the process was told to stop ends the process.
-//! This is not a supervisor: nothing is restarted in place, the process manager does that.
+//! If a detached task dies, the process appears healthy but does no work. Every task therefore has
+//! a name and an owner, and a task that exits before shutdown terminates the process. Tasks are
+//! never restarted; the service manager restarts the process.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -15,10 +15,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::descriptors;
 
-/// Tasks of one process, and the token that tells them to stop.
+/// The tasks of one process and their cancellation token.
 ///
-/// A task must end soon after its token is cancelled; whatever it owns (connections, child
-/// processes, its own `JoinSet`) ends with it.
+/// A task must exit promptly after cancellation and release everything it owns: connections, child
+/// processes and its own `JoinSet`.
 #[derive(Default)]
 pub struct Tasks {
     running: JoinSet<anyhow::Result<()>>,
@@ -27,26 +27,24 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    /// No tasks, and a token that nobody has cancelled. From now on the process may open as many files
-    /// as its administrator allows.
+    /// Creates an empty task set and raises the process's open file limit to the hard limit.
     pub fn new() -> Self {
-        descriptors::raise();
+        descriptors::raise_limit();
         Self::default()
     }
 
-    /// The token that is cancelled when the process must stop. Cancelling a clone of it stops the
-    /// process in order, as a signal does.
+    /// Returns the shutdown token. Canceling it starts a graceful shutdown, as a signal does.
     pub fn token(&self) -> CancellationToken {
         self.stop.clone()
     }
 
-    /// A token that follows [`Tasks::token`] and can be cancelled alone.
+    /// Returns a child of [`Tasks::token`] that can be canceled independently.
     pub fn child_token(&self) -> CancellationToken {
         self.stop.child_token()
     }
 
-    /// Starts `task` and owns it. It is expected to run until the token is cancelled: ending
-    /// before, even with `Ok`, ends the process. `name` appears in that message.
+    /// Spawns a task that must run until shutdown. If it exits earlier, even with `Ok`, the process
+    /// terminates with an error that includes `name`.
     pub fn spawn<F>(&mut self, name: impl Into<String>, task: F)
     where
         F: Future<Output = anyhow::Result<()>> + Send + 'static,
@@ -55,11 +53,11 @@ impl Tasks {
         self.names.insert(id, name.into());
     }
 
-    /// What `start` comes to, or none where a signal or the token ends the process before: then
-    /// [`run_until_signal`](Self::run_until_signal) ends in order and at once.
+    /// Awaits `start`. Returns `None` if a signal or cancellation arrives first, in which case
+    /// [`run_until_signal`](Self::run_until_signal) immediately begins a graceful shutdown.
     ///
     /// # Errors
-    /// Signals can't be listened for.
+    /// Fails if the signal handlers cannot be installed.
     pub async fn unless_stopped<T>(
         &self,
         start: impl Future<Output = T>,
@@ -69,26 +67,26 @@ impl Tasks {
             started = start => Ok(Some(started)),
             () = self.stop.cancelled() => Ok(None),
             name = signals.next() => {
-                tracing::info!(signal = name, "stopping before all had started");
+                tracing::info!(signal = name, "stopping during startup");
                 self.stop.cancel();
                 Ok(None)
             }
         }
     }
 
-    /// Runs until SIGTERM or SIGINT, until the token is cancelled, or until a task ends.
+    /// Runs until SIGTERM, SIGINT, cancellation, or the exit of any task.
     ///
-    /// Then the token is cancelled and tasks get `drain` to end by themselves; those that do not
-    /// are aborted. A second signal aborts at once.
+    /// Then cancels the token, waits up to `drain` for the tasks to exit, and aborts the rest. A
+    /// second signal aborts them immediately.
     ///
     /// # Errors
-    /// A task that ended before it was told to, that failed or panicked while it stopped, or that
-    /// had to be aborted: the message names the task and the reason.
+    /// Fails if a task exited early, failed or panicked during shutdown, or had to be aborted. The
+    /// error includes the task name and the reason.
     pub async fn run_until_signal(mut self, drain: Duration) -> anyhow::Result<()> {
         let mut signals = Signals::listen()?;
         let stop = self.stop.clone();
         let reason = tokio::select! {
-            // Tasks that were told to stop may have ended already.
+            // Check for shutdown first, because canceled tasks may have exited already.
             biased;
             name = signals.next() => {
                 tracing::info!(signal = name, "stopping");
@@ -100,75 +98,79 @@ impl Tasks {
         self.stop.cancel();
         let drained = tokio::select! {
             drained = self.drain(drain) => drained,
-            name = signals.next() => Err(anyhow!("stopped by a second {name} before the tasks had ended")),
+            name = signals.next() => Err(anyhow!("shutdown interrupted by a second {name}")),
         };
-        // The first reason is what the operator needs; what followed from it is only logged.
+        // Return the root cause and only log subsequent errors.
         match (reason, drained) {
-            (Err(reason), Err(after)) => {
-                tracing::warn!(error = format!("{after:#}"), "while stopping");
+            (Err(reason), Err(drain_error)) => {
+                tracing::warn!(error = format!("{drain_error:#}"), "error during shutdown");
                 Err(reason)
             }
             (reason, drained) => reason.and(drained),
         }
     }
 
-    /// Resolves once a task ends before it was told to, with why.
+    /// Resolves with an error when a task exits before shutdown.
     pub async fn failed(&mut self) -> anyhow::Error {
         match self.running.join_next_with_id().await {
-            Some(ended) => self.unexpected(ended),
+            Some(exit) => self.unexpected_exit(exit),
             None => std::future::pending().await,
         }
     }
 
-    /// Waits for all tasks, at most `limit`, and aborts the rest.
-    async fn drain(&mut self, limit: Duration) -> anyhow::Result<()> {
+    /// Waits up to `timeout` for all tasks, then aborts the rest.
+    async fn drain(&mut self, timeout: Duration) -> anyhow::Result<()> {
         let mut first = Ok(());
-        let deadline = tokio::time::Instant::now() + limit;
+        let deadline = tokio::time::Instant::now() + timeout;
         loop {
             match tokio::time::timeout_at(deadline, self.running.join_next_with_id()).await {
                 Ok(None) => return first,
-                Ok(Some(ended)) => {
-                    let (name, ended) = self.named(ended);
-                    if let Err(error) = ended {
-                        tracing::warn!(task = name, error = format!("{error:#}"), "failed to stop");
+                Ok(Some(exit)) => {
+                    let (name, exit) = self.take_result(exit);
+                    if let Err(error) = exit {
+                        tracing::warn!(
+                            task = name,
+                            error = format!("{error:#}"),
+                            "task failed during shutdown"
+                        );
                         first = first.and(Err(error.context(format!("task `{name}`"))));
                     }
                 }
                 Err(_) => {
-                    let mut late: Vec<_> = self.names.values().cloned().collect();
-                    late.sort();
+                    let mut stuck: Vec<_> = self.names.values().cloned().collect();
+                    stuck.sort();
                     self.running.shutdown().await;
                     return first.and(Err(anyhow!(
-                        "aborted tasks that had not stopped after {limit:?}: {}",
-                        late.join(", ")
+                        "aborted tasks that had not stopped after {timeout:?}: {}",
+                        stuck.join(", ")
                     )));
                 }
             }
         }
     }
 
-    fn unexpected(&mut self, ended: Ended) -> anyhow::Error {
-        match self.named(ended) {
+    fn unexpected_exit(&mut self, exit: TaskExit) -> anyhow::Error {
+        match self.take_result(exit) {
             (name, Ok(())) => {
-                anyhow!("task `{name}` ended unexpectedly: it returned while it was still needed")
+                anyhow!("task `{name}` exited unexpectedly without an error")
             }
-            (name, Err(error)) => error.context(format!("task `{name}` ended unexpectedly")),
+            (name, Err(error)) => error.context(format!("task `{name}` exited unexpectedly")),
         }
     }
 
-    fn named(&mut self, ended: Ended) -> (String, anyhow::Result<()>) {
-        let (id, result) = match ended {
+    fn take_result(&mut self, exit: TaskExit) -> (String, anyhow::Result<()>) {
+        let (id, result) = match exit {
             Ok((id, result)) => (id, result),
-            Err(error) => (error.id(), Err(panicked(error))),
+            Err(error) => (error.id(), Err(panic_error(error))),
         };
         let name = self.names.remove(&id).expect("invariant: every spawned task has a name");
         (name, result)
     }
 }
 
-type Ended = Result<(Id, anyhow::Result<()>), JoinError>;
+type TaskExit = Result<(Id, anyhow::Result<()>), JoinError>;
 
-fn panicked(error: JoinError) -> anyhow::Error {
+fn panic_error(error: JoinError) -> anyhow::Error {
     match error.try_into_panic() {
         Ok(panic) => {
             let text = panic
@@ -181,7 +183,7 @@ fn panicked(error: JoinError) -> anyhow::Error {
     }
 }
 
-/// The signals that ask a process to stop.
+/// The shutdown signals.
 struct Signals {
     term: Signal,
     int: Signal,
@@ -189,7 +191,7 @@ struct Signals {
 
 impl Signals {
     fn listen() -> anyhow::Result<Self> {
-        let listen = |kind| signal(kind).context("cannot listen for SIGTERM and SIGINT");
+        let listen = |kind| signal(kind).context("failed to install SIGTERM and SIGINT handlers");
         Ok(Self { term: listen(SignalKind::terminate())?, int: listen(SignalKind::interrupt())? })
     }
 

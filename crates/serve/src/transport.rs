@@ -1,8 +1,8 @@
-//! One TLS configuration for every listener and every client of a process: a CA bundle that peers
-//! must chain to, and the process's own certificate and key, all PEM.
+//! The TLS configuration shared by all listeners and clients of a process: a CA bundle for
+//! verifying peers, and the process's own certificate and key, all in PEM.
 //!
-//! Files that change are read again, so that certificates are renewed and CAs rotated without a
-//! restart ([`Transport::follow`]). It knows nothing of the mesh's own certificates.
+//! Changed files are reloaded, so certificates and CAs can be rotated without a restart
+//! ([`Transport::watch_files`]). Mesh workload certificates are handled elsewhere.
 
 mod expiry;
 mod material;
@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 use crate::{Metrics, Tasks};
 use material::{Material, Pem};
-use reload::Current;
+use reload::TlsState;
 
 /// The PEM files of a [`Transport`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,74 +35,74 @@ pub struct TransportPaths {
 }
 
 impl TransportPaths {
-    /// Made by [`Transport::load_server`].
+    /// Returns whether the paths were created by [`Transport::load_server`].
     pub(crate) fn is_server_only(&self) -> bool {
         self.ca == self.cert
     }
 }
 
-/// Whether a listener asks its clients for a certificate.
+/// The client certificate policy of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// A client without a certificate of our CA is refused.
+    /// Clients must present a certificate signed by a trusted CA.
     Required,
-    /// A client may come without; one that it shows must be of our CA.
+    /// A client certificate is optional, but is verified if presented.
     Optional,
-    /// None is asked for.
+    /// No client certificate is requested.
     None,
 }
 
-/// What is wrong with TLS material, or with having none.
+/// Invalid or missing TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TransportError {
-    #[error("cannot read the {role} file {}: {source}; give the path of a PEM file that this user may read", path.display())]
+    #[error("failed to read the {role} file {}: {source}; specify a PEM file that this user can \
+         read", path.display())]
     Read { role: &'static str, path: PathBuf, source: std::io::Error },
     #[error(
-        "the {role} file {origin} holds no {want}: it must be PEM, with a `-----BEGIN {want}-----` block"
+        "the {role} file {origin} contains no {expected}: expected PEM with a `-----BEGIN \
+         {expected}-----` block"
     )]
-    Empty { role: &'static str, origin: String, want: &'static str },
-    #[error(
-        "the certificate {cert} and the key {key} cannot be used together: {reason}; the key must be the one the certificate was issued for"
-    )]
+    Empty { role: &'static str, origin: String, expected: &'static str },
+    #[error("certificate {cert} does not match key {key}: {reason}")]
     Mismatch { cert: String, key: String, reason: String },
-    #[error("the CA file {origin} cannot be used: {reason}")]
+    #[error("invalid CA file {origin}: {reason}")]
     Authority { origin: String, reason: String },
-    #[error("the file {origin} cannot be used: {reason}")]
+    #[error("failed to parse {origin}: {reason}")]
     Unreadable { origin: String, reason: String },
     #[error(
-        "the certificate {cert} is not accepted by this process's own CA file {ca}: {reason}; \
-         peers that trust the same CA would refuse it"
+        "certificate {cert} failed verification against CA file {ca}: {reason}; peers that \
+         use the same CA will reject it"
     )]
     Untrusted { cert: String, ca: String, reason: String },
-    #[error("the certificate {cert} cannot be used: {reason}; put a new one in its place")]
-    Ended { cert: String, reason: String },
+    #[error("invalid certificate {cert}: {reason}; replace it")]
+    Expired { cert: String, reason: String },
     #[error(
-        "the certificate {cert} must name its holder by the URI {uri}, and has {has}: make one \
-         with `higuma generate cluster-tls`, for this cluster's name and this node's number"
+        "certificate {cert} has the wrong identity: expected URI {uri}, found {found}; \
+         create one for this cluster name and node ID with `higuma generate cluster-tls`"
     )]
-    Holder { cert: String, uri: String, has: String },
+    WrongIdentity { cert: String, uri: String, found: String },
     #[error(
-        "REST over HTTPS wants to listen on {0}, and there is no certificate: give --https-cert and \
-         --https-key, or --tls-ca, --tls-cert and --tls-key"
+        "serving HTTPS on {0} requires a certificate; set --https-cert and --https-key, or \
+         --tls-ca, --tls-cert and --tls-key"
     )]
     NoCertificate(SocketAddr),
     #[error(
-        "{0} is not a loopback address, and plaintext is for loopback only: give a CA, a \
-         certificate and a key, or listen on 127.0.0.1"
+        "{0} is not a loopback address, so TLS is required; set a CA, certificate and key, \
+         or listen on 127.0.0.1"
     )]
     Plaintext(SocketAddr),
 }
 
-/// Validated TLS material, which follows its files while [`Transport::follow`] runs. All clones,
-/// and all configurations made from them, change together. Its `Debug` shows no key.
+/// Validated TLS material, reloaded while [`Transport::watch_files`] runs. A reload applies to all
+/// clones and derived configurations. `Debug` output omits the key.
 #[derive(Clone)]
 pub struct Transport {
-    current: Arc<Current>,
+    current: Arc<TlsState>,
 }
 
 impl fmt::Debug for Transport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let certificates = self.current.now().certified.cert.len();
+        let certificates = self.current.load().certified.cert.len();
         f.debug_struct("Transport").field("certificates", &certificates).finish_non_exhaustive()
     }
 }
@@ -111,118 +111,116 @@ impl Transport {
     /// Reads and validates the three files.
     ///
     /// # Errors
-    /// A file that cannot be read, holds something else, or a key that is not the certificate's.
+    /// Fails if a file is unreadable or invalid, or if the key does not match the certificate.
     pub fn load(paths: &TransportPaths) -> Result<Self, TransportError> {
-        // Refused only where it can be written: mounted secrets are often open to be read, on a host or
-        // in a container that is this process's alone.
-        if let Some(why) = Pem::exposure(paths)? {
-            tracing::warn!(key = %paths.key.display(), why, "the TLS key is open");
+        // Only a world-writable key is an error. Mounted secrets are often world-readable on a
+        // dedicated host or container.
+        if let Some(reason) = Pem::check_key_permissions(paths)? {
+            tracing::warn!(key = %paths.key.display(), reason, "TLS key has insecure permissions");
         }
         let material = Material::parse(Pem::read(paths)?, paths)?;
-        Ok(Self::of(material, paths.clone(), true))
+        Ok(Self::new(material, paths.clone(), true))
     }
 
-    /// Of a server that nobody shows a certificate to: its own certificate and key, from
-    /// whichever CA its clients trust. It is its own CA file: a client made of it trusts nobody
-    /// else.
+    /// Loads a certificate and key, from any CA, for a server that does not authenticate clients.
+    /// The certificate doubles as the CA file, so a derived client trusts nothing else.
     ///
     /// # Errors
-    /// As [`Transport::load`].
+    /// See [`Transport::load`].
     pub fn load_server(cert: PathBuf, key: PathBuf) -> Result<Self, TransportError> {
         Self::load(&TransportPaths { ca: cert.clone(), cert, key })
     }
 
-    /// The same from PEM text in memory, which never changes.
+    /// Creates a transport from in-memory PEM, which is never reloaded.
     ///
     /// # Errors
-    /// As [`Transport::load`].
+    /// See [`Transport::load`].
     pub fn from_pem(ca: &str, cert: &str, key: &str) -> Result<Self, TransportError> {
         let [ca_name, cert_name, key_name] = ["(ca)", "(cert)", "(key)"].map(PathBuf::from);
         let paths = TransportPaths { ca: ca_name, cert: cert_name, key: key_name };
         let [ca, cert, key] = [ca, cert, key].map(str::to_owned);
         let material = Material::parse(Pem { ca, cert, key }, &paths)?;
-        Ok(Self::of(material, paths, false))
+        Ok(Self::new(material, paths, false))
     }
 
-    fn of(material: Material, paths: TransportPaths, from_files: bool) -> Self {
+    fn new(material: Material, paths: TransportPaths, from_files: bool) -> Self {
         let (material, _) = watch::channel(Arc::new(material));
-        let refused = AtomicBool::new(false);
-        let current = Current { paths, from_files, holder: None, material, refused };
+        let reload_failed = AtomicBool::new(false);
+        let current = TlsState { paths, from_files, required_uri: None, material, reload_failed };
         Self { current: Arc::new(current) }
     }
 
-    /// Demands that the own certificate names its holder by `uri`, now and whenever it changes.
+    /// Requires the certificate to contain the URI SAN `uri`, now and after every reload.
     ///
     /// # Errors
-    /// It does not; the error says what it has.
-    pub fn held_by(self, uri: &str) -> Result<Self, TransportError> {
+    /// Fails if the URI is missing. The error lists the URIs that were found.
+    pub fn require_uri(self, uri: &str) -> Result<Self, TransportError> {
         let (paths, from_files) = (self.current.paths.clone(), self.current.from_files);
-        let material = self.current.now();
-        material.is_held_by(uri, &paths.cert)?;
+        let material = self.current.load();
+        material.check_uri(uri, &paths.cert)?;
         let (material, _) = watch::channel(material);
-        let (holder, refused) = (Some(uri.to_owned()), AtomicBool::new(false));
-        let current = Current { paths, from_files, holder, material, refused };
+        let (required_uri, reload_failed) = (Some(uri.to_owned()), AtomicBool::new(false));
+        let current = TlsState { paths, from_files, required_uri, material, reload_failed };
         Ok(Self { current: Arc::new(current) })
     }
 
-    /// The certificate that this process currently presents (DER).
+    /// Returns the certificate that this process currently presents (DER).
     pub fn certificate(&self) -> rustls_pki_types::CertificateDer<'static> {
-        self.current.now().certified.cert[0].clone()
+        self.current.load().certified.cert[0].clone()
     }
 
-    /// The certificate file, and when it expires in Unix seconds.
+    /// Returns the certificate's path and expiry time in Unix seconds.
     pub fn certificate_expiry(&self) -> (PathBuf, i64) {
-        (self.current.paths.cert.clone(), self.current.now().cert_ends)
+        (self.current.paths.cert.clone(), self.current.load().cert_expiry)
     }
 
-    /// The CA file, and when the first CA in it expires in Unix seconds. `None` if there is no CA file.
+    /// Returns the CA file's path and earliest expiry time in Unix seconds, if there is a CA file.
     pub fn ca_expiry(&self) -> Option<(PathBuf, i64)> {
         let paths = &self.current.paths;
-        (!paths.is_server_only()).then(|| (paths.ca.clone(), self.current.now().ca_ends))
+        (!paths.is_server_only()).then(|| (paths.ca.clone(), self.current.load().ca_expiry))
     }
 
-    /// The URIs that the own certificate carries.
+    /// Returns the certificate's URI SANs.
     pub fn uris(&self) -> Vec<String> {
-        self.current.now().uris.clone()
+        self.current.load().uris.clone()
     }
 
-    /// Whether those who trust the same CA file would let this certificate in now.
+    /// Checks that peers with the same CA file would currently accept this certificate.
     ///
     /// # Errors
-    /// It is of another CA, has ended or has not begun.
-    pub fn check_own(&self) -> Result<(), TransportError> {
-        self.current.now().trusts_itself(&self.current.paths, UnixTime::now())
+    /// Fails if the certificate is signed by another CA, expired, or not yet valid.
+    pub fn verify_certificate(&self) -> Result<(), TransportError> {
+        self.current.load().verify(&self.current.paths, UnixTime::now())
     }
 
-    /// For a gRPC server: HTTP/2 by ALPN.
+    /// Returns a gRPC server configuration, with ALPN for HTTP/2.
     pub fn grpc_server(&self, auth: ClientAuth) -> Arc<ServerConfig> {
         self.server(auth, &[b"h2"])
     }
 
-    /// For a gRPC client: HTTP/2 by ALPN. Shows our certificate, accepts servers of our CA.
+    /// Returns a mutual TLS gRPC client configuration, with ALPN for HTTP/2.
     pub fn grpc_client(&self) -> Arc<ClientConfig> {
         self.client(&[b"h2"])
     }
 
-    /// For [`crate::HttpServer`]: HTTP/1.1 and HTTP/2 by ALPN.
+    /// Returns a configuration for [`crate::HttpServer`], with ALPN for HTTP/1.1 and HTTP/2.
     pub fn rustls_server(&self, auth: ClientAuth) -> Arc<ServerConfig> {
         self.server(auth, &[b"h2", b"http/1.1"])
     }
 
-    /// For an HTTP client: shows our certificate, accepts servers of our CA. No ALPN is set.
+    /// Returns a mutual TLS HTTP client configuration, without ALPN.
     pub fn rustls_client(&self) -> Arc<ClientConfig> {
         self.client(&[])
     }
 
-    /// The CA bundle as it is now, for those who hand it on (a proxy's bootstrap).
+    /// Returns the current CA bundle, for example for a proxy's bootstrap configuration.
     pub fn ca_pem(&self) -> String {
-        self.current.now().pem.ca.clone()
+        self.current.load().pem.ca.clone()
     }
 }
 
-/// Follows the files of all transports, and exports when what they hold ends. Transports of the
-/// same files are one.
-pub fn follow(
+/// Spawns a reload task for each distinct set of TLS files and registers their expiry metrics.
+pub fn spawn_reloaders(
     transports: impl IntoIterator<Item = Transport>,
     metrics: &Metrics,
     tasks: &mut Tasks,
@@ -235,14 +233,14 @@ pub fn follow(
     }
     metrics.register(|registry| registry.register_collector(expiry::collector(&distinct)));
     for transport in distinct {
-        tasks.spawn("TLS files", transport.follow(tasks.token()));
+        tasks.spawn("TLS files", transport.watch_files(tasks.token()));
     }
 }
 
-/// Plaintext is refused unless every bind is loopback.
+/// Checks that every bind address is loopback, as plaintext requires.
 ///
 /// # Errors
-/// Names the first address that is not.
+/// Returns the first non-loopback address.
 pub fn plaintext_allowed(binds: &[SocketAddr]) -> Result<(), TransportError> {
     match binds.iter().find(|bind| !bind.ip().to_canonical().is_loopback()) {
         Some(bind) => Err(TransportError::Plaintext(*bind)),
@@ -250,11 +248,11 @@ pub fn plaintext_allowed(binds: &[SocketAddr]) -> Result<(), TransportError> {
     }
 }
 
-/// Makes ring the process's TLS provider. Call it first thing in every `main` and in tests that
-/// use tonic's or reqwest's TLS: they panic without. Calling it again changes nothing.
+/// Installs ring as the process's TLS provider. Call it at the start of every `main` and in tests
+/// that use TLS through tonic or reqwest, which panic without one. Idempotent.
 pub fn install_crypto_provider() {
     if CryptoProvider::get_default().is_none() {
-        // Another thread may have been first; it installed the same one.
+        // Another thread may have installed the same provider first.
         drop(rustls::crypto::ring::default_provider().install_default());
     }
 }

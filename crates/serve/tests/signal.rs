@@ -1,4 +1,4 @@
-//! Signals reach a whole process, so this test has one of its own.
+//! Signal handling. This is a separate test binary because signals affect the entire process.
 
 use std::process::Command;
 use std::time::Duration;
@@ -7,8 +7,8 @@ use higuma_serve::Tasks;
 use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::test]
-async fn sigterm_stops_in_order() {
-    // Installs the handler before the signal is sent: it could end the process otherwise.
+async fn sigterm_shuts_down_gracefully() {
+    // Install the handler first, or the signal could kill the process.
     let _handler = signal(SignalKind::terminate()).expect("listen");
     let mut tasks = Tasks::new();
     let stop = tasks.token();
@@ -19,5 +19,5 @@ async fn sigterm_stops_in_order() {
         stop.cancelled().await;
         Ok(())
     });
-    tasks.run_until_signal(Duration::from_secs(10)).await.expect("an orderly stop");
+    tasks.run_until_signal(Duration::from_secs(10)).await.expect("graceful shutdown");
 }

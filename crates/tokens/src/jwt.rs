@@ -1,198 +1,208 @@
-//! The form of a token, and how it is judged.
+//! JWT signing and verification.
 
 use higuma_model::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::family::Family;
 use crate::key::{self, KeyError};
-use crate::term::{Term, shown, unix};
-use crate::trust::Trust;
+use crate::kind::TokenKind;
+use crate::trust::TrustedKeys;
+use crate::validity::{Validity, format_time, unix_seconds};
 
-/// A token with 64 groups of the longest names takes some 24 KiB as base64; no proxy passes a
-/// header of that size on. This holds a hundred usual groups.
+/// Maximum token size, enough for 100 typical groups. 64 groups with maximum-length names would
+/// need about 24 KiB, which HTTP proxies do not forward in a header.
 pub const MAX_TOKEN_BYTES: usize = 8 << 10;
-/// What signs: nothing else is accepted, whatever a token says.
+/// The only accepted signature algorithm, regardless of the token's header.
 const ALGORITHM: &str = "RS256";
 
-/// What the tokens of one family say.
+/// The claims of one token kind.
 pub trait Claims: Serialize + DeserializeOwned {
-    /// Said of a token that was signed for something else.
-    const STRANGE: &'static str;
+    /// The error message for a correctly signed token with other claims.
+    const WRONG_KIND: &'static str;
 
-    fn term(&self) -> &Term;
+    fn validity(&self) -> &Validity;
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Head {
+struct Header {
     alg: String,
     #[serde(default)]
     kid: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     typ: Option<String>,
-    /// Extensions that must be understood (RFC 7515): none are.
+    /// Critical extensions (RFC 7515). None are supported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     crit: Option<serde_json::Value>,
 }
 
-/// Why a token proves nothing. It never shows the token.
+/// A token verification error. Its message never contains the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BadToken {
-    #[error("the token has {0} bytes; at most {MAX_TOKEN_BYTES} are read")]
+pub enum TokenError {
+    #[error("the token has {0} bytes; at most {MAX_TOKEN_BYTES} are allowed")]
     TooLarge(usize),
-    #[error("what was sent as a token is none: {0}")]
+    #[error("malformed token: {0}")]
     Malformed(&'static str),
     #[error("the token is not signed with {ALGORITHM}")]
     Algorithm,
     #[error(
-        "signing key {0:?} is not known here: the token is of another control plane, or the key was deleted"
+        "unknown signing key {0:?}: the token was issued by another control plane, or the \
+         key was deleted"
     )]
     UnknownKey(String),
-    #[error("the token's signature is not that of its signing key")]
+    #[error("invalid token signature")]
     Signature,
-    #[error("the token ended at {0}")]
-    Ended(String),
-    #[error("the token begins at {0}: are clocks apart?")]
-    NotYet(String),
+    #[error("token expired at {0}")]
+    Expired(String),
+    #[error("token is not valid until {0}; check for clock skew")]
+    NotYetValid(String),
     #[error("the token is revoked")]
     Revoked,
 }
 
-/// A token whose signature was found good, or a certificate that TLS found good, by what may end it.
+/// A verified token or client certificate, with the data needed to recheck expiry and revocation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Proof {
-    family: Family,
-    /// None: of a certificate.
+pub struct VerifiedCredential {
+    kind: TokenKind,
+    /// `None` for a certificate.
     kid: Option<String>,
     jti: String,
     /// Unix seconds.
     exp: i64,
 }
 
-impl Proof {
-    /// Of a client certificate; its serial number stands for the token's id.
-    pub fn of_certificate(family: Family, claims: &impl Claims) -> Self {
-        let term = claims.term();
-        Self { family, kid: None, jti: term.jti.clone(), exp: term.exp }
+impl VerifiedCredential {
+    /// Creates a credential for a client certificate, with its serial number as the ID.
+    pub fn from_certificate(kind: TokenKind, claims: &impl Claims) -> Self {
+        let validity = claims.validity();
+        Self { kind, kid: None, jti: validity.jti.clone(), exp: validity.exp }
     }
 
-    /// The token's ID, or the certificate's serial number.
+    /// Returns the token's ID or the certificate's serial number.
     pub fn id(&self) -> &str {
         &self.jti
     }
 
-    /// When the credential expires, in Unix seconds.
+    /// Returns the expiry time in Unix seconds.
     pub fn expires_at(&self) -> i64 {
         self.exp
     }
 
-    /// The key that signed the token.
+    /// Returns the ID of the key that signed the token.
     pub fn kid(&self) -> Option<&str> {
         self.kid.as_deref()
     }
 
-    /// Whether it is good now, or still.
+    /// Checks that the credential is still valid.
     ///
     /// # Errors
-    /// Why it is not.
-    pub fn is_good<'a>(&self, trust: impl Into<Trust<'a>>, now: Timestamp) -> Result<(), BadToken> {
+    /// Fails if it has expired or was revoked, or if its signing key was deleted.
+    pub fn check<'a>(
+        &self,
+        trust: impl Into<TrustedKeys<'a>>,
+        now: Timestamp,
+    ) -> Result<(), TokenError> {
         let trust = trust.into();
-        if unix(now) >= self.exp {
-            return Err(BadToken::Ended(shown(self.exp)));
+        if unix_seconds(now) >= self.exp {
+            return Err(TokenError::Expired(format_time(self.exp)));
         }
         if let Some(kid) = &self.kid
-            && trust.public_key(&self.family, kid).is_none()
+            && trust.public_key(&self.kind, kid).is_none()
         {
-            return Err(BadToken::UnknownKey(kid.clone()));
+            return Err(TokenError::UnknownKey(kid.clone()));
         }
-        if self.family.revoked(trust.snapshot).any(|id| id == self.jti) {
-            return Err(BadToken::Revoked);
+        if self.kind.revoked(trust.snapshot).any(|id| id == self.jti) {
+            return Err(TokenError::Revoked);
         }
         Ok(())
     }
 }
 
-impl Family {
-    /// The family that a proxy's token claims to belong to. Nothing is verified.
+impl TokenKind {
+    /// Returns the kind that a proxy's token claims to have, without verifying it.
     pub fn claimed_by_proxy(token: &str) -> Self {
         #[derive(Deserialize)]
-        struct Claimed {
+        struct UnverifiedClaims {
             #[serde(rename = "Mesh")]
             mesh: String,
         }
-        let claimed = token.split('.').nth(1).and_then(key::read::<Claimed>);
-        claimed.map_or(Self::Zone, |claimed| Self::dataplane(&claimed.mesh))
+        let claims = token.split('.').nth(1).and_then(key::decode_json::<UnverifiedClaims>);
+        claims.map_or(Self::Zone, |claims| Self::dataplane(&claims.mesh))
     }
 
-    /// Reads a token that was signed for this family and is good now.
+    /// Verifies a token of this kind and returns its claims.
     ///
     /// # Errors
-    /// Why it proves nothing.
-    pub fn judge<'a, C: Claims>(
+    /// Fails if the token is malformed, incorrectly signed, revoked or not currently valid.
+    pub fn verify<'a, C: Claims>(
         &self,
         token: &str,
-        trust: impl Into<Trust<'a>>,
+        trust: impl Into<TrustedKeys<'a>>,
         now: Timestamp,
-    ) -> Result<(C, Proof), BadToken> {
+    ) -> Result<(C, VerifiedCredential), TokenError> {
         let trust = trust.into();
-        let (claims, proof) = self.verify_signature::<C>(token, trust)?;
-        proof.is_good(trust, now)?;
-        if unix(now) < claims.term().nbf {
-            return Err(BadToken::NotYet(shown(claims.term().nbf)));
+        let (claims, credential) = self.verify_signature::<C>(token, trust)?;
+        credential.check(trust, now)?;
+        if unix_seconds(now) < claims.validity().nbf {
+            return Err(TokenError::NotYetValid(format_time(claims.validity().nbf)));
         }
-        Ok((claims, proof))
+        Ok((claims, credential))
     }
 
-    /// Reads a token that was signed for this family, even if it is expired or revoked. Use it to
-    /// attribute a request, and [`Self::judge`] to grant access.
+    /// Verifies only the signature, so expired and revoked tokens pass. Use it to attribute a
+    /// request, and [`Self::verify`] to grant access.
     ///
     /// # Errors
-    /// The token is malformed, or its signature cannot be verified.
+    /// Fails if the token is malformed or its signature cannot be verified.
     pub fn verify_signature<C: Claims>(
         &self,
         token: &str,
-        trust: Trust<'_>,
-    ) -> Result<(C, Proof), BadToken> {
+        trust: TrustedKeys<'_>,
+    ) -> Result<(C, VerifiedCredential), TokenError> {
         if token.len() > MAX_TOKEN_BYTES {
-            return Err(BadToken::TooLarge(token.len()));
+            return Err(TokenError::TooLarge(token.len()));
         }
-        let shape = BadToken::Malformed("it has not the form of a JWT");
+        let malformed = TokenError::Malformed("not a JWT");
         let mut parts = token.split('.');
-        let (Some(head), Some(claims), Some(signature), None) =
+        let (Some(header), Some(claims), Some(signature), None) =
             (parts.next(), parts.next(), parts.next(), parts.next())
         else {
-            return Err(shape);
+            return Err(malformed);
         };
-        let signed = &token[..head.len() + 1 + claims.len()];
-        let head: Head = key::read(head).ok_or_else(|| shape.clone())?;
-        if head.alg != ALGORITHM {
-            return Err(BadToken::Algorithm);
+        let signing_input = &token[..header.len() + 1 + claims.len()];
+        let header: Header = key::decode_json(header).ok_or_else(|| malformed.clone())?;
+        if header.alg != ALGORITHM {
+            return Err(TokenError::Algorithm);
         }
-        if head.crit.is_some() {
-            return Err(BadToken::Malformed(
-                "it demands extensions of JWT, and none are supported",
-            ));
+        if header.crit.is_some() {
+            return Err(TokenError::Malformed("critical JWT extensions are not supported"));
         }
-        let kid = head.kid.ok_or(BadToken::Malformed("it names no signing key"))?;
+        let kid = header.kid.ok_or(TokenError::Malformed("missing signing key ID"))?;
         let key = trust.public_key(self, &kid);
-        let key = key.ok_or_else(|| BadToken::UnknownKey(kid.chars().take(32).collect()))?;
-        let signature = key::bytes(signature).ok_or(shape)?;
-        key::verify(key, signed.as_bytes(), &signature).ok_or(BadToken::Signature)?;
-        // Signed by us: what does not read is of another version, not of an attacker.
-        let claims: C = key::read(claims).ok_or(BadToken::Malformed(C::STRANGE))?;
-        let term = claims.term();
-        let proof =
-            Proof { family: self.clone(), kid: Some(kid), jti: term.jti.clone(), exp: term.exp };
-        Ok((claims, proof))
+        let key = key.ok_or_else(|| TokenError::UnknownKey(kid.chars().take(32).collect()))?;
+        let signature = key::decode_part(signature).ok_or(malformed)?;
+        key::verify(key, signing_input.as_bytes(), &signature).ok_or(TokenError::Signature)?;
+        // The signature is valid, so undecodable claims indicate a version mismatch, not an attack.
+        let claims: C = key::decode_json(claims).ok_or(TokenError::Malformed(C::WRONG_KIND))?;
+        let validity = claims.validity();
+        let credential = VerifiedCredential {
+            kind: self.clone(),
+            kid: Some(kid),
+            jti: validity.jti.clone(),
+            exp: validity.exp,
+        };
+        Ok((claims, credential))
     }
 }
 
-/// A token of these claims, signed by a private key in PEM.
+/// Signs `claims` with a PEM private key and returns the token.
 ///
 /// # Errors
-/// The key can't be used.
+/// Fails if the key is invalid.
 pub fn sign(claims: &impl Claims, kid: &str, pem: &[u8]) -> Result<String, KeyError> {
     let (kid, typ) = (Some(kid.to_owned()), Some("JWT".to_owned()));
-    let head = Head { alg: ALGORITHM.to_owned(), kid, typ, crit: None };
-    key::signed(format!("{}.{}", key::written(&head), key::written(claims)), pem)
+    let header = Header { alg: ALGORITHM.to_owned(), kid, typ, crit: None };
+    key::append_signature(
+        format!("{}.{}", key::encode_json(&header), key::encode_json(claims)),
+        pem,
+    )
 }

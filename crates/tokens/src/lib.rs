@@ -1,32 +1,33 @@
-//! Tokens: JWTs signed with RS256, with Kuma's claims, by keys that control planes keep in their state.
+//! RS256 JWTs with Kuma's claims, signed by keys that are stored in the control plane's state.
 //!
 //! ```text
-//! token ──Family::judge(state, now)──► claims, and a Proof that is asked again later
-//!                 │
-//!                 └─ keys and revocations, as secrets under Kuma's names
+//! token ──TokenKind::verify(state, now)──► claims and a VerifiedCredential to recheck later
+//!                             │
+//!                             └─ keys and revocations, stored as secrets with Kuma's names
 //! ```
 //!
-//! A token says who somebody is, not what they may do. What is of use to it is replicated: any node judges tokens,
-//! also without a leader to ask, and a zone those of its proxies without the global.
+//! Tokens provide authentication, not authorization. Keys and revocations are replicated, so any
+//! node can verify a token without a leader, and a zone can verify its proxies' tokens without the
+//! global control plane.
 
 mod certificate;
 mod dataplane;
-mod family;
 mod jwt;
 mod key;
-mod term;
+mod kind;
 #[cfg(test)]
 mod tests;
 mod trust;
 mod user;
+mod validity;
 mod zone;
 
 pub use certificate::dataplane_uri;
-pub use dataplane::{DataplaneClaims, NotItsToken};
-pub use family::{Family, MAX_REVOKED};
-pub use jwt::{BadToken, Claims, MAX_TOKEN_BYTES, Proof, sign};
-pub use key::{KeyError, generate, public_part};
-pub use term::{Term, seconds};
-pub use trust::{OfflineKeys, Trust};
+pub use dataplane::{ClaimMismatch, DataplaneClaims};
+pub use jwt::{Claims, MAX_TOKEN_BYTES, TokenError, VerifiedCredential, sign};
+pub use key::{KeyError, generate, public_key_pem};
+pub use kind::{MAX_REVOKED, TokenKind};
+pub use trust::{OfflineKeys, TrustedKeys};
 pub use user::UserClaims;
-pub use zone::{INGRESS, ZoneClaims};
+pub use validity::{Validity, parse_lifetime};
+pub use zone::{INGRESS_SCOPE, ZoneClaims};

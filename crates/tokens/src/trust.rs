@@ -1,54 +1,54 @@
-//! Which keys judge a token: those of the state, and those that an operator gave.
+//! The keys that verify tokens: stored keys and operator-supplied offline keys.
 
 use std::collections::BTreeMap;
 
 use higuma_model::Snapshot;
 
-use crate::family::Family;
 use crate::key::{self, KeyError};
+use crate::kind::TokenKind;
 
-/// Public keys for tokens of proxies and ingresses that are signed outside of control planes, by the names that such tokens give them.
+/// Public keys, by key ID, for dataplane and zone tokens that are signed outside the control plane.
 #[derive(Debug, Clone, Default)]
 pub struct OfflineKeys(BTreeMap<String, String>);
 
-static NONE: OfflineKeys = OfflineKeys(BTreeMap::new());
+static NO_OFFLINE_KEYS: OfflineKeys = OfflineKeys(BTreeMap::new());
 
 impl OfflineKeys {
-    /// Adds a key in PEM.
+    /// Adds a PEM public key.
     ///
     /// # Errors
-    /// The name is one that control planes give, or the text holds no public key.
+    /// Fails if `kid` is empty or numeric, or if `pem` contains no public key.
     pub fn add(&mut self, kid: &str, pem: &str) -> Result<(), KeyError> {
         if kid.is_empty() || kid.bytes().all(|c| c.is_ascii_digit()) {
-            return Err(KeyError::Numbered);
+            return Err(KeyError::ReservedId);
         }
-        let public = key::public_part(pem).ok_or(KeyError::NotPublic)?;
+        let public = key::public_key_pem(pem).ok_or(KeyError::MissingPublicKey)?;
         self.0.insert(kid.to_owned(), public);
         Ok(())
     }
 }
 
-/// What judges tokens.
+/// The keys and revocation lists used to verify tokens.
 #[derive(Debug, Clone, Copy)]
-pub struct Trust<'a> {
+pub struct TrustedKeys<'a> {
     pub snapshot: &'a Snapshot,
     pub offline: &'a OfflineKeys,
 }
 
-impl<'a> From<&'a Snapshot> for Trust<'a> {
+impl<'a> From<&'a Snapshot> for TrustedKeys<'a> {
     fn from(snapshot: &'a Snapshot) -> Self {
-        Self { snapshot, offline: &NONE }
+        Self { snapshot, offline: &NO_OFFLINE_KEYS }
     }
 }
 
-impl<'a> Trust<'a> {
-    pub(crate) fn public_key(&self, family: &Family, kid: &str) -> Option<&'a [u8]> {
-        let offline = match family {
-            Family::User => None,
-            Family::Zone | Family::Dataplane { .. } => {
+impl<'a> TrustedKeys<'a> {
+    pub(crate) fn public_key(&self, kind: &TokenKind, kid: &str) -> Option<&'a [u8]> {
+        let offline = match kind {
+            TokenKind::User => None,
+            TokenKind::Zone | TokenKind::Dataplane { .. } => {
                 self.offline.0.get(kid).map(String::as_bytes)
             }
         };
-        offline.or_else(|| family.public_key(self.snapshot, kid))
+        offline.or_else(|| kind.public_key(self.snapshot, kid))
     }
 }

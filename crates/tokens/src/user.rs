@@ -1,26 +1,26 @@
-//! Tokens of people and programs that use REST.
+//! Tokens for REST API users.
 
 use serde::{Deserialize, Serialize};
 
 use crate::jwt::Claims;
-use crate::term::Term;
+use crate::validity::Validity;
 
-/// What a user token says; Kuma's names.
+/// The claims of a user token, with Kuma's names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserClaims {
     #[serde(rename = "Name")]
     pub name: String,
-    /// Kuma writes none as null.
+    /// Kuma writes `null` for an empty list.
     #[serde(rename = "Groups", default)]
     pub groups: Option<Vec<String>>,
     #[serde(flatten)]
-    pub term: Term,
+    pub validity: Validity,
 }
 
 impl Claims for UserClaims {
-    const STRANGE: &'static str = "its claims are not those of a user token";
+    const WRONG_KIND: &'static str = "not a user token";
 
-    fn term(&self) -> &Term {
-        &self.term
+    fn validity(&self) -> &Validity {
+        &self.validity
     }
 }

@@ -1,45 +1,45 @@
-//! Tokens of a zone's ingresses.
+//! Tokens for zone ingresses.
 
 use serde::{Deserialize, Serialize};
 
-use crate::dataplane::NotItsToken;
+use crate::dataplane::ClaimMismatch;
 use crate::jwt::Claims;
-use crate::term::Term;
+use crate::validity::Validity;
 
-/// What a zone token may be for; Kuma has `egress`, too.
-pub const INGRESS: &str = "ingress";
+/// The only supported scope of a zone token. Kuma also has `egress`.
+pub const INGRESS_SCOPE: &str = "ingress";
 
-/// What a zone token says; Kuma's names.
+/// The claims of a zone token, with Kuma's names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ZoneClaims {
-    /// Empty: any.
+    /// The zone that the token is valid in, or empty for any zone.
     #[serde(rename = "Zone", default)]
     pub zone: String,
     #[serde(rename = "Scope", default)]
     pub scope: Vec<String>,
     #[serde(flatten)]
-    pub term: Term,
+    pub validity: Validity,
 }
 
 impl Claims for ZoneClaims {
-    const STRANGE: &'static str = "its claims are not those of a zone token";
+    const WRONG_KIND: &'static str = "not a zone token";
 
-    fn term(&self) -> &Term {
-        &self.term
+    fn validity(&self) -> &Validity {
+        &self.validity
     }
 }
 
 impl ZoneClaims {
-    /// Whether the token is for an ingress of this zone.
+    /// Checks that the token is valid for an ingress in `zone`.
     ///
     /// # Errors
-    /// It is for another zone, or for something else.
-    pub fn cover_ingress(&self, zone: &str) -> Result<(), NotItsToken> {
+    /// Fails if the zone or the scope does not match.
+    pub fn check_ingress(&self, zone: &str) -> Result<(), ClaimMismatch> {
         if !self.zone.is_empty() && self.zone != zone {
-            return Err(NotItsToken::Zone(self.zone.clone(), zone.to_owned()));
+            return Err(ClaimMismatch::Zone(self.zone.clone(), zone.to_owned()));
         }
-        if !self.scope.iter().any(|scope| scope == INGRESS) {
-            return Err(NotItsToken::Scope(self.scope.clone()));
+        if !self.scope.iter().any(|scope| scope == INGRESS_SCOPE) {
+            return Err(ClaimMismatch::Scope(self.scope.clone()));
         }
         Ok(())
     }
@@ -52,13 +52,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_for_ingresses_of_its_zone() {
-        let says = |zone: &str, scope: &[&str]| {
-            let scope = scope.iter().map(|&one| one.to_owned()).collect();
-            let term = Term::new(Timestamp(0), 60).unwrap();
-            ZoneClaims { zone: zone.to_owned(), scope, term }.cover_ingress("east").is_ok()
+    fn requires_matching_zone_and_ingress_scope() {
+        let allows = |zone: &str, scope: &[&str]| {
+            let scope = scope.iter().map(|&name| name.to_owned()).collect();
+            let validity = Validity::new(Timestamp(0), 60).unwrap();
+            ZoneClaims { zone: zone.to_owned(), scope, validity }.check_ingress("east").is_ok()
         };
-        assert!(says("east", &["ingress"]) && says("", &["egress", "ingress"]));
-        assert!(!says("west", &["ingress"]) && !says("east", &["egress"]) && !says("east", &[]));
+        assert!(allows("east", &["ingress"]) && allows("", &["egress", "ingress"]));
+        assert!(
+            !allows("west", &["ingress"]) && !allows("east", &["egress"]) && !allows("east", &[])
+        );
     }
 }

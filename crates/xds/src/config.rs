@@ -1,4 +1,4 @@
-//! What one Envoy runs: its resources by type and name, encoded once.
+//! The configuration of one Envoy: pre-encoded resources by type and name.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,10 +17,10 @@ use sha2::{Digest, Sha256};
 use crate::envoy::chains::Variants;
 use crate::envoy::pack;
 
-/// Bytes of a content hash that make a version: collisions stay out of reach at 128 bits.
+/// Length of the content hash used as a version. Collisions are infeasible at 128 bits.
 const VERSION_BYTES: usize = 16;
 
-/// The types of resources that Envoy asks for.
+/// The supported xDS resource types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ResourceType {
     Secret,
@@ -33,7 +33,7 @@ pub enum ResourceType {
 }
 
 impl ResourceType {
-    /// In the order in which changes are sent: what is named before what names it.
+    /// All types in send order.
     pub const ALL: [Self; 6] =
         [Self::Secret, Self::Cluster, Self::Endpoints, Self::Listener, Self::Route, Self::Filter];
 
@@ -53,38 +53,38 @@ impl ResourceType {
     }
 }
 
-/// One resource in the bytes that go on the wire, with what is asked about it on the way.
+/// An encoded xDS resource, with the metadata needed to deliver it.
 ///
-/// Bytes are deterministic: generators put at most one entry into any protobuf map, since maps
-/// have no order of their own (a test walks all golden files for it).
+/// Encoding is deterministic: protobuf maps are unordered, so generators put at most one entry in
+/// each. A test checks this for all golden files.
 pub struct Encoded {
     any: Any,
     version: String,
-    uses: Uses,
+    refs: References,
     variants: Variants,
 }
 
-/// What a listener or a route names, and so needs to be there.
+/// The resources that a listener or route refers to.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Uses {
+pub(crate) struct References {
     pub(crate) clusters: Vec<Arc<str>>,
     pub(crate) routes: Vec<Arc<str>>,
     pub(crate) filters: Vec<Arc<str>>,
-    /// It leads to a service that nobody has. A client that has another listener of this name goes
-    /// on with that.
-    pub(crate) vacant: bool,
-    /// If `vacant`: the route or filter that such a client's listener may subscribe to.
-    pub(crate) standby: Vec<(ResourceType, Named)>,
+    /// Whether this is the listener for a service without instances. A client that already has a
+    /// listener with this name keeps it.
+    pub(crate) is_placeholder: bool,
+    /// For a placeholder, the route or filter that the retained listener may subscribe to.
+    pub(crate) standby: Vec<(ResourceType, NamedResource)>,
 }
 
 /// A resource with its name.
-pub(crate) type Named = (Arc<str>, Arc<Encoded>);
+pub(crate) type NamedResource = (Arc<str>, Arc<Encoded>);
 
 pub(crate) fn digest(bytes: &[u8]) -> String {
     hex::encode(&Sha256::digest(bytes)[..VERSION_BYTES])
 }
 
-impl Uses {
+impl References {
     pub(crate) fn clusters(mut clusters: Vec<Arc<str>>) -> Self {
         clusters.sort();
         clusters.dedup();
@@ -97,19 +97,19 @@ impl Uses {
 }
 
 impl Encoded {
-    pub(crate) fn new<M: Message + Name>(message: M, uses: Uses) -> Arc<Self> {
+    pub(crate) fn new<M: Message + Name>(message: M, refs: References) -> Arc<Self> {
         let any = pack(message);
         let version = digest(&any.value);
-        Self::versioned(any, version, uses, Variants::default())
+        Self::with_version(any, version, refs, Variants::default())
     }
 
-    pub(crate) fn versioned(
+    pub(crate) fn with_version(
         any: Any,
         version: String,
-        uses: Uses,
+        refs: References,
         variants: Variants,
     ) -> Arc<Self> {
-        Arc::new(Self { any, version, uses, variants })
+        Arc::new(Self { any, version, refs, variants })
     }
 
     pub(crate) fn variants(&self) -> &Variants {
@@ -120,14 +120,14 @@ impl Encoded {
         &self.any
     }
 
-    /// A hash of the content: equal on every control plane that generates the same bytes. For a
-    /// sidecar's listener it is followed by `;` and the listener's history at that proxy.
+    /// Returns the content hash, which is the same on every replica. For a sidecar listener, it is
+    /// followed by `;` and the listener's history at that proxy.
     pub fn version(&self) -> &str {
         &self.version
     }
 
-    pub(crate) fn uses(&self) -> &Uses {
-        &self.uses
+    pub(crate) fn refs(&self) -> &References {
+        &self.refs
     }
 }
 
@@ -139,7 +139,7 @@ impl PartialEq for Encoded {
 
 impl Eq for Encoded {}
 
-/// Says nothing of the content: it may be a private key.
+/// Omits the content, which may be a private key.
 impl fmt::Debug for Encoded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Encoded({}, {} bytes)", self.version, self.any.value.len())
@@ -149,7 +149,7 @@ impl fmt::Debug for Encoded {
 /// Resources of one type by name.
 pub type Resources = BTreeMap<Arc<str>, Arc<Encoded>>;
 
-/// Everything one Envoy runs. Clones share the encoded resources.
+/// All resources of one Envoy. Clones share the encoded resources.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Config {
     pub secrets: Resources,
@@ -161,7 +161,7 @@ pub struct Config {
 }
 
 impl Config {
-    pub fn of(&self, kind: ResourceType) -> &Resources {
+    pub fn resources(&self, kind: ResourceType) -> &Resources {
         match kind {
             ResourceType::Secret => &self.secrets,
             ResourceType::Cluster => &self.clusters,
@@ -172,7 +172,7 @@ impl Config {
         }
     }
 
-    pub(crate) fn of_mut(&mut self, kind: ResourceType) -> &mut Resources {
+    pub(crate) fn resources_mut(&mut self, kind: ResourceType) -> &mut Resources {
         match kind {
             ResourceType::Secret => &mut self.secrets,
             ResourceType::Cluster => &mut self.clusters,
@@ -184,6 +184,6 @@ impl Config {
     }
 
     pub fn is_empty(&self) -> bool {
-        ResourceType::ALL.into_iter().all(|kind| self.of(kind).is_empty())
+        ResourceType::ALL.into_iter().all(|kind| self.resources(kind).is_empty())
     }
 }

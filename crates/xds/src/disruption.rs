@@ -6,28 +6,28 @@ use std::sync::Arc;
 
 use higuma_model::{ClusterId, Key, Kind, Loopback, Owner, Snapshot};
 
-use crate::envoy::chains::{self, Closure};
+use crate::envoy::chains::{self, CloseReason};
 use crate::plan::{self, ProxyPlan};
-use crate::{Identity, Proxy, ProxyKind, Touched, World, envoy};
+use crate::{Affected, Identity, Proxy, ProxyKind, World, envoy};
 
 /// Listeners compared per change, which takes about a second.
 const MAX_LISTENERS: usize = 50_000;
 /// Services named in one warning.
 const MAX_SERVICES: usize = 50;
-/// Stands in for the address of a DNS name, which only the zone can resolve (RFC 5737).
+/// Placeholder address (RFC 5737) for DNS names, which only the zone can resolve.
 const UNRESOLVED: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
 /// Services by mesh and cause.
-type Affected = BTreeMap<(Arc<str>, Closure), BTreeSet<String>>;
+type Disrupted = BTreeMap<(Arc<str>, CloseReason), BTreeSet<String>>;
 
-/// Warnings about connections that are closed, although they may still be permitted, when a global's
-/// or a zone's state changes from `before` to `after`. Returns one line per mesh and cause.
+/// Returns warnings about connections that may still be permitted but are closed when the global or
+/// zone state changes from `before` to `after`, one line per mesh and cause.
 pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
     let zones = after.of_kind(Kind::Dataplane).filter_map(|proxy| match &proxy.owner {
         Owner::Zone(zone) => Some(zone),
         Owner::Global => None,
     });
-    let (mut affected, mut compared, mut skipped) = (Affected::new(), 0, 0);
+    let (mut disrupted, mut compared, mut skipped) = (Disrupted::new(), 0, 0);
     for zone in zones.collect::<BTreeSet<_>>() {
         let (before, after) = (visible(before, zone), visible(after, zone));
         let delta = after.since(&before);
@@ -37,11 +37,13 @@ pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
         let mut old = World::new(zone, Loopback::Allowed, &before);
         resolve(&mut old, &before);
         let mut new = old.clone();
-        let touched = new.update(&after, &delta);
+        let affected = new.update(&after, &delta);
         resolve(&mut new, &after);
-        for proxy in after.of_kind(Kind::Dataplane).filter(|one| concerns(&touched, &one.key)) {
+        for proxy in
+            after.of_kind(Kind::Dataplane).filter(|proxy| is_affected(&affected, &proxy.key))
+        {
             if compared < MAX_LISTENERS {
-                compared += compare(&old, &new, &proxy.key, &mut affected);
+                compared += compare(&old, &new, &proxy.key, &mut disrupted);
             } else {
                 skipped += 1;
             }
@@ -53,11 +55,11 @@ pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
              connections at the other {skipped} is unknown"
         )
     });
-    let lines = affected.iter().map(|((mesh, cause), services)| warning(mesh, *cause, services));
+    let lines = disrupted.iter().map(|((mesh, cause), services)| warning(mesh, *cause, services));
     lines.chain(incomplete).collect()
 }
 
-/// The resources that a zone has, with every mesh at the end of its mTLS transition.
+/// Returns the resources visible to a zone, with all mTLS transitions completed.
 fn visible(state: &Snapshot, zone: &str) -> Snapshot {
     let (mut visible, owner) = (Snapshot::new(ClusterId(0)), Owner::zone(zone));
     for resource in state.iter() {
@@ -77,49 +79,49 @@ fn visible(state: &Snapshot, zone: &str) -> Snapshot {
 }
 
 fn resolve(world: &mut World, state: &Snapshot) {
-    let hosts = world.wanted_hosts().into_iter().map(|name| (name, vec![UNRESOLVED]));
+    let hosts = world.dns_names().into_iter().map(|name| (name, vec![UNRESOLVED]));
     world.resolve(Arc::new(hosts.collect()), state);
 }
 
-fn concerns(touched: &Touched, proxy: &Key) -> bool {
-    touched.proxies.contains(proxy)
-        || touched.meshes.contains(proxy.mesh())
-        || touched.services.iter().any(|(mesh, _)| **mesh == *proxy.mesh())
+fn is_affected(affected: &Affected, proxy: &Key) -> bool {
+    affected.proxies.contains(proxy)
+        || affected.meshes.contains(proxy.mesh())
+        || affected.services.iter().any(|(mesh, _)| **mesh == *proxy.mesh())
 }
 
 /// Records the services whose connections one proxy closes. Returns the number of its listeners.
-fn compare(old: &World, new: &World, key: &Key, affected: &mut Affected) -> usize {
+fn compare(old: &World, new: &World, key: &Key, disrupted: &mut Disrupted) -> usize {
     let (key, kind, zone) = (key.clone(), ProxyKind::Sidecar, old.zone().into());
     let proxy = Proxy { key, kind, zone, bind_outbounds: false, metrics: None };
     let [(plan, before), (_, after)] = [old, new].map(|world| {
         let (plan, _) = plan::plan(world, &proxy);
-        let listeners = envoy::config(&plan, &Identity::default(), world.shared()).listeners;
+        let listeners = envoy::config(&plan, &Identity::default(), world.cache()).listeners;
         (plan, listeners)
     });
     let ProxyPlan::Sidecar(plan) = plan else { return 0 };
     for (name, service) in envoy::services_by_listener(&plan) {
         let cause = match (before.get(&*name), after.get(&*name)) {
-            (Some(before), Some(after)) => chains::closure(before, after),
-            _ => Some(Closure::ListenerReplaced),
+            (Some(before), Some(after)) => chains::close_reason(before, after),
+            _ => Some(CloseReason::ListenerReplaced),
         };
         if let Some(cause) = cause {
-            affected.entry((plan.mesh.clone(), cause)).or_default().insert(service.to_owned());
+            disrupted.entry((plan.mesh.clone(), cause)).or_default().insert(service.to_owned());
         }
     }
     before.len()
 }
 
-fn warning(mesh: &str, cause: Closure, services: &BTreeSet<String>) -> String {
+fn warning(mesh: &str, cause: CloseReason, services: &BTreeSet<String>) -> String {
     let mut names: Vec<String> = services.iter().take(MAX_SERVICES).cloned().collect();
     if services.len() > MAX_SERVICES {
         names.push(format!("and {} more services", services.len() - MAX_SERVICES));
     }
     let cause = match cause {
-        Closure::AccessRevoked => {
+        CloseReason::AccessRevoked => {
             "it permits fewer callers, and Envoy can only disconnect all callers together"
         }
-        Closure::MtlsToggled => "it turns mTLS on or off",
-        Closure::ListenerReplaced => "it replaces a listener, as a new protocol or port does",
+        CloseReason::MtlsToggled => "it turns mTLS on or off",
+        CloseReason::ListenerReplaced => "it replaces a listener, as a new protocol or port does",
     };
     format!(
         "this change closes open connections to {} in mesh {mesh}: {cause}. TCP connections, \

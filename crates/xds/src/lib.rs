@@ -1,15 +1,16 @@
-//! What the Envoys of a zone run, and the protocol that brings it to them.
+//! Envoy configuration for the proxies of a zone, and the delta ADS protocol that delivers it.
 //!
 //! ```text
-//! Snapshot ──World──► plan of a proxy ──envoy──► Config ──Session──► delta ADS responses
-//!                       └─► problems (shown, never fatal)
+//! Snapshot ──World──► proxy plan ──envoy──► Config ──Session──► delta ADS responses
+//!                       └─► problems (reported, never fatal)
 //! ```
 //!
-//! Pure: no IO, no clock, no random number, no async. Equal inputs give equal bytes, on every control plane of a zone.
-//! Not here: streams, certificates, and when to generate (`remote`).
+//! This crate is pure: no I/O, clock, randomness or async. Equal inputs produce equal bytes on
+//! every zone replica. The `remote` crate owns streams and certificates, and decides when to
+//! generate.
 
 mod config;
-mod depends;
+mod dependencies;
 mod disruption;
 mod envoy;
 mod names;
@@ -19,35 +20,36 @@ mod session;
 mod world;
 
 pub use config::{Config, Encoded, ResourceType, Resources};
-pub use depends::{Depends, Endpoints};
+pub use dependencies::{Dependencies, EndpointDeps};
 pub use disruption::disruptions;
 pub use envoy::{BootstrapRequest, bootstrap};
 pub use proxy::{Identity, Problem, Proxy, ProxyKind};
 pub use session::{MAX_NAMES, MAX_RESPONSE_BYTES, Nack, RequestError, Session};
 pub use world::{
-    Hosts, Offered, ServiceKey, Touched, Undrained, Versions, World, offered, undrained,
+    Affected, AvailableServices, Hosts, ServiceKey, UndrainedService, Versions, World,
+    available_services, undrained,
 };
 
 use plan::ProxyPlan;
 
-/// What a proxy is to run.
+/// The generated configuration of a proxy.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Configured {
+pub struct ProxyConfig {
     pub config: Config,
-    /// What was left out of it.
+    /// The parts that were skipped, with the reasons.
     pub problems: Vec<Problem>,
-    pub depends: Depends,
+    pub dependencies: Dependencies,
 }
 
-/// What a proxy is to run now. Never fails: a bad policy costs that policy.
-pub fn configure(world: &World, proxy: &Proxy, identity: &Identity) -> Configured {
+/// Generates a proxy's configuration. Never fails: invalid policies are skipped and reported.
+pub fn configure(world: &World, proxy: &Proxy, identity: &Identity) -> ProxyConfig {
     let (plan, mut problems) = plan::plan(world, proxy);
-    let needs = matches!(&plan, ProxyPlan::Sidecar(plan) if plan.needs_identity());
-    if needs && identity.is_empty() {
-        let message =
-            "the mesh has mTLS and the proxy no certificate yet: no traffic until it has one";
+    let needs_identity = matches!(&plan, ProxyPlan::Sidecar(plan) if plan.needs_identity());
+    if needs_identity && identity.is_empty() {
+        let message = "mTLS is enabled but the proxy has no certificate yet: traffic is blocked until \
+             one is issued";
         problems.push(Problem::new(&proxy.key, message));
     }
-    let depends = Depends::of(proxy, &plan, &problems);
-    Configured { config: envoy::config(&plan, identity, world.shared()), problems, depends }
+    let dependencies = Dependencies::new(proxy, &plan, &problems);
+    ProxyConfig { config: envoy::config(&plan, identity, world.cache()), problems, dependencies }
 }

@@ -1,4 +1,4 @@
-//! Who asks for a configuration, and what is wrong with what it asked for.
+//! Proxy descriptors, identities and configuration problems.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -12,31 +12,32 @@ pub struct Proxy {
     pub key: Key,
     pub kind: ProxyKind,
     pub zone: Arc<str>,
-    /// Its host routes the addresses of `.mesh` names to itself, so Envoy is to listen on them.
+    /// Whether Envoy listens on the VIPs of `.mesh` names, which its host routes locally.
     pub bind_outbounds: bool,
-    /// Where its process says the metrics of Envoy and of the applications. None: it has none to say.
+    /// The address on which the agent serves Envoy and application metrics, if it does.
     pub metrics: Option<SocketAddr>,
 }
 
-/// What a proxy is for.
+/// The role of a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProxyKind {
-    /// Beside a workload.
+    /// A proxy that runs next to a workload.
     Sidecar,
-    /// Where a zone's traffic from other zones comes in.
+    /// The entry point for traffic from other zones.
     Ingress,
 }
 
-/// The certificate of a proxy with those above it, its key, and what it judges others by: the roots that it
-/// trusts, and the lists of what they and their zones' CAs revoked; each PEM. Empty ([`Identity::default`])
-/// where the mesh has no mTLS, and for ingresses, which terminate no TLS.
+/// A proxy's certificate chain, private key, trust roots, and the CRLs of the root and zone CAs,
+/// all in PEM. Empty ([`Identity::default`]) without mTLS and for ingresses, which do not terminate
+/// TLS.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Identity {
     pub cert_chain_pem: Arc<[u8]>,
     pub key_pem: Arc<[u8]>,
     pub ca_pem: Arc<[u8]>,
-    /// Empty: nothing is revoked. Else there is a list of each CA, or Envoy takes no certificate of it.
-    pub revoked_pem: Arc<[u8]>,
+    /// Empty if nothing is revoked. Otherwise every CA needs a CRL, or Envoy rejects its
+    /// certificates.
+    pub crl_pem: Arc<[u8]>,
 }
 
 impl Identity {
@@ -51,10 +52,10 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// Something that the configuration leaves out, and why. Shown by `inspect`.
+/// The reason that part of a configuration was skipped. Shown by `inspect`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
-    /// The resource that is at fault.
+    /// The resource that causes the problem.
     pub key: Key,
     pub message: String,
 }

@@ -1,4 +1,4 @@
-//! A view of the state that records what is read, so that a plan reruns exactly when that changes.
+//! A state view that tracks reads, so that a plan reruns only when its inputs change.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use higuma_model::{Delta, Key, Kind, Resource, Snapshot, ZoneRevocations};
 
-/// The only access to the state that planning has.
+/// The planner's only access to the state.
 pub(super) struct Input<'a> {
     state: &'a Snapshot,
     reads: RefCell<Reads>,
 }
 
-/// What was read through an [`Input`], including what was absent.
+/// The keys read through an [`Input`], including absent ones.
 #[derive(Default)]
 pub(super) struct Reads {
     keys: BTreeSet<Key>,
-    /// Kind, mesh and the start of the name.
+    /// Prefix scans, as kind, mesh and name prefix.
     prefixes: BTreeSet<Key>,
 }
 
@@ -42,27 +42,28 @@ impl<'a> Input<'a> {
         self.state.get(key)
     }
 
-    /// The contents of a secret.
+    /// Returns the contents of a secret.
     pub(super) fn text(&self, key: &Key) -> Option<&'a str> {
         std::str::from_utf8(&self.get(key)?.secret()?.bytes).ok()
     }
 
-    /// The resources whose key starts with `prefix`, each with the rest of its name.
+    /// Returns the resources whose key starts with `prefix`, each with its name suffix.
     pub(super) fn with_prefix(&self, prefix: &Key) -> Vec<(&'a str, &'a Arc<Resource>)> {
         self.reads.borrow_mut().prefixes.insert(prefix.clone());
-        let found = self.state.from_key(prefix).take_while(|found| starts_with(&found.key, prefix));
+        let found =
+            self.state.iter_from(prefix).take_while(|found| starts_with(&found.key, prefix));
         found.map(|found| (&found.key.name()[prefix.name().len()..], found)).collect()
     }
 
-    /// All resources of a kind that belongs to no mesh, with their names.
+    /// Returns all resources of a global-scoped kind, with their names.
     pub(super) fn all(&self, kind: Kind) -> Vec<(&'a str, &'a Arc<Resource>)> {
         self.with_prefix(&Key::new(kind, "", ""))
     }
 
-    /// How many times `zone` was revoked.
+    /// Returns the number of times `zone` was revoked.
     pub(super) fn revocations(&self, zone: &str) -> u64 {
         self.get(&ZoneRevocations::key(zone))
-            .map_or(0, |_| ZoneRevocations::of(self.state, zone).times)
+            .map_or(0, |_| ZoneRevocations::load(self.state, zone).times)
     }
 }
 

@@ -1,4 +1,4 @@
-//! A plan as a transaction: what is signed, and what it rests on.
+//! Signing of planned CAs and construction of the transaction that stores them.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -7,20 +7,20 @@ use higuma_model::{
     ca_certificate_key, ca_private_key_key, ca_revocations_key, ca_secret, ca_spares_key,
     zone_ca_key,
 };
-use higuma_serve::pki::{Authority, PkiError, UnreadableCertificate, revocation_lists};
+use higuma_serve::pki::{Authority, CertParseError, PkiError, revocation_lists};
 
-use super::LIFE;
+use super::CA_VALIDITY;
 use super::ledger::Ledger;
 use super::plan::{AFTER_REVOCATIONS, MAX_CAS, Plan, Root};
-use crate::zones::{as_seen, compare_and_swap, now, random};
+use crate::zones::{compare_and_swap, now, random, unchanged_check};
 
-/// CAs whose lists zones have before anybody has the CA: a zone that gets one is trusted also by zones that are cut off from
-/// the global.
-const SPARES: usize = 4;
+/// Number of pregenerated CAs. Their revocation lists are distributed in advance, so that zones
+/// partitioned from the global still trust a newly assigned CA.
+const SPARE_CAS: usize = 4;
 
-/// Why CAs can't be made.
+/// An error from issuing zone CAs.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unissued {
+pub(crate) enum IssueError {
     #[error(
         "the zone already has {MAX_CAS} unexpired CAs in mesh {mesh}: wait until one expires, or revoke \
          them all with `higuma zone revoke`"
@@ -31,30 +31,33 @@ pub(crate) enum Unissued {
     #[error(transparent)]
     Pki(#[from] PkiError),
     #[error(transparent)]
-    Certificate(#[from] UnreadableCertificate),
+    Certificate(#[from] CertParseError),
 }
 
-/// Signs what the plan asks for.
+/// Signs the planned CAs and revocation lists, and returns the transaction that stores them.
 ///
 /// # Errors
-/// The root or a spare CA cannot sign.
+/// Fails if the root or a spare CA cannot sign.
 pub(super) fn transaction(
     state: &Snapshot,
     root: &Root,
     plan: &Plan,
-) -> Result<Transaction, Unissued> {
+) -> Result<Transaction, IssueError> {
     let Root { mesh, backend } = root;
     let (mut spares, mut ledger) = (spares(state, root)?, plan.ledger.clone());
     let mut issued = Vec::new();
     for grant in &plan.new {
         let ca = match spares.pop_front() {
-            Some(spare) => plan.authority.renew(&spare, LIFE)?,
-            None => plan.authority.subordinate(&name(root), LIFE)?,
+            Some(spare) => plan.authority.renew(&spare, CA_VALIDITY)?,
+            None => plan.authority.subordinate(&subject_name(root), CA_VALIDITY)?,
         };
         issued.push((grant, ca));
     }
     for grant in &plan.renew {
-        issued.push((grant, plan.authority.renew(&plan.current[&grant.zone].authority, LIFE)?));
+        issued.push((
+            grant,
+            plan.authority.renew(&plan.current[&grant.zone].authority, CA_VALIDITY)?,
+        ));
     }
     let mut puts: Vec<Draft> = Vec::new();
     let mut inputs = vec![ca_certificate_key(mesh, backend)];
@@ -69,14 +72,14 @@ pub(super) fn transaction(
         puts.push(draft);
     }
     if let Some(audience) = &plan.lists {
-        while spares.len() < SPARES {
-            spares.push_back(plan.authority.subordinate(&name(root), LIFE)?);
+        while spares.len() < SPARE_CAS {
+            spares.push_back(plan.authority.subordinate(&subject_name(root), CA_VALIDITY)?);
         }
         let bundles: String = spares.iter().map(Authority::bundle).collect();
         puts.push(ca_secret(ca_spares_key(mesh, backend), Audience::None, bundles.as_bytes()));
         let key = ca_revocations_key(mesh, backend);
         let new = issued.iter().take(plan.new.len()).map(|(_, ca)| ca);
-        let lists = lists(plan, new.chain(&spares), text(state, &key).unwrap_or_default())?;
+        let lists = build_crls(plan, new.chain(&spares), text(state, &key).unwrap_or_default())?;
         puts.push(ca_secret(key, audience.clone(), lists.as_bytes()));
     }
     if let Some(audience) = &plan.audience {
@@ -89,47 +92,48 @@ pub(super) fn transaction(
         plan.revoke.iter().map(|zone| Operation::Delete(zone_ca_key(mesh, backend, zone)));
     let operations = puts.into_iter().map(Operation::Put).chain(deletes).collect();
     let mut transaction = compare_and_swap(state, operations);
-    transaction.checks.extend(inputs.iter().map(|key| as_seen(state, key)));
+    transaction.checks.extend(inputs.iter().map(|key| unchanged_check(state, key)));
     Ok(transaction)
 }
 
-/// The root's revocation list, followed by an empty one for each zone CA, as PEM. Once Envoy has
-/// any list, it rejects a CA that has none.
-fn lists<'a>(
+/// Returns the root's revocation list and an empty one for each zone CA, as PEM. Once Envoy has any
+/// list, it rejects CAs without one.
+fn build_crls<'a>(
     plan: &'a Plan,
     new: impl Iterator<Item = &'a Authority>,
     previous: &str,
-) -> Result<String, Unissued> {
+) -> Result<String, IssueError> {
     let Ledger { issued, revoked, .. } = &plan.ledger;
-    let mut lists = plan.authority.revocations(&Vec::from_iter(revoked.iter().cloned()))?;
+    let mut lists = plan.authority.sign_crl(&Vec::from_iter(revoked.iter().cloned()))?;
     for ca in plan.current.values().map(|ca| &ca.authority).chain(new) {
-        lists.push_str(&ca.revocations(&[])?);
+        lists.push_str(&ca.sign_crl(&[])?);
     }
     let written: BTreeSet<_> = revocation_lists(&lists).map(|list| list.issuer).collect();
-    let since = now().0 / 1000 - LIFE.as_secs().cast_signed();
+    let since = now().0 / 1000 - CA_VALIDITY.as_secs().cast_signed();
     for list in revocation_lists(previous).filter(|list| !written.contains(&list.issuer)) {
-        // A CA that was rotated before there was a ledger may belong to any zone. From the first
-        // revocation on its list is left out, which makes Envoy reject it.
+        // A CA that was rotated before the ledger existed may belong to any zone. After the first
+        // revocation, omit its list so that Envoy rejects it.
         let is_recorded = issued.iter().any(|ca| ca.subject == list.issuer);
-        if is_recorded || (revoked.is_empty() && list.begins > since) {
+        if is_recorded || (revoked.is_empty() && list.this_update > since) {
             lists.push_str(list.pem);
         }
     }
     Ok(lists)
 }
 
-/// CAs that no zone has yet. Those of an earlier CA of the mesh are none.
-fn spares(state: &Snapshot, root: &Root) -> Result<VecDeque<Authority>, Unissued> {
+/// Returns the unassigned CAs, ignoring those signed by a previous root.
+fn spares(state: &Snapshot, root: &Root) -> Result<VecDeque<Authority>, IssueError> {
     let signer = state.get(&ca_certificate_key(&root.mesh, &root.backend));
     let stored = state.get(&ca_spares_key(&root.mesh, &root.backend));
-    let stored =
-        stored.filter(|stored| signer.is_some_and(|by| by.modified_at < stored.modified_at));
+    let stored = stored.filter(|stored| {
+        signer.is_some_and(|certificate| certificate.modified_at < stored.modified_at)
+    });
     let bundles = stored.and_then(|stored| secret_text(&stored.spec)).unwrap_or_default();
     Ok(Authority::from_bundles(bundles)?.into())
 }
 
-/// For people, and no other CA's: by it Envoy finds the list of what a CA revoked.
-fn name(root: &Root) -> String {
+/// Returns a readable, unique subject name. Envoy matches revocation lists to CAs by this name.
+fn subject_name(root: &Root) -> String {
     format!("{} {} {:016x}", root.mesh, root.backend, random())
 }
 

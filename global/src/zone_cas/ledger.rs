@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use higuma_model::spec::Zone;
 use higuma_model::{Audience, Draft, Key, Kind, Labels, SecretBytes, Spec};
-use higuma_serve::pki::{Authority, Described, revocation_lists};
+use higuma_serve::pki::{Authority, CertInfo, revocation_lists};
 use serde::{Deserialize, Serialize};
 
 use super::input::Input;
-use super::issue::Unissued;
+use super::issue::IssueError;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -28,7 +28,7 @@ pub(super) struct Ledger {
 pub(super) struct IssuedCa {
     /// Derived from the key, so renewal keeps it.
     pub(super) serial: Vec<u8>,
-    /// Its distinguished name, as its own revocation list gives it.
+    /// The distinguished name, as it appears in the CA's own revocation list.
     pub(super) subject: String,
     /// Unix seconds.
     pub(super) expires: i64,
@@ -40,15 +40,16 @@ pub(super) struct IssuedCa {
 pub(super) struct Grant {
     pub(super) zone: String,
     pub(super) mesh: String,
-    /// How many times the zone had been revoked.
+    /// The zone's revocation count when the CA was granted.
     pub(super) revocations: u64,
-    /// Creation times in Unix milliseconds. They tell a recreated resource from the deleted one.
+    /// Creation times in Unix milliseconds, which distinguish a recreated resource from the
+    /// original.
     zone_created: i64,
     mesh_created: i64,
 }
 
 impl Grant {
-    /// `None` if the zone or the mesh does not exist, or the zone may not serve the mesh.
+    /// Returns `None` if the zone or mesh does not exist, or the zone may not serve the mesh.
     pub(super) fn current(input: &Input<'_>, zone: &str, mesh: &str) -> Option<Self> {
         let resource = input.get(&Key::new(Kind::Zone, "", zone))?;
         let mesh_created = input.get(&Key::mesh_resource(mesh))?.created.0;
@@ -63,22 +64,22 @@ impl Grant {
 }
 
 impl Ledger {
-    /// `fingerprint` is that of the root key.
+    /// Returns the ledger key for the root key with this `fingerprint`.
     pub(super) fn key(fingerprint: &str) -> Key {
         Key::new(Kind::GlobalSecret, "", &format!("zone-ca-ledger-{fingerprint}"))
     }
 
-    pub(super) fn read(input: &Input<'_>, key: &Key) -> Result<Self, Unissued> {
+    pub(super) fn read(input: &Input<'_>, key: &Key) -> Result<Self, IssueError> {
         Ok(serde_json::from_str(input.text(key).unwrap_or("{}"))?)
     }
 
     /// Adds a CA, or updates the expiry of a renewed one.
-    pub(super) fn record(&mut self, ca: &Authority, grant: Grant) -> Result<(), Unissued> {
-        let Described { serial, ends: expires, .. } = Described::of_pem(ca.certificate_pem())?;
+    pub(super) fn record(&mut self, ca: &Authority, grant: Grant) -> Result<(), IssueError> {
+        let CertInfo { serial, not_after: expires, .. } = CertInfo::from_pem(ca.certificate_pem())?;
         if let Some(known) = self.issued.iter_mut().find(|known| known.serial == serial) {
             known.expires = expires;
         } else {
-            let subject = revocation_lists(&ca.revocations(&[])?).map(|list| list.issuer).collect();
+            let subject = revocation_lists(&ca.sign_crl(&[])?).map(|list| list.issuer).collect();
             self.issued.push(IssuedCa { serial, subject, expires, grant });
         }
         Ok(())
@@ -94,7 +95,7 @@ impl Ledger {
         });
     }
 
-    pub(super) fn draft(&self, key: Key) -> Result<Draft, Unissued> {
+    pub(super) fn draft(&self, key: Key) -> Result<Draft, IssueError> {
         let spec = Spec::Secret(SecretBytes::plain(&serde_json::to_vec(self)?));
         Ok(Draft { key, labels: Labels::new(), audience: Audience::None, spec, status: None })
     }

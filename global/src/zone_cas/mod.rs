@@ -1,12 +1,12 @@
-//! The CAs by which zones make certificates for their proxies: each zone has one below each CA of a mesh that it may
-//! serve, so that none has a mesh's own key.
+//! Intermediate CAs with which zones issue proxy certificates. Each zone has one under each root CA
+//! of the meshes it may serve, so no zone needs a root key.
 //!
 //! ```text
-//! state, connected zones ──plan──► who lacks a CA, whose is old, whose is revoked ──issue──► one transaction
+//! state, connected zones ──plan──► CAs to issue, renew and revoke ──issue──► one transaction
 //! ```
 //!
-//! The node that a zone is connected to issues its CAs. Every node revokes; of concurrent writes
-//! one succeeds and the others find nothing left to do.
+//! The node that a zone is connected to issues its CAs. Every node handles revocations: one
+//! concurrent write succeeds, and the other nodes find nothing left to do.
 
 mod input;
 mod issue;
@@ -19,61 +19,62 @@ use std::time::Duration;
 
 use higuma_model::spec::Zone;
 use higuma_model::{
-    ClusterVersion, Draft, Kind, Operation, Refusal, Resource, Snapshot, Spec, canonical_spec,
+    ApplyRejection, ClusterVersion, Draft, Kind, Operation, Resource, Snapshot, Spec,
+    canonical_spec,
 };
 use higuma_store::{Store, WriteError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::zones::{Endpoint, compare_and_swap, now, with_own_cas};
+use crate::zones::{ZoneRegistry, compare_and_swap, now, supporting_zone_cas};
 use input::{Input, Reads};
-pub(crate) use issue::Unissued;
+pub(crate) use issue::IssueError;
 use ledger::Ledger;
 use plan::{Goal, Root, roots};
 
-/// Of a zone's CA. It ends what a zone can do without its global, and what a lost one can do that nobody revoked.
-const LIFE: Duration = Duration::from_hours(24 * 365);
+/// Validity of a zone CA. It bounds how long a zone can run without the global, and how long a
+/// leaked CA is usable if it is not revoked.
+const CA_VALIDITY: Duration = Duration::from_hours(24 * 365);
 
-/// How often everything is planned again, because CAs age without any change of the state.
-const RESYNC: Duration = Duration::from_hours(1);
+/// Interval between full reconciliations. CAs age even if the state does not change.
+const RESYNC_INTERVAL: Duration = Duration::from_hours(1);
 
-/// Delay after a failure.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Attempts at a write that conflicts with another node's.
+/// Maximum attempts for a write that conflicts with another node.
 const MAX_ATTEMPTS: usize = 8;
 
-/// Why a plan was not carried out.
+/// An error from applying a plan.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Undone {
+pub(crate) enum ReconcileError {
     #[error(transparent)]
-    Unissued(#[from] Unissued),
+    Issue(#[from] IssueError),
     #[error(transparent)]
-    Unwritten(#[from] WriteError),
+    Write(#[from] WriteError),
 }
 
 /// Issues, renews and revokes CAs until `stop`.
-pub(crate) async fn keep(endpoint: Endpoint, stop: CancellationToken) -> anyhow::Result<()> {
-    let store = &endpoint.store;
-    let (mut streams, mut snapshots) = (endpoint.streams(), store.watch());
+pub(crate) async fn run(registry: ZoneRegistry, stop: CancellationToken) -> anyhow::Result<()> {
+    let store = &registry.store;
+    let (mut streams, mut snapshots) = (registry.streams(), store.watch());
     let mut reconciler = Reconciler::new(store.snapshot(), BTreeSet::new());
     loop {
         let state = snapshots.borrow_and_update().clone();
-        let connected = with_own_cas(&streams.borrow_and_update());
+        let connected = supporting_zone_cas(&streams.borrow_and_update());
         reconciler.observe(state, connected);
         let deadline = match stop.run_until_cancelled(reconciler.run(store)).await {
             None => return Ok(()),
             Some(Ok(())) => reconciler.resync_at,
             Some(Err(error)) => {
-                tracing::debug!(%error, "cannot reconcile zone CAs yet");
-                Instant::now() + RETRY
+                tracing::debug!(%error, "failed to reconcile zone CAs; retrying");
+                Instant::now() + RETRY_DELAY
             }
         };
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             changed = streams.changed() => changed?,
             changed = snapshots.changed() => if changed.is_err() {
-                // The store has stopped; its own task says why.
+                // The store has stopped, and its task reports the error.
                 stop.cancelled().await;
                 return Ok(());
             },
@@ -82,7 +83,7 @@ pub(crate) async fn keep(endpoint: Endpoint, stop: CancellationToken) -> anyhow:
     }
 }
 
-/// Skips work only while everything that the work read is unchanged.
+/// Reconciler that skips a plan as long as all its inputs are unchanged.
 struct Reconciler {
     state: Arc<Snapshot>,
     connected: BTreeSet<Arc<str>>,
@@ -97,7 +98,7 @@ impl Reconciler {
         Self {
             state,
             connected,
-            resync_at: Instant::now() + RESYNC,
+            resync_at: Instant::now() + RESYNC_INTERVAL,
             roots: None,
             settled: BTreeMap::new(),
         }
@@ -114,8 +115,8 @@ impl Reconciler {
         self.state = state;
     }
 
-    /// A root that fails does not hold up the others.
-    async fn run(&mut self, store: &Store) -> Result<(), Undone> {
+    /// Reconciles all roots. A failing root does not block the others.
+    async fn run(&mut self, store: &Store) -> Result<(), ReconcileError> {
         if self.state.cluster_version() < ClusterVersion::ZONE_CAS {
             return Ok(());
         }
@@ -144,8 +145,8 @@ impl Reconciler {
     }
 }
 
-/// Removes what is obsolete: the `sharedCA` field of stored Zones, which nodes of an earlier
-/// version would act on, and the ledgers of unused roots once all their CAs have expired.
+/// Removes obsolete data: the `sharedCA` field of stored Zones, which older nodes would act on, and
+/// the ledgers of unused roots once all their CAs have expired.
 fn cleanup(input: &Input<'_>) -> Vec<Operation> {
     let zones = input.all(Kind::Zone).into_iter().filter_map(|(_, zone)| {
         matches!(&zone.spec, Spec::Json(json) if json.contains("\"sharedCA\":")).then_some(())?;
@@ -154,7 +155,7 @@ fn cleanup(input: &Input<'_>) -> Vec<Operation> {
         Some(Operation::Put(Draft { key, labels, audience, spec, status }))
     });
     let mut ledgers = input.with_prefix(&Ledger::key(""));
-    let expired = now().0 - 2 * LIFE.as_secs().cast_signed() * 1000;
+    let expired = now().0 - 2 * CA_VALIDITY.as_secs().cast_signed() * 1000;
     ledgers.retain(|(_, ledger)| ledger.modified.0 < expired);
     if !ledgers.is_empty() {
         let used = roots(input).into_iter().filter_map(|root| root.authority(input).ok());
@@ -165,7 +166,7 @@ fn cleanup(input: &Input<'_>) -> Vec<Operation> {
 }
 
 /// Plans one root from the latest state and writes the result. Returns whether a CA was issued.
-async fn apply(store: &Store, root: &Root, goal: Goal<'_>) -> Result<bool, Undone> {
+async fn apply(store: &Store, root: &Root, goal: Goal<'_>) -> Result<bool, ReconcileError> {
     let mut attempts = 1;
     loop {
         let state = store.snapshot();
@@ -177,10 +178,10 @@ async fn apply(store: &Store, root: &Root, goal: Goal<'_>) -> Result<bool, Undon
             Ok(_) => {
                 let [new, renew] = [&plan.new, &plan.renew]
                     .map(|grants| Vec::from_iter(grants.iter().map(|grant| &grant.zone)));
-                tracing::info!(mesh = root.mesh, ?new, ?renew, revoke = ?plan.revoke, "CAs of zones");
+                tracing::info!(mesh = root.mesh, ?new, ?renew, revoke = ?plan.revoke, "zone CAs updated");
                 return Ok(!new.is_empty());
             }
-            Err(WriteError::Refused(Refusal::Stale { .. })) if attempts < MAX_ATTEMPTS => {
+            Err(WriteError::Rejected(ApplyRejection::Stale { .. })) if attempts < MAX_ATTEMPTS => {
                 attempts += 1
             }
             Err(error) => return Err(error.into()),
@@ -192,20 +193,20 @@ async fn apply(store: &Store, root: &Root, goal: Goal<'_>) -> Result<bool, Undon
 ///
 /// # Errors
 /// Some lists are not stored. The reconciler keeps trying.
-pub(crate) async fn store_revocations(store: &Store) -> Result<(), Undone> {
+pub(crate) async fn store_revocations(store: &Store) -> Result<(), ReconcileError> {
     apply_all(store, Goal::RevokeOnly).await.map(drop)
 }
 
-/// Gives a zone new CAs in place of those that it has, and says in which meshes.
+/// Replaces a zone's CAs and returns the affected meshes.
 ///
 /// # Errors
-/// The CAs that were not replaced stay as they are.
-pub(crate) async fn rotate(store: &Store, zone: &str) -> Result<Vec<String>, Undone> {
+/// On failure, the CAs that were not yet replaced remain unchanged.
+pub(crate) async fn rotate(store: &Store, zone: &str) -> Result<Vec<String>, ReconcileError> {
     apply_all(store, Goal::Rotate(zone)).await
 }
 
 /// Returns the meshes in which a CA was issued.
-async fn apply_all(store: &Store, goal: Goal<'_>) -> Result<Vec<String>, Undone> {
+async fn apply_all(store: &Store, goal: Goal<'_>) -> Result<Vec<String>, ReconcileError> {
     let (state, mut meshes) = (store.snapshot(), Vec::new());
     if state.cluster_version() >= ClusterVersion::ZONE_CAS {
         let roots = roots(&Input::new(&state));
@@ -219,8 +220,8 @@ async fn apply_all(store: &Store, goal: Goal<'_>) -> Result<Vec<String>, Undone>
     Ok(meshes)
 }
 
-/// The meshes that use a root key which `zone` is known to have received. No revocation list can
-/// take that back.
+/// Returns the meshes whose root key `zone` is known to have received. A revocation list cannot
+/// undo that exposure.
 pub(crate) fn exposed_meshes(state: &Snapshot, zone: &str) -> BTreeSet<String> {
     let input = Input::new(state);
     let is_exposed = |root: &Root| {

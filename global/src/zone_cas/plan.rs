@@ -1,4 +1,4 @@
-//! Decides which zone CAs below one root to issue, renew and revoke.
+//! Planning of the zone CAs to issue, renew and revoke under one root.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,48 +8,48 @@ use higuma_model::{
     Audience, Key, Kind, Resource, Timestamp, ca_certificate_key, ca_private_key_key,
     ca_revocations_key, zone_ca_key,
 };
-use higuma_serve::pki::{Authority, CLOCK_SLACK, Described, revocation_lists};
+use higuma_serve::pki::{Authority, CLOCK_SKEW, CertInfo, revocation_lists};
 
 use super::input::Input;
-use super::issue::Unissued;
+use super::issue::IssueError;
 use super::ledger::{Grant, Ledger};
 
-/// A label of a zone's CA: how many times the zone had been revoked when the CA was issued.
-/// Versions without a ledger rely on it.
+/// Zone CA label that holds the zone's revocation count at issuance. Versions without a ledger rely
+/// on it.
 pub(super) const AFTER_REVOCATIONS: &str = "higuma.io/after-revocations";
 
-/// Milliseconds after which a zone's CA is renewed: a third of its life, so that a zone which loses its global has two
-/// thirds left.
-const RENEWED_AFTER: i64 = 122 * 24 * 60 * 60 * 1000;
+/// Age at which a zone CA is renewed. At a third of its validity, a zone that loses the global
+/// still has two thirds left.
+const RENEW_AFTER_MS: i64 = 122 * 24 * 60 * 60 * 1000;
 
-/// CAs issued, and CAs renewed, in one transaction. The rest follow in the next.
-const AT_ONCE: usize = 30;
+/// Limit on issued CAs, and separately on renewed CAs. The rest go in the next transaction.
+const MAX_CAS_PER_TRANSACTION: usize = 30;
 
-/// Unexpired CAs of one zone in one mesh. It keeps rotation from growing the ledger and the
+/// Maximum unexpired CAs per zone and mesh. It keeps rotation from growing the ledger and the
 /// revocation lists until a revocation no longer fits in a transaction.
 pub(super) const MAX_CAS: usize = 64;
 
-/// A CA of a mesh.
+/// A root CA of a mesh.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Root {
     pub(super) mesh: String,
     pub(super) backend: String,
 }
 
-/// The stored roots of all meshes. That includes backends that the Mesh no longer lists: proxies
-/// may still trust them, and they can be listed again.
+/// Returns the stored roots of all meshes, including backends that the Mesh no longer lists.
+/// Proxies may still trust those, and they can be listed again.
 pub(super) fn roots(input: &Input<'_>) -> Vec<Root> {
-    let of_mesh = |(mesh, _): (&str, _)| {
+    let mesh_roots = |(mesh, _): (&str, _)| {
         let stored = input.with_prefix(&ca_certificate_key(mesh, "")).into_iter();
         stored
             .map(|(backend, _)| Root { mesh: mesh.to_owned(), backend: backend.to_owned() })
             .collect::<Vec<_>>()
     };
-    input.all(Kind::Mesh).into_iter().flat_map(of_mesh).collect()
+    input.all(Kind::Mesh).into_iter().flat_map(mesh_roots).collect()
 }
 
 impl Root {
-    pub(super) fn authority(&self, input: &Input<'_>) -> Result<Authority, Unissued> {
+    pub(super) fn authority(&self, input: &Input<'_>) -> Result<Authority, IssueError> {
         let [certificate, key] = [ca_certificate_key, ca_private_key_key]
             .map(|key| input.text(&key(&self.mesh, &self.backend)).unwrap_or_default());
         Ok(Authority::from_pem(certificate, key)?)
@@ -72,10 +72,10 @@ pub(super) enum Goal<'a> {
     Rotate(&'a str),
 }
 
-/// The changes below one root.
+/// The changes under one root.
 pub(super) struct Plan {
     pub(super) authority: Authority,
-    /// With the new revocations, and without the CAs in `new`.
+    /// The ledger, including new revocations but not yet the CAs in `new`.
     pub(super) ledger: Ledger,
     /// The stored CAs that are not revoked, by zone.
     pub(super) current: BTreeMap<String, ZoneCa>,
@@ -87,7 +87,7 @@ pub(super) struct Plan {
     pub(super) revoke: Vec<String>,
     /// The zones that keep the root key, if that changes.
     pub(super) audience: Option<Audience>,
-    /// Who receives the revocation lists, if they have to be written.
+    /// The audience of the revocation lists, if they must be rewritten.
     pub(super) lists: Option<Audience>,
 }
 
@@ -106,7 +106,7 @@ pub(super) fn plan(
     root: &Root,
     goal: Goal<'_>,
     now: Timestamp,
-) -> Result<Option<Plan>, Unissued> {
+) -> Result<Option<Plan>, IssueError> {
     let Root { mesh, backend } = root;
     let Some(signer) = input.get(&ca_certificate_key(mesh, backend)) else { return Ok(None) };
     let authority = root.authority(input)?;
@@ -119,7 +119,7 @@ pub(super) fn plan(
     ledger.revoked.extend(published.iter().cloned());
     let mut current = stored_cas(input, root, &mut ledger)?;
     ledger.revoke_outdated(input);
-    let expired = now.0 / 1000 - CLOCK_SLACK.as_secs().cast_signed();
+    let expired = now.0 / 1000 - CLOCK_SKEW.as_secs().cast_signed();
     ledger.issued.retain(|ca| ca.expires > expired);
     let revoke = current.iter().filter(|(_, ca)| ledger.revoked.contains(&ca.serial));
     let revoke: Vec<_> = revoke.map(|(zone, _)| zone.clone()).collect();
@@ -157,13 +157,13 @@ fn stored_cas(
     input: &Input<'_>,
     root: &Root,
     ledger: &mut Ledger,
-) -> Result<BTreeMap<String, ZoneCa>, Unissued> {
+) -> Result<BTreeMap<String, ZoneCa>, IssueError> {
     let mut cas = BTreeMap::new();
     let stored = input.with_prefix(&zone_ca_key(&root.mesh, &root.backend, ""));
     // Zone names have no dots. These belong to a backend whose name starts with this one's.
     for (zone, resource) in stored.into_iter().filter(|(zone, _)| !zone.contains('.')) {
         let authority = Authority::from_bundle(input.text(&resource.key).unwrap_or_default())?;
-        let serial = Described::of_pem(authority.certificate_pem())?.serial;
+        let serial = CertInfo::from_pem(authority.certificate_pem())?.serial;
         let revocations = resource.labels.get(AFTER_REVOCATIONS).and_then(|n| n.parse().ok());
         match Grant::current(input, zone, &root.mesh) {
             Some(grant) if Some(grant.revocations) == revocations => {
@@ -183,13 +183,13 @@ impl Plan {
         mesh: &str,
         goal: Goal<'_>,
         now: Timestamp,
-    ) -> Result<(), Unissued> {
+    ) -> Result<(), IssueError> {
         match goal {
             Goal::Serve(zones) => {
                 for grant in zones.iter().filter_map(|zone| Grant::current(input, zone, mesh)) {
                     match self.current.get(&grant.zone) {
                         None => self.new.push(grant),
-                        Some(ca) if now.0 - ca.resource.modified.0 > RENEWED_AFTER => {
+                        Some(ca) if now.0 - ca.resource.modified.0 > RENEW_AFTER_MS => {
                             self.renew.push(grant)
                         }
                         Some(_) => {}
@@ -197,14 +197,14 @@ impl Plan {
                 }
                 // A zone that is being revoked may still count as connected.
                 self.new.retain(|grant| !self.revoke.contains(&grant.zone));
-                self.new.truncate(AT_ONCE);
-                self.renew.truncate(AT_ONCE);
+                self.new.truncate(MAX_CAS_PER_TRANSACTION);
+                self.renew.truncate(MAX_CAS_PER_TRANSACTION);
             }
             Goal::Rotate(zone) if self.current.contains_key(zone) => {
                 self.new.extend(Grant::current(input, zone, mesh));
                 let unexpired = self.ledger.issued.iter().filter(|ca| self.new.contains(&ca.grant));
                 if unexpired.count() >= MAX_CAS {
-                    return Err(Unissued::TooMany { mesh: mesh.to_owned() });
+                    return Err(IssueError::TooMany { mesh: mesh.to_owned() });
                 }
             }
             Goal::Rotate(_) | Goal::RevokeOnly => {}
@@ -228,8 +228,8 @@ impl Plan {
                 keep.insert(Arc::from(zone));
             }
         }
-        let wanted = if keep.is_empty() { Audience::None } else { Audience::Only(keep) };
-        self.audience = (wanted != key.audience).then_some(wanted);
+        let desired = if keep.is_empty() { Audience::None } else { Audience::Only(keep) };
+        self.audience = (desired != key.audience).then_some(desired);
     }
 }
 

@@ -1,10 +1,10 @@
-//! `higuma zone drain`: proxies of other zones leave a zone alone, where anybody else has what they call.
+//! Handlers for `higuma zone drain`. Other zones avoid a draining zone if they have an alternative.
 
 use std::collections::BTreeSet;
 
 use higuma_model::spec::ZoneStatus;
 use higuma_model::{Key, Kind, Rejection};
-use higuma_rest::{ApiError, Doing};
+use higuma_rest::{Action, ApiError};
 use higuma_serve::axum::extract::{Json, Path, State};
 use higuma_serve::axum::http::StatusCode;
 use higuma_store::{Consistency, WriteError};
@@ -12,65 +12,70 @@ use higuma_xds::undrained;
 use serde_json::{Value, json};
 
 use super::insights::{self, Plan};
-use super::{Endpoint, MAX_ROUNDS};
+use super::{MAX_ATTEMPTS, ZoneRegistry};
 
-/// Services that an answer names; the rest is counted.
-const MAX_NAMED: usize = 200;
+/// Maximum number of services listed in a response. The rest are only counted.
+const MAX_LISTED: usize = 200;
 
 pub(super) async fn drain(
-    State(endpoint): State<Endpoint>,
+    State(registry): State<ZoneRegistry>,
     Path(zone): Path<String>,
 ) -> Result<Json<Value>, ApiError> {
-    set(&endpoint, &zone, true).await
+    set_draining(&registry, &zone, true).await
 }
 
 pub(super) async fn undrain(
-    State(endpoint): State<Endpoint>,
+    State(registry): State<ZoneRegistry>,
     Path(zone): Path<String>,
 ) -> Result<Json<Value>, ApiError> {
-    set(&endpoint, &zone, false).await
+    set_draining(&registry, &zone, false).await
 }
 
-/// Answers from which version on it is so, and which destinations other zones still reach there.
-async fn set(endpoint: &Endpoint, zone: &str, draining: bool) -> Result<Json<Value>, ApiError> {
-    let doing = Doing::DrainZone;
-    let mut round = 1;
+/// Sets the flag. Responds with the resulting version and the destinations that still get traffic.
+async fn set_draining(
+    registry: &ZoneRegistry,
+    zone: &str,
+    draining: bool,
+) -> Result<Json<Value>, ApiError> {
+    let action = Action::DrainZone;
+    let mut attempt = 1;
     let changed = loop {
-        let read = endpoint.store.read(Consistency::Linearizable).await;
-        let snapshot = read.map_err(|error| (doing, error))?;
+        let read = registry.store.read(Consistency::Linearizable).await;
+        let snapshot = read.map_err(|error| (action, error))?;
         let key = Key::new(Kind::Zone, "", zone);
         if snapshot.get(&key).is_none() {
-            return Err(ApiError::rejected(doing, Rejection::NotFound(key)));
+            return Err(ApiError::rejected(action, Rejection::NotFound(key)));
         }
         let mut plan = Plan::default();
-        plan.tell(&snapshot, zone, ZoneStatus { draining, ..snapshot.zone_status(zone) });
+        plan.set_status(&snapshot, zone, ZoneStatus { draining, ..snapshot.zone_status(zone) });
         if plan.is_empty() {
             break false;
         }
-        match insights::write(&endpoint.store, plan).await {
+        match insights::write(&registry.store, plan).await {
             Ok(()) => break true,
-            // It went offline or came back at the same time.
-            Err(WriteError::Refused(_)) if round < MAX_ROUNDS => round += 1,
-            Err(error) => return Err((doing, error).into()),
+            // The zone's online status changed concurrently.
+            Err(WriteError::Rejected(_)) if attempt < MAX_ATTEMPTS => attempt += 1,
+            Err(error) => return Err((action, error).into()),
         }
     };
     if changed {
-        tracing::info!(zone, draining, "how other zones treat the zone has changed");
+        tracing::info!(zone, draining, "zone drain state changed");
     }
-    let snapshot = endpoint.store.snapshot();
+    let snapshot = registry.store.snapshot();
     let (version, name) = (snapshot.version(), zone.to_owned());
     let evaluate = move || if draining { undrained(&snapshot, &name) } else { BTreeSet::new() };
-    let alone = tokio::task::spawn_blocking(evaluate).await.map_err(|error| {
+    let exclusive = tokio::task::spawn_blocking(evaluate).await.map_err(|error| {
         ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error", error.to_string())
     })?;
-    let named = alone.iter().take(MAX_NAMED);
-    let named = named.map(|to| json!({"mesh": *to.mesh, "service": *to.service, "tags": to.tags}));
+    let listed = exclusive.iter().take(MAX_LISTED);
+    let listed =
+        listed.map(|to| json!({"mesh": *to.mesh, "service": *to.service, "tags": to.tags}));
     Ok(Json(json!({
         "zone": zone,
         "draining": draining,
         "changed": changed,
         "version": version,
-        "total": alone.len(),
-        "onlyHere": named.collect::<Vec<_>>(),
+        "total": exclusive.len(),
+        "onlyHere": listed.collect::<Vec<_>>(),
     })))
 }

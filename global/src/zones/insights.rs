@@ -1,60 +1,60 @@
-//! Keeps the ZoneInsights true to the streams that are open at this node.
+//! Reconciliation of ZoneInsights with the streams that are open on this node.
 //!
-//! Each node writes of its own streams only: it adds a subscription when a zone connects, which
-//! ends what the insight says of others, and ends its own when the stream is gone. What a node that
-//! is dead held is ended by `leases`. A node that starts ends what an earlier process of it left open.
+//! When a zone connects, the node adds a subscription and closes all others in the insight. It
+//! closes its own subscription on disconnect, or at startup if a previous process left it open. The
+//! `leases` module closes the subscriptions of dead nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use higuma_model::spec::{CpVersion, KdsSubscription, ZoneInsight, ZoneVersion};
 use higuma_model::{
-    Check, Key, Kind, MAX_OPERATIONS, Operation, Owner, Role, Snapshot, Terms, Timestamp,
-    Transaction, rfc3339,
+    Check, Key, Kind, MAX_OPERATIONS, Operation, Owner, Role, Snapshot, Timestamp, Transaction,
+    WriteOptions, rfc3339,
 };
 use higuma_store::{Consistency, Store, WriteError};
 use tokio_util::sync::CancellationToken;
 
-use super::streams::{Open, Stream, connection};
-use super::{Endpoint, as_seen, now, request_id};
+use super::streams::{OpenStreams, Stream, connection};
+use super::{ZoneRegistry, now, request_id, unchanged_check};
 
-/// Subscriptions that an insight keeps; Kuma's number.
-const KEPT: usize = 10;
+/// Number of subscriptions retained per insight, as in Kuma.
+const MAX_SUBSCRIPTIONS: usize = 10;
 
-/// Pauses between tries while the store takes no writes: the first is short, since most often an
-/// election is under way; the last bounds how late an insight is once there is a leader.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LAST_PAUSE: Duration = Duration::from_secs(2);
+/// Backoff bounds for failed writes. The first delay is short because the usual cause is an
+/// election. The maximum bounds how stale an insight stays once there is a leader.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// Writes until `stop`; one transaction for all zones that changed.
-pub(crate) async fn keep(endpoint: Endpoint, stop: CancellationToken) -> anyhow::Result<()> {
-    let store = &endpoint.store;
+/// Updates insights until `stop`, with one transaction for all changed zones.
+pub(crate) async fn run(registry: ZoneRegistry, stop: CancellationToken) -> anyhow::Result<()> {
+    let store = &registry.store;
     let node = store.node().to_string();
-    let (mut streams, mut snapshots) = (endpoint.streams.watch(), store.watch());
-    let mut pause = FIRST_PAUSE;
+    let (mut streams, mut snapshots) = (registry.streams.watch(), store.watch());
+    let mut backoff = INITIAL_BACKOFF;
     loop {
         let open = streams.borrow_and_update().clone();
         let snapshot = snapshots.borrow_and_update().clone();
         let plan = plan(&snapshot, &open, &node, now());
-        let written = tokio::select! {
+        let result = tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            written = write(store, plan) => written,
+            result = write(store, plan) => result,
         };
-        if let Err(error) = written {
-            tracing::debug!(%error, "insights of zones are not written yet");
+        if let Err(error) = result {
+            tracing::debug!(%error, "failed to write zone insights; retrying");
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(backoff) => {}
             }
-            pause = (pause * 2).min(LAST_PAUSE);
+            backoff = (backoff * 2).min(MAX_BACKOFF);
             continue;
         }
-        pause = FIRST_PAUSE;
+        backoff = INITIAL_BACKOFF;
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             changed = streams.changed() => changed?,
             changed = snapshots.changed() => if changed.is_err() {
-                // The store has stopped; its own task says why.
+                // The store has stopped, and its task reports the error.
                 stop.cancelled().await;
                 return Ok(());
             }
@@ -62,7 +62,7 @@ pub(crate) async fn keep(endpoint: Endpoint, stop: CancellationToken) -> anyhow:
     }
 }
 
-/// What is to be written.
+/// The checks and operations of a pending transaction.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
     pub(super) checks: Vec<Check>,
@@ -80,37 +80,43 @@ pub(super) async fn write(store: &Store, plan: Plan) -> Result<(), WriteError> {
         id,
         at,
         writer,
-        demands: Vec::new(),
+        preconditions: Vec::new(),
         checks,
         operations,
-        terms: Terms::default(),
+        options: WriteOptions::default(),
     };
-    let written = store.write(&transaction).await;
-    if matches!(written, Err(WriteError::Refused(_))) {
-        // This node's state was old: what refused it is there before the next try.
+    let result = store.write(&transaction).await;
+    if matches!(result, Err(WriteError::Rejected(_))) {
+        // The local state was stale. Catch up before the next attempt.
         drop(store.read(Consistency::Linearizable).await);
     }
-    written.map(drop)
+    result.map(drop)
 }
 
-/// What differs between the insights and this node's streams. The rest follows with the next
-/// state.
-fn plan(snapshot: &Snapshot, open: &Open, node: &str, now: Timestamp) -> Plan {
+/// Plans the updates that make the insights match this node's streams. Updates that do not fit in
+/// one transaction are left for the next pass.
+fn plan(snapshot: &Snapshot, open: &OpenStreams, node: &str, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let insights = snapshot.of_kind(Kind::ZoneInsight).map(|insight| insight.key.name());
     let zones: BTreeSet<&str> = insights.chain(open.keys().map(|zone| &**zone)).collect();
     for zone in zones {
-        plan.change(snapshot, zone, |before| follow(before, connection(open, zone), node, now));
+        plan.update_insight(snapshot, zone, |before| {
+            reconcile(before, connection(open, zone), node, now)
+        });
     }
     plan
 }
 
-/// Ends all that the insights of these zones have open.
-pub(super) fn ended(snapshot: &Snapshot, zones: &BTreeSet<String>, now: Timestamp) -> Plan {
+/// Plans to close all open subscriptions of `zones`.
+pub(super) fn plan_disconnect(
+    snapshot: &Snapshot,
+    zones: &BTreeSet<String>,
+    now: Timestamp,
+) -> Plan {
     let mut plan = Plan::default();
     for zone in zones {
-        plan.change(snapshot, zone, |mut before| {
-            end(before.subscriptions.iter_mut(), now).then_some(before)
+        plan.update_insight(snapshot, zone, |mut before| {
+            close_all(before.subscriptions.iter_mut(), now).then_some(before)
         });
     }
     plan
@@ -121,8 +127,8 @@ impl Plan {
         self.operations.is_empty()
     }
 
-    /// Adds a zone's insight as `change` makes it, if that differs and there is room.
-    fn change(
+    /// Adds the insight returned by `change`, if any, unless the transaction is full.
+    fn update_insight(
         &mut self,
         snapshot: &Snapshot,
         zone: &str,
@@ -139,57 +145,61 @@ impl Plan {
         match Role::Global.draft("", zone, &after) {
             Ok(draft) => self.operations.push(Operation::Put(draft)),
             Err(violations) => {
-                tracing::error!(zone, ?violations, "an insight is not valid");
+                tracing::error!(zone, ?violations, "invalid zone insight");
                 return;
             }
         }
         self.checks.push(Check::Exists(resource));
-        self.checks.push(as_seen(snapshot, &key));
+        self.checks.push(unchanged_check(snapshot, &key));
     }
 }
 
-/// The insight that is true of a zone; none: it is already.
-fn follow(
+/// Returns the updated insight, or `None` if it is already correct.
+fn reconcile(
     mut insight: ZoneInsight,
     stream: Option<&Stream>,
     node: &str,
     now: Timestamp,
 ) -> Option<ZoneInsight> {
-    let all = &mut insight.subscriptions;
+    let subscriptions = &mut insight.subscriptions;
     let Some(stream) = stream else {
-        let ended = end(all.iter_mut().filter(|s| s.global_instance_id == node), now);
-        return ended.then_some(insight);
+        let closed =
+            close_all(subscriptions.iter_mut().filter(|s| s.global_instance_id == node), now);
+        return closed.then_some(insight);
     };
-    if let Some(known) = all.iter().position(|s| s.id == stream.id) {
-        // The zone's newer stream at another node ended this one here: it counts again only when
-        // that one is gone.
-        if all.iter().any(KdsSubscription::is_open) {
+    if let Some(index) = subscriptions.iter().position(|s| s.id == stream.id) {
+        // A newer stream on another node may have superseded this one. Reopen this subscription
+        // only after that one closes.
+        if subscriptions.iter().any(KdsSubscription::is_open) {
             return None;
         }
-        all.remove(known);
+        subscriptions.remove(index);
     }
-    end(all.iter_mut(), now);
-    all.push(subscription(stream, node));
-    all.drain(..all.len().saturating_sub(KEPT));
+    close_all(subscriptions.iter_mut(), now);
+    subscriptions.push(subscription(stream, node));
+    subscriptions.drain(..subscriptions.len().saturating_sub(MAX_SUBSCRIPTIONS));
     Some(insight)
 }
 
-fn end<'a>(subscriptions: impl Iterator<Item = &'a mut KdsSubscription>, now: Timestamp) -> bool {
-    let mut ended = false;
+fn close_all<'a>(
+    subscriptions: impl Iterator<Item = &'a mut KdsSubscription>,
+    now: Timestamp,
+) -> bool {
+    let mut closed = false;
     for subscription in subscriptions.filter(|s| s.is_open()) {
         subscription.disconnect_time = Some(rfc3339(now));
-        ended = true;
+        closed = true;
     }
-    ended
+    closed
 }
 
 fn subscription(stream: &Stream, node: &str) -> KdsSubscription {
-    let program = CpVersion { version: stream.version.clone(), kuma_cp_global_compatible: true };
+    let cp_version = CpVersion { version: stream.version.clone(), kuma_cp_global_compatible: true };
     KdsSubscription {
         id: stream.id.clone(),
         global_instance_id: node.to_owned(),
-        connect_time: Some(rfc3339(stream.connected)),
-        version: Some(ZoneVersion { kuma_cp: program }),
+        connect_time: Some(rfc3339(stream.connected_at)),
+        version: Some(ZoneVersion { kuma_cp: cp_version }),
         ..KdsSubscription::default()
     }
 }

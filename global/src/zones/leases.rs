@@ -1,5 +1,6 @@
-//! Zones that nobody holds any more. Each node ends the streams of its own; what a node that is dead, or cut off, left open
-//! ends here: the leader asks all nodes which zones they hold, and notes those that nobody held for the time of a lease.
+//! Zone leases. Each node closes its own subscriptions, but a dead or partitioned node cannot. The
+//! leader therefore polls all nodes and marks a zone offline if no node reports it for a lease
+//! period.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,109 +13,109 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::insights::{self, Plan};
-use super::known::held;
-use super::{Endpoint, now, statuses};
+use super::peers::connected_zones;
+use super::{ZoneRegistry, now, statuses};
 
-/// From here on all nodes say which zones they hold.
-const SINCE: ClusterVersion = ClusterVersion(7);
+/// The first cluster version in which all nodes report their connected zones.
+const MIN_CLUSTER_VERSION: ClusterVersion = ClusterVersion(7);
 
-/// Between two rounds of questions.
-const EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long nobody holds a zone until it is offline: a zone whose node died is with another one long before.
-const LEASE: Duration = Duration::from_secs(12);
+/// Time without a connection before a zone is marked offline. Failover takes far less.
+const LEASE_TTL: Duration = Duration::from_secs(12);
 
-/// With fewer zones online, all may be gone at once; with more, it is rather the leader that sees too little.
-const FEW: usize = 3;
+/// With more online zones than this, expiry of a majority suggests that the leader is partitioned.
+const MASS_EXPIRY_THRESHOLD: usize = 3;
 
-/// When somebody was last known to hold each zone that should be held. In memory: a new leader begins anew.
+/// The time each zone was last seen connected. Kept in memory, so a new leader restarts all leases.
 #[derive(Debug, Default)]
 struct Leases {
     renewed: BTreeMap<String, Instant>,
-    /// Most are over, and that was said.
-    suspects: bool,
+    /// Whether expiry is suspended because most leases expired together.
+    suspended: bool,
 }
 
 impl Leases {
-    /// Renews the leases of those that are held, and returns the zones whose lease is over.
-    fn round(
+    /// Renews the leases of connected zones and returns the zones whose leases expired.
+    fn tick(
         &mut self,
         online: &BTreeSet<String>,
-        held: &BTreeSet<String>,
+        connected: &BTreeSet<String>,
         now: Instant,
     ) -> BTreeSet<String> {
         self.renewed.retain(|zone, _| online.contains(zone));
         for zone in online {
             let renewed = self.renewed.entry(zone.clone()).or_insert(now);
-            if held.contains(zone) {
+            if connected.contains(zone) {
                 *renewed = now;
             }
         }
-        let over = self.renewed.iter().filter(|(_, renewed)| now - **renewed >= LEASE);
-        let over: BTreeSet<String> = over.map(|(zone, _)| zone.clone()).collect();
-        let suspected = std::mem::replace(
-            &mut self.suspects,
-            online.len() > FEW && over.len() * 2 > online.len(),
+        let expired = self.renewed.iter().filter(|(_, renewed)| now - **renewed >= LEASE_TTL);
+        let expired: BTreeSet<String> = expired.map(|(zone, _)| zone.clone()).collect();
+        let was_suspended = std::mem::replace(
+            &mut self.suspended,
+            online.len() > MASS_EXPIRY_THRESHOLD && expired.len() * 2 > online.len(),
         );
-        if self.suspects && !suspected {
+        if self.suspended && !was_suspended {
             tracing::warn!(
-                zones = over.len(),
+                zones = expired.len(),
                 online = online.len(),
-                "no node of the global holds most of the zones: this node may be the one that is cut off, so none is \
-                 called offline"
+                "most zone leases expired; not marking zones offline because this node may \
+                 be partitioned"
             );
         }
-        if self.suspects { BTreeSet::new() } else { over }
+        if self.suspended { BTreeSet::new() } else { expired }
     }
 }
 
-/// Runs at every node, and acts at the leader.
-pub(crate) async fn keep(endpoint: Endpoint, stop: CancellationToken) -> anyhow::Result<()> {
-    let store = &endpoint.store;
-    let (mut leases, mut usual) = (Leases::default(), Leases::default());
+/// Expires leases while this node is the leader.
+pub(crate) async fn run(registry: ZoneRegistry, stop: CancellationToken) -> anyhow::Result<()> {
+    let store = &registry.store;
+    let (mut leases, mut status_leases) = (Leases::default(), Leases::default());
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            () = tokio::time::sleep(EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
-        let leads = store.leader() == Some(store.node());
-        if !leads || store.snapshot().cluster_version() < SINCE {
-            (leases, usual) = (Leases::default(), Leases::default());
+        let is_leader = store.leader() == Some(store.node());
+        if !is_leader || store.snapshot().cluster_version() < MIN_CLUSTER_VERSION {
+            (leases, status_leases) = (Leases::default(), Leases::default());
             continue;
         }
-        let mut told: Vec<_> = store.ask_others(Bytes::new()).await.into_values().collect();
-        told.push(endpoint.reports.tell(&[]));
-        let (snapshot, held, at) = (store.snapshot(), held(told), Instant::now());
-        let over = leases.round(&online(&snapshot), &held, at);
-        if write(store, insights::ended(&snapshot, &over, now())).await {
-            tracing::warn!(zones = ?over, "offline: no node of the global holds them");
+        let mut replies: Vec<_> = store.query_peers(Bytes::new()).await.into_values().collect();
+        replies.push(registry.reports.handle_query(&[]));
+        let (snapshot, connected, at) =
+            (store.snapshot(), connected_zones(replies), Instant::now());
+        let expired = leases.tick(&online(&snapshot), &connected, at);
+        if write(store, insights::plan_disconnect(&snapshot, &expired, now())).await {
+            tracing::warn!(zones = ?expired, "zone leases expired; marked offline");
         }
         if snapshot.cluster_version() < Kind::ZoneStatus.info().since {
             continue;
         }
-        let over = usual.round(&statuses::usual(&snapshot), &held, at);
-        if write(store, statuses::plan(&snapshot, &over, &held)).await {
-            tracing::info!(offline = ?over, "other zones are told which zones are offline");
+        let expired = status_leases.tick(&statuses::expected_online(&snapshot), &connected, at);
+        if write(store, statuses::plan(&snapshot, &expired, &connected)).await {
+            tracing::info!(offline = ?expired, "zone statuses updated");
         }
     }
 }
 
-/// Whether something was written.
+/// Applies the plan and returns whether anything was written.
 async fn write(store: &Store, plan: Plan) -> bool {
     if plan.is_empty() {
         return false;
     }
-    let written = insights::write(store, plan).await;
-    if let Err(error) = &written {
-        tracing::debug!(%error, "what is known of zones is not written yet");
+    let result = insights::write(store, plan).await;
+    if let Err(error) = &result {
+        tracing::debug!(%error, "failed to write zone state; retrying");
     }
-    written.is_ok()
+    result.is_ok()
 }
 
 fn online(snapshot: &Snapshot) -> BTreeSet<String> {
     let insights = snapshot.of_kind(Kind::ZoneInsight);
-    let online =
-        insights.filter(|one| one.decode::<ZoneInsight>().is_ok_and(|one| one.is_online()));
+    let online = insights
+        .filter(|insight| insight.decode::<ZoneInsight>().is_ok_and(|insight| insight.is_online()));
     online.map(|insight| insight.key.name().to_owned()).collect()
 }
 
@@ -127,24 +128,24 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_that_nobody_holds_is_over_after_its_lease() {
+    fn disconnected_zone_expires_after_ttl() {
         let (mut leases, start) = (Leases::default(), Instant::now());
-        let (both, nobody) = (set(&["east", "west"]), set(&[]));
-        assert_eq!(leases.round(&both, &both, start), nobody);
-        assert_eq!(leases.round(&both, &set(&["east"]), start + LEASE / 2), nobody);
-        assert_eq!(leases.round(&both, &set(&["east"]), start + LEASE), set(&["west"]));
-        assert_eq!(leases.round(&both, &both, start + LEASE), nobody, "it came back");
-        assert_eq!(leases.round(&both, &nobody, start + LEASE * 2), both, "both are gone");
-        let fresh = Leases::default().round(&both, &nobody, start + LEASE * 9);
-        assert_eq!(fresh, nobody, "a new leader gives them time");
+        let (both, none) = (set(&["east", "west"]), set(&[]));
+        assert_eq!(leases.tick(&both, &both, start), none);
+        assert_eq!(leases.tick(&both, &set(&["east"]), start + LEASE_TTL / 2), none);
+        assert_eq!(leases.tick(&both, &set(&["east"]), start + LEASE_TTL), set(&["west"]));
+        assert_eq!(leases.tick(&both, &both, start + LEASE_TTL), none, "reconnected");
+        assert_eq!(leases.tick(&both, &none, start + LEASE_TTL * 2), both, "both expired");
+        let fresh = Leases::default().tick(&both, &none, start + LEASE_TTL * 9);
+        assert_eq!(fresh, none, "a new leader restarts the leases");
     }
 
     #[test]
-    fn a_leader_that_sees_hardly_any_zone_suspects_itself() {
+    fn mass_expiry_is_suspended() {
         let (mut leases, start) = (Leases::default(), Instant::now());
         let all = set(&["a", "b", "c", "d"]);
-        leases.round(&all, &all, start);
-        assert_eq!(leases.round(&all, &set(&["a"]), start + LEASE), set(&[]));
-        assert_eq!(leases.round(&all, &set(&["a", "b"]), start + LEASE), set(&["c", "d"]));
+        leases.tick(&all, &all, start);
+        assert_eq!(leases.tick(&all, &set(&["a"]), start + LEASE_TTL), set(&[]));
+        assert_eq!(leases.tick(&all, &set(&["a", "b"]), start + LEASE_TTL), set(&["c", "d"]));
     }
 }

@@ -1,5 +1,5 @@
-//! How far zones are, from their reports. In memory: versions that are acknowledged never enter
-//! the log, which would feed itself.
+//! Zone progress, derived from reports. It is kept in memory because logging an acknowledgment
+//! would create another version to acknowledge.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,68 +16,75 @@ use prost::bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::known::{Here, Known, Reported, STALE, learned};
+use super::peers::{LocalZones, MAX_REPORT_AGE, ReceivedReport, ZoneState, merge_states};
 use super::streams::Streams;
 
-/// Proxies that a report names at most; those that lag come first.
+/// Maximum number of proxies listed in a report. Lagging proxies come first.
 const MAX_LAGGARDS: usize = 16;
 
-/// The last report of each zone: of those whose streams are here, and what other nodes told last of theirs.
+/// The latest report of each zone, received directly or from a peer node.
 #[derive(Clone)]
 pub(crate) struct Reports {
     store: Store,
-    here: Here,
-    elsewhere: Arc<watch::Sender<BTreeMap<String, Known>>>,
+    local: LocalZones,
+    remote: Arc<watch::Sender<BTreeMap<String, ZoneState>>>,
 }
 
 impl Reports {
     pub(super) fn new(store: Store, streams: Streams) -> Self {
-        let here = Here { streams, reports: Arc::default() };
-        // Not of itself: the store would hold itself.
-        let told = here.clone();
-        store.tell(move |question| told.tell(question));
-        Self { store, here, elsewhere: Arc::default() }
+        let local = LocalZones { streams, reports: Arc::default() };
+        // Capture only the local state. Capturing `Self` would create a reference cycle with the
+        // store.
+        let handler = local.clone();
+        store.set_query_handler(move |query| handler.handle_query(query));
+        Self { store, local, remote: Arc::default() }
     }
 
-    /// Takes a report of a zone that is known, in versions of this cluster.
-    pub(super) fn take(&self, report: ZoneReport) {
+    /// Records a report, unless the zone is unknown or its versions belong to another cluster.
+    pub(super) fn record(&self, report: ZoneReport) {
         let snapshot = self.store.snapshot();
         let known = snapshot.get(&Key::new(Kind::Zone, "", &report.zone)).is_some();
-        let ours = report.received == 0 || report.cluster_id == snapshot.cluster().to_string();
-        if !known || !ours {
-            tracing::debug!(zone = report.zone, known, ours, "a report is passed over");
+        let same_cluster =
+            report.received == 0 || report.cluster_id == snapshot.cluster().to_string();
+        if !known || !same_cluster {
+            tracing::debug!(zone = report.zone, known, same_cluster, "ignoring zone report");
             return;
         }
-        let reached = reached(&snapshot, &report.zone, report.received);
-        let reported = Reported { at: Instant::now(), reached, report: Box::new(report) };
-        self.here.reports.send_modify(|by_zone| {
+        let reached = effective_version(&snapshot, &report.zone, report.received);
+        let reported =
+            ReceivedReport { received_at: Instant::now(), reached, report: Box::new(report) };
+        self.local.reports.send_modify(|by_zone| {
             by_zone.insert(reported.report.zone.clone(), reported);
         });
     }
 
-    /// What this node tells others of the zones that it holds.
-    pub(super) fn tell(&self, question: &[u8]) -> Bytes {
-        self.here.tell(question)
+    /// Handles a peer's query about the zones connected to this node.
+    pub(super) fn handle_query(&self, query: &[u8]) -> Bytes {
+        self.local.handle_query(query)
     }
 
-    /// Forgets the zones without a stream here: another node knows more of them.
-    pub(super) fn keep(&self, streams: &Streams) {
-        self.here.reports.send_modify(|by_zone| by_zone.retain(|zone, _| streams.any(zone)));
+    /// Drops the reports of disconnected zones, since another node may have newer ones.
+    pub(super) fn retain_connected(&self, streams: &Streams) {
+        self.local
+            .reports
+            .send_modify(|by_zone| by_zone.retain(|zone, _| streams.is_connected(zone)));
     }
 
-    /// What is known of a zone, and up to which version that still holds in this state.
-    fn now(&self, zone: &str, snapshot: &Snapshot) -> Option<Known> {
-        let known = match self.here.of(zone) {
-            Some(known) => known,
-            None => self.elsewhere.borrow().get(zone)?.clone(),
+    /// Returns a zone's state, advanced past the changes in `snapshot` that do not affect it.
+    fn current_state(&self, zone: &str, snapshot: &Snapshot) -> Option<ZoneState> {
+        let state = match self.local.get(zone) {
+            Some(state) => state,
+            None => self.remote.borrow().get(zone)?.clone(),
         };
-        match known {
-            Known::Reported(reported) if reported.at.elapsed() >= STALE => None,
-            Known::Reported(mut reported) => {
-                reported.reached = reached(snapshot, zone, reported.reached);
-                Some(Known::Reported(reported))
+        match state {
+            ZoneState::Reported(reported) if reported.received_at.elapsed() >= MAX_REPORT_AGE => {
+                None
             }
-            Known::Fenced(why) => Some(Known::Fenced(why)),
+            ZoneState::Reported(mut reported) => {
+                reported.reached = effective_version(snapshot, zone, reported.reached);
+                Some(ZoneState::Reported(reported))
+            }
+            ZoneState::Fenced(reason) => Some(ZoneState::Fenced(reason)),
         }
     }
 }
@@ -85,37 +92,37 @@ impl Reports {
 impl Progress for Reports {
     fn refresh(&self) -> BoxFuture<'_, ()> {
         async {
-            let told = self.store.ask_others(Bytes::new()).await;
-            self.elsewhere.send_replace(learned(told.into_values()));
+            let replies = self.store.query_peers(Bytes::new()).await;
+            self.remote.send_replace(merge_states(replies.into_values()));
         }
         .boxed()
     }
 
     fn zone(&self, zone: &str) -> Option<ZoneProgress> {
         let snapshot = self.store.snapshot();
-        let reported = match self.now(zone, &snapshot)? {
-            Known::Reported(reported) => reported,
-            Known::Fenced(why) => {
-                return Some(ZoneProgress { fenced: Some(why), ..ZoneProgress::default() });
+        let reported = match self.current_state(zone, &snapshot)? {
+            ZoneState::Reported(reported) => reported,
+            ZoneState::Fenced(reason) => {
+                return Some(ZoneProgress { fenced: Some(reason), ..ZoneProgress::default() });
             }
         };
-        let lowest = reported.holds(reported.report.version);
+        let lowest = reported.effective_version(reported.report.version);
         let laggards = reported.report.laggards.iter().map(|laggard| Laggard {
             mesh: laggard.mesh.clone(),
             name: laggard.name.clone(),
-            version: reported.holds(laggard.version),
+            version: reported.effective_version(laggard.version),
             reason: laggard.reason.clone(),
         });
         let report = &reported.report;
         let replicas = report.replicas.iter().map(|replica| ReplicaProgress {
             id: replica.id,
             silent: replica.silent,
-            received: reported.holds(replica.received),
+            received: reported.effective_version(replica.received),
             in_sync: replica.in_sync,
         });
         Some(ZoneProgress {
             // Older zones report only `version`.
-            connected_version: reported.holds(report.connected_version).max(lowest),
+            connected_version: reported.effective_version(report.connected_version).max(lowest),
             local_version: None,
             silent: report.silent,
             removed: report.removed.clone(),
@@ -134,7 +141,8 @@ impl Progress for Reports {
     }
 
     fn credential_notices(&self, zone: &str) -> Vec<Notice> {
-        let Some(Known::Reported(reported)) = self.now(zone, &self.store.snapshot()) else {
+        let Some(ZoneState::Reported(reported)) = self.current_state(zone, &self.store.snapshot())
+        else {
             return Vec::new();
         };
         let convert = |CredentialNotice { mesh, proxy, message, rejected }| Notice {
@@ -149,46 +157,48 @@ impl Progress for Reports {
 
     fn proxy(&self, key: &Key, zone: &str) -> Option<ProxyProgress> {
         let snapshot = self.store.snapshot();
-        let Known::Reported(reported) = self.now(zone, &snapshot)? else { return None };
-        // A laggard is named as in its zone; here it has a hashed name.
+        let ZoneState::Reported(reported) = self.current_state(zone, &snapshot)? else {
+            return None;
+        };
+        // Reports use the proxy's original name, but the key has a hashed name.
         let name = snapshot.get(key)?.display_name().to_owned();
         let laggards = &reported.report.laggards;
-        let named = laggards.iter().find(|l| l.mesh == key.mesh() && l.name == name);
-        let version = match named {
+        let listed = laggards.iter().find(|l| l.mesh == key.mesh() && l.name == name);
+        let version = match listed {
             _ if !reported.report.rejected.is_empty() => 0,
             Some(laggard) => laggard.version,
-            None if names_all_that_lag(&reported.report) => {
+            None if lists_all_laggards(&reported.report) => {
                 let replicas = reported.report.replicas.iter().filter(|replica| !replica.silent);
                 replicas.map(|replica| replica.received).fold(reported.report.received, u64::min)
             }
             None => reported.report.version,
         };
-        let version = reported.holds(version);
+        let version = reported.effective_version(version);
         let up_to_date = version >= snapshot.version();
-        let why = |text: &str| (!up_to_date).then(|| text.to_owned());
-        let reason = match named.map(|laggard| laggard.reason.as_str()) {
-            Some("") => why("it has not confirmed yet"),
+        let if_behind = |text: &str| (!up_to_date).then(|| text.to_owned());
+        let reason = match listed.map(|laggard| laggard.reason.as_str()) {
+            Some("") => if_behind("the proxy has not confirmed yet"),
             Some(reason) => Some(reason.to_owned()),
-            None if !reported.report.pending.is_empty() => why(&reported.report.pending),
-            None => why("what was written since is on its way"),
+            None if !reported.report.pending.is_empty() => if_behind(&reported.report.pending),
+            None => if_behind("recent changes are still propagating"),
         };
         Some(ProxyProgress { version, up_to_date, reason })
     }
 }
 
-fn names_all_that_lag(report: &ZoneReport) -> bool {
+fn lists_all_laggards(report: &ZoneReport) -> bool {
     let current = report.laggards.last().is_some_and(|last| last.version >= report.received);
     report.pending.is_empty() && (current || report.laggards.len() < MAX_LAGGARDS)
 }
 
-/// The state's version, if nothing after `version` concerns the zone; else `version`.
+/// Returns the snapshot's version if no change after `version` affects the zone, otherwise
+/// `version`.
 ///
-/// A zone hears of no version in which nothing is for it, so that it would look behind while it
-/// has all there is.
-fn reached(snapshot: &Snapshot, zone: &str, version: u64) -> u64 {
+/// A zone gets no batch for such changes, so it would otherwise appear to lag.
+fn effective_version(snapshot: &Snapshot, zone: &str, version: u64) -> u64 {
     let direction = Direction::ToZone(zone.into());
     let Ok(changes) = snapshot.changes_since(version) else { return version };
-    let concerned = direction.forces_batch(&changes)
+    let affected = direction.forces_batch(&changes)
         || changes.upserts.iter().any(|resource| direction.sends(resource, snapshot));
-    if concerned { version } else { version.max(snapshot.version()) }
+    if affected { version } else { version.max(snapshot.version()) }
 }

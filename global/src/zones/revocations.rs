@@ -1,14 +1,14 @@
-//! Revokes a zone's control plane certificates.
+//! Revocation of a zone's control plane certificates.
 
 use higuma_model::{Operation, Snapshot, Timestamp, Transaction, ZoneRevocations};
-use higuma_serve::pki::CLOCK_SLACK;
+use higuma_serve::pki::CLOCK_SKEW;
 
 use super::{compare_and_swap, now};
 
-const _: () = assert!(ZoneRevocations::BACKDATING == CLOCK_SLACK.as_secs().cast_signed());
+const _: () = assert!(ZoneRevocations::BACKDATING == CLOCK_SKEW.as_secs().cast_signed());
 
-/// Adds all certificates issued up to the end of the second `now` (Unix seconds), and the one with
-/// this serial number. Returns `None` if there is no room for the serial number.
+/// Revokes all certificates issued up to and including the Unix second `now`, plus `serial`.
+/// Returns `None` if the list of serial numbers is full.
 fn extended(
     mut revoked: ZoneRevocations,
     now: i64,
@@ -24,15 +24,15 @@ fn extended(
     (revoked.serials.len() <= ZoneRevocations::MAX_SERIALS).then_some(revoked)
 }
 
-/// The transaction that revokes all of a zone's certificates, and the time from which new ones are
-/// accepted. Returns `None` if too many serial numbers were revoked within an hour.
+/// Returns the transaction that revokes all of a zone's certificates, and the time from which new
+/// ones are accepted. Returns `None` if too many serial numbers were revoked within an hour.
 pub(crate) fn revoke(
     state: &Snapshot,
     zone: &str,
     serial: Option<String>,
 ) -> Option<(Transaction, Timestamp)> {
     let now = now().0 / 1000;
-    let revoked = extended(ZoneRevocations::of(state, zone), now, serial)?;
+    let revoked = extended(ZoneRevocations::load(state, zone), now, serial)?;
     let transaction = compare_and_swap(state, vec![Operation::Put(revoked.draft(zone))]);
     Some((transaction, Timestamp((now + 1) * 1000)))
 }
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn earlier_certificates_are_revoked_and_later_ones_are_not() {
+    fn revokes_only_earlier_certificates() {
         let backdated = |issued: i64| issued - ZoneRevocations::BACKDATING;
         assert!(!ZoneRevocations::default().covers("0a", backdated(0)));
         let revoked = extended(ZoneRevocations::default(), 10_000, None).unwrap();

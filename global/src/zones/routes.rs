@@ -1,12 +1,12 @@
-//! What an operator asks of a zone as a whole.
+//! REST routes for zone administration.
 //!
 //! ```text
-//! GET  /zones/NAME/_owned     what the zone owns here, and which store speaks for it
-//! POST /zones/NAME/_replace   gives up that store: the next control plane that comes has its place
-//! POST /zones/NAME/_rotate-cas  gives the zone new CAs
-//! POST /zones/NAME/_revoke    cuts off whoever has a certificate of the zone until now
-//! POST /zones/NAME/_drain     lets other zones call whoever else has a service; _undrain ends that
-//! POST /zones/NAME/_verify    compares what the zone has with what it is to have, and sends what differs
+//! GET  /zones/NAME/_owned       list the zone's resources and its store ID
+//! POST /zones/NAME/_replace     retire that store, so that a new control plane can take over
+//! POST /zones/NAME/_rotate-cas  issue new zone CAs
+//! POST /zones/NAME/_revoke      revoke all certificates issued to the zone so far
+//! POST /zones/NAME/_drain       shift cross-zone traffic away from the zone; _undrain reverts it
+//! POST /zones/NAME/_verify      compare the zone's resources with the global's and repair them
 //! ```
 
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use higuma_model::spec::ZoneInsight;
 use higuma_model::{
     Admission, ClusterVersion, Key, Kind, Loopback, Rejection, Resource, Role, owned_by,
 };
-use higuma_rest::{Api, ApiError, Doing};
+use higuma_rest::{Action, Api, ApiError};
 use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::rejection::JsonRejection;
 use higuma_serve::axum::extract::{DefaultBodyLimit, Json, Path, Request, State};
@@ -28,19 +28,19 @@ use higuma_serve::axum::routing::{get, post};
 use higuma_store::{Consistency, Store, WriteError};
 use serde_json::{Value, json};
 
-use super::{Endpoint, drain, request_id, revocations, verify};
-use crate::zone_cas::{self, Undone, Unissued};
+use super::{ZoneRegistry, drain, request_id, revocations, verify};
+use crate::zone_cas::{self, IssueError, ReconcileError};
 
-/// Resources that one answer names; the rest is counted.
-const MAX_NAMED: usize = 200;
+/// Maximum number of resources listed in a response. The rest are only counted.
+const MAX_LISTED: usize = 200;
 
-/// A store's id is 32 digits.
-const MAX_BODY: usize = 4 << 10;
+/// Request bodies contain only a store ID or a serial number.
+const MAX_BODY_BYTES: usize = 4 << 10;
 
-/// The global's REST API.
-pub(crate) fn router(api: Arc<Api>, endpoint: Endpoint) -> Router {
-    let revocations = middleware::from_fn_with_state(endpoint.store.clone(), await_revocations);
-    higuma_rest::router(api, zone_routes(endpoint)).layer(revocations)
+/// Builds the global control plane's REST router.
+pub(crate) fn router(api: Arc<Api>, registry: ZoneRegistry) -> Router {
+    let revocations = middleware::from_fn_with_state(registry.store.clone(), await_revocations);
+    higuma_rest::router(api, zone_routes(registry)).layer(revocations)
 }
 
 /// Deleting a Zone or narrowing its `meshes` revokes CAs. Holds the response to such a write until
@@ -52,29 +52,30 @@ async fn await_revocations(
 ) -> Result<Response, ApiError> {
     let path = request.uri().path();
     // A retry changes no Zone, and must still wait.
-    let names_zone = path.starts_with("/zones/");
+    let is_zone_path = path.starts_with("/zones/");
     if request.method().is_safe() {
         return Ok(next.run(request).await);
     }
     let before = store.snapshot();
     let response = next.run(request).await;
     let zones_changed = !before.of_kind(Kind::Zone).eq(store.snapshot().of_kind(Kind::Zone));
-    if response.status().is_success() && (names_zone || zones_changed) {
+    if response.status().is_success() && (is_zone_path || zones_changed) {
         store_revocations(&store).await?;
     }
     Ok(response)
 }
 
 async fn store_revocations(store: &Store) -> Result<(), ApiError> {
-    zone_cas::store_revocations(store).await.map_err(|why| {
-        let why = format!(
-            "the change is stored, but the revocation lists are not yet ({why}); the global keeps trying"
+    zone_cas::store_revocations(store).await.map_err(|reason| {
+        let reason = format!(
+            "the change is stored, but updating the revocation lists failed ({reason}); \
+             retrying in the background"
         );
-        (Doing::RevokeZone, WriteError::Unknown(why)).into()
+        (Action::RevokeZone, WriteError::Unknown(reason)).into()
     })
 }
 
-fn zone_routes(endpoint: Endpoint) -> Router {
+fn zone_routes(registry: ZoneRegistry) -> Router {
     Router::new()
         .route("/zones/{name}/_owned", get(owned))
         .route("/zones/{name}/_replace", post(replace))
@@ -83,35 +84,35 @@ fn zone_routes(endpoint: Endpoint) -> Router {
         .route("/zones/{name}/_drain", post(drain::drain))
         .route("/zones/{name}/_verify", post(verify::verify))
         .route("/zones/{name}/_undrain", post(drain::undrain))
-        .layer(DefaultBodyLimit::max(MAX_BODY))
-        .with_state(endpoint)
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
+        .with_state(registry)
 }
 
 async fn owned(
-    State(endpoint): State<Endpoint>,
+    State(registry): State<ZoneRegistry>,
     Path(zone): Path<String>,
 ) -> Result<Json<Value>, ApiError> {
-    let read = endpoint.store.read(Consistency::Linearizable).await;
-    let snapshot = read.map_err(|error| (Doing::Get, error))?;
+    let read = registry.store.read(Consistency::Linearizable).await;
+    let snapshot = read.map_err(|error| (Action::Get, error))?;
     let key = Key::new(Kind::Zone, "", &zone);
     if snapshot.get(&key).is_none() {
-        return Err(ApiError::rejected(Doing::Get, Rejection::NotFound(key)));
+        return Err(ApiError::rejected(Action::Get, Rejection::NotFound(key)));
     }
     let insight = snapshot.get(&Key::new(Kind::ZoneInsight, "", &zone));
     let insight = insight.and_then(|insight| insight.decode::<ZoneInsight>().ok());
-    // An insight goes with what it is of, and says nothing more to whoever decides.
-    let shown = |resource: &&Resource| resource.key.kind() != Kind::DataplaneInsight;
-    let items = owned_by(&snapshot, &zone).filter(shown).take(MAX_NAMED).map(named);
+    // Omit insights, which share the lifecycle of their Dataplanes.
+    let is_listed = |resource: &&Resource| resource.key.kind() != Kind::DataplaneInsight;
+    let items = owned_by(&snapshot, &zone).filter(is_listed).take(MAX_LISTED).map(resource_ref);
     Ok(Json(json!({
         "zone": zone,
         "online": insight.is_some_and(|insight| insight.is_online()),
         "store": snapshot.cursor(&zone).map(|cursor| cursor.cluster.to_string()),
-        "total": owned_by(&snapshot, &zone).filter(shown).count(),
+        "total": owned_by(&snapshot, &zone).filter(is_listed).count(),
         "items": items.collect::<Vec<_>>(),
     })))
 }
 
-fn named(resource: &Resource) -> Value {
+fn resource_ref(resource: &Resource) -> Value {
     json!({
         "type": resource.key.kind().name(),
         "mesh": resource.key.mesh(),
@@ -120,65 +121,66 @@ fn named(resource: &Resource) -> Value {
 }
 
 async fn rotate_cas(
-    State(endpoint): State<Endpoint>,
+    State(registry): State<ZoneRegistry>,
     Path(zone): Path<String>,
 ) -> Result<Json<Value>, ApiError> {
-    let doing = Doing::RotateCas;
-    let read = endpoint.store.read(Consistency::Linearizable).await;
-    let snapshot = read.map_err(|error| (doing, error))?;
+    let action = Action::RotateCas;
+    let read = registry.store.read(Consistency::Linearizable).await;
+    let snapshot = read.map_err(|error| (action, error))?;
     let key = Key::new(Kind::Zone, "", &zone);
     if snapshot.get(&key).is_none() {
-        return Err(ApiError::rejected(doing, Rejection::NotFound(key)));
+        return Err(ApiError::rejected(action, Rejection::NotFound(key)));
     }
-    let meshes = zone_cas::rotate(&endpoint.store, &zone).await.map_err(|why| match why {
-        Undone::Unwritten(error) => (doing, error).into(),
-        Undone::Unissued(why @ Unissued::TooMany { .. }) => {
-            ApiError::new(StatusCode::CONFLICT, "Too many CAs", why.to_string())
+    let meshes = zone_cas::rotate(&registry.store, &zone).await.map_err(|reason| match reason {
+        ReconcileError::Write(error) => (action, error).into(),
+        ReconcileError::Issue(reason @ IssueError::TooMany { .. }) => {
+            ApiError::new(StatusCode::CONFLICT, "Too many CAs", reason.to_string())
         }
-        Undone::Unissued(why) => {
+        ReconcileError::Issue(reason) => {
             let status = StatusCode::INTERNAL_SERVER_ERROR;
-            ApiError::new(status, "Internal Server Error", why.to_string())
+            ApiError::new(status, "Internal Server Error", reason.to_string())
         }
     })?;
-    tracing::warn!(zone, ?meshes, "the zone has new CAs");
+    tracing::warn!(zone, ?meshes, "zone CAs rotated");
     Ok(Json(json!({"zone": zone, "meshes": meshes})))
 }
 
-/// The body may name one certificate more, by its serial number. The Zone may be deleted already: whoever has its certificate
-/// would create it again.
+/// Revokes a zone's certificates, plus an optional serial number from the body. This also works for
+/// a deleted Zone, which the holder of a valid certificate could otherwise recreate.
 async fn revoke(
-    State(endpoint): State<Endpoint>,
+    State(registry): State<ZoneRegistry>,
     Path(zone): Path<String>,
-    named: Result<Json<Value>, JsonRejection>,
+    body: Result<Json<Value>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
-    let doing = Doing::RevokeZone;
-    let Json(named) = named.map_err(|why| ApiError::bad_request(why.body_text()))?;
-    let serial = match &named["certificate"] {
+    let action = Action::RevokeZone;
+    let Json(body) = body.map_err(|reason| ApiError::bad_request(reason.body_text()))?;
+    let serial = match &body["certificate"] {
         Value::Null => None,
         Value::String(serial) if is_serial(serial) => Some(serial.clone()),
         _ => {
-            let why = "certificate is a serial number in lower-case hexadecimal";
-            return Err(ApiError::bad_request(why));
+            let reason = "invalid certificate: expected a serial number in lowercase hexadecimal";
+            return Err(ApiError::bad_request(reason));
         }
     };
-    let read = endpoint.store.read(Consistency::Linearizable).await;
-    let snapshot = read.map_err(|error| (doing, error))?;
+    let read = registry.store.read(Consistency::Linearizable).await;
+    let snapshot = read.map_err(|error| (action, error))?;
     if snapshot.cluster_version() < ClusterVersion::ZONE_CAS {
-        let why = "not all nodes are of a version that knows of it: upgrade them first";
-        return Err(ApiError::new(StatusCode::CONFLICT, "Not all nodes can do it", why));
+        let reason = "not all global nodes support zone revocation; upgrade them first";
+        return Err(ApiError::new(StatusCode::CONFLICT, "Upgrade required", reason));
     }
     let revocation = revocations::revoke(&snapshot, &zone, serial);
-    let (transaction, good_from) = revocation.ok_or_else(|| {
-        let why = "too many single certificates of it were revoked: try again in an hour, or without this one";
-        ApiError::new(StatusCode::CONFLICT, "No room", why)
+    let (transaction, valid_from) = revocation.ok_or_else(|| {
+        let reason = "too many serial numbers were revoked for this zone; retry in an hour or omit \
+             the certificate";
+        ApiError::new(StatusCode::CONFLICT, "Revocation list full", reason)
     })?;
-    endpoint.store.write(&transaction).await.map_err(|error| (doing, error))?;
-    tracing::warn!(zone, "the certificates that the zone has are revoked");
-    store_revocations(&endpoint.store).await?;
-    let stored = endpoint.store.snapshot();
-    // Who makes a new certificate upon the answer gets one that is good.
-    let left = u64::try_from(good_from.0 - super::now().0).unwrap_or_default();
-    tokio::time::sleep(Duration::from_millis(left)).await;
+    registry.store.write(&transaction).await.map_err(|error| (action, error))?;
+    tracing::warn!(zone, "zone certificates revoked");
+    store_revocations(&registry.store).await?;
+    let stored = registry.store.snapshot();
+    // Wait until the cutoff has passed, so that a certificate issued after this response is valid.
+    let remaining_ms = u64::try_from(valid_from.0 - super::now().0).unwrap_or_default();
+    tokio::time::sleep(Duration::from_millis(remaining_ms)).await;
     let known = snapshot.get(&Key::new(Kind::Zone, "", &zone)).is_some();
     Ok(Json(json!({
         "zone": zone,
@@ -188,38 +190,40 @@ async fn revoke(
     })))
 }
 
-/// 20 bytes at most (RFC 5280).
+/// Checks for a lowercase hexadecimal serial number of at most 20 bytes (RFC 5280).
 fn is_serial(text: &str) -> bool {
     let digit = |c: u8| c.is_ascii_digit() || (b'a'..=b'f').contains(&c);
     (1..=40).contains(&text.len()) && text.bytes().all(digit)
 }
 
-/// The body names the store that is given up, as `_owned` says it: another one is left in its place.
+/// Retires the store named in the body. It must match the ID returned by `_owned`.
 async fn replace(
-    State(endpoint): State<Endpoint>,
+    State(registry): State<ZoneRegistry>,
     Path(zone): Path<String>,
-    replaced: Result<Json<Value>, JsonRejection>,
+    body: Result<Json<Value>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
-    let doing = Doing::ReplaceZone;
-    let Json(replaced) = replaced.map_err(|why| ApiError::bad_request(why.body_text()))?;
-    let store = replaced["store"].as_str().and_then(parse_cluster);
+    let action = Action::ReplaceZone;
+    let Json(body) = body.map_err(|reason| ApiError::bad_request(reason.body_text()))?;
+    let store = body["store"].as_str().and_then(parse_cluster);
     let store = store.ok_or_else(|| {
-        ApiError::bad_request("store is 32 hexadecimal digits, as GET /zones/NAME/_owned says it")
+        ApiError::bad_request(
+            "invalid store: expected the 32-digit hexadecimal ID from GET /zones/NAME/_owned",
+        )
     })?;
-    let read = endpoint.store.read(Consistency::Linearizable).await;
-    let snapshot = read.map_err(|error| (doing, error))?;
+    let read = registry.store.read(Consistency::Linearizable).await;
+    let snapshot = read.map_err(|error| (action, error))?;
     if !snapshot.is_replaced(&zone, store) {
         let (id, now) = request_id(&snapshot);
         let role = &Role::Global;
-        let (strict, disable_mtls, loopback) = (true, false, Loopback::Refused);
+        let (strict, disable_mtls, loopback) = (true, false, Loopback::Denied);
         let admission =
             Admission { snapshot: &snapshot, role, id, now, strict, disable_mtls, loopback };
         let admitted = admission.replace_store(&zone, store);
-        let admitted = admitted.map_err(|why| ApiError::rejected(doing, why))?;
+        let admitted = admitted.map_err(|reason| ApiError::rejected(action, reason))?;
         if let Some(transaction) = &admitted.transaction {
-            endpoint.store.write(transaction).await.map_err(|error| (doing, error))?;
+            registry.store.write(transaction).await.map_err(|error| (action, error))?;
         }
-        tracing::warn!(zone, %store, "the zone's control plane is given up for the next that comes");
+        tracing::warn!(zone, %store, "zone store retired for replacement");
     }
     Ok(Json(json!({"zone": zone, "replaced": store.to_string()})))
 }

@@ -1,10 +1,10 @@
-//! `higuma inspect zone NAME --verify`: whether a zone has what the global sends it. What differs is sent again.
+//! Handler for `higuma inspect zone NAME --verify`, which finds and repairs drift in a zone.
 
 use std::time::Duration;
 
 use higuma_kds::inbox::{KnownZones, Verified, Verify};
 use higuma_model::{Key, Kind, Rejection};
-use higuma_rest::{ApiError, Doing, Progress as _, ReplicaProgress};
+use higuma_rest::{Action, ApiError, Progress as _, ReplicaProgress};
 use higuma_serve::axum::extract::{Json, Path, State};
 use higuma_serve::axum::http::StatusCode;
 use higuma_store::Consistency;
@@ -13,86 +13,91 @@ use prost::bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{Endpoint, random};
+use super::{ZoneRegistry, random};
 
-/// Less than a client waits for an answer.
-const LIMIT: Duration = Duration::from_secs(8);
-const LOOK: Duration = Duration::from_millis(100);
+/// Must be shorter than the client's request timeout.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn verify(
-    State(endpoint): State<Endpoint>,
+    State(registry): State<ZoneRegistry>,
     Path(zone): Path<String>,
 ) -> Result<Json<Value>, ApiError> {
-    let doing = Doing::VerifyZone;
-    let read = endpoint.store.read(Consistency::Linearizable).await;
-    let snapshot = read.map_err(|error| (doing, error))?;
+    let action = Action::VerifyZone;
+    let read = registry.store.read(Consistency::Linearizable).await;
+    let snapshot = read.map_err(|error| (action, error))?;
     let key = Key::new(Kind::Zone, "", &zone);
     if snapshot.get(&key).is_none() {
-        return Err(ApiError::rejected(doing, Rejection::NotFound(key)));
+        return Err(ApiError::rejected(action, Rejection::NotFound(key)));
     }
     let conflict =
-        |why: String| ApiError::new(StatusCode::CONFLICT, "Could not verify the zone", why);
-    let question: Bytes =
-        Verify { zone: zone.clone(), asked: random().max(1) }.encode_to_vec().into();
-    let end = Instant::now() + LIMIT;
+        |reason: String| ApiError::new(StatusCode::CONFLICT, "Could not verify the zone", reason);
+    let query: Bytes = Verify { zone: zone.clone(), asked: random().max(1) }.encode_to_vec().into();
+    let deadline = Instant::now() + VERIFY_TIMEOUT;
     loop {
-        let verified = ask(&endpoint, &zone, &question).await;
-        let verified =
-            verified.ok_or_else(|| conflict("its control plane is not connected".to_owned()))?;
+        let verified = query_nodes(&registry, &zone, &query).await;
+        let verified = verified
+            .ok_or_else(|| conflict("the zone control plane is not connected".to_owned()))?;
         if !verified.undone.is_empty() {
             return Err(conflict(verified.undone));
         }
         if verified.done {
-            let replicas = replicas(&endpoint, &zone, snapshot.version(), end).await;
-            if let Some(why) = endpoint.reports.zone(&zone).and_then(|progress| progress.rejected) {
-                return Err(conflict(why));
+            let replicas = wait_for_replicas(&registry, &zone, snapshot.version(), deadline).await;
+            if let Some(reason) =
+                registry.reports.zone(&zone).and_then(|progress| progress.rejected)
+            {
+                return Err(conflict(reason));
             }
-            return Ok(Json(answer(&zone, &verified, &replicas)));
+            return Ok(Json(response_body(&zone, &verified, &replicas)));
         }
-        if Instant::now() > end {
-            let why = format!("it has not answered for {} s: try again", LIMIT.as_secs());
-            return Err(conflict(why));
+        if Instant::now() > deadline {
+            let reason = format!(
+                "the zone did not respond within {} s; try again",
+                VERIFY_TIMEOUT.as_secs()
+            );
+            return Err(conflict(reason));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// What the node says that holds the zone's stream; none: no node does.
-async fn ask(endpoint: &Endpoint, zone: &str, question: &Bytes) -> Option<Verified> {
-    let mut told: Vec<Bytes> =
-        endpoint.store.ask_others(question.clone()).await.into_values().collect();
-    told.push(endpoint.reports.tell(question));
-    let known = told.into_iter().filter_map(|told| KnownZones::decode(told).ok());
-    let mut its = known
-        .flat_map(|told| told.zones)
+/// Returns the verification status from the node that the zone is connected to, if any.
+async fn query_nodes(registry: &ZoneRegistry, zone: &str, query: &Bytes) -> Option<Verified> {
+    let mut replies: Vec<Bytes> =
+        registry.store.query_peers(query.clone()).await.into_values().collect();
+    replies.push(registry.reports.handle_query(query));
+    let known = replies.into_iter().filter_map(|replies| KnownZones::decode(replies).ok());
+    let mut matching = known
+        .flat_map(|replies| replies.zones)
         .filter(|known| known.report.as_ref().is_some_and(|report| report.zone == zone));
-    its.find_map(|known| known.verified)
+    matching.find_map(|known| known.verified)
 }
 
-/// The comparison covers the zone's leader, which in turn compares itself with the other replicas. Waits
-/// until `end` for those that respond to match it at `version` or later. Empty if the zone reports none.
-async fn replicas(
-    endpoint: &Endpoint,
+/// Waits until `deadline` for all responsive replicas to match the zone's leader at `version` or
+/// later. The global verifies only the leader. Returns an empty list if the zone reports no
+/// replicas.
+async fn wait_for_replicas(
+    registry: &ZoneRegistry,
     zone: &str,
     version: u64,
-    end: Instant,
+    deadline: Instant,
 ) -> Vec<ReplicaProgress> {
     loop {
-        endpoint.reports.refresh().await;
-        let progress = endpoint.reports.zone(zone).unwrap_or_default();
+        registry.reports.refresh().await;
+        let progress = registry.reports.zone(zone).unwrap_or_default();
         let mut replicas = progress.replicas;
         for replica in &mut replicas {
             replica.in_sync &= replica.received >= version;
         }
         let settled = replicas.iter().all(|replica| replica.in_sync || replica.silent);
-        if (settled && progress.received >= version) || Instant::now() > end {
+        if (settled && progress.received >= version) || Instant::now() > deadline {
             return replicas;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn answer(zone: &str, verified: &Verified, replicas: &[ReplicaProgress]) -> Value {
+fn response_body(zone: &str, verified: &Verified, replicas: &[ReplicaProgress]) -> Value {
     let first = Some(&verified.first).filter(|first| !first.is_empty());
     json!({
         "zone": zone,

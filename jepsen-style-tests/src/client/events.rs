@@ -1,4 +1,4 @@
-//! Server-sent events of a control plane's REST, as `GET /_watch` streams them.
+//! Client for the server-sent events of `GET /_watch`.
 
 use std::time::Duration;
 
@@ -10,94 +10,102 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Answer, CALL_LIMIT, Call, CallError, REST, answer, request};
+use super::{ApiResponse, CALL_TIMEOUT, Call, CallError, REST_ADDRESS, read_response, request};
 use crate::cluster::Cluster;
 
-/// One event: a transaction of 128 resources with all their values before and after.
-const MAX_EVENT: usize = 4 << 20;
+/// Fits a transaction of 128 resources with their old and new values.
+const MAX_EVENT_BYTES: usize = 4 << 20;
 
-/// An event as it was sent.
+/// A server-sent event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Event {
     pub(crate) id: Option<u64>,
     pub(crate) name: String,
-    /// `null` where it is no JSON.
+    /// `null` if the data is not JSON.
     pub(crate) data: Value,
 }
 
-/// What a request for events got.
-pub(crate) enum Opened {
+/// The response to a watch request.
+pub(crate) enum WatchResponse {
     Events(Events),
-    /// No stream, but this.
-    Refused(Answer),
+    /// The server returned an error instead of a stream.
+    Rejected(ApiResponse),
 }
 
-/// A stream of events. Dropped, it ends its connection.
+/// An event stream. Dropping it closes the connection.
 pub(crate) struct Events {
     body: Incoming,
-    /// Came, and is no whole event yet.
+    /// Received bytes that do not yet form a complete event.
     bytes: Vec<u8>,
-    /// When something came last.
-    heard: Instant,
+    last_received: Instant,
     _driver: JoinSet<()>,
 }
 
-/// Asks a node for events, on a connection of its own.
+/// Opens an event stream to `node` on a dedicated connection.
 pub(crate) async fn open(
     cluster: &dyn Cluster,
     node: &str,
     path: String,
-) -> Result<Opened, CallError> {
-    let opened = timeout(CALL_LIMIT, ask(cluster, node, path)).await;
-    opened.unwrap_or_else(|_| {
-        Err(CallError::Broken(format!("nothing within {} s from {node}", CALL_LIMIT.as_secs())))
+) -> Result<WatchResponse, CallError> {
+    let result = timeout(CALL_TIMEOUT, subscribe(cluster, node, path)).await;
+    result.unwrap_or_else(|_| {
+        Err(CallError::NoResponse(format!(
+            "timed out after {} s waiting for {node}",
+            CALL_TIMEOUT.as_secs()
+        )))
     })
 }
 
-async fn ask(cluster: &dyn Cluster, node: &str, path: String) -> Result<Opened, CallError> {
-    let not_sent = |why: String| CallError::NotSent(format!("{node}: {why}"));
-    let stream = cluster.connect(node, REST).await.map_err(|why| not_sent(why.to_string()))?;
+async fn subscribe(
+    cluster: &dyn Cluster,
+    node: &str,
+    path: String,
+) -> Result<WatchResponse, CallError> {
+    let not_sent = |error: String| CallError::NotSent(format!("{node}: {error}"));
+    let stream =
+        cluster.connect(node, REST_ADDRESS).await.map_err(|error| not_sent(error.to_string()))?;
     let (mut sender, driver) = http1::handshake(TokioIo::new(stream))
         .await
-        .map_err(|why: hyper::Error| not_sent(why.to_string()))?;
+        .map_err(|error: hyper::Error| not_sent(error.to_string()))?;
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {
-        // Why it broke is told to whoever reads the events.
+        // The event reader reports any connection error.
         let _ = driver.await;
     });
-    let sent = sender.send_request(request(&Call::get(path))?).await;
-    let response = sent.map_err(|why| CallError::Broken(why.to_string()))?;
+    let result = sender.send_request(build_request(&Call::get(path))?).await;
+    let response = result.map_err(|error| CallError::NoResponse(error.to_string()))?;
     if !response.status().is_success() {
-        return Ok(Opened::Refused(answer(response).await?));
+        return Ok(WatchResponse::Rejected(read_response(response).await?));
     }
-    let (body, bytes, heard) = (response.into_body(), Vec::new(), Instant::now());
-    Ok(Opened::Events(Events { body, bytes, heard, _driver: tasks }))
+    let (body, bytes, last_received) = (response.into_body(), Vec::new(), Instant::now());
+    Ok(WatchResponse::Events(Events { body, bytes, last_received, _driver: tasks }))
 }
 
 impl Events {
-    /// The next event; comments, which only show that the connection lives, are passed over. Safe to
-    /// drop while it waits.
+    /// Returns the next event, skipping keepalive comments. Cancel safe.
     ///
     /// # Errors
-    /// The stream ended or broke, or there was nothing, no comment either, for `patience`.
-    pub(crate) async fn next(&mut self, patience: Duration) -> Result<Event, CallError> {
+    /// Fails if the stream closes, breaks, or is idle for `idle_timeout`.
+    pub(crate) async fn next(&mut self, idle_timeout: Duration) -> Result<Event, CallError> {
         loop {
-            while let Some(text) = self.whole() {
+            while let Some(text) = self.take_event() {
                 if let Some(event) = parse(&text) {
                     return Ok(event);
                 }
             }
-            if self.bytes.len() > MAX_EVENT {
-                return Err(CallError::Broken(format!("an event of more than {MAX_EVENT} bytes")));
+            if self.bytes.len() > MAX_EVENT_BYTES {
+                return Err(CallError::NoResponse(format!(
+                    "event exceeds {MAX_EVENT_BYTES} bytes"
+                )));
             }
-            let frame = timeout_at(self.heard + patience, self.body.frame()).await;
+            let frame = timeout_at(self.last_received + idle_timeout, self.body.frame()).await;
             let frame = frame.map_err(|_| {
-                CallError::Broken(format!("nothing for {} s", patience.as_secs_f32()))
+                CallError::NoResponse(format!("stream idle for {} s", idle_timeout.as_secs_f32()))
             })?;
-            self.heard = Instant::now();
+            self.last_received = Instant::now();
             match frame {
-                None => return Err(CallError::Broken("the stream ended".to_owned())),
-                Some(Err(why)) => return Err(CallError::Broken(why.to_string())),
+                None => return Err(CallError::NoResponse("the stream ended".to_owned())),
+                Some(Err(error)) => return Err(CallError::NoResponse(error.to_string())),
                 Some(Ok(frame)) => {
                     self.bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
                 }
@@ -105,16 +113,16 @@ impl Events {
         }
     }
 
-    /// The first event that came whole: up to an empty line.
-    fn whole(&mut self) -> Option<String> {
-        let end = self.bytes.windows(2).position(|two| two == b"\n\n")?;
+    /// Removes the first complete event, terminated by an empty line, from the buffer.
+    fn take_event(&mut self) -> Option<String> {
+        let end = self.bytes.windows(2).position(|pair| pair == b"\n\n")?;
         let rest = self.bytes.split_off(end + 2);
         let text = std::mem::replace(&mut self.bytes, rest);
         Some(String::from_utf8_lossy(&text).into_owned())
     }
 }
 
-/// None: only a comment.
+/// Returns `None` for a comment.
 fn parse(text: &str) -> Option<Event> {
     let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
     let name = field("event: ")?.to_owned();
@@ -130,48 +138,48 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::testing::Alone;
+    use crate::testing::StubCluster;
 
-    async fn serve(text: &'static str) -> (Alone, JoinSet<()>) {
+    async fn serve(text: &'static str) -> (StubCluster, JoinSet<()>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let at = listener.local_addr().unwrap();
+        let address = listener.local_addr().unwrap();
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut bytes = [0; 1024];
             assert!(stream.read(&mut bytes).await.unwrap() > 0);
-            for piece in text.as_bytes().chunks(7) {
-                stream.write_all(piece).await.unwrap();
+            for chunk in text.as_bytes().chunks(7) {
+                stream.write_all(chunk).await.unwrap();
                 stream.flush().await.unwrap();
             }
         });
-        (Alone::at(at), tasks)
+        (StubCluster::new(address), tasks)
     }
 
     #[tokio::test]
-    async fn events_come_whole_however_they_are_cut_and_comments_are_passed_over() {
+    async fn reassembles_events_and_skips_comments() {
         let (cluster, _tasks) = serve(
             "HTTP/1.1 200 OK\r\n\r\n: heartbeat\n\nid: 12\nevent: change\ndata: {\"a\":1}\n\n\
              event: compacted\ndata: {\"compacted\":3}\n\nid: 13\nevent: cha",
         )
         .await;
-        let opened = open(&cluster, "global-1", "/_watch".to_owned()).await.unwrap();
-        let Opened::Events(mut events) = opened else { panic!("refused") };
+        let result = open(&cluster, "global-1", "/_watch".to_owned()).await.unwrap();
+        let WatchResponse::Events(mut events) = result else { panic!("rejected") };
         let mut next = async || events.next(Duration::from_secs(5)).await;
         let change = Event { id: Some(12), name: "change".to_owned(), data: json!({"a": 1}) };
         assert_eq!(next().await.unwrap(), change);
         let compacted = next().await.unwrap();
         assert_eq!((compacted.id, &*compacted.name), (None, "compacted"));
-        // Half an event is none.
-        assert!(matches!(next().await, Err(CallError::Broken(_))));
+        // The truncated event is not delivered.
+        assert!(matches!(next().await, Err(CallError::NoResponse(_))));
     }
 
     #[tokio::test]
-    async fn what_is_no_stream_is_told_with_its_body() {
+    async fn returns_error_response_with_body() {
         let text = "HTTP/1.1 410 Gone\r\ncontent-length: 15\r\n\r\n{\"compacted\":7}";
         let (cluster, _tasks) = serve(text).await;
-        let opened = open(&cluster, "global-1", "/_watch?from=1".to_owned()).await.unwrap();
-        let Opened::Refused(answer) = opened else { panic!("a stream") };
-        assert_eq!((answer.status, &answer.body["compacted"]), (410, &json!(7)));
+        let result = open(&cluster, "global-1", "/_watch?from=1".to_owned()).await.unwrap();
+        let WatchResponse::Rejected(response) = result else { panic!("expected an error") };
+        assert_eq!((response.status, &response.body["compacted"]), (410, &json!(7)));
     }
 }

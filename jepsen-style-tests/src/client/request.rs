@@ -1,4 +1,4 @@
-//! Requests of an application to a service of its mesh, through the proxy beside it.
+//! Application requests to a mesh service through the sidecar proxy.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -9,74 +9,74 @@ use hyper_util::rt::TokioIo;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{Answer, Call, CallError, Connection, exchange, request};
+use super::{ApiResponse, Call, CallError, Connection, exchange, request};
 use crate::cluster::Cluster;
 
-/// An application that waits longer has lost its user.
-pub(crate) const REQUEST_LIMIT: Duration = Duration::from_secs(5);
+/// The longest that a user would plausibly wait.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether a connection serves one request or all.
+/// Connection reuse policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Connections {
-    StayOpen,
-    New,
+pub(crate) enum ConnectionMode {
+    KeepAlive,
+    PerRequest,
 }
 
-/// Calls one outbound of one workload.
+/// HTTP client for one outbound of a workload.
 pub(crate) struct Caller {
     cluster: Arc<dyn Cluster>,
     node: String,
     outbound: SocketAddr,
-    connections: Connections,
-    kept: Option<Connection>,
+    mode: ConnectionMode,
+    idle: Option<Connection>,
 }
 
 impl Caller {
-    /// Calls from `node` through the outbound at `port` of its loopback.
+    /// Creates a client on `node` for the outbound listening on loopback `port`.
     pub(crate) fn new(
         cluster: Arc<dyn Cluster>,
         node: &str,
         port: u16,
-        connections: Connections,
+        mode: ConnectionMode,
     ) -> Self {
         let outbound = (Ipv4Addr::LOCALHOST, port).into();
-        Self { cluster, node: node.to_owned(), outbound, connections, kept: None }
+        Self { cluster, node: node.to_owned(), outbound, mode, idle: None }
     }
 
-    /// One request, with any answer of HTTP. As every HTTP client does, it sends the request on a
-    /// new connection if the other side has closed the open one before a byte of it was sent.
-    pub(crate) async fn get(&mut self) -> Result<Answer, CallError> {
-        let answered = timeout(REQUEST_LIMIT, self.ask()).await;
-        answered.unwrap_or_else(|_| {
-            Err(CallError::Broken(format!("nothing within {} s", REQUEST_LIMIT.as_secs())))
+    /// Sends a request and returns the response, whatever its status. Retries on a new connection
+    /// if the peer closed the idle one before anything was sent.
+    pub(crate) async fn get(&mut self) -> Result<ApiResponse, CallError> {
+        let result = timeout(REQUEST_TIMEOUT, self.send()).await;
+        result.unwrap_or_else(|_| {
+            Err(CallError::NoResponse(format!("timed out after {} s", REQUEST_TIMEOUT.as_secs())))
         })
     }
 
-    async fn ask(&mut self) -> Result<Answer, CallError> {
-        if let Some(mut kept) = self.kept.take() {
-            match exchange(&mut kept.sender, request(&Call::get("/"))?).await {
+    async fn send(&mut self) -> Result<ApiResponse, CallError> {
+        if let Some(mut idle) = self.idle.take() {
+            match exchange(&mut idle.sender, build_request(&Call::get("/"))?).await {
                 Err(CallError::NotSent(_)) => {}
-                Err(broken) => return Err(broken),
-                Ok(answer) => {
-                    self.keep(kept);
-                    return Ok(answer);
+                Err(error) => return Err(error),
+                Ok(response) => {
+                    self.release(idle);
+                    return Ok(response);
                 }
             }
         }
         let mut connection = self.connect().await?;
-        let answer = exchange(&mut connection.sender, request(&Call::get("/"))?).await?;
-        self.keep(connection);
-        Ok(answer)
+        let response = exchange(&mut connection.sender, build_request(&Call::get("/"))?).await?;
+        self.release(connection);
+        Ok(response)
     }
 
-    fn keep(&mut self, connection: Connection) {
-        if self.connections == Connections::StayOpen {
-            self.kept = Some(connection);
+    fn release(&mut self, connection: Connection) {
+        if self.mode == ConnectionMode::KeepAlive {
+            self.idle = Some(connection);
         }
     }
 
     async fn connect(&self) -> Result<Connection, CallError> {
-        let not_sent = |why: String| CallError::NotSent(format!("{}: {why}", self.outbound));
+        let not_sent = |reason: String| CallError::NotSent(format!("{}: {reason}", self.outbound));
         let stream = self.cluster.connect(&self.node, self.outbound).await;
         let stream = stream.map_err(|error| not_sent(error.to_string()))?;
         let (sender, driver) = http1::handshake(TokioIo::new(stream))
@@ -84,7 +84,7 @@ impl Caller {
             .map_err(|error| not_sent(error.to_string()))?;
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
-            // Why it broke is told to the request that was on it.
+            // The in-flight request reports any connection error.
             let _ = driver.await;
         });
         Ok(Connection { sender, _driver: tasks })
@@ -97,19 +97,19 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::testing::Alone;
+    use crate::testing::StubCluster;
 
     const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 18\r\n\r\n{\"instance\":\"web\"}";
 
-    /// Answers so many requests on each connection in turn, then closes it. Tells how many
-    /// connections there were.
-    async fn serve(each: Vec<usize>) -> (Arc<Alone>, JoinSet<usize>) {
+    /// Serves the given number of requests on each connection, then closes it. The task returns the
+    /// number of connections.
+    async fn serve(requests_per_connection: Vec<usize>) -> (Arc<StubCluster>, JoinSet<usize>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let at = listener.local_addr().unwrap();
+        let address = listener.local_addr().unwrap();
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
-            let count = each.len();
-            for requests in each {
+            let count = requests_per_connection.len();
+            for requests in requests_per_connection {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 for _ in 0..requests {
                     let mut bytes = [0; 1024];
@@ -120,18 +120,18 @@ mod tests {
             }
             count
         });
-        (Arc::new(Alone::at(at)), tasks)
+        (Arc::new(StubCluster::new(address)), tasks)
     }
 
     #[tokio::test]
-    async fn an_open_connection_serves_all_requests_and_is_replaced_when_it_was_closed() {
+    async fn keep_alive_reuses_connection_and_reconnects() {
         let (cluster, mut tasks) = serve(vec![2, 1]).await;
-        let mut caller = Caller::new(cluster, "web", 10001, Connections::StayOpen);
+        let mut caller = Caller::new(cluster, "web", 10001, ConnectionMode::KeepAlive);
         for _ in 0..2 {
             assert_eq!(caller.get().await.unwrap().body["instance"], "web");
         }
-        // The listener closes it now; the client has to see that before its next request.
-        while !caller.kept.as_ref().unwrap().sender.is_closed() {
+        // Wait until the client notices that the server closed the connection.
+        while !caller.idle.as_ref().unwrap().sender.is_closed() {
             tokio::task::yield_now().await;
         }
         assert_eq!(caller.get().await.unwrap().status, 200);
@@ -139,13 +139,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_new_connection_serves_one_request_and_one_that_breaks_is_told() {
+    async fn per_request_mode_reconnects_and_reports_errors() {
         let (cluster, mut tasks) = serve(vec![1, 1, 0]).await;
-        let mut caller = Caller::new(cluster, "web", 10001, Connections::New);
+        let mut caller = Caller::new(cluster, "web", 10001, ConnectionMode::PerRequest);
         for _ in 0..2 {
             assert_eq!(caller.get().await.unwrap().status, 200);
         }
-        // Closed by the listener before it answers; nothing accepts the next one.
+        // The server closes this connection without responding, then stops listening.
         assert!(caller.get().await.is_err());
         assert_eq!(tasks.join_next().await.unwrap().unwrap(), 3);
         assert!(matches!(caller.get().await, Err(CallError::NotSent(_))));

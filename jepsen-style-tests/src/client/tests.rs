@@ -1,50 +1,50 @@
-//! Against listeners that answer, break off, or say nothing.
+//! Client tests against servers that respond, disconnect or stall.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::testing::Alone;
+use crate::testing::StubCluster;
 
-/// What the listener does with each connection, in turn.
+/// The server's behavior on one connection.
 #[derive(Clone, Copy)]
-enum Does {
-    Answers(&'static str),
-    /// Reads the request and hangs up.
-    HangsUp,
-    /// Reads, and says nothing.
-    IsSilent,
+enum Behavior {
+    Respond(&'static str),
+    /// Reads the request and closes the connection.
+    Close,
+    /// Reads the request and never responds.
+    Stall,
 }
 
 const FOUND: &str = "HTTP/1.1 200 OK\r\nx-higuma-version: 9\r\netag: \"7\"\r\ncontent-length: \
                      12\r\n\r\n{\"name\":\"a\"}";
 
-async fn serve(does: Vec<Does>) -> (Client, JoinSet<()>) {
+async fn serve(behavior: Vec<Behavior>) -> (Client, JoinSet<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let at = listener.local_addr().unwrap();
+    let address = listener.local_addr().unwrap();
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {
-        let mut kept = Vec::new();
-        for does in does {
+        let mut streams = Vec::new();
+        for behavior in behavior {
             let (mut stream, _) = listener.accept().await.unwrap();
             read_request(&mut stream).await;
-            match does {
-                Does::Answers(text) => stream.write_all(text.as_bytes()).await.unwrap(),
-                Does::HangsUp => continue,
-                Does::IsSilent => {}
+            match behavior {
+                Behavior::Respond(text) => stream.write_all(text.as_bytes()).await.unwrap(),
+                Behavior::Close => continue,
+                Behavior::Stall => {}
             }
-            kept.push(stream);
+            streams.push(stream);
         }
         drop(listener);
         std::future::pending::<()>().await;
     });
-    let client = Client::new(Arc::new(Alone::at(at)), "global-1");
-    (client.limit(Duration::from_millis(200)), tasks)
+    let client = Client::new(Arc::new(StubCluster::new(address)), "global-1");
+    (client.with_timeout(Duration::from_millis(200)), tasks)
 }
 
 async fn read_request(stream: &mut TcpStream) {
     let mut read = Vec::new();
-    while !read.windows(4).any(|four| four == b"\r\n\r\n") {
+    while !read.windows(4).any(|window| window == b"\r\n\r\n") {
         let mut bytes = [0; 1024];
         match stream.read(&mut bytes).await.unwrap() {
             0 => return,
@@ -54,57 +54,57 @@ async fn read_request(stream: &mut TcpStream) {
 }
 
 #[tokio::test]
-async fn an_answer_has_its_version_its_tag_and_its_body() {
-    let (mut client, _tasks) = serve(vec![Does::Answers(FOUND)]).await;
-    let answer = client.call(Call::get("/meshes/a")).await.unwrap();
-    assert_eq!((answer.status, answer.version, answer.tag), (200, Some(9), Some(7)));
-    assert_eq!(answer.body["name"], "a");
+async fn parses_version_etag_and_body() {
+    let (mut client, _tasks) = serve(vec![Behavior::Respond(FOUND)]).await;
+    let response = client.call(Call::get("/meshes/a")).await.unwrap();
+    assert_eq!((response.status, response.version, response.etag), (200, Some(9), Some(7)));
+    assert_eq!(response.body["name"], "a");
 }
 
 #[tokio::test]
-async fn what_broke_after_it_was_sent_is_unknown_and_the_next_call_connects_anew() {
+async fn failure_after_send_is_unknown_and_reconnects() {
     let (mut client, _tasks) =
-        serve(vec![Does::HangsUp, Does::IsSilent, Does::Answers(FOUND)]).await;
+        serve(vec![Behavior::Close, Behavior::Stall, Behavior::Respond(FOUND)]).await;
     for _ in 0..2 {
-        let outcome = of_write(client.call(Call::put("/meshes/a", Value::Null)).await);
+        let outcome = write_outcome(client.call(Call::put("/meshes/a", Value::Null)).await);
         assert!(matches!(outcome, Outcome::Unknown { .. }), "{outcome:?}");
     }
-    client = client.limit(CALL_LIMIT);
+    client = client.with_timeout(CALL_TIMEOUT);
     assert!(client.call(Call::get("/meshes/a")).await.unwrap().is_success());
 }
 
 #[tokio::test]
-async fn what_could_not_be_sent_is_refused() {
+async fn unsent_write_is_rejected() {
     let (mut client, tasks) = serve(vec![]).await;
     // The listener is dropped with its task.
     drop(tasks);
     tokio::task::yield_now().await;
-    let outcome = of_write(client.call(Call::put("/meshes/a", Value::Null)).await);
-    assert!(matches!(outcome, Outcome::Refused { .. }), "{outcome:?}");
+    let outcome = write_outcome(client.call(Call::put("/meshes/a", Value::Null)).await);
+    assert!(matches!(outcome, Outcome::Rejected { .. }), "{outcome:?}");
 }
 
 #[test]
-fn each_status_is_the_outcome_that_the_api_says() {
+fn maps_status_codes_to_outcomes() {
     struct Case(u16, &'static str, &'static str);
     for Case(status, write, read) in [
         Case(200, "done", "done"),
         Case(201, "done", "done"),
-        Case(400, "refused", "refused"),
-        Case(404, "refused", "done"),
-        Case(409, "refused", "refused"),
-        Case(412, "refused", "refused"),
-        Case(500, "unknown", "refused"),
-        Case(503, "refused", "refused"),
-        Case(504, "unknown", "refused"),
+        Case(400, "rejected", "rejected"),
+        Case(404, "rejected", "done"),
+        Case(409, "rejected", "rejected"),
+        Case(412, "rejected", "rejected"),
+        Case(500, "unknown", "rejected"),
+        Case(503, "rejected", "rejected"),
+        Case(504, "unknown", "rejected"),
     ] {
-        let answer =
-            Answer { status, version: None, tag: None, replayed: false, body: Value::Null };
+        let response =
+            ApiResponse { status, version: None, etag: None, replayed: false, body: Value::Null };
         let name = |outcome| match outcome {
             Outcome::Done { .. } => "done",
-            Outcome::Refused { .. } => "refused",
+            Outcome::Rejected { .. } => "rejected",
             Outcome::Unknown { .. } => "unknown",
         };
-        assert_eq!(name(of_write(Ok(answer.clone()))), write, "write answered {status}");
-        assert_eq!(name(of_read(Ok(answer))), read, "read answered {status}");
+        assert_eq!(name(write_outcome(Ok(response.clone()))), write, "write with status {status}");
+        assert_eq!(name(read_outcome(Ok(response))), read, "read with status {status}");
     }
 }

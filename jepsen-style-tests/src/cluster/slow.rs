@@ -13,7 +13,7 @@ use anyhow::Context as _;
 use nfq::{Message, Queue};
 
 use super::namespace::Namespace;
-use crate::draw::Draw;
+use crate::rng::Rng;
 
 /// Between two looks at the queue: how exact the delays are.
 const LOOK: Duration = Duration::from_millis(1);
@@ -92,7 +92,7 @@ fn hold(
     stopped: &mpsc::Receiver<()>,
 ) -> std::io::Result<()> {
     let mut lines = HashMap::<Option<Ipv4Addr>, Line>::new();
-    let mut draw = Draw::new(0, "jitter");
+    let mut draw = Rng::new(0, "jitter");
     while matches!(stopped.recv_timeout(LOOK), Err(mpsc::RecvTimeoutError::Timeout)) {
         while let Some(message) = receive(&mut queue)? {
             let from = sender(message.get_payload());

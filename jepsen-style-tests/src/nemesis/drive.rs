@@ -1,4 +1,4 @@
-//! Does what is planned, when it is planned, and writes down what became of it.
+//! Execution and recording of a fault schedule.
 
 use std::time::Duration;
 
@@ -6,67 +6,69 @@ use anyhow::Context as _;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Fault, Planned};
+use super::{Fault, ScheduledFault};
 use crate::cluster::{Cluster, FaultError};
 use crate::history::Recorder;
-use crate::run::{FaultEvent, Folder};
+use crate::run::{FaultEvent, RunDir};
 
-/// A fault that takes longer to install or to heal has failed.
-const LIMIT: Duration = Duration::from_secs(60);
+/// Time allowed to install or heal one fault.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What is done at a time, by the fault's place in the schedule. Healing comes first.
+/// An action on the fault at a schedule index. At equal times, healing sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     Heal(usize),
-    /// What a later fault goes back to is copied.
+    /// Takes the copy that the fault later reverts to.
     Copy(usize),
     Install(usize),
 }
 
-/// Installs and heals `schedule`'s faults, which is over when all are healed, or soon after
-/// `stop`, when those that hold are healed too. Everything is in `folder`'s `faults.jsonl` as soon
-/// as it has happened. What could not be done is in its event's `failure`.
+/// Installs and heals the scheduled faults. On `stop`, heals the active ones and returns. Events
+/// are written to `faults.jsonl` as they happen, with errors in their `failure` field.
 ///
 /// # Errors
-/// The events could not be written, or the globals' data could not be copied.
+/// Fails if the events cannot be written or the global nodes' data cannot be copied.
 pub(crate) async fn drive(
     cluster: &dyn Cluster,
-    schedule: &[Planned],
+    schedule: &[ScheduledFault],
     recorder: &Recorder,
-    folder: &Folder,
+    dir: &RunDir,
     stop: CancellationToken,
 ) -> anyhow::Result<Vec<FaultEvent>> {
-    let begin = Instant::now();
-    let mut nemesis = Nemesis { cluster, recorder, folder, events: Vec::new(), open: Vec::new() };
-    folder.write_faults(&[])?;
+    let start = Instant::now();
+    let mut nemesis = Nemesis { cluster, recorder, dir, events: Vec::new(), active: Vec::new() };
+    dir.write_faults(&[])?;
     for (at, step) in steps(schedule) {
         tokio::select! {
-            () = sleep_until(begin + at) => {}
+            () = sleep_until(start + at) => {}
             () = stop.cancelled() => break,
         }
         match step {
-            Step::Copy(number) => {
-                let fault = &schedule[number].fault;
-                cluster.keep_copy(fault).await.with_context(|| format!("no copy to {fault}"))?;
+            Step::Copy(index) => {
+                let fault = &schedule[index].fault;
+                cluster
+                    .keep_copy(fault)
+                    .await
+                    .with_context(|| format!("failed to copy data for `{fault}`"))?;
             }
-            Step::Install(number) => nemesis.install(number, &schedule[number].fault).await?,
-            Step::Heal(number) => nemesis.heal(number).await?,
+            Step::Install(index) => nemesis.install(index, &schedule[index].fault).await?,
+            Step::Heal(index) => nemesis.heal(index).await?,
         }
     }
-    for (number, _) in nemesis.open.clone() {
-        nemesis.heal(number).await?;
+    for (index, _) in nemesis.active.clone() {
+        nemesis.heal(index).await?;
     }
     Ok(nemesis.events)
 }
 
-fn steps(schedule: &[Planned]) -> Vec<(Duration, Step)> {
+fn steps(schedule: &[ScheduledFault]) -> Vec<(Duration, Step)> {
     let mut steps = Vec::new();
-    for (number, planned) in schedule.iter().enumerate() {
-        steps.push((planned.at, Step::Install(number)));
-        steps.push((planned.until, Step::Heal(number)));
+    for (index, planned) in schedule.iter().enumerate() {
+        steps.push((planned.at, Step::Install(index)));
+        steps.push((planned.until, Step::Heal(index)));
         if planned.fault.needs_copy() {
-            // Half of what was done until then is lost.
-            steps.push((planned.at / 2, Step::Copy(number)));
+            // The fault then loses the second half of the writes so far.
+            steps.push((planned.at / 2, Step::Copy(index)));
         }
     }
     steps.sort();
@@ -76,22 +78,22 @@ fn steps(schedule: &[Planned]) -> Vec<(Duration, Step)> {
 struct Nemesis<'a> {
     cluster: &'a dyn Cluster,
     recorder: &'a Recorder,
-    folder: &'a Folder,
+    dir: &'a RunDir,
     events: Vec<FaultEvent>,
-    /// Places in the schedule of those that hold, and in `events`.
-    open: Vec<(usize, usize)>,
+    /// Schedule index and `events` index of each active fault.
+    active: Vec<(usize, usize)>,
 }
 
 impl Nemesis<'_> {
-    async fn install(&mut self, number: usize, fault: &Fault) -> anyhow::Result<()> {
+    async fn install(&mut self, index: usize, fault: &Fault) -> anyhow::Result<()> {
         let installing = self.recorder.now();
-        let done = within(self.cluster.install(fault)).await;
-        let (refusal, failure) = match done {
-            Ok(refusal) => (refusal, None),
-            Err(error) => (None, Some(format!("cannot install: {error}"))),
+        let result = with_timeout(self.cluster.install(fault)).await;
+        let (fail_stop, failure) = match result {
+            Ok(fail_stop) => (fail_stop, None),
+            Err(error) => (None, Some(format!("failed to install: {error}"))),
         };
         if failure.is_none() {
-            self.open.push((number, self.events.len()));
+            self.active.push((index, self.events.len()));
         }
         self.events.push(FaultEvent {
             fault: fault.clone(),
@@ -100,29 +102,31 @@ impl Nemesis<'_> {
             healing: None,
             healed: None,
             failure,
-            refusal,
+            fail_stop,
         });
-        self.folder.write_faults(&self.events)
+        self.dir.write_faults(&self.events)
     }
 
-    /// Does nothing for one that does not hold.
-    async fn heal(&mut self, number: usize) -> anyhow::Result<()> {
-        let Some(at) = self.open.iter().position(|(open, _)| *open == number) else {
+    /// Heals a fault if it is active.
+    async fn heal(&mut self, index: usize) -> anyhow::Result<()> {
+        let Some(position) = self.active.iter().position(|(active, _)| *active == index) else {
             return Ok(());
         };
-        let (_, event) = self.open.remove(at);
+        let (_, event) = self.active.remove(position);
         let event = &mut self.events[event];
         event.healing = Some(self.recorder.now());
-        match within(self.cluster.heal(&event.fault)).await {
+        match with_timeout(self.cluster.heal(&event.fault)).await {
             Ok(()) => event.healed = Some(self.recorder.now()),
-            Err(error) => event.failure = Some(format!("cannot heal: {error}")),
+            Err(error) => event.failure = Some(format!("failed to heal: {error}")),
         }
-        self.folder.write_faults(&self.events)
+        self.dir.write_faults(&self.events)
     }
 }
 
-async fn within<T>(done: impl Future<Output = Result<T, FaultError>>) -> Result<T, FaultError> {
-    timeout(LIMIT, done)
-        .await
-        .unwrap_or_else(|_| Err(FaultError::Failed(anyhow::anyhow!("not done after {LIMIT:?}"))))
+async fn with_timeout<T>(
+    future: impl Future<Output = Result<T, FaultError>>,
+) -> Result<T, FaultError> {
+    timeout(STEP_TIMEOUT, future).await.unwrap_or_else(|_| {
+        Err(FaultError::Failed(anyhow::anyhow!("timed out after {STEP_TIMEOUT:?}")))
+    })
 }

@@ -1,82 +1,82 @@
-//! What goes wrong, when, and for how long: drawn from the seed, never from the clock.
+//! Fault definitions and scheduling. Schedules depend only on the seed, never on the clock.
 
-mod damage;
+mod disk_fault;
+mod display;
 mod drive;
 mod schedule;
 mod targets;
-mod words;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use damage::{Damage, Refusal, refusals};
+pub(crate) use disk_fault::{DiskFault, FailStop, check_fail_stops};
 pub(crate) use drive::drive;
 pub(crate) use schedule::{
-    Planned, jumps_clocks, loses_history, names, needs_disks_or_clocks, schedule, touches_syncs,
+    ScheduledFault, affects_fsync, jumps_clocks, loses_history, names, needs_disks_or_clocks,
+    schedule,
 };
 
-/// One thing that goes wrong. Nodes are named as the cluster names them.
+/// A fault to inject. Nodes are identified by their names in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
 pub(crate) enum Fault {
-    /// SIGKILL; healed by starting it again.
+    /// SIGKILL; healed by a restart.
     Kill { nodes: Vec<String> },
     /// SIGSTOP; healed by SIGCONT.
     Pause { nodes: Vec<String> },
-    /// The file system of each stops taking writes at once and forgets what was not synced, the
-    /// process is killed; healed by mounting it again and starting the process.
+    /// Shuts down the file system, discarding unsynced writes, and kills the process; healed by
+    /// remounting and restarting.
     PowerCut { nodes: Vec<String> },
-    /// All of `nodes` are killed and their data folders become what they were at the last copy.
+    /// Kills the nodes and reverts their data directories to the last copy.
     Rollback { nodes: Vec<String> },
-    /// All of `nodes` are killed and their data folders emptied.
+    /// Kills the nodes and empties their data directories.
     Empty { nodes: Vec<String> },
-    /// All of `nodes` are killed, and a new cluster takes their places that an operator restored from the
-    /// last backup.
+    /// Kills the nodes and replaces them with a new cluster restored from the last backup.
     Restore { nodes: Vec<String> },
-    /// A zone's control plane is killed and its data folder is gone for good; healed by an operator, who lets
-    /// one with an empty folder take its place.
+    /// Kills a zone control plane and deletes its data directory; healed by an operator replacing
+    /// it with an empty one.
     LoseZone { node: String },
-    /// No packet goes between a node of `left` and one of `right`.
+    /// Drops all packets between `left` and `right`.
     Partition { left: Vec<String>, right: Vec<String> },
-    /// No packet goes from a node of `from` to one of `to`; the other way they do.
+    /// Drops packets from `from` to `to`, but not in the other direction.
     OneWay { from: Vec<String>, to: Vec<String> },
-    /// Connections that are open go dead without a word; new ones are made.
+    /// Silently blackholes established connections; new ones succeed.
     HalfOpen { left: Vec<String>, right: Vec<String> },
-    /// Every packet between `left` and `right` takes this much longer.
+    /// Delays every packet between `left` and `right`.
     Slow { left: Vec<String>, right: Vec<String>, delay_ms: u32, jitter_ms: u32 },
-    /// So many in 100 packets between `left` and `right` are lost.
+    /// Drops a percentage of the packets between `left` and `right`.
     Lossy { left: Vec<String>, right: Vec<String>, percent: u8 },
-    /// The node's file system has no free block left.
+    /// Fills the node's file system.
     DiskFull { node: String },
-    /// Something is done to what the node has on its disk.
-    Damage { node: String, how: Damage },
-    /// Every sync of the node's log takes this much longer.
+    /// Corrupts or fails the node's storage.
+    Disk { node: String, kind: DiskFault },
+    /// Delays every fsync of the node's log.
     SlowSync { node: String, delay_ms: u32 },
-    /// The wall clock of the node's process jumps.
+    /// Shifts the wall clock of the node's process.
     ClockJump { node: String, seconds: i64 },
 }
 
 impl Fault {
-    /// Its sort, as it is written in `faults.jsonl`.
-    pub(crate) fn sort(&self) -> String {
-        if let Self::Damage { how, .. } = self {
-            return how.sort().to_owned();
+    /// Returns the fault's kind as written in `faults.jsonl`.
+    pub(crate) fn kind_name(&self) -> String {
+        if let Self::Disk { kind, .. } = self {
+            return kind.kind_name().to_owned();
         }
         let value = serde_json::to_value(self).unwrap_or_default();
-        value["is"].as_str().unwrap_or("a fault").to_owned()
+        value["is"].as_str().unwrap_or("fault").to_owned()
     }
 
-    /// Whether globals lose what they had acknowledged.
+    /// Returns whether the global control plane loses acknowledged writes.
     pub(crate) fn loses_history(&self) -> bool {
         matches!(self, Self::Rollback { .. } | Self::Empty { .. } | Self::Restore { .. })
     }
 
-    /// Whether it goes back to something that is kept before.
+    /// Returns whether the fault reverts to a copy taken earlier.
     pub(crate) fn needs_copy(&self) -> bool {
         matches!(self, Self::Rollback { .. } | Self::Restore { .. })
     }
 
-    /// Whether the node's processes do not run while it holds.
-    pub(crate) fn ends_processes(&self) -> bool {
+    /// Returns whether the node's processes are down while the fault is active.
+    pub(crate) fn kills_processes(&self) -> bool {
         matches!(
             self,
             Self::Kill { .. }
@@ -85,12 +85,12 @@ impl Fault {
                 | Self::Empty { .. }
                 | Self::Restore { .. }
                 | Self::LoseZone { .. }
-                | Self::Damage { .. }
+                | Self::Disk { .. }
         )
     }
 
-    /// Whether it is done to links, not to processes.
-    pub(crate) fn is_of_links(&self) -> bool {
+    /// Returns whether the fault affects links rather than processes.
+    pub(crate) fn is_network_fault(&self) -> bool {
         matches!(
             self,
             Self::Partition { .. }
@@ -101,9 +101,9 @@ impl Fault {
         )
     }
 
-    /// All nodes that it is done to.
+    /// Returns all affected nodes.
     pub(crate) fn nodes(&self) -> Vec<&str> {
-        let (some, more): (&[String], &[String]) = match self {
+        let (first, second): (&[String], &[String]) = match self {
             Self::Kill { nodes }
             | Self::Pause { nodes }
             | Self::PowerCut { nodes }
@@ -117,11 +117,11 @@ impl Fault {
             Self::OneWay { from, to } => (from, to),
             Self::DiskFull { node }
             | Self::LoseZone { node }
-            | Self::Damage { node, .. }
+            | Self::Disk { node, .. }
             | Self::SlowSync { node, .. }
             | Self::ClockJump { node, .. } => (std::slice::from_ref(node), &[]),
         };
-        some.iter().chain(more).map(String::as_str).collect()
+        first.iter().chain(second).map(String::as_str).collect()
     }
 }
 

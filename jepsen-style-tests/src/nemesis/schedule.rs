@@ -1,8 +1,8 @@
-//! What will go wrong and when: drawn from the seed, before anything happens.
+//! Fault schedules, generated from the seed before the run starts.
 //!
-//! Two lanes, each one fault after the other, so that up to two faults overlap. Nothing happens in
-//! the first second, and everything is healed before the last phase, in which the system recovers
-//! under load.
+//! Each lane is a sequence of faults, and faults in different lanes may overlap. The first second
+//! has no faults, and all are healed before the final phase, in which the system recovers under
+//! load.
 
 use std::time::Duration;
 
@@ -11,17 +11,17 @@ use anyhow::bail;
 use super::Fault;
 use super::targets::Targets;
 use crate::cluster::Node;
-use crate::draw::Draw;
+use crate::rng::Rng;
 
-/// A fault with its times, from the nemesis's begin.
+/// A fault with its start and end times, relative to the start of the nemesis.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Planned {
+pub(crate) struct ScheduledFault {
     pub(crate) at: Duration,
     pub(crate) until: Duration,
     pub(crate) fault: Fault,
 }
 
-/// Kinds of faults, as nemeses choose among them.
+/// The fault kinds that a nemesis chooses from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Kill,
@@ -45,30 +45,30 @@ pub(super) enum Kind {
     ClockJump,
 }
 
-/// What a name stands for.
+/// The definition of a named nemesis.
 struct Nemesis {
     name: &'static str,
     kinds: &'static [Kind],
-    /// Whose processes and links it may touch.
-    reach: Reach,
+    /// The processes and links that it may affect.
+    scope: Scope,
     lanes: u8,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum Scope {
     /// Every node, and the links between zones.
     Everything,
-    /// Globals and zones' control planes: what must not cost a request.
+    /// Global and zone control planes, whose faults must not fail application requests.
     ControlPlanes,
-    /// All globals at once.
+    /// All global nodes simultaneously.
     AllGlobals,
-    /// One global at a time.
+    /// One global node at a time.
     OneGlobal,
 }
 
 const NEMESES: [Nemesis; 22] = {
     use Kind::*;
-    use Reach::*;
+    use Scope::*;
     [
         nemesis("none", &[], Everything, 0),
         nemesis("kill", &[Kill], Everything, 2),
@@ -111,41 +111,41 @@ impl Nemesis {
     }
 }
 
-const fn nemesis(name: &'static str, kinds: &'static [Kind], reach: Reach, lanes: u8) -> Nemesis {
-    Nemesis { name, kinds, reach, lanes }
+const fn nemesis(name: &'static str, kinds: &'static [Kind], scope: Scope, lanes: u8) -> Nemesis {
+    Nemesis { name, kinds, scope, lanes }
 }
 
-/// Milliseconds in which nothing happens.
-const QUIET: u64 = 1000;
-/// The last phase is a fifth of the time, and not longer than this.
-const LONGEST_END: u64 = 5000;
-/// Shorter runs have no room for a fault.
-const SHORTEST: u64 = 5000;
-const SHORTEST_FAULT: u64 = 700;
-const LONGEST_FAULT: u64 = 6000;
-/// Between two faults of a lane: about as long as faults are, so that a majority remains for most of
-/// the time.
-const GAP: (u64, u64) = (300, 4000);
-/// After a roll-back operators act; so it comes once, when there is something to lose.
-const ROLLBACK_AFTER: u64 = 40;
+/// Initial period without faults.
+const WARMUP_MS: u64 = 1000;
+/// Cap on the final phase, which is otherwise a fifth of the run.
+const MAX_RECOVERY_MS: u64 = 5000;
+/// Shorter runs cannot fit a fault.
+const MIN_RUN_MS: u64 = 5000;
+const MIN_FAULT_MS: u64 = 700;
+const MAX_FAULT_MS: u64 = 6000;
+/// Gap between faults in a lane. It is about as long as a fault, so that a quorum is available most
+/// of the time.
+const GAP_MS: (u64, u64) = (300, 4000);
+/// A rollback needs operator action, so it happens only once, after some data has been written.
+const ROLLBACK_AT_PERCENT: u64 = 40;
 
-/// All nemeses, for a message or a help text.
+/// Returns the names of all nemeses.
 pub(crate) fn names() -> Vec<&'static str> {
     NEMESES.iter().map(|nemesis| nemesis.name).collect()
 }
 
-/// Whether a nemesis needs clocks that can jump.
+/// Returns whether a nemesis shifts clocks.
 pub(crate) fn jumps_clocks(nemesis: &str) -> bool {
-    NEMESES.iter().any(|one| one.name == nemesis && one.kinds.contains(&Kind::ClockJump))
+    NEMESES.iter().any(|entry| entry.name == nemesis && entry.kinds.contains(&Kind::ClockJump))
 }
 
-/// Whether a nemesis needs syncs that fail or take long.
-pub(crate) fn touches_syncs(nemesis: &str) -> bool {
-    let touches = |kind: &Kind| matches!(kind, Kind::SyncFails | Kind::SlowSync);
-    NEMESES.iter().any(|one| one.name == nemesis && one.kinds.iter().any(touches))
+/// Returns whether a nemesis fails or delays fsync.
+pub(crate) fn affects_fsync(nemesis: &str) -> bool {
+    let is_fsync_fault = |kind: &Kind| matches!(kind, Kind::SyncFails | Kind::SlowSync);
+    NEMESES.iter().any(|entry| entry.name == nemesis && entry.kinds.iter().any(is_fsync_fault))
 }
 
-/// Whether a nemesis does something to disks or clocks of nodes.
+/// Returns whether a nemesis affects disks or clocks.
 pub(crate) fn needs_disks_or_clocks(nemesis: &str) -> bool {
     use Kind::*;
     let needs = |kind: &Kind| {
@@ -153,63 +153,68 @@ pub(crate) fn needs_disks_or_clocks(nemesis: &str) -> bool {
             matches!(kind, Kill | Pause | Partition | OneWay | HalfOpen | Slow | Lossy);
         !links_and_signals
     };
-    NEMESES.iter().any(|one| one.name == nemesis && one.kinds.iter().any(needs))
+    NEMESES.iter().any(|entry| entry.name == nemesis && entry.kinds.iter().any(needs))
 }
 
-/// Whether the globals have another history after it: it takes from them what they acknowledged.
+/// Returns whether a nemesis makes the global control plane lose acknowledged writes.
 pub(crate) fn loses_history(nemesis: &str) -> bool {
-    NEMESES.iter().any(|one| one.name == nemesis && one.loses_history())
+    NEMESES.iter().any(|entry| entry.name == nemesis && entry.loses_history())
 }
 
-/// Draws what will go wrong in `duration`, the earliest first. The same arguments give the same.
+/// Generates a deterministic fault schedule for `duration`, ordered by start time.
 ///
 /// # Errors
-/// No nemesis has this name, there is no time for it, or the nodes are not what it is done to.
+/// Fails if the nemesis is unknown, the run is too short, or there are too few nodes.
 pub(crate) fn schedule(
     seed: u64,
     nemesis: &str,
     duration: Duration,
     nodes: &[Node],
-) -> anyhow::Result<Vec<Planned>> {
-    let Some(nemesis) = NEMESES.iter().find(|one| one.name == nemesis) else {
-        bail!("there is no nemesis {nemesis:?}; there are {}", names().join(", "));
+) -> anyhow::Result<Vec<ScheduledFault>> {
+    let Some(nemesis) = NEMESES.iter().find(|entry| entry.name == nemesis) else {
+        bail!("unknown nemesis {nemesis:?}; expected one of {}", names().join(", "));
     };
     if nemesis.kinds.is_empty() {
         return Ok(Vec::new());
     }
-    let all = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    if all < SHORTEST {
-        bail!("nemesis {} needs at least {} s, not {duration:?}", nemesis.name, SHORTEST / 1000);
+    let total_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    if total_ms < MIN_RUN_MS {
+        bail!("nemesis {} needs at least {} s, got {duration:?}", nemesis.name, MIN_RUN_MS / 1000);
     }
-    let targets = Targets::new(nodes, nemesis.reach)?;
-    let end = all - (all / 5).min(LONGEST_END);
-    let mut planned = Vec::new();
+    let targets = Targets::new(nodes, nemesis.scope)?;
+    let end = total_ms - (total_ms / 5).min(MAX_RECOVERY_MS);
+    let mut faults = Vec::new();
     for lane in 0..nemesis.lanes {
-        let mut draw = Draw::new(seed, &format!("nemesis {} {lane}", nemesis.name));
-        planned.extend(one_lane(nemesis, &targets, &mut draw, end));
+        let mut rng = Rng::new(seed, &format!("nemesis {} {lane}", nemesis.name));
+        faults.extend(schedule_lane(nemesis, &targets, &mut rng, end));
     }
-    planned.sort_by_key(|one| one.at);
-    Ok(planned)
+    faults.sort_by_key(|entry| entry.at);
+    Ok(faults)
 }
 
-fn one_lane(nemesis: &Nemesis, targets: &Targets, draw: &mut Draw, end: u64) -> Vec<Planned> {
+fn schedule_lane(
+    nemesis: &Nemesis,
+    targets: &Targets,
+    rng: &mut Rng,
+    end: u64,
+) -> Vec<ScheduledFault> {
     let once = nemesis.loses_history();
-    let mut planned = Vec::new();
-    let mut at = if once { QUIET.max(end * ROLLBACK_AFTER / 100) } else { QUIET };
-    let longest = (end / 6).clamp(SHORTEST_FAULT, LONGEST_FAULT);
+    let mut faults = Vec::new();
+    let mut at = if once { WARMUP_MS.max(end * ROLLBACK_AT_PERCENT / 100) } else { WARMUP_MS };
+    let max_duration = (end / 6).clamp(MIN_FAULT_MS, MAX_FAULT_MS);
     loop {
-        at += draw.between(GAP.0, GAP.1.min(GAP.0 + end / 4));
-        let until = at + draw.between(SHORTEST_FAULT, longest);
+        at += rng.between(GAP_MS.0, GAP_MS.1.min(GAP_MS.0 + end / 4));
+        let until = at + rng.between(MIN_FAULT_MS, max_duration);
         if until > end {
-            return planned;
+            return faults;
         }
-        let kind = draw.one(nemesis.kinds).copied();
-        if let Some(fault) = kind.and_then(|kind| targets.fault(kind, draw)) {
+        let kind = rng.choose(nemesis.kinds).copied();
+        if let Some(fault) = kind.and_then(|kind| targets.fault(kind, rng)) {
             let (at, until) = (Duration::from_millis(at), Duration::from_millis(until));
-            planned.push(Planned { at, until, fault });
+            faults.push(ScheduledFault { at, until, fault });
         }
         if once {
-            return planned;
+            return faults;
         }
         at = until;
     }

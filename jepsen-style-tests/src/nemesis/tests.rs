@@ -9,10 +9,10 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::cluster::{Node, Role};
 use crate::history::Recorder;
-use crate::run::Folder;
-use crate::testing::Alone;
+use crate::run::RunDir;
+use crate::testing::StubCluster;
 
-const ALL: Duration = Duration::from_secs(60);
+const RUN_DURATION: Duration = Duration::from_secs(60);
 
 fn nodes() -> Vec<Node> {
     let node = |name: &str, role, zone: Option<&str>| Node {
@@ -33,7 +33,7 @@ fn nodes() -> Vec<Node> {
 
 proptest! {
     #[test]
-    fn every_schedule_can_be_done_and_ends(
+    fn schedules_are_valid_and_deterministic(
         seed: u64,
         seconds in 5u64..120,
         nemesis in prop::sample::select(names()),
@@ -44,10 +44,10 @@ proptest! {
             nodes.truncate(3);
         }
         let duration = Duration::from_secs(seconds);
-        let drawn = schedule(seed, nemesis, duration, &nodes).unwrap();
-        prop_assert_eq!(&drawn, &schedule(seed, nemesis, duration, &nodes).unwrap());
-        prop_assert!(drawn.is_sorted_by_key(|one| one.at));
-        for Planned { at, until, fault } in &drawn {
+        let faults = schedule(seed, nemesis, duration, &nodes).unwrap();
+        prop_assert_eq!(&faults, &schedule(seed, nemesis, duration, &nodes).unwrap());
+        prop_assert!(faults.is_sorted_by_key(|fault| fault.at));
+        for ScheduledFault { at, until, fault } in &faults {
             prop_assert!(*at > Duration::from_secs(1) && at < until);
             prop_assert!(*until <= duration - (duration / 5).min(Duration::from_secs(5)));
             let named = fault.nodes();
@@ -60,24 +60,24 @@ proptest! {
 }
 
 #[test]
-fn seeds_differ_and_each_nemesis_does_all_that_it_is_for() {
+fn schedules_vary_by_seed_and_cover_all_kinds() {
     let nodes = nodes();
-    let one = |seed| schedule(seed, "mixed", ALL, &nodes).unwrap();
-    assert_ne!(one(1), one(2));
+    let mixed = |seed| schedule(seed, "mixed", RUN_DURATION, &nodes).unwrap();
+    assert_ne!(mixed(1), mixed(2));
     assert!(schedule(1, "none", Duration::ZERO, &nodes).unwrap().is_empty());
     let kinds = |name| {
-        let drawn = (0..100).flat_map(|seed| schedule(seed, name, ALL, &nodes).unwrap());
+        let faults = (0..100).flat_map(|seed| schedule(seed, name, RUN_DURATION, &nodes).unwrap());
         let mut kinds = Vec::new();
-        for fault in drawn.map(|planned| planned.fault) {
+        for fault in faults.map(|planned| planned.fault) {
             if !kinds.contains(&discriminant(&fault)) {
                 kinds.push(discriminant(&fault));
             }
         }
         kinds.len()
     };
-    let counted: Vec<_> = names().into_iter().map(|name| (name, kinds(name))).collect();
+    let counts: Vec<_> = names().into_iter().map(|name| (name, kinds(name))).collect();
     assert_eq!(
-        counted,
+        counts,
         [
             ("none", 0),
             ("kill", 1),
@@ -106,16 +106,16 @@ fn seeds_differ_and_each_nemesis_does_all_that_it_is_for() {
 }
 
 #[test]
-fn mixed_overlaps_ends_all_globals_at_times_and_leaves_proxies_alone() {
+fn mixed_overlaps_faults_and_spares_proxies() {
     let nodes = nodes();
     let (mut overlapping, mut all_globals) = (0, 0);
     for seed in 0..50 {
-        let drawn = schedule(seed, "mixed", ALL, &nodes).unwrap();
-        assert!(drawn.len() > 10, "{}", drawn.len());
-        overlapping += drawn.windows(2).filter(|two| two[1].at < two[0].until).count();
-        for Planned { fault, .. } in drawn {
-            let touched = fault.nodes();
-            assert!(!touched.iter().any(|name| name.contains("ingress") || *name == "web"));
+        let faults = schedule(seed, "mixed", RUN_DURATION, &nodes).unwrap();
+        assert!(faults.len() > 10, "{}", faults.len());
+        overlapping += faults.windows(2).filter(|pair| pair[1].at < pair[0].until).count();
+        for ScheduledFault { fault, .. } in faults {
+            let targets = fault.nodes();
+            assert!(!targets.iter().any(|name| name.contains("ingress") || *name == "web"));
             all_globals += usize::from(matches!(fault, Fault::Kill { nodes } if nodes.len() == 3));
         }
     }
@@ -123,44 +123,44 @@ fn mixed_overlaps_ends_all_globals_at_times_and_leaves_proxies_alone() {
 }
 
 #[test]
-fn bad_use_is_told_what_there_is() {
-    let error = schedule(1, "earthquake", ALL, &nodes()).unwrap_err().to_string();
-    assert!(error.starts_with("there is no nemesis \"earthquake\"; there are none, kill, pause"));
+fn rejects_invalid_arguments() {
+    let error = schedule(1, "earthquake", RUN_DURATION, &nodes()).unwrap_err().to_string();
+    assert!(error.starts_with("unknown nemesis \"earthquake\"; expected one of none, kill, pause"));
     let error = schedule(1, "kill", Duration::from_secs(4), &nodes()).unwrap_err().to_string();
-    assert_eq!(error, "nemesis kill needs at least 5 s, not 4s");
-    let error = schedule(1, "kill", ALL, &nodes()[..1]).unwrap_err().to_string();
-    assert_eq!(error, "a nemesis needs a cluster of several globals, not 1");
+    assert_eq!(error, "nemesis kill needs at least 5 s, got 4s");
+    let error = schedule(1, "kill", RUN_DURATION, &nodes()[..1]).unwrap_err().to_string();
+    assert_eq!(error, "a nemesis needs at least 2 global nodes, got 1");
 }
 
 #[tokio::test]
-async fn a_fault_that_cannot_be_installed_is_written_as_a_failure() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = Folder::create(&folder.path().join("run")).unwrap();
-    let recorder = Recorder::create(&folder.history()).unwrap();
-    let cluster = Alone::at((Ipv4Addr::LOCALHOST, 1).into());
+async fn records_install_failure() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = RunDir::create(&dir.path().join("run")).unwrap();
+    let recorder = Recorder::create(&dir.history()).unwrap();
+    let cluster = StubCluster::new((Ipv4Addr::LOCALHOST, 1).into());
     let fault = Fault::Kill { nodes: vec!["global-1".to_owned()] };
-    let planned = |at, until| Planned {
+    let planned = |at, until| ScheduledFault {
         at: Duration::from_millis(at),
         until: Duration::from_millis(until),
         fault: fault.clone(),
     };
     let schedule = [planned(1, 3), planned(2, 3_600_000)];
     let stop = CancellationToken::new();
-    let driven = async {
-        let events = drive(&cluster, &schedule, &recorder, &folder, stop.clone()).await.unwrap();
+    let driver = async {
+        let events = drive(&cluster, &schedule, &recorder, &dir, stop.clone()).await.unwrap();
         assert_eq!(events.len(), 2);
         for event in &events {
             assert!(event.installed.is_none() && event.healing.is_none());
             let failure = event.failure.as_deref().unwrap();
             assert!(failure.starts_with("cannot install: this database has no means"), "{failure}");
         }
-        assert_eq!(folder.faults().unwrap().len(), 2);
+        assert_eq!(dir.faults().unwrap().len(), 2);
     };
-    let stopped = async {
-        while folder.faults().map_or(0, |faults| faults.len()) < 2 {
+    let stopper = async {
+        while dir.faults().map_or(0, |faults| faults.len()) < 2 {
             tokio::task::yield_now().await;
         }
         stop.cancel();
     };
-    tokio::join!(driven, stopped);
+    tokio::join!(driver, stopper);
 }

@@ -1,5 +1,5 @@
-//! What a run's folder holds. Only `run.json` is needed: a run that broke off is worth a page too,
-//! and the page says what is missing.
+//! Loading of a run directory. Only `run.json` is required, so that an aborted run still gets a
+//! report, which lists the missing files.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,92 +12,93 @@ use serde_json::Value;
 
 use crate::history::{Micros, Operation, Outcome};
 use crate::run::{FaultEvent, RunRecord};
-use crate::verdict::{Ended, Finding, Verdict};
+use crate::verdict::{CheckResult, RunStatus, Verdict};
 
-/// Bytes shown of all logs together, and at most of one: what a browser opens without pausing.
-const LOGS_BYTES: u64 = 6 << 20;
-const LOG_BYTES: u64 = 256 << 10;
+/// Limits on embedded logs, in total and per file, that keep the page responsive.
+const MAX_TOTAL_LOG_BYTES: u64 = 6 << 20;
+const MAX_LOG_BYTES: u64 = 256 << 10;
 
 pub(super) struct Run {
     pub(super) record: RunRecord,
-    /// By their start.
+    /// Sorted by start time.
     pub(super) operations: Vec<Operation>,
     pub(super) faults: Vec<FaultEvent>,
     pub(super) verdicts: Vec<Verdict>,
     pub(super) logs: Vec<Log>,
-    /// What the harness could not do: as the record says, and as its faults show.
+    /// Harness failures from the run record and the fault events.
     pub(super) harness_failures: Vec<String>,
-    /// What the folder lacks, so that this page does too.
-    pub(super) lacks: Vec<String>,
-    /// Where the time axis ends.
+    /// Messages about missing or unreadable files.
+    pub(super) warnings: Vec<String>,
+    /// End of the time axis.
     pub(super) end: Micros,
 }
 
-/// The end of a process's log.
+/// The tail of a process's log.
 pub(super) struct Log {
     pub(super) node: String,
     pub(super) size: u64,
-    /// Bytes at its begin that are not in `text`.
-    pub(super) cut: u64,
+    /// Number of leading bytes omitted from `text`.
+    pub(super) skipped: u64,
     pub(super) text: String,
 }
 
-/// What became of an operation, without its answer. The order is that in which one hides another
-/// in a drawing.
+/// An outcome without its payload. In charts, later variants are drawn over earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Is {
+pub(super) enum OutcomeKind {
     Done,
-    Refused,
+    Rejected,
     Unknown,
 }
 
-impl Is {
-    pub(super) const ALL: [Self; 3] = [Self::Done, Self::Refused, Self::Unknown];
+impl OutcomeKind {
+    pub(super) const ALL: [Self; 3] = [Self::Done, Self::Rejected, Self::Unknown];
 
-    pub(super) fn of(outcome: &Outcome<Value>) -> Self {
+    pub(super) fn from_outcome(outcome: &Outcome<Value>) -> Self {
         match outcome {
             Outcome::Done { .. } => Self::Done,
-            Outcome::Refused { .. } => Self::Refused,
+            Outcome::Rejected { .. } => Self::Rejected,
             Outcome::Unknown { .. } => Self::Unknown,
         }
     }
 
-    /// Also the name of its style.
+    /// Returns the display name, which is also the CSS class.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Done => "done",
-            Self::Refused => "refused",
+            Self::Rejected => "rejected",
             Self::Unknown => "unknown",
         }
     }
 }
 
 impl Run {
-    pub(super) fn load(folder: &Path) -> anyhow::Result<Self> {
-        let path = folder.join("run.json");
-        let text = std::fs::read_to_string(&path)
-            .with_context(|| format!("{} is not a run's folder: no run.json", folder.display()))?;
+    pub(super) fn load(dir: &Path) -> anyhow::Result<Self> {
+        let path = dir.join("run.json");
+        let text = std::fs::read_to_string(&path).with_context(|| {
+            format!("{} is not a run directory: run.json not found", dir.display())
+        })?;
         let record: RunRecord = serde_json::from_str(&text)
-            .with_context(|| format!("{} is not the record of a run", path.display()))?;
-        let mut lacks = Vec::new();
-        let mut operations: Vec<Operation> = lines(&folder.join("history.jsonl"), &mut lacks);
+            .with_context(|| format!("invalid run record {}", path.display()))?;
+        let mut warnings = Vec::new();
+        let mut operations: Vec<Operation> =
+            read_json_lines(&dir.join("history.jsonl"), &mut warnings);
         operations.sort_by_key(|operation| (operation.start, operation.id));
-        let faults: Vec<FaultEvent> = lines(&folder.join("faults.jsonl"), &mut lacks);
-        let verdicts = verdicts(&folder.join("verdicts.json"), &mut lacks);
-        let logs = logs(&folder.join("logs"), &mut lacks);
+        let faults: Vec<FaultEvent> = read_json_lines(&dir.join("faults.jsonl"), &mut warnings);
+        let verdicts = read_verdicts(&dir.join("verdicts.json"), &mut warnings);
+        let logs = read_logs(&dir.join("logs"), &mut warnings);
         let mut harness_failures = record.harness_failures.clone();
-        harness_failures.extend(unheeded(&record, &faults));
-        let end = end(&record, &operations, &faults);
-        Ok(Self { record, operations, faults, verdicts, logs, harness_failures, lacks, end })
+        harness_failures.extend(unrecorded_failures(&record, &faults));
+        let end = end_time(&record, &operations, &faults);
+        Ok(Self { record, operations, faults, verdicts, logs, harness_failures, warnings, end })
     }
 
-    /// How the run ended, by the same rule as its exit code.
-    pub(super) fn ended(&self) -> Ended {
-        Ended::of(&self.verdicts, self.harness_failures.len())
+    /// Returns the run's status, consistent with its exit code.
+    pub(super) fn status(&self) -> RunStatus {
+        RunStatus::from_verdicts(&self.verdicts, self.harness_failures.len())
     }
 
-    /// Operations by a name of theirs, the names in a reader's order.
-    pub(super) fn by<'a>(
+    /// Groups operations by `name`, in natural sort order.
+    pub(super) fn group_by<'a>(
         &'a self,
         name: impl Fn(&'a Operation) -> &'a str,
     ) -> Vec<(&'a str, Vec<&'a Operation>)> {
@@ -108,40 +109,42 @@ impl Run {
         groups.into_iter().map(|(Natural(name), operations)| (name, operations)).collect()
     }
 
-    /// The operations that some checker names.
-    pub(super) fn named(&self) -> Vec<u64> {
-        let mut named: Vec<u64> = self
+    /// Returns the sorted IDs of the operations that checkers flagged.
+    pub(super) fn flagged(&self) -> Vec<u64> {
+        let mut flagged: Vec<u64> = self
             .verdicts
             .iter()
-            .filter_map(|verdict| match &verdict.finding {
-                Finding::Violated { operations, .. } => Some(operations),
-                Finding::Held | Finding::Undecided { .. } => None,
+            .filter_map(|verdict| match &verdict.result {
+                CheckResult::Violated { operations, .. } => Some(operations),
+                CheckResult::Held | CheckResult::Undecided { .. } => None,
             })
             .flatten()
             .copied()
             .collect();
-        named.sort_unstable();
-        named.dedup();
-        named
+        flagged.sort_unstable();
+        flagged.dedup();
+        flagged
     }
 }
 
-/// Faults that failed and are not in the record's list, and a run without an end.
-fn unheeded(record: &RunRecord, faults: &[FaultEvent]) -> Vec<String> {
-    let mut found = Vec::new();
+/// Returns failures missing from the record: failed faults and an unfinished run.
+fn unrecorded_failures(record: &RunRecord, faults: &[FaultEvent]) -> Vec<String> {
+    let mut failures = Vec::new();
     if record.harness_failures.is_empty() {
-        found.extend(faults.iter().filter_map(|event| {
+        failures.extend(faults.iter().filter_map(|event| {
             let failure = event.failure.as_ref()?;
             Some(format!("{}: {failure}", event.fault))
         }));
         if record.ended.is_none() {
-            found.push("the record has no end: the harness stopped before the run did".to_owned());
+            failures.push(
+                "incomplete run record: the harness exited before the run finished".to_owned(),
+            );
         }
     }
-    found
+    failures
 }
 
-fn end(record: &RunRecord, operations: &[Operation], faults: &[FaultEvent]) -> Micros {
+fn end_time(record: &RunRecord, operations: &[Operation], faults: &[FaultEvent]) -> Micros {
     let operations = operations.iter().map(|operation| operation.end);
     let faults = faults.iter().flat_map(|event| {
         [Some(event.installing), event.installed, event.healing, event.healed].into_iter().flatten()
@@ -150,14 +153,14 @@ fn end(record: &RunRecord, operations: &[Operation], faults: &[FaultEvent]) -> M
     record.chain(operations).chain(faults).max().unwrap_or(0).max(1)
 }
 
-/// A file of JSON lines. Lines that cannot be read are counted, not fatal: a harness that was killed
-/// leaves half a line.
-fn lines<T: DeserializeOwned>(path: &Path, lacks: &mut Vec<String>) -> Vec<T> {
-    let name = shown(path);
+/// Reads a JSON Lines file. Invalid lines only produce a warning, because a killed harness leaves a
+/// partial line.
+fn read_json_lines<T: DeserializeOwned>(path: &Path, warnings: &mut Vec<String>) -> Vec<T> {
+    let name = file_name(path);
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) => {
-            lacks.push(format!("{name} cannot be read: {error}"));
+            warnings.push(format!("failed to read {name}: {error}"));
             return Vec::new();
         }
     };
@@ -177,7 +180,7 @@ fn lines<T: DeserializeOwned>(path: &Path, lacks: &mut Vec<String>) -> Vec<T> {
         }
     }
     if let Some(first) = first_bad {
-        lacks.push(format!("{} of {name} cannot be read; {first}", counted_lines(bad)));
+        warnings.push(format!("failed to read {} of {name}; {first}", counted_lines(bad)));
     }
     items
 }
@@ -186,67 +189,69 @@ fn counted_lines(number: usize) -> String {
     super::markup::counted(number, "line")
 }
 
-fn verdicts(path: &Path, lacks: &mut Vec<String>) -> Vec<Verdict> {
+fn read_verdicts(path: &Path, warnings: &mut Vec<String>) -> Vec<Verdict> {
     let read = std::fs::read(path)
         .map_err(anyhow::Error::from)
         .and_then(|text| serde_json::from_slice(&text).map_err(anyhow::Error::from));
     read.unwrap_or_else(|error| {
-        lacks.push(format!("{} cannot be read: {error}", shown(path)));
+        warnings.push(format!("failed to read {}: {error}", file_name(path)));
         Vec::new()
     })
 }
 
-fn logs(folder: &Path, lacks: &mut Vec<String>) -> Vec<Log> {
-    let found = || -> std::io::Result<Vec<_>> {
-        let mut paths = std::fs::read_dir(folder)?
+fn read_logs(dir: &Path, warnings: &mut Vec<String>) -> Vec<Log> {
+    let list_files = || -> std::io::Result<Vec<_>> {
+        let mut paths = std::fs::read_dir(dir)?
             .map(|entry| entry.map(|entry| entry.path()))
             .collect::<std::io::Result<Vec<_>>>()?;
         paths.retain(|path| path.is_file());
-        paths.sort_by(|a, b| Natural(&shown(a)).cmp(&Natural(&shown(b))));
+        paths.sort_by(|a, b| Natural(&file_name(a)).cmp(&Natural(&file_name(b))));
         Ok(paths)
     };
-    let paths = match found() {
+    let paths = match list_files() {
         Ok(paths) => paths,
         Err(error) => {
-            lacks.push(format!("the folder logs cannot be read: {error}"));
+            warnings.push(format!("failed to read the log directory: {error}"));
             return Vec::new();
         }
     };
-    let each = (LOGS_BYTES / (paths.len() as u64).max(1)).min(LOG_BYTES);
+    let max_bytes = (MAX_TOTAL_LOG_BYTES / (paths.len() as u64).max(1)).min(MAX_LOG_BYTES);
     let mut logs = Vec::new();
     for path in paths {
-        match log(&path, each) {
+        match read_log_tail(&path, max_bytes) {
             Ok(log) => logs.push(log),
-            Err(error) => lacks.push(format!("the log {} cannot be read: {error}", shown(&path))),
+            Err(error) => {
+                warnings.push(format!("failed to read log {}: {error}", file_name(&path)))
+            }
         }
     }
     logs
 }
 
-/// The last `most` bytes of a log, from the begin of a line.
-fn log(path: &Path, most: u64) -> std::io::Result<Log> {
+/// Reads up to the last `max_bytes` of a log, starting at a line boundary.
+fn read_log_tail(path: &Path, max_bytes: u64) -> std::io::Result<Log> {
     let mut file = File::open(path)?;
     let size = file.metadata()?.len();
-    let mut cut = size.saturating_sub(most);
-    file.seek(SeekFrom::Start(cut))?;
+    let mut skipped = size.saturating_sub(max_bytes);
+    file.seek(SeekFrom::Start(skipped))?;
     let mut text = Vec::new();
-    file.take(most).read_to_end(&mut text)?;
-    if cut > 0
+    file.take(max_bytes).read_to_end(&mut text)?;
+    if skipped > 0
         && let Some(newline) = text.iter().position(|byte| *byte == b'\n')
     {
         text.drain(..=newline);
-        cut += newline as u64 + 1;
+        skipped += newline as u64 + 1;
     }
     let node = path.file_stem().map(|stem| stem.to_string_lossy().into_owned());
     let text = String::from_utf8_lossy(&text).into_owned();
-    Ok(Log { node: node.unwrap_or_default(), size, cut, text })
+    Ok(Log { node: node.unwrap_or_default(), size, skipped, text })
 }
 
-fn shown(path: &Path) -> String {
+fn file_name(path: &Path) -> String {
     path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
 }
 
-/// Names in the order in which people count: `client-2` before `client-10`.
+/// A name with natural sort order: `client-2` before `client-10`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Natural<'a>(pub(super) &'a str);
 

@@ -1,99 +1,99 @@
-//! Latency over time, a panel for each class of operations, on one logarithmic scale.
+//! Latency chart: one panel per operation class, on a shared logarithmic scale.
 
 use std::collections::HashSet;
 use std::fmt::Write as _;
 
-use super::data::{Is, Run};
+use super::data::{OutcomeKind, Run};
 use super::markup::{Markup, counted, span};
 use super::scale::{self, LEFT, RIGHT, TimeScale};
 use crate::history::{Micros, Operation};
 
-/// Panels drawn here and for availability, the classes with most operations first.
-const MOST_CLASSES: usize = 16;
-/// A class with fewer operations is no course of time.
-pub(super) const FEWEST: usize = 5;
-const PANEL: f64 = 104.0;
-const GAP: f64 = 12.0;
+/// Maximum panels in the latency and availability charts. The busiest classes take priority.
+const MAX_CLASSES: usize = 16;
+/// Classes with fewer operations are too sparse to plot.
+pub(super) const MIN_OPERATIONS: usize = 5;
+const PANEL_HEIGHT: f64 = 104.0;
+const PANEL_SPACING: f64 = 12.0;
 
-/// Powers of ten between which latencies are drawn: 100 µs and 1000 s.
-const LEAST: u32 = 2;
-const MOST: u32 = 9;
+/// Bounds of the latency axis as powers of ten: 100 µs to 1000 s.
+const MIN_EXPONENT: u32 = 2;
+const MAX_EXPONENT: u32 = 9;
 
 pub(super) fn write(out: &mut Markup, run: &Run) {
     if run.operations.is_empty() {
         return;
     }
-    let (classes, left_out) = classes(run);
+    let (classes, omitted) = classes(run);
     out.put(format_args!(
         "<section id=\"latency\"><h2>Latency</h2><p class=\"legend\">\
          <span><svg viewBox=\"0 0 10 10\"><path class=\"mark done\" d=\"M5 5h.01\"/></svg>done</span>\
-         <span><svg viewBox=\"0 0 10 10\"><path class=\"mark refused\" d=\"M1 8h8l-4 -7z\"/></svg>\
-         refused</span>\
+         <span><svg viewBox=\"0 0 10 10\"><path class=\"mark rejected\" d=\"M1 8h8l-4 -7z\"/></svg>\
+         rejected</span>\
          <span><svg viewBox=\"0 0 10 10\"><path class=\"mark unknown\" d=\"M2 2l6 6m0 -6l-6 6\"/></svg>\
          unknown</span>\
-         <span><i class=\"shade\"></i>some fault</span></p>"
+         <span><i class=\"shade\"></i>fault active</span></p>"
     ));
     let powers = powers(run);
     #[expect(clippy::cast_precision_loss, reason = "few panels")]
-    let top = |index: usize| 6.0 + index as f64 * (PANEL + GAP);
-    let bottom = top(classes.len()) - GAP;
+    let top = |index: usize| 6.0 + index as f64 * (PANEL_HEIGHT + PANEL_SPACING);
+    let bottom = top(classes.len()) - PANEL_SPACING;
     scale::open(out, bottom + 20.0, "latency over time");
     let mut drawn = 0;
-    let time = TimeScale::of(run);
+    let time = TimeScale::new(run);
     scale::time_axis(out, time, 6.0, bottom);
     for (index, (class, operations)) in classes.iter().enumerate() {
-        scale::backdrop(out, run, top(index), top(index) + PANEL);
+        scale::backdrop(out, run, top(index), top(index) + PANEL_HEIGHT);
         let panel = Panel { top: top(index), powers, time };
         panel.frame(out, class);
         drawn += panel.marks(out, operations);
     }
     scale::close(out);
-    let all: usize = classes.iter().map(|(_, operations)| operations.len()).sum();
+    let total: usize = classes.iter().map(|(_, operations)| operations.len()).sum();
     out.put(format_args!(
-        "<p class=\"note\">{} of {}; those that would lie on one another are drawn once. \
-         By the time at which they ended.{}</p></section>\n",
+        "<p class=\"note\">{} for {}, plotted by completion time. Overlapping marks are \
+         drawn once.{}</p></section>\n",
         counted(drawn, "mark"),
-        counted(all, "operation"),
-        left_out_note(left_out),
+        counted(total, "operation"),
+        omitted_note(omitted),
     ));
 }
 
-/// The classes that get a panel, and how many do not.
+/// Returns the classes to plot and the number omitted.
 pub(super) fn classes(run: &Run) -> (Vec<(&str, Vec<&Operation>)>, usize) {
-    let mut classes = run.by(|operation| &operation.class);
-    let all = classes.len();
-    if classes.iter().any(|(_, operations)| operations.len() >= FEWEST) {
-        classes.retain(|(_, operations)| operations.len() >= FEWEST);
+    let mut classes = run.group_by(|operation| &operation.class);
+    let total = classes.len();
+    if classes.iter().any(|(_, operations)| operations.len() >= MIN_OPERATIONS) {
+        classes.retain(|(_, operations)| operations.len() >= MIN_OPERATIONS);
     }
-    if classes.len() > MOST_CLASSES {
+    if classes.len() > MAX_CLASSES {
         classes.sort_by_key(|(_, operations)| std::cmp::Reverse(operations.len()));
-        classes.truncate(MOST_CLASSES);
+        classes.truncate(MAX_CLASSES);
     }
-    let left_out = all - classes.len();
-    (classes, left_out)
+    let omitted = total - classes.len();
+    (classes, omitted)
 }
 
-pub(super) fn left_out_note(left_out: usize) -> String {
-    match left_out {
+pub(super) fn omitted_note(omitted: usize) -> String {
+    match omitted {
         0 => String::new(),
         _ => format!(
-            " Not drawn: {} with few operations; the table has them.",
-            if left_out == 1 { "1 class".to_owned() } else { format!("{left_out} classes") }
+            " Omitted: {} with few operations; see the table.",
+            if omitted == 1 { "1 class".to_owned() } else { format!("{omitted} classes") }
         ),
     }
 }
 
-fn took(operation: &Operation) -> Micros {
+fn latency(operation: &Operation) -> Micros {
     operation.end.saturating_sub(operation.start)
 }
 
-/// The powers of ten that hold every latency of the run.
+/// Returns the powers of ten that bound all latencies in the run.
 fn powers(run: &Run) -> (u32, u32) {
     let power = |micros: Micros| micros.max(1).ilog10();
-    let least = run.operations.iter().map(took).min().unwrap_or(1);
-    let most = run.operations.iter().map(took).max().unwrap_or(1);
-    let low = power(least).clamp(LEAST, MOST - 2);
-    (low, (power(most) + 1).clamp(low + 2, MOST))
+    let min = run.operations.iter().map(latency).min().unwrap_or(1);
+    let max = run.operations.iter().map(latency).max().unwrap_or(1);
+    let low = power(min).clamp(MIN_EXPONENT, MAX_EXPONENT - 2);
+    (low, (power(max) + 1).clamp(low + 2, MAX_EXPONENT))
 }
 
 struct Panel {
@@ -103,17 +103,17 @@ struct Panel {
 }
 
 impl Panel {
-    #[expect(clippy::cast_precision_loss, reason = "a place in a drawing")]
+    #[expect(clippy::cast_precision_loss, reason = "chart coordinate")]
     fn y(&self, micros: Micros) -> f64 {
         let (low, high) = (f64::from(self.powers.0), f64::from(self.powers.1));
-        let share = (((micros.max(1)) as f64).log10() - low) / (high - low);
-        self.top + PANEL * (1.0 - share.clamp(0.0, 1.0))
+        let fraction = (((micros.max(1)) as f64).log10() - low) / (high - low);
+        self.top + PANEL_HEIGHT * (1.0 - fraction.clamp(0.0, 1.0))
     }
 
     fn frame(&self, out: &mut Markup, class: &str) {
         scale::lane_name(out, class, self.top + 11.0);
         out.put(format_args!(
-            "<rect class=\"frame\" x=\"{LEFT}\" y=\"{:.1}\" width=\"{:.1}\" height=\"{PANEL}\"/>",
+            "<rect class=\"frame\" x=\"{LEFT}\" y=\"{:.1}\" width=\"{:.1}\" height=\"{PANEL_HEIGHT}\"/>",
             self.top,
             RIGHT - LEFT
         ));
@@ -122,7 +122,7 @@ impl Panel {
             let micros = 10_u64.pow(power);
             let y = self.y(micros);
             let label = span(micros).replace(".00", "");
-            // The class's name stands beside the highest mark.
+            // The class name replaces the top tick label.
             if power < self.powers.1 {
                 out.put(format_args!(
                     "<text class=\"tick\" x=\"{:.0}\" y=\"{:.1}\" text-anchor=\"end\">{label}</text>",
@@ -134,34 +134,36 @@ impl Panel {
         }
     }
 
-    /// Draws the marks of each outcome as one path, and answers with how many.
+    /// Draws one path per outcome and returns the number of marks.
     fn marks(&self, out: &mut Markup, operations: &[&Operation]) -> usize {
         let mut drawn = 0;
-        for is in Is::ALL {
+        for kind in OutcomeKind::ALL {
             let mut seen = HashSet::new();
             let mut path = String::new();
-            for operation in operations.iter().filter(|o| Is::of(&o.outcome) == is) {
-                let (x, y) = (self.time.x(operation.end), self.y(took(operation)));
-                #[expect(clippy::cast_possible_truncation, reason = "a place in a drawing")]
+            for operation in
+                operations.iter().filter(|o| OutcomeKind::from_outcome(&o.outcome) == kind)
+            {
+                let (x, y) = (self.time.x(operation.end), self.y(latency(operation)));
+                #[expect(clippy::cast_possible_truncation, reason = "chart coordinate")]
                 let cell = ((x / 1.5) as i32, (y / 1.5) as i32);
                 if seen.insert(cell) {
-                    mark(&mut path, is, (x, y));
+                    mark(&mut path, kind, (x, y));
                     drawn += 1;
                 }
             }
             if !path.is_empty() {
-                out.put(format_args!("<path class=\"mark {}\" d=\"{path}\"/>", is.name()));
+                out.put(format_args!("<path class=\"mark {}\" d=\"{path}\"/>", kind.name()));
             }
         }
         drawn
     }
 }
 
-fn mark(path: &mut String, is: Is, (x, y): (f64, f64)) {
-    let written = match is {
-        Is::Done => write!(path, "M{x:.1} {y:.1}h.01"),
-        Is::Refused => write!(path, "M{:.1} {:.1}h6l-3 -5.4z", x - 3.0, y + 2.0),
-        Is::Unknown => write!(path, "M{:.1} {:.1}l5 5m0 -5l-5 5", x - 2.5, y - 2.5),
+fn mark(path: &mut String, kind: OutcomeKind, (x, y): (f64, f64)) {
+    let result = match kind {
+        OutcomeKind::Done => write!(path, "M{x:.1} {y:.1}h.01"),
+        OutcomeKind::Rejected => write!(path, "M{:.1} {:.1}h6l-3 -5.4z", x - 3.0, y + 2.0),
+        OutcomeKind::Unknown => write!(path, "M{:.1} {:.1}l5 5m0 -5l-5 5", x - 2.5, y - 2.5),
     };
-    written.expect("invariant: a String takes all that is written to it");
+    result.expect("invariant: writing to a String cannot fail");
 }

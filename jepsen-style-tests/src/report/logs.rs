@@ -1,4 +1,4 @@
-//! The logs of all processes, folded, with what was cut.
+//! Collapsible log sections, one per process.
 
 use serde_json::{Map, Value};
 
@@ -8,39 +8,39 @@ use super::markup::{Markup, Text, brief, bytes};
 pub(super) fn write(out: &mut Markup, run: &Run) {
     out.put(format_args!("<section id=\"logs\"><h2>Logs</h2>"));
     if run.logs.is_empty() {
-        out.put(format_args!("<p class=\"none\">No log was kept.</p></section>\n"));
+        out.put(format_args!("<p class=\"none\">No logs were recorded.</p></section>\n"));
         return;
     }
     out.put(format_args!(
-        "<p class=\"search\"><label>Lines that hold <input type=\"search\" id=\"search\" \
+        "<p class=\"search\"><label>Filter lines <input type=\"search\" id=\"search\" \
          placeholder=\"ERROR\"></label> <span id=\"found\"></span></p>"
     ));
     for log in &run.logs {
-        one(out, log);
+        write_log(out, log);
     }
     out.put(format_args!("</section>\n"));
 }
 
-fn one(out: &mut Markup, log: &Log) {
-    let lines: Vec<String> = log.text.lines().map(readable).collect();
-    let bad = lines.iter().filter(|line| level(line) == "error").count();
+fn write_log(out: &mut Markup, log: &Log) {
+    let lines: Vec<String> = log.text.lines().map(format_line).collect();
+    let errors = lines.iter().filter(|line| level(line) == "error").count();
     out.put(format_args!(
         "<details class=\"log\"><summary>{} <small>{}{}{}</small></summary>",
         Text(&log.node),
         bytes(log.size),
-        if log.cut > 0 {
-            format!(", the first {} are left out", bytes(log.cut))
+        if log.skipped > 0 {
+            format!(", first {} omitted", bytes(log.skipped))
         } else {
             String::new()
         },
-        match bad {
+        match errors {
             0 => String::new(),
             1 => ", 1 error".to_owned(),
-            _ => format!(", {bad} errors"),
+            _ => format!(", {errors} errors"),
         },
     ));
     if log.text.is_empty() {
-        out.put(format_args!("<p class=\"none\">It is empty.</p></details>\n"));
+        out.put(format_args!("<p class=\"none\">The log is empty.</p></details>\n"));
         return;
     }
     out.put(format_args!("<pre>"));
@@ -53,10 +53,10 @@ fn one(out: &mut Markup, log: &Log) {
     out.put(format_args!("</pre></details>\n"));
 }
 
-/// A line as a terminal would show it: our processes write JSON into files.
-fn readable(line: &str) -> String {
+/// Converts a JSON log line to the terminal format.
+fn format_line(line: &str) -> String {
     let fields = serde_json::from_str::<Map<String, Value>>(line).ok();
-    let told = fields.and_then(|mut fields| {
+    let formatted = fields.and_then(|mut fields| {
         let mut take = |name: &str| fields.shift_remove(name).filter(Value::is_string);
         let (time, level, target) = (take("timestamp")?, take("level")?, take("target")?);
         let message = take("message").unwrap_or_default();
@@ -64,24 +64,24 @@ fn readable(line: &str) -> String {
         let rest = if fields.is_empty() { String::new() } else { brief(&Value::Object(fields)) };
         Some(format!("{time} {level:>5} {}: {} {rest}", brief(&target), brief(&message)))
     });
-    told.map_or_else(|| plain(line), |told| told.trim_end().to_owned())
+    formatted.map_or_else(|| strip_ansi(line), |formatted| formatted.trim_end().to_owned())
 }
 
-/// The style of a line.
+/// Returns the CSS class for a line.
 fn level(line: &str) -> &'static str {
     let start = &line[..line.floor_char_boundary(80)];
-    let says = |word: &str| start.split(|c: char| !c.is_alphabetic()).any(|part| part == word);
-    if says("ERROR") || line.contains("panicked at") || says("critical") {
+    let has_word = |word: &str| start.split(|c: char| !c.is_alphabetic()).any(|part| part == word);
+    if has_word("ERROR") || line.contains("panicked at") || has_word("critical") {
         "error"
-    } else if says("WARN") || says("warning") {
+    } else if has_word("WARN") || has_word("warning") {
         "warn"
     } else {
         ""
     }
 }
 
-/// Without the colours that are meant for a terminal.
-fn plain(line: &str) -> String {
+/// Removes ANSI color codes.
+fn strip_ansi(line: &str) -> String {
     let mut plain = String::with_capacity(line.len());
     let mut rest = line;
     while let Some((before, after)) = rest.split_once("\u{1b}[") {

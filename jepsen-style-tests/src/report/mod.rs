@@ -1,8 +1,8 @@
-//! One self-contained HTML page for each run, made from the run's folder alone.
+//! A self-contained HTML report, generated from a run directory.
 //!
-//! Drawings are SVG made here; the page's script only copies the command and searches the logs, so
-//! a page without scripts, printed, or opened years later shows everything. Nothing is loaded from
-//! elsewhere. What is too much to draw is drawn together, and the page says so.
+//! Charts are inline SVG, and the script only copies the replay command and filters the logs. The
+//! page therefore works offline, in print and without JavaScript. Dense data is aggregated, with a
+//! note on the page.
 
 mod availability;
 mod data;
@@ -25,17 +25,17 @@ use markup::{Markup, Text};
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
 
-/// Writes `report.html` into a run's folder.
+/// Writes `report.html` into a run directory.
 ///
 /// # Errors
-/// When the folder holds no `run.json` that can be read, or the page cannot be written. What else is
-/// missing is said in the page.
-pub(crate) fn render(folder: &Path) -> anyhow::Result<()> {
-    let page = page(&Run::load(folder)?);
-    let (path, partial) = (folder.join("report.html"), folder.join("report.html.partial"));
+/// Fails if `run.json` is unreadable or the page cannot be written. Other missing files are noted
+/// on the page.
+pub(crate) fn render(dir: &Path) -> anyhow::Result<()> {
+    let page = page(&Run::load(dir)?);
+    let (path, partial) = (dir.join("report.html"), dir.join("report.html.partial"));
     std::fs::write(&partial, page)
         .and_then(|()| std::fs::rename(&partial, &path))
-        .with_context(|| format!("cannot write {}", path.display()))
+        .with_context(|| format!("failed to write {}", path.display()))
 }
 
 fn page(run: &Run) -> String {
@@ -49,7 +49,7 @@ fn page(run: &Run) -> String {
          <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; \
          style-src 'unsafe-inline'; script-src 'unsafe-inline'\">\
          <title>{}: {}</title><style>{STYLE}</style></head><body>{SYMBOLS}<main>\n",
-        Text(summary::word(run.ended())),
+        Text(summary::status_label(run.status())),
         Text(&title),
     ));
     summary::write(&mut out, run);
@@ -63,7 +63,7 @@ fn page(run: &Run) -> String {
     out.into_string()
 }
 
-/// The hatching of faults that are being healed, shared by all drawings.
+/// The hatch pattern for faults being healed, shared by all charts.
 const SYMBOLS: &str = "<svg width=\"0\" height=\"0\" class=\"symbols\" aria-hidden=\"true\"><defs>\
      <pattern id=\"hatch\" width=\"6\" height=\"6\" patternUnits=\"userSpaceOnUse\" \
      patternTransform=\"rotate(45)\"><rect width=\"2.5\" height=\"6\" class=\"hatch\"/></pattern>\

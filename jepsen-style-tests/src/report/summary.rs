@@ -1,98 +1,98 @@
-//! The head of the page: the verdict, what was run, and how to run it again.
+//! Report header: the verdict, the run parameters and the replay command.
 
-use super::data::{Is, Run};
+use super::data::{OutcomeKind, Run};
 use super::markup::{Markup, Text, count, moment};
 use crate::run::RunRecord;
-use crate::verdict::{Ended, Finding};
+use crate::verdict::{CheckResult, RunStatus};
 
-/// The verdict in a word.
-pub(super) fn word(ended: Ended) -> &'static str {
-    match ended {
-        Ended::Held => "Held",
-        Ended::Violated => "Violated",
-        Ended::HarnessFailed => "Harness failed",
-        Ended::Undecided => "Undecided",
+/// Returns a short label for the run's status.
+pub(super) fn status_label(status: RunStatus) -> &'static str {
+    match status {
+        RunStatus::Held => "Held",
+        RunStatus::Violated => "Violated",
+        RunStatus::HarnessFailed => "Harness failed",
+        RunStatus::Undecided => "Undecided",
     }
 }
 
-fn style(ended: Ended) -> &'static str {
-    match ended {
-        Ended::Held => "held",
-        Ended::Violated => "violated",
-        Ended::HarnessFailed => "harness",
-        Ended::Undecided => "undecided",
+fn style(status: RunStatus) -> &'static str {
+    match status {
+        RunStatus::Held => "held",
+        RunStatus::Violated => "violated",
+        RunStatus::HarnessFailed => "harness",
+        RunStatus::Undecided => "undecided",
     }
 }
 
-fn meaning(ended: Ended) -> &'static str {
-    match ended {
-        Ended::Held => "Every checker held.",
-        Ended::Violated => "Higuma broke a property that it promises.",
-        Ended::HarnessFailed => {
-            "The harness could not do its part: this run says nothing about Higuma."
-        }
-        Ended::Undecided => "No checker found a violation, and not all could decide.",
+fn description(status: RunStatus) -> &'static str {
+    match status {
+        RunStatus::Held => "All checks passed.",
+        RunStatus::Violated => "Higuma violated one of its guarantees.",
+        RunStatus::HarnessFailed => "The harness failed, so this run is inconclusive.",
+        RunStatus::Undecided => "No violation was found, but some checks were inconclusive.",
     }
 }
 
 pub(super) fn write(out: &mut Markup, run: &Run) {
-    let (record, ended) = (&run.record, run.ended());
+    let (record, status) = (&run.record, run.status());
     out.put(format_args!(
         "<header class=\"{}\"><p class=\"verdict\">{}</p><div><h1>{} <span>under</span> {}</h1>\
          <p>{}</p></div></header>\n",
-        style(ended),
-        word(ended),
+        style(status),
+        status_label(status),
         Text(&record.test),
         Text(&record.nemesis),
-        meaning(ended),
+        description(status),
     ));
-    three(out, run);
-    what(out, run);
+    totals(out, run);
+    parameters(out, run);
     out.put(format_args!(
         "<div class=\"replay\"><code id=\"replay\">{}</code>\
          <button type=\"button\" id=\"copy\">Copy</button></div>",
         Text(&record.replay)
     ));
-    list(out, "harness", "What the harness could not do", &run.harness_failures);
-    list(out, "lacks", "What this page lacks", &run.lacks);
+    list(out, "harness", "Harness failures", &run.harness_failures);
+    list(out, "lacks", "Missing data", &run.warnings);
     navigation(out, run);
 }
 
-/// The three things that are never mixed, beside each other.
-fn three(out: &mut Markup, run: &Run) {
-    let of = |wanted: Is| run.operations.iter().filter(|o| Is::of(&o.outcome) == wanted).count();
-    let found = |wanted: fn(&Finding) -> bool| {
-        run.verdicts.iter().filter(|verdict| wanted(&verdict.finding)).count()
+/// Writes separate totals for operation outcomes, harness failures and verdicts.
+fn totals(out: &mut Markup, run: &Run) {
+    let outcomes = |wanted: OutcomeKind| {
+        run.operations.iter().filter(|o| OutcomeKind::from_outcome(&o.outcome) == wanted).count()
+    };
+    let verdicts = |wanted: fn(&CheckResult) -> bool| {
+        run.verdicts.iter().filter(|verdict| wanted(&verdict.result)).count()
     };
     let failures = run.harness_failures.len();
-    out.put(format_args!("<div class=\"three\"><div><h2>Outcomes of operations</h2><p>"));
-    for is in Is::ALL {
-        figure(out, of(is), is.name(), is.name());
+    out.put(format_args!("<div class=\"three\"><div><h2>Operation outcomes</h2><p>"));
+    for kind in OutcomeKind::ALL {
+        stat(out, outcomes(kind), kind.name(), kind.name());
     }
-    out.put(format_args!("</p></div><div><h2>Failures of the harness</h2><p>"));
-    figure(out, failures, if failures == 0 { "none" } else { "failed" }, "could not be done");
+    out.put(format_args!("</p></div><div><h2>Harness failures</h2><p>"));
+    stat(out, failures, if failures == 0 { "none" } else { "failed" }, "failed");
     out.put(format_args!("</p></div><div><h2>Verdicts</h2><p>"));
-    figure(out, found(|f| matches!(f, Finding::Held)), "held", "held");
-    figure(out, found(|f| matches!(f, Finding::Violated { .. })), "violated", "violated");
-    figure(out, found(|f| matches!(f, Finding::Undecided { .. })), "undecided", "undecided");
+    stat(out, verdicts(|f| matches!(f, CheckResult::Held)), "held", "held");
+    stat(out, verdicts(|f| matches!(f, CheckResult::Violated { .. })), "violated", "violated");
+    stat(out, verdicts(|f| matches!(f, CheckResult::Undecided { .. })), "undecided", "undecided");
     out.put(format_args!("</p></div></div>\n"));
 }
 
-fn figure(out: &mut Markup, number: usize, style: &str, name: &str) {
+fn stat(out: &mut Markup, number: usize, style: &str, name: &str) {
     let style = if number == 0 { "none" } else { style };
     out.put(format_args!("<span class=\"figure {style}\"><b>{}</b> {name}</span>", count(number)));
 }
 
-fn what(out: &mut Markup, run: &Run) {
+fn parameters(out: &mut Markup, run: &Run) {
     let RunRecord { id, database, seed, seconds, mutant, version, started_at, .. } = &run.record;
-    let ended = run.record.ended.map_or_else(|| "not told".to_owned(), moment);
+    let ended_at = run.record.ended.map_or_else(|| "not recorded".to_owned(), moment);
     let healed = run.record.healed.map_or_else(|| "never".to_owned(), moment);
     let rows: [(&str, String); 9] = [
         ("database", database.clone()),
         ("seed", seed.to_string()),
-        ("time asked for", format!("{seconds} s")),
+        ("requested duration", format!("{seconds} s")),
         ("all healed at", healed),
-        ("ended at", ended),
+        ("ended at", ended_at),
         ("version", version.clone()),
         ("mutant", mutant.clone().unwrap_or_else(|| "none".to_owned())),
         ("started", started_at.clone()),

@@ -1,6 +1,6 @@
-//! Faults, and counts with latencies, as tables.
+//! Tables of faults, operation counts and latencies.
 
-use super::data::{Is, Run};
+use super::data::{OutcomeKind, Run};
 use super::markup::{Markup, Text, count, counted, moment, span};
 use crate::history::Micros;
 use crate::run::FaultEvent;
@@ -13,13 +13,13 @@ pub(super) fn write(out: &mut Markup, run: &Run) {
 fn faults(out: &mut Markup, run: &Run) {
     out.put(format_args!("<section id=\"faults\"><h2>Faults</h2>"));
     if run.faults.is_empty() {
-        out.put(format_args!("<p class=\"none\">None was installed.</p></section>\n"));
+        out.put(format_args!("<p class=\"none\">No faults were injected.</p></section>\n"));
         return;
     }
     let failed = run.faults.iter().filter(|event| event.failure.is_some()).count();
     out.put(format_args!(
-        "<p>{}{}.</p><div class=\"wide\"><table><thead><tr><th>fault</th><th>begun</th>\
-         <th>took to install</th><th>in effect for</th><th>healing begun</th><th>took to heal</th>\
+        "<p>{}{}.</p><div class=\"wide\"><table><thead><tr><th>fault</th><th>started</th>\
+         <th>time to install</th><th>in effect for</th><th>healing started</th><th>time to heal</th>\
          <th></th></tr></thead><tbody>",
         counted(run.faults.len(), "fault"),
         if failed == 0 { String::new() } else { format!(", of which {} failed", count(failed)) },
@@ -32,8 +32,8 @@ fn faults(out: &mut Markup, run: &Run) {
 
 fn fault(out: &mut Markup, run: &Run, event: &FaultEvent) {
     let between = |from: Option<Micros>, to: Option<Micros>| {
-        let took = from.zip(to).map(|(from, to)| to.saturating_sub(from));
-        took.map_or_else(|| "–".to_owned(), span)
+        let duration = from.zip(to).map(|(from, to)| to.saturating_sub(from));
+        duration.map_or_else(|| "–".to_owned(), span)
     };
     let status = match (&event.failure, event.installed, event.healed) {
         (Some(failure), ..) => format!("failed: {failure}"),
@@ -59,44 +59,44 @@ fn fault(out: &mut Markup, run: &Run, event: &FaultEvent) {
 fn counts(out: &mut Markup, run: &Run) {
     out.put(format_args!("<section id=\"counts\"><h2>Counts and latencies</h2>"));
     if run.operations.is_empty() {
-        out.put(format_args!("<p class=\"none\">No operation was recorded.</p></section>\n"));
+        out.put(format_args!("<p class=\"none\">No operations were recorded.</p></section>\n"));
         return;
     }
     out.put(format_args!(
         "<div class=\"wide\"><table><thead><tr><th>class</th><th>outcome</th><th>operations</th>\
-         <th>p50</th><th>p90</th><th>p99</th><th>longest</th></tr></thead><tbody>"
+         <th>p50</th><th>p90</th><th>p99</th><th>max</th></tr></thead><tbody>"
     ));
-    let classes = run.by(|operation| &operation.class);
+    let classes = run.group_by(|operation| &operation.class);
     for (class, operations) in &classes {
-        for is in Is::ALL {
-            let mut took: Vec<Micros> = operations
+        for kind in OutcomeKind::ALL {
+            let mut latencies: Vec<Micros> = operations
                 .iter()
-                .filter(|operation| Is::of(&operation.outcome) == is)
+                .filter(|operation| OutcomeKind::from_outcome(&operation.outcome) == kind)
                 .map(|operation| operation.end.saturating_sub(operation.start))
                 .collect();
-            if took.is_empty() {
+            if latencies.is_empty() {
                 continue;
             }
-            took.sort_unstable();
+            latencies.sort_unstable();
             out.put(format_args!(
                 "<tr><td>{}</td><td><i class=\"dot {}\"></i>{}</td><td class=\"n\">{}</td>\
                  <td class=\"n\">{}</td><td class=\"n\">{}</td><td class=\"n\">{}</td>\
                  <td class=\"n\">{}</td></tr>",
                 Text(class),
-                is.name(),
-                is.name(),
-                count(took.len()),
-                span(percentile(&took, 50)),
-                span(percentile(&took, 90)),
-                span(percentile(&took, 99)),
-                span(percentile(&took, 100)),
+                kind.name(),
+                kind.name(),
+                count(latencies.len()),
+                span(percentile(&latencies, 50)),
+                span(percentile(&latencies, 90)),
+                span(percentile(&latencies, 99)),
+                span(percentile(&latencies, 100)),
             ));
         }
     }
     out.put(format_args!("</tbody></table></div></section>\n"));
 }
 
-/// The smallest value that so many in 100 do not exceed. `sorted` is not empty.
+/// Returns the nearest-rank percentile. `sorted` must not be empty.
 fn percentile(sorted: &[Micros], percent: usize) -> Micros {
     sorted[(sorted.len() * percent).div_ceil(100).max(1) - 1]
 }

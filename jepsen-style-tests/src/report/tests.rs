@@ -4,10 +4,10 @@ use super::data::Natural;
 use super::*;
 use crate::history::{Operation, Outcome};
 use crate::nemesis::Fault;
-use crate::run::{FaultEvent, Folder, RunRecord};
-use crate::verdict::{Finding, Verdict};
+use crate::run::{FaultEvent, RunDir, RunRecord};
+use crate::verdict::{CheckResult, Verdict};
 
-/// What must never reach a page as it is.
+/// Input that must be escaped.
 const HOSTILE: &str = "</pre><script>alert('x' & \"y\")</script>\u{0}\u{1b}[31m";
 
 fn record() -> RunRecord {
@@ -42,7 +42,7 @@ fn operation(id: u64, start: u64, outcome: Outcome) -> Operation {
 }
 
 fn done() -> Outcome {
-    Outcome::Done { answer: Value::Null }
+    Outcome::Done { response: Value::Null }
 }
 
 fn fault(failure: Option<&str>) -> FaultEvent {
@@ -53,52 +53,52 @@ fn fault(failure: Option<&str>) -> FaultEvent {
         healing: Some(4_000_000),
         healed: Some(4_500_000),
         failure: failure.map(str::to_owned),
-        refusal: None,
+        fail_stop: None,
     }
 }
 
-fn verdict(finding: Finding) -> Verdict {
-    let figures = vec![("keys".into(), "5".into())];
-    Verdict { checker: "linearizable".into(), finding, figures }
+fn verdict(result: CheckResult) -> Verdict {
+    let stats = vec![("keys".into(), "5".into())];
+    Verdict { checker: "linearizable".into(), result, stats }
 }
 
-/// A run's folder, written as a run writes it.
-struct Made {
-    folder: tempfile::TempDir,
+/// A run directory in the format that a real run writes.
+struct Fixture {
+    dir: tempfile::TempDir,
 }
 
-impl Made {
+impl Fixture {
     fn new(operations: &[Operation], faults: &[FaultEvent], verdicts: &[Verdict]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let made = Self { folder };
-        let run = Folder::open(made.folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let fixture = Self { dir };
+        let run = RunDir::open(fixture.dir.path());
         run.write_record(&record()).unwrap();
         run.write_faults(faults).unwrap();
         run.write_verdicts(verdicts).unwrap();
         let lines: String = operations.iter().map(|o| json!(o).to_string() + "\n").collect();
         std::fs::write(run.history(), lines).unwrap();
         std::fs::create_dir(run.logs()).unwrap();
-        made
+        fixture
     }
 
     fn render(&self) -> String {
-        render(self.folder.path()).unwrap();
-        let page = std::fs::read_to_string(self.folder.path().join("report.html")).unwrap();
+        render(self.dir.path()).unwrap();
+        let page = std::fs::read_to_string(self.dir.path().join("report.html")).unwrap();
         assert_well_formed(&page);
         page
     }
 }
 
-/// Every tag that is opened is closed in order: nothing of a run became a tag.
+/// Asserts that all tags are balanced, which shows that run data was escaped.
 fn assert_well_formed(page: &str) {
     let (head, rest) = page.split_once("<style>").unwrap();
     let (_, rest) = rest.split_once("</style></head><body>").unwrap();
     let (body, tail) = rest.rsplit_once("<script>").unwrap();
-    assert!(!head.contains("<script") && !body.contains("<script"), "a foreign script");
+    assert!(!head.contains("<script") && !body.contains("<script"), "injected script");
     assert_eq!(tail.split_once("</script>").unwrap().1, "</body></html>\n");
     let mut open = Vec::new();
     for part in body.split('<').skip(1) {
-        let (tag, _) = part.split_once('>').expect("a tag ends");
+        let (tag, _) = part.split_once('>').expect("unterminated tag");
         let name = tag.split([' ', '/']).find(|name| !name.is_empty()).unwrap();
         if tag.starts_with('/') {
             assert_eq!(open.pop(), Some(name), "before <{part}");
@@ -106,15 +106,15 @@ fn assert_well_formed(page: &str) {
             open.push(name);
         }
     }
-    assert_eq!(open, [""; 0], "left open");
+    assert_eq!(open, [""; 0], "unclosed tags");
 }
 
 #[test]
-fn a_violation_is_told_drawn_and_listed() {
+fn renders_violation() {
     let operations: Vec<Operation> = (0..9).map(|id| operation(id, id * 900_000, done())).collect();
-    let why = format!("7 was read after 8 {HOSTILE}");
-    let violated = verdict(Finding::Violated { why, operations: vec![3, 5, 77] });
-    let page = Made::new(&operations, &[fault(None)], &[violated]).render();
+    let reason = format!("7 was read after 8 {HOSTILE}");
+    let violated = verdict(CheckResult::Violated { reason, operations: vec![3, 5, 77] });
+    let page = Fixture::new(&operations, &[fault(None)], &[violated]).render();
     for section in ["checkers", "timeline", "latency", "availability", "faults", "counts", "logs"] {
         assert!(page.contains(&format!("<section id=\"{section}\">")), "{section}");
     }
@@ -127,132 +127,135 @@ fn a_violation_is_told_drawn_and_listed() {
     );
     assert!(page.contains("#3 write key=a value=3 → done"), "drawn");
     assert!(page.contains("<td class=\"n\">5</td><td>client-2</td><td>global-1</td>"), "listed");
-    assert!(page.contains("Named, but not in the history: #77."));
+    assert!(page.contains("Flagged but missing from the history: #77."));
     assert_eq!(page.matches("class=\"named\" d=").count(), 2, "marked in the timeline");
     assert!(page.contains("kill global-1, global-2"));
     assert!(page.contains("9 operations drawn as 9 bars"));
 }
 
 #[test]
-fn a_failure_of_the_harness_is_no_verdict() {
+fn harness_failure_is_not_a_verdict() {
     let operations = [operation(0, 0, done())];
-    let page =
-        Made::new(&operations, &[fault(Some("no <loop> device"))], &[verdict(Finding::Held)])
-            .render();
+    let page = Fixture::new(
+        &operations,
+        &[fault(Some("no <loop> device"))],
+        &[verdict(CheckResult::Held)],
+    )
+    .render();
     assert!(page.contains("<p class=\"verdict\">Harness failed</p>"));
     assert!(page.contains("<li>kill global-1, global-2: no &lt;loop&gt; device</li>"));
-    assert!(page.contains("failed: no &lt;loop&gt; device"), "in the table of faults");
-    assert!(page.contains("says nothing about Higuma"));
+    assert!(page.contains("failed: no &lt;loop&gt; device"), "listed in the fault table");
+    assert!(page.contains("this run is inconclusive"));
 }
 
 #[test]
-fn outcomes_are_counted_apart() {
-    let refused = || Outcome::Refused { why: "412".into() };
-    let unknown = || Outcome::Unknown { why: "reset".into() };
+fn counts_outcomes_separately() {
+    let rejected = || Outcome::Rejected { reason: "412".into() };
+    let unknown = || Outcome::Unknown { reason: "reset".into() };
     let mut operations: Vec<Operation> =
         (0..6).map(|id| operation(id, id * 1_000, done())).collect();
-    operations.extend((6..9).map(|id| operation(id, id * 1_000, refused())));
+    operations.extend((6..9).map(|id| operation(id, id * 1_000, rejected())));
     operations.push(operation(9, 9_000, unknown()));
-    let page = Made::new(&operations, &[], &[verdict(Finding::Held)]).render();
+    let page = Fixture::new(&operations, &[], &[verdict(CheckResult::Held)]).render();
     assert!(page.contains("<p class=\"verdict\">Held</p>"));
-    for figure in
-        ["done\"><b>6</b> done", "refused\"><b>3</b> refused", "unknown\"><b>1</b> unknown"]
+    for expected in
+        ["done\"><b>6</b> done", "rejected\"><b>3</b> rejected", "unknown\"><b>1</b> unknown"]
     {
-        assert!(page.contains(figure), "{figure}");
+        assert!(page.contains(expected), "{expected}");
     }
 }
 
 #[test]
-fn a_run_that_broke_off_has_a_page_that_says_what_is_missing() {
-    let made = Made::new(&[operation(0, 0, done())], &[], &[]);
-    let run = Folder::open(made.folder.path());
+fn aborted_run_reports_missing_data() {
+    let fixture = Fixture::new(&[operation(0, 0, done())], &[], &[]);
+    let run = RunDir::open(fixture.dir.path());
     let mut history = std::fs::read(run.history()).unwrap();
     history.extend(b"{\"id\": 1, \"cli");
     std::fs::write(run.history(), history).unwrap();
-    std::fs::remove_file(made.folder.path().join("verdicts.json")).unwrap();
-    let page = made.render();
-    assert!(page.contains("1 line of history.jsonl cannot be read; history.jsonl:2: "));
-    assert!(page.contains("verdicts.json cannot be read"));
+    std::fs::remove_file(fixture.dir.path().join("verdicts.json")).unwrap();
+    let page = fixture.render();
+    assert!(page.contains("failed to read 1 line of history.jsonl; history.jsonl:2: "));
+    assert!(page.contains("failed to read verdicts.json"));
     assert!(page.contains("<p class=\"verdict\">Undecided</p>"));
 
-    let nothing = tempfile::tempdir().unwrap();
-    let error = format!("{:#}", render(nothing.path()).unwrap_err());
-    assert!(error.contains("is not a run's folder: no run.json"), "{error}");
+    let empty_dir = tempfile::tempdir().unwrap();
+    let error = format!("{:#}", render(empty_dir.path()).unwrap_err());
+    assert!(error.contains("is not a run directory: run.json not found"), "{error}");
 }
 
 #[test]
-fn logs_are_cut_at_a_line_and_said_to_be() {
-    let made = Made::new(&[], &[], &[]);
-    let logs = Folder::open(made.folder.path()).logs();
+fn truncates_logs_at_line_boundary() {
+    let fixture = Fixture::new(&[], &[], &[]);
+    let logs = RunDir::open(fixture.dir.path()).logs();
     let line = "2026-11-25T13:00:00Z  INFO higuma_store: a line\n";
     std::fs::write(logs.join("global-1.log"), line.repeat(20_000)).unwrap();
     std::fs::write(logs.join("east.log"), format!("t ERROR bad {HOSTILE}\nt\u{1b}[2m WARN x\n"))
         .unwrap();
-    let page = made.render();
-    assert!(page.contains("global-1 <small>937 KiB, the first 681 KiB are left out</small>"));
-    assert!(page.contains("<pre><span>2026-11-25T13:00:00Z"), "cut at a line");
+    let page = fixture.render();
+    assert!(page.contains("global-1 <small>937 KiB, first 681 KiB omitted</small>"));
+    assert!(page.contains("<pre><span>2026-11-25T13:00:00Z"), "starts at a line boundary");
     assert!(page.contains("east <small>71 B, 1 error</small>"));
     assert!(page.contains("<span class=\"error\">t ERROR bad &lt;/pre&gt;"));
-    assert!(page.contains("<span class=\"warn\">t WARN x"), "without a terminal's colours");
+    assert!(page.contains("<span class=\"warn\">t WARN x"), "ANSI colors are stripped");
 }
 
 #[test]
-fn lines_of_json_are_shown_as_a_terminal_shows_them() {
-    let made = Made::new(&[], &[], &[]);
+fn formats_json_log_lines() {
+    let fixture = Fixture::new(&[], &[], &[]);
     let line = json!({
         "timestamp": "2026-11-25T13:00:00.5Z", "level": "WARN", "message": "no <leader>",
         "term": 3, "target": "higuma_store", "span": {"node": 1},
     });
-    let logs = Folder::open(made.folder.path()).logs();
+    let logs = RunDir::open(fixture.dir.path()).logs();
     std::fs::write(logs.join("east.log"), format!("{line}\n{{\"a\": 1}}\n")).unwrap();
-    let page = made.render();
-    let shown = "<span class=\"warn\">2026-11-25T13:00:00.5Z  WARN higuma_store: no &lt;leader&gt; \
+    let page = fixture.render();
+    let expected = "<span class=\"warn\">2026-11-25T13:00:00.5Z  WARN higuma_store: no &lt;leader&gt; \
                  term=3 span=(node=1)\n</span>";
-    assert!(page.contains(shown));
+    assert!(page.contains(expected));
     assert!(page.contains("<span>{&quot;a&quot;: 1}\n</span>"));
 }
 
 #[test]
-fn a_long_history_is_drawn_together_and_said_to_be() {
+fn aggregates_long_history() {
     let operations: Vec<Operation> = (0..30_000)
         .map(|id| {
             operation(
                 id,
                 id * 390,
-                if id == 15_000 { Outcome::Unknown { why: "reset".into() } } else { done() },
+                if id == 15_000 { Outcome::Unknown { reason: "reset".into() } } else { done() },
             )
         })
         .collect();
-    let page = Made::new(&operations, &[fault(None)], &[verdict(Finding::Held)]).render();
+    let page = Fixture::new(&operations, &[fault(None)], &[verdict(CheckResult::Held)]).render();
     assert!(page.len() < 400_000, "{} bytes", page.len());
     assert!(
         page.contains("30\u{202f}000 operations drawn as 5 bars"),
-        "the one that is unknown is seen"
+        "the unknown outcome stays visible"
     );
-    assert!(page.contains("marks of 30\u{202f}000 operations"));
+    assert!(page.contains("marks for 30\u{202f}000 operations"));
 }
 
 #[test]
-fn faults_that_overlap_are_in_rows_of_their_own() {
+fn overlapping_faults_get_separate_rows() {
     let at = |installing: u64, healed: u64| FaultEvent {
         installing,
         healed: Some(healed),
         ..fault(None)
     };
-    // The label of each takes about 150 of 1000.
+    // Each label covers about 150 of the 1000 time units.
     let faults = [at(0, 300), at(100, 120), at(200, 260), at(300, 310), at(700, 750)];
     assert_eq!(timeline::fault_rows(&faults, 1000), [0, 1, 2, 0, 0]);
 }
 
 #[test]
-fn names_are_in_the_order_in_which_people_count() {
+fn sorts_names_naturally() {
     let mut names = ["client-10", "west", "client-2", "client-1", "east", ""];
     names.sort_by(|a, b| Natural(a).cmp(&Natural(b)));
     assert_eq!(names, ["", "client-1", "client-2", "client-10", "east", "west"]);
 }
 
 #[test]
-fn calls_and_answers_are_short() {
+fn formats_calls_and_responses_compactly() {
     let cases = [
         (json!({"is": "write", "key": "a", "value": [1, null]}), "write key=a value=[1, –]"),
         (json!({"write": {"key": "a"}}), "write key=a"),

@@ -1,97 +1,99 @@
-//! How long nothing was served although a majority of the globals was there.
+//! Availability checker: measures outages while a quorum of global nodes was healthy.
 //!
-//! Only clients at the majority's nodes count. One of them that hangs hides nothing: what is
-//! measured is the time in which not one of all calls came back well.
+//! Only clients of nodes in the quorum count. An outage is a period in which none of their calls
+//! succeeded, so a single stalled client does not affect the result.
 
 use std::collections::BTreeSet;
 
 use crate::history::{self, HARNESS, Micros, Operation, Outcome};
 use crate::nemesis::Fault;
-use crate::run::{FaultEvent, Folder};
-use crate::verdict::{Finding, Verdict};
+use crate::run::{FaultEvent, RunDir};
+use crate::verdict::{CheckResult, Verdict};
 use crate::workload::recovery;
 
-/// Longer than this is a violation; the design's goal is 2 s (docs/failure-modes.md), and what
-/// was reached is a figure. Several faults may follow each other, with an election each, on a
-/// machine that does more than this.
-const LIMIT: Micros = 10_000_000;
+/// Longer gaps are violations. The target is 2 s (docs/failure-modes.md), but this allows for
+/// consecutive faults and elections on a busy machine. The measured gap is always reported.
+const MAX_GAP: Micros = 10_000_000;
 
-/// A process that was started or let go on again counts from its first answer on, at the latest
-/// after this: one that never serves again hides nothing.
-const START_LIMIT: Micros = 5_000_000;
+/// A restarted or resumed node counts as healthy from its first response, or after this time, so
+/// that a node that never recovers cannot mask an outage.
+const RESTART_GRACE: Micros = 5_000_000;
 
-/// Calls of one sort: its name and its classes.
-pub(crate) type Sort<'a> = (&'a str, &'a [&'a str]);
+/// A named group of operation classes.
+pub(crate) type OpGroup<'a> = (&'a str, &'a [&'a str]);
 
-/// Who votes from a time on, by the names of their hosts: several sets where it is not known which of
-/// them does, or while one gives way to the other. The first is from 0 on.
+/// The voters' hosts from time `from` on. There are several sets while the membership is changing
+/// or uncertain. The first epoch starts at 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Era {
+pub(crate) struct Epoch {
     pub(crate) from: Micros,
     pub(crate) voters: BTreeSet<BTreeSet<String>>,
-    /// Voters that never come back.
+    /// Voters that are permanently down.
     pub(crate) lost: BTreeSet<String>,
 }
 
-/// Judges the calls of each sort, where those who were asked are the members all the time.
-pub(crate) fn verdict(folder: &Folder, sorts: &[Sort<'_>]) -> anyhow::Result<Verdict> {
+/// Checks each group, assuming that the queried nodes are members throughout.
+pub(crate) fn verdict(dir: &RunDir, groups: &[OpGroup<'_>]) -> anyhow::Result<Verdict> {
     let mut globals = BTreeSet::new();
-    for (_, classes) in sorts {
-        let ops: Vec<Operation> = history::read_classes(&folder.history(), classes)?;
+    for (_, classes) in groups {
+        let ops: Vec<Operation> = history::read_classes(&dir.history(), classes)?;
         globals.extend(ops.into_iter().map(|op| op.node));
     }
-    verdict_over(
-        folder,
-        sorts,
-        &[Era { from: 0, voters: BTreeSet::from([globals]), lost: BTreeSet::new() }],
+    verdict_with_epochs(
+        dir,
+        groups,
+        &[Epoch { from: 0, voters: BTreeSet::from([globals]), lost: BTreeSet::new() }],
     )
 }
 
-/// Judges the calls of each sort, where members come and go.
-pub(crate) fn verdict_over(
-    folder: &Folder,
-    sorts: &[Sort<'_>],
-    eras: &[Era],
+/// Checks each group under changing membership.
+pub(crate) fn verdict_with_epochs(
+    dir: &RunDir,
+    groups: &[OpGroup<'_>],
+    epochs: &[Epoch],
 ) -> anyhow::Result<Verdict> {
-    let faults = folder.faults()?;
-    let mut figures = Vec::new();
-    let mut finding = Finding::Held;
-    for (sort, classes) in sorts {
-        let mut ops: Vec<Operation> = history::read_classes(&folder.history(), classes)?;
-        // What it reads at the end, after a while in which nobody asked.
+    let faults = dir.faults()?;
+    let mut stats = Vec::new();
+    let mut result = CheckResult::Held;
+    for (group, classes) in groups {
+        let mut ops: Vec<Operation> = history::read_classes(&dir.history(), classes)?;
+        // Exclude the final reads, which follow an idle period.
         ops.retain(|op| op.client != HARNESS);
-        let gaps = gaps(&ops, &faults, eras);
+        let gaps = gaps(&ops, &faults, epochs);
         let Some(longest) = gaps.iter().max_by_key(|gap| gap.length()) else {
-            finding = Finding::Undecided { why: format!("no {sort} while a majority was there") };
+            result =
+                CheckResult::Undecided { reason: format!("no {group} while a quorum was healthy") };
             continue;
         };
-        figures.push((format!("longest without a {sort}"), longest.to_string()));
-        if longest.length() > LIMIT {
-            let why = format!("no {sort} for {longest} although a majority was there");
-            finding = match recovery::overload(folder)? {
-                None => Finding::Violated { why, operations: around(&ops, longest) },
-                Some(load) => Finding::Undecided { why: format!("{why}, but with {load}") },
+        stats.push((format!("longest {group} gap"), longest.to_string()));
+        if longest.length() > MAX_GAP {
+            let reason = format!("no {group} succeeded for {longest} despite a healthy quorum");
+            result = match recovery::overload(dir)? {
+                None => CheckResult::Violated { reason, operations: ops_during(&ops, longest) },
+                Some(load) => {
+                    CheckResult::Undecided { reason: format!("{reason}, but with {load}") }
+                }
             };
         }
         for cause in gaps.iter().map(|gap| &gap.cause).collect::<BTreeSet<_>>() {
-            let of_cause = gaps.iter().filter(|gap| gap.cause == *cause);
-            let longest = of_cause.map(Gap::length).max().unwrap_or_default();
-            figures.push((format!("{sort}: {cause}"), seconds(longest)));
+            let matching = gaps.iter().filter(|gap| gap.cause == *cause);
+            let longest = matching.map(Gap::length).max().unwrap_or_default();
+            stats.push((format!("{group}: {cause}"), seconds(longest)));
         }
     }
-    Ok(Verdict { checker: "available".to_owned(), finding, figures })
+    Ok(Verdict { checker: "available".to_owned(), result, stats })
 }
 
 fn seconds(micros: Micros) -> String {
     format!("{}.{:02} s", micros / 1_000_000, micros % 1_000_000 / 10_000)
 }
 
-/// A time without success.
+/// A period without a successful call.
 #[derive(Debug, PartialEq, Eq)]
 struct Gap {
     from: Micros,
     to: Micros,
-    /// What had changed: `after pause`, `after the end of kill`, `no fault`.
+    /// The likely cause, such as `after pause` or `after healing kill`.
     cause: String,
 }
 
@@ -107,38 +109,38 @@ impl std::fmt::Display for Gap {
     }
 }
 
-fn around(ops: &[Operation], gap: &Gap) -> Vec<u64> {
-    const SHOWN: usize = 20;
+fn ops_during(ops: &[Operation], gap: &Gap) -> Vec<u64> {
+    const MAX_REPORTED: usize = 20;
     let within = ops.iter().filter(|op| op.start < gap.to && op.end >= gap.from);
-    within.map(|op| op.id).take(SHOWN).collect()
+    within.map(|op| op.id).take(MAX_REPORTED).collect()
 }
 
-/// The times between successes while a majority was there, each at least as long as a call.
-fn gaps(ops: &[Operation], faults: &[FaultEvent], eras: &[Era]) -> Vec<Gap> {
-    let Some(begin) = ops.iter().map(|op| op.start).min() else { return Vec::new() };
-    let end = ops.iter().map(|op| op.end).max().unwrap_or(begin);
+/// Returns the intervals between successes while a quorum was healthy.
+fn gaps(ops: &[Operation], faults: &[FaultEvent], epochs: &[Epoch]) -> Vec<Gap> {
+    let Some(start) = ops.iter().map(|op| op.start).min() else { return Vec::new() };
+    let end = ops.iter().map(|op| op.end).max().unwrap_or(start);
     let mut successes: Vec<&Operation> =
         ops.iter().filter(|op| matches!(op.outcome, Outcome::Done { .. })).collect();
     successes.sort_by_key(|op| op.end);
     let effects: Vec<Effect<'_>> =
-        faults.iter().flat_map(|event| Effect::of(event, &successes)).collect();
-    let mut borders: Vec<Micros> = vec![begin, end];
-    borders.extend(effects.iter().flat_map(|effect| [effect.from, effect.to]));
-    borders.extend(eras.iter().map(|era| era.from));
-    borders.retain(|at| (begin..=end).contains(at));
-    borders.sort_unstable();
-    borders.dedup();
+        faults.iter().flat_map(|event| Effect::from_event(event, &successes)).collect();
+    let mut boundaries: Vec<Micros> = vec![start, end];
+    boundaries.extend(effects.iter().flat_map(|effect| [effect.from, effect.to]));
+    boundaries.extend(epochs.iter().map(|epoch| epoch.from));
+    boundaries.retain(|at| (start..=end).contains(at));
+    boundaries.sort_unstable();
+    boundaries.dedup();
     let mut gaps = Vec::new();
     let mut since: Option<Micros> = None;
     let mut close = |since: Micros, to: Micros| {
         gaps.push(Gap { from: since, to, cause: cause(since, to, faults) });
     };
-    for border in borders.windows(2) {
-        let (from, to) = (border[0], border[1]);
-        let in_force = effects.iter().filter(|effect| effect.from <= from && from < effect.to);
-        let in_force: Vec<_> = in_force.map(|effect| &effect.does).collect();
-        let era = eras.iter().rev().find(|era| era.from <= from);
-        let Some(healthy) = era.and_then(|era| healthy_in_all(era, &in_force)) else {
+    for span in boundaries.windows(2) {
+        let (from, to) = (span[0], span[1]);
+        let active = effects.iter().filter(|effect| effect.from <= from && from < effect.to);
+        let active: Vec<_> = active.map(|effect| &effect.impact).collect();
+        let epoch = epochs.iter().rev().find(|epoch| epoch.from <= from);
+        let Some(healthy) = epoch.and_then(|epoch| healthy_in_all(epoch, &active)) else {
             if let Some(since) = since.take() {
                 close(since, from);
             }
@@ -159,105 +161,106 @@ fn gaps(ops: &[Operation], faults: &[FaultEvent], eras: &[Era]) -> Vec<Gap> {
     gaps
 }
 
-/// What a fault does to who can serve, and from when to when.
+/// A fault's impact on the quorum during a time span.
 struct Effect<'a> {
     from: Micros,
     to: Micros,
-    does: Does<'a>,
+    impact: Impact<'a>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Does<'a> {
-    Absent(&'a str),
+enum Impact<'a> {
+    Down(&'a str),
     /// In one direction or both.
-    Cut(&'a [String], &'a [String]),
-    /// It cannot be said who serves.
-    Blurred(&'a [String], &'a [String]),
+    Partitioned(&'a [String], &'a [String]),
+    /// The link is unreliable, so the quorum cannot be determined.
+    Degraded(&'a [String], &'a [String]),
 }
 
 impl<'a> Effect<'a> {
-    fn of(event: &'a FaultEvent, successes: &[&Operation]) -> Vec<Self> {
+    fn from_event(event: &'a FaultEvent, successes: &[&Operation]) -> Vec<Self> {
         if event.installed.is_none() {
             return Vec::new();
         }
         let from = event.installing;
-        let back = |node: &str| {
+        let recovered_at = |node: &str| {
             let Some(healed) = event.healed else { return Micros::MAX };
             let later = successes[successes.partition_point(|op| op.end < healed)..].iter();
             let first = later.filter(|op| op.node == node).map(|op| op.end).next();
-            first.unwrap_or(Micros::MAX).min(healed.saturating_add(START_LIMIT))
+            first.unwrap_or(Micros::MAX).min(healed.saturating_add(RESTART_GRACE))
         };
-        let absent = |node: &'a String| Self { from, to: back(node), does: Does::Absent(node) };
-        let between = |does| vec![Self { from, to: event.healed.unwrap_or(Micros::MAX), does }];
+        let down =
+            |node: &'a String| Self { from, to: recovered_at(node), impact: Impact::Down(node) };
+        let between = |impact| vec![Self { from, to: event.healed.unwrap_or(Micros::MAX), impact }];
         match &event.fault {
             Fault::Kill { nodes }
             | Fault::Pause { nodes }
             | Fault::PowerCut { nodes }
             | Fault::Rollback { nodes }
             | Fault::Empty { nodes }
-            | Fault::Restore { nodes } => nodes.iter().map(absent).collect(),
+            | Fault::Restore { nodes } => nodes.iter().map(down).collect(),
             Fault::DiskFull { node }
             | Fault::LoseZone { node }
-            | Fault::Damage { node, .. }
-            | Fault::SlowSync { node, .. } => vec![absent(node)],
+            | Fault::Disk { node, .. }
+            | Fault::SlowSync { node, .. } => vec![down(node)],
             Fault::Partition { left, right } | Fault::OneWay { from: left, to: right } => {
-                between(Does::Cut(left, right))
+                between(Impact::Partitioned(left, right))
             }
             Fault::HalfOpen { left, right }
             | Fault::Slow { left, right, .. }
-            | Fault::Lossy { left, right, .. } => between(Does::Blurred(left, right)),
+            | Fault::Lossy { left, right, .. } => between(Impact::Degraded(left, right)),
             Fault::ClockJump { .. } => Vec::new(),
         }
     }
 }
 
-/// The change that a gap is attributed to: the first fault that began in it or just before, else
-/// the first that ended.
+/// Attributes a gap to the first fault installed during or just before it, or else to the first one
+/// healed.
 fn cause(from: Micros, to: Micros, faults: &[FaultEvent]) -> String {
-    const JUST: Micros = 300_000;
-    let near = |at: &Micros| (from.saturating_sub(JUST)..to).contains(at);
-    let took_hold = faults.iter().filter(|event| event.installed.is_some());
-    let began = took_hold.clone().find(|event| near(&event.installing));
-    let ended = || took_hold.clone().find(|event| event.healed.as_ref().is_some_and(near));
-    match (began, began.is_none().then(ended).flatten()) {
-        (Some(event), _) => format!("after {}", event.fault.sort()),
-        (None, Some(event)) => format!("after the end of {}", event.fault.sort()),
+    const LOOKBACK: Micros = 300_000;
+    let near = |at: &Micros| (from.saturating_sub(LOOKBACK)..to).contains(at);
+    let installed = faults.iter().filter(|event| event.installed.is_some());
+    let started = installed.clone().find(|event| near(&event.installing));
+    let ended = || installed.clone().find(|event| event.healed.as_ref().is_some_and(near));
+    match (started, started.is_none().then(ended).flatten()) {
+        (Some(event), _) => format!("after {}", event.fault.kind_name()),
+        (None, Some(event)) => format!("after healing {}", event.fault.kind_name()),
         (None, None) => "no change".to_owned(),
     }
 }
 
-/// The globals that are healthy whichever set of voters it is.
-fn healthy_in_all<'a>(era: &'a Era, effects: &[&Does<'_>]) -> Option<BTreeSet<&'a str>> {
-    let lost: Vec<_> = era.lost.iter().map(|node| Does::Absent(node)).collect();
-    let each = era.voters.iter().map(|voters| {
+/// Returns the nodes that are healthy under every possible voter set.
+fn healthy_in_all<'a>(epoch: &'a Epoch, effects: &[&Impact<'_>]) -> Option<BTreeSet<&'a str>> {
+    let lost: Vec<_> = epoch.lost.iter().map(|node| Impact::Down(node)).collect();
+    let sets = epoch.voters.iter().map(|voters| {
         let globals: Vec<&str> = voters.iter().map(String::as_str).collect();
         healthy(&globals, effects.iter().copied().chain(&lost))
     });
-    let each: Option<Vec<BTreeSet<&str>>> = each.collect();
-    let all = each?.into_iter().reduce(|all, one| &all & &one)?;
-    (!all.is_empty()).then_some(all)
+    let sets: Option<Vec<BTreeSet<&str>>> = sets.collect();
+    let common = sets?.into_iter().reduce(|common, set| &common & &set)?;
+    (!common.is_empty()).then_some(common)
 }
 
-/// The globals that are in a majority whose members all reach each other; None if there is none,
-/// or if faults are in force under which it cannot be said.
+/// Returns the nodes that belong to a fully connected majority, or `None` if there is none or it
+/// cannot be determined.
 fn healthy<'a, 'b>(
     globals: &[&'a str],
-    effects: impl Iterator<Item = &'b Does<'b>>,
+    effects: impl Iterator<Item = &'b Impact<'b>>,
 ) -> Option<BTreeSet<&'a str>> {
     let is_global = |name: &String| globals.contains(&name.as_str());
     let mut down: BTreeSet<&str> = BTreeSet::new();
-    let mut cut: BTreeSet<(&str, &str)> = BTreeSet::new();
-    for does in effects {
-        match does {
-            Does::Absent(node) => drop(down.insert(node)),
-            Does::Cut(left, right) => {
+    let mut blocked: BTreeSet<(&str, &str)> = BTreeSet::new();
+    for impact in effects {
+        match impact {
+            Impact::Down(node) => drop(down.insert(node)),
+            Impact::Partitioned(left, right) => {
                 for left in *left {
                     for right in *right {
-                        cut.extend([(left.as_str(), right.as_str()), (right, left)]);
+                        blocked.extend([(left.as_str(), right.as_str()), (right, left)]);
                     }
                 }
             }
-            Does::Blurred(left, right) => {
+            Impact::Degraded(left, right) => {
                 if left.iter().any(is_global) && right.iter().any(is_global) {
                     return None;
                 }
@@ -265,15 +268,16 @@ fn healthy<'a, 'b>(
         }
     }
     let up: Vec<&str> = globals.iter().copied().filter(|name| !down.contains(name)).collect();
-    let reach = |group: &[&str]| {
-        group.iter().all(|one| group.iter().all(|other| !cut.contains(&(*one, *other))))
+    let is_connected = |group: &[&str]| {
+        group.iter().all(|node| group.iter().all(|other| !blocked.contains(&(*node, *other))))
     };
-    let all_but = |left_out: Option<&str>| -> Vec<&'a str> {
-        up.iter().copied().filter(|name| Some(*name) != left_out).collect()
+    let all_but = |excluded: Option<&str>| -> Vec<&'a str> {
+        up.iter().copied().filter(|name| Some(*name) != excluded).collect()
     };
-    // Of three globals a majority is all that are up, or all of them but one.
+    // With three nodes, a majority consists of all running nodes or all but one.
     let candidates = std::iter::once(None).chain(up.iter().copied().map(Some)).map(all_but);
-    let majorities = candidates.filter(|group| group.len() * 2 > globals.len() && reach(group));
+    let majorities =
+        candidates.filter(|group| group.len() * 2 > globals.len() && is_connected(group));
     let healthy: BTreeSet<&str> = majorities.flatten().collect();
     (!healthy.is_empty()).then_some(healthy)
 }

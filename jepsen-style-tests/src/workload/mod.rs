@@ -1,4 +1,4 @@
-//! What clients do to the system, and how what they saw is judged.
+//! Client workloads and their checkers.
 
 mod append;
 pub(crate) mod availability;
@@ -27,63 +27,63 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::{self, Client};
 use crate::cluster::{Cluster, Role};
-use crate::draw::Draw;
 use crate::history::{Operation, Outcome, Recorder};
 use crate::nemesis;
-use crate::verdict::{Finding, Verdict};
+use crate::rng::Rng;
+use crate::verdict::{CheckResult, Verdict};
 
-/// What a workload works with.
+/// The environment in which a workload runs.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) recorder: Recorder,
     pub(crate) seed: u64,
-    /// How long the system may take to be whole again.
-    pub(crate) patience: Duration,
+    /// Time allowed for the system to recover after healing.
+    pub(crate) recovery_timeout: Duration,
 }
 
-/// One of `register`, `membership`, `set`, `transaction`, `append`, `watch`, `zones`, `traffic`, `churn`.
+/// A test scenario and its checkers. See [`all`] for the implementations.
 #[async_trait]
 pub(crate) trait Workload: Send + Sync {
     fn name(&self) -> &'static str;
 
-    /// Whether it needs zones with proxies, or only globals.
+    /// Returns whether the workload needs zones and proxies in addition to global nodes.
     fn needs_zones(&self) -> bool {
         true
     }
 
-    /// Hosts for globals that it adds to the three.
+    /// Returns the number of spare hosts needed for additional global nodes.
     fn spares(&self) -> u8 {
         0
     }
 
-    /// Why it says nothing under a nemesis, if it does not.
-    fn refuses(&self, nemesis: &str) -> Option<String> {
+    /// Returns the reason the workload cannot run under `nemesis`, if any.
+    fn incompatibility(&self, nemesis: &str) -> Option<String> {
         let lost = nemesis::loses_history(nemesis) && !self.needs_zones();
         lost.then(|| {
             format!(
-                "{nemesis} loses acknowledged writes by design, so that test {} says nothing under it; \
-                 what it must not do is seen in zones",
+                "nemesis {nemesis} loses acknowledged writes by design and is incompatible \
+                 with test {}; use the zones test",
                 self.name()
             )
         })
     }
 
-    /// Before any fault: what must be there for it to run. An error is a harness failure.
+    /// Creates the required resources before any fault. An error is a harness failure.
     async fn prepare(&self, context: &Context) -> anyhow::Result<()>;
 
-    /// Until `stop`: what clients do while faults come and go. An error is a harness failure.
+    /// Runs the clients under faults until `stop`. An error is a harness failure.
     async fn run(&self, context: &Context, stop: CancellationToken) -> anyhow::Result<()>;
 
-    /// All faults are healed: waits for quiescence, within a bound that it records as an operation
-    /// of class `recovery`, and reads what must be there at the end.
+    /// Waits for quiescence after healing, records the wait as a `recovery` operation, and performs
+    /// the final reads.
     async fn finish(&self, context: &Context) -> anyhow::Result<()>;
 
-    /// Judges a run's folder (`crate::run`); reads files, asks nobody.
-    fn check(&self, folder: &Path) -> anyhow::Result<Vec<Verdict>>;
+    /// Checks a run directory (`crate::run`) without contacting the cluster.
+    fn check(&self, dir: &Path) -> anyhow::Result<Vec<Verdict>>;
 }
 
-/// Every workload, by name.
+/// Returns all workloads.
 pub(crate) fn all() -> Vec<Box<dyn Workload>> {
     vec![
         Box::new(register::Register),
@@ -98,80 +98,86 @@ pub(crate) fn all() -> Vec<Box<dyn Workload>> {
     ]
 }
 
-/// How long a cluster that nothing was done to may take to accept what a workload needs.
-const PREPARE_LIMIT: Duration = Duration::from_secs(30);
+/// Time allowed for a healthy cluster to accept a setup write.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The names of the globals.
+/// Returns the names of the global nodes.
 pub(crate) fn globals(cluster: &dyn Cluster) -> Vec<String> {
     let globals = cluster.nodes().iter().filter(|node| node.role == Role::Global);
     globals.map(|node| node.name.clone()).collect()
 }
 
-/// Applies a resource at the first global that takes it, before any fault.
+/// Applies a resource during setup, retrying until a global node accepts it.
 pub(crate) async fn apply(context: &Context, path: &str, body: Value) -> anyhow::Result<()> {
-    let began = Instant::now();
-    while let Err(last) = apply_once(context, path, &body).await {
-        if began.elapsed() > PREPARE_LIMIT {
-            bail!("{path} was not accepted within {} s: {last}", PREPARE_LIMIT.as_secs());
+    let started = Instant::now();
+    while let Err(last_error) = apply_once(context, path, &body).await {
+        if started.elapsed() > PREPARE_TIMEOUT {
+            bail!("{path} was not accepted within {} s: {last_error}", PREPARE_TIMEOUT.as_secs());
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     Ok(())
 }
 
-/// Asks each global in turn; what the last one said if none takes it.
+/// Tries each global node once. Returns the last error if all fail.
 async fn apply_once(context: &Context, path: &str, body: &Value) -> Result<(), String> {
-    one_global_does(context, client::Call::put(path, body.clone())).await.map(drop)
+    call_any_global(context, client::Call::put(path, body.clone())).await.map(drop)
 }
 
-async fn one_global_does(context: &Context, call: client::Call) -> Result<u16, String> {
-    let mut last = "there is no global".to_owned();
+async fn call_any_global(context: &Context, call: client::Call) -> Result<u16, String> {
+    let mut last_error = "no global nodes".to_owned();
     for node in globals(&*context.cluster) {
         let mut client = Client::new(context.cluster.clone(), node.clone());
-        let answered = client.call(call.clone()).await;
-        // Of a read, that there is nothing is an answer.
+        let result = client.call(call.clone()).await;
+        // A 404 counts as a successful read.
         let outcome = match call.is_read() {
-            true => client::of_read(answered),
-            false => client::of_write(answered),
+            true => client::read_outcome(result),
+            false => client::write_outcome(result),
         };
         match outcome {
-            Outcome::Done { answer } => return Ok(answer.status),
-            Outcome::Refused { why } | Outcome::Unknown { why } => last = format!("{node}: {why}"),
+            Outcome::Done { response } => return Ok(response.status),
+            Outcome::Rejected { reason } | Outcome::Unknown { reason } => {
+                last_error = format!("{node}: {reason}")
+            }
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
-/// After healing: what globals that were rolled back or emptied lost of `needed`, each a path with
-/// its body, is applied again, and zones that refuse them are made to follow.
-async fn restore(context: &Context, needed: &[(String, Value)]) -> anyhow::Result<()> {
-    recovery::wait_until(context, "the globals take what is needed", || async {
-        for (path, body) in needed {
-            if one_global_does(context, client::Call::get(path)).await? == 404 {
+/// Reapplies the `required` (path, body) pairs lost to a rollback or wipe, then makes fenced zones
+/// adopt the global.
+async fn restore(context: &Context, required: &[(String, Value)]) -> anyhow::Result<()> {
+    recovery::wait_until(context, "required resources restored", || async {
+        for (path, body) in required {
+            if call_any_global(context, client::Call::get(path)).await? == 404 {
                 apply_once(context, path, body).await?;
             }
         }
         Ok(())
     })
     .await?;
-    zones::adopt_where_fenced(context).await
+    zones::adopt_fenced_zones(context).await
 }
 
-/// A mesh for resources that are about no proxy.
-async fn mesh(context: &Context, name: &str) -> anyhow::Result<()> {
+/// Creates a mesh for resources that match no proxy.
+async fn create_mesh(context: &Context, name: &str) -> anyhow::Result<()> {
     let (path, body) = plain_mesh(name);
     apply(context, &path, body).await
 }
 
-/// Waits until every global shows what was applied before, to those too who ask it for what it has.
-async fn everywhere(context: &Context, path: &str) -> anyhow::Result<()> {
-    let began = Instant::now();
+/// Waits until `path` is visible on every global node, even to stale reads.
+async fn wait_for_replication(context: &Context, path: &str) -> anyhow::Result<()> {
+    let started = Instant::now();
     for node in globals(&*context.cluster) {
         let mut client = Client::new(context.cluster.clone(), node.clone());
-        // A read that asks the leader waits until the node has what it is told.
-        while !client.call(client::Call::get(path)).await.is_ok_and(|answer| answer.is_success()) {
-            if began.elapsed() > PREPARE_LIMIT {
-                bail!("{node} does not show {path} within {} s", PREPARE_LIMIT.as_secs());
+        // A linearizable read waits until the node has caught up with the leader.
+        while !client
+            .call(client::Call::get(path))
+            .await
+            .is_ok_and(|response| response.is_success())
+        {
+            if started.elapsed() > PREPARE_TIMEOUT {
+                bail!("{node} did not serve {path} within {} s", PREPARE_TIMEOUT.as_secs());
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
@@ -183,8 +189,8 @@ fn plain_mesh(name: &str) -> (String, Value) {
     (format!("/meshes/{name}"), json!({"type": "Mesh", "name": name}))
 }
 
-/// The path and body of a TrafficPermission that is about no proxy and carries a value, as the
-/// service of its source.
+/// Returns the path and body of a TrafficPermission that matches no proxy and stores `value` as its
+/// source service.
 fn permission(mesh: &str, name: &str, key: &str, value: &str) -> (String, Value) {
     let body = json!({
         "type": "TrafficPermission", "mesh": mesh, "name": name,
@@ -194,82 +200,87 @@ fn permission(mesh: &str, name: &str, key: &str, value: &str) -> (String, Value)
     (format!("/meshes/{mesh}/traffic-permissions/{name}"), body)
 }
 
-/// The value that a TrafficPermission carries ([`permission`]).
+/// Returns the value stored by [`permission`].
 fn service(item: &Value) -> Option<&str> {
     item["sources"][0]["match"]["kuma.io/service"].as_str()
 }
 
-/// How the reason begins when an answer misses something.
-const MALFORMED: &str = "malformed answer";
+/// Prefix of the reason recorded for a malformed response.
+const MALFORMED: &str = "malformed response";
 
-/// An answer that misses what every answer has is a violation of the API, and no outcome: the run
-/// has to see it, so it is recorded as unknown with the reason ([`whole`]).
-fn understood<A>(
-    outcome: Outcome<client::Answer>,
-    understand: fn(&client::Answer) -> anyhow::Result<A>,
+/// Parses a successful response. A malformed one violates the API and is recorded as unknown, so
+/// that [`check_well_formed`] reports it.
+fn parse_outcome<A>(
+    outcome: Outcome<client::ApiResponse>,
+    parse: fn(&client::ApiResponse) -> anyhow::Result<A>,
 ) -> Outcome<A> {
     match outcome {
-        Outcome::Done { answer } => match understand(&answer) {
-            Ok(answer) => Outcome::Done { answer },
-            Err(why) => Outcome::Unknown { why: format!("{MALFORMED}: {why:#}") },
+        Outcome::Done { response } => match parse(&response) {
+            Ok(response) => Outcome::Done { response },
+            Err(reason) => Outcome::Unknown { reason: format!("{MALFORMED}: {reason:#}") },
         },
-        Outcome::Refused { why } => Outcome::Refused { why },
-        Outcome::Unknown { why } => Outcome::Unknown { why },
+        Outcome::Rejected { reason } => Outcome::Rejected { reason },
+        Outcome::Unknown { reason } => Outcome::Unknown { reason },
     }
 }
 
-/// Every answer has what the API says that it has.
-fn whole<C, A>(ops: &[Operation<C, A>]) -> Verdict {
+/// Checks that no response was malformed.
+fn check_well_formed<C, A>(ops: &[Operation<C, A>]) -> Verdict {
     let malformed = ops.iter().find_map(|op| match &op.outcome {
-        Outcome::Unknown { why } if why.starts_with(MALFORMED) => Some((op.id, why)),
+        Outcome::Unknown { reason } if reason.starts_with(MALFORMED) => Some((op.id, reason)),
         _ => None,
     });
-    let finding = match malformed {
-        None => Finding::Held,
-        Some((id, why)) => Finding::Violated { why: why.clone(), operations: vec![id] },
+    let result = match malformed {
+        None => CheckResult::Held,
+        Some((id, reason)) => {
+            CheckResult::Violated { reason: reason.clone(), operations: vec![id] }
+        }
     };
-    Verdict { checker: "answers are whole".to_owned(), finding, figures: Vec::new() }
+    Verdict { checker: "well-formed responses".to_owned(), result, stats: Vec::new() }
 }
 
-/// What a checker found that cannot be, and the operations that show it.
+/// A violation and the operations that demonstrate it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Wrong {
-    why: String,
+struct Violation {
+    reason: String,
     operations: Vec<u64>,
 }
 
-/// What all that is wrong makes of a verdict; the first has its operations shown.
-fn finding(wrong: &[Wrong]) -> Finding {
-    /// More say nothing new.
-    const TOLD: usize = 5;
-    match wrong.first() {
-        None => Finding::Held,
-        Some(first) => Finding::Violated {
-            why: wrong.iter().take(TOLD).map(|one| &*one.why).collect::<Vec<_>>().join(". "),
+/// Combines violations into a result that carries the operations of the first.
+fn to_result(violations: &[Violation]) -> CheckResult {
+    const MAX_REPORTED: usize = 5;
+    match violations.first() {
+        None => CheckResult::Held,
+        Some(first) => CheckResult::Violated {
+            reason: violations
+                .iter()
+                .take(MAX_REPORTED)
+                .map(|v| &*v.reason)
+                .collect::<Vec<_>>()
+                .join(". "),
             operations: first.operations.clone(),
         },
     }
 }
 
-/// Between two calls of a client: short after one that was done; after one that was not, long
-/// enough that a refusing node is not flooded.
-async fn pace(draw: &mut Draw, done: bool, stop: &CancellationToken) {
-    let millis = if done { draw.between(5, 25) } else { draw.between(50, 150) };
-    let pause = tokio::time::sleep(Duration::from_millis(millis));
+/// Sleeps between calls, backing off after a failure to avoid flooding the node.
+async fn pace(rng: &mut Rng, done: bool, stop: &CancellationToken) {
+    let millis = if done { rng.between(5, 25) } else { rng.between(50, 150) };
+    let delay = tokio::time::sleep(Duration::from_millis(millis));
     tokio::select! {
-        () = pause => {}
+        () = delay => {}
         () = stop.cancelled() => {}
     }
 }
 
-/// Runs all of them to their ends; the first that fails or panics ends the others.
-pub(crate) async fn together<F>(clients: Vec<F>) -> anyhow::Result<()>
+/// Runs all clients to completion. The first error or panic aborts the rest.
+pub(crate) async fn run_all<F>(clients: Vec<F>) -> anyhow::Result<()>
 where
     F: Future<Output = anyhow::Result<()>> + Send + 'static,
 {
     let mut tasks: JoinSet<anyhow::Result<()>> = clients.into_iter().collect();
-    while let Some(ended) = tasks.join_next().await {
-        ended.context("a client panicked")??;
+    while let Some(result) = tasks.join_next().await {
+        result.context("a client panicked")??;
     }
     Ok(())
 }
@@ -279,18 +290,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_that_panics_or_fails_ends_the_others_with_an_error() {
+    async fn client_failure_aborts_other_clients() {
         async fn client(number: u8) -> anyhow::Result<()> {
             match number {
                 0 => std::future::pending().await,
-                1 => panic!("a bug of the harness"),
+                1 => panic!("harness bug"),
                 _ => bail!("no connection"),
             }
         }
-        let error = together(vec![client(0), client(1)]).await.unwrap_err().to_string();
+        let error = run_all(vec![client(0), client(1)]).await.unwrap_err().to_string();
         assert!(error.contains("panicked"), "{error}");
-        let error = together(vec![client(0), client(2)]).await.unwrap_err().to_string();
+        let error = run_all(vec![client(0), client(2)]).await.unwrap_err().to_string();
         assert_eq!(error, "no connection");
-        together(Vec::<std::future::Ready<anyhow::Result<()>>>::new()).await.unwrap();
+        run_all(Vec::<std::future::Ready<anyhow::Result<()>>>::new()).await.unwrap();
     }
 }

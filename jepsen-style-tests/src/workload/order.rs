@@ -1,43 +1,43 @@
-//! What versions promise of time, over any number of operations and all keys: whoever begins after
-//! somebody was answered is not answered with an older version. O(n log n).
+//! Real-time order of versions across all keys: an operation never sees an older version than one
+//! acknowledged before it started. Checked in O(n log n).
 
 use std::collections::BTreeMap;
 
 use crate::history::Micros;
 
-/// A linearizable operation that was done: when, and of which version.
+/// A successful linearizable operation with its time span and version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Moment {
+pub(super) struct VersionedOp {
     pub(super) id: u64,
     pub(super) start: Micros,
     pub(super) end: Micros,
     pub(super) version: u64,
-    /// It made the version, which is then newer than what was there.
-    pub(super) writes: bool,
+    /// A write creates its version, which must therefore be strictly newer.
+    pub(super) is_write: bool,
 }
 
-/// The first that is older than what was answered before it began: that answer, and it.
-pub(super) fn back_in_time(moments: &[Moment]) -> Option<(Moment, Moment)> {
-    // (time, ends: a begin at the same time is not after it, operation)
-    let begins = moments.iter().map(|moment| (moment.start, false, *moment));
-    let ends = moments.iter().map(|moment| (moment.end, true, *moment));
-    let mut events: Vec<(Micros, bool, Moment)> = begins.chain(ends).collect();
-    events.sort_by_key(|(time, ends, moment)| (*time, *ends, moment.id));
-    let mut newest: Option<Moment> = None;
-    let mut at_start: BTreeMap<u64, Moment> = BTreeMap::new();
-    for (_, ends, moment) in events {
+/// Returns the first (earlier, later) pair of operations that violates real-time order.
+pub(super) fn find_regression(ops: &[VersionedOp]) -> Option<(VersionedOp, VersionedOp)> {
+    // Events are (time, is_end, op). Starts sort first, so equal times count as concurrent.
+    let starts = ops.iter().map(|op| (op.start, false, *op));
+    let ends = ops.iter().map(|op| (op.end, true, *op));
+    let mut events: Vec<(Micros, bool, VersionedOp)> = starts.chain(ends).collect();
+    events.sort_by_key(|(time, ends, op)| (*time, *ends, op.id));
+    let mut newest: Option<VersionedOp> = None;
+    let mut at_start: BTreeMap<u64, VersionedOp> = BTreeMap::new();
+    for (_, ends, op) in events {
         if !ends {
-            at_start.extend(newest.map(|newest| (moment.id, newest)));
+            at_start.extend(newest.map(|newest| (op.id, newest)));
             continue;
         }
-        if let Some(before) = at_start.remove(&moment.id) {
-            let same = moment.writes && moment.version == before.version;
-            if moment.version < before.version || same {
-                return Some((before, moment));
+        if let Some(before) = at_start.remove(&op.id) {
+            let reused_version = op.is_write && op.version == before.version;
+            if op.version < before.version || reused_version {
+                return Some((before, op));
             }
         }
-        if newest.is_none_or(|newest| newest.version < moment.version) {
-            newest = Some(moment);
+        if newest.is_none_or(|newest| newest.version < op.version) {
+            newest = Some(op);
         }
     }
     None

@@ -1,4 +1,4 @@
-//! What must be back once all faults are healed.
+//! Recovery checks that run after all faults are healed.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -8,200 +8,215 @@ use serde_json::{Value, json};
 
 use super::{Context, globals, permission};
 use crate::client::{self, CallError, Client};
+use crate::detection;
 use crate::history::{self, Operation, Outcome};
-use crate::notice;
-use crate::run::{FaultEvent, Folder};
-use crate::verdict::{Finding, Verdict};
+use crate::run::{FaultEvent, RunDir};
+use crate::verdict::{CheckResult, Verdict};
 
-/// The class of what waits for the system to be whole again.
+/// Operation class of recovery waits.
 pub(crate) const CLASS: &str = "recovery";
 
-/// How long that may take: processes start, elect and catch up within seconds; this is for a
-/// machine that does much else.
-pub(crate) const LIMIT: Duration = Duration::from_secs(60);
+/// Restart, election and catch-up take seconds; the rest is margin for a busy machine.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The same for a deliberate defect: some leave a cluster that never is whole again.
-pub(crate) const LIMIT_OF_MUTANTS: Duration = Duration::from_secs(20);
+/// Shorter, because some mutants leave a cluster that never recovers.
+pub(crate) const MUTANT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// After this nobody waits for a system in which a process that should live is dead: nothing
-/// starts it again.
-const DEATH_LIMIT: Duration = Duration::from_secs(5);
+/// After this time a dead process ends the wait, since nothing will restart it.
+const DEAD_PROCESS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Between two looks.
-const AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits until `look` finds that all is well, at most the context's patience, and records it as an operation
-/// of class [`CLASS`]. `look` says what is still missing.
+/// Polls `check` until it succeeds or the recovery timeout expires, and records the wait as an
+/// operation of class [`CLASS`].
 pub(crate) async fn wait_until<F>(
     context: &Context,
-    what: &str,
-    look: impl FnMut() -> F,
+    condition: &str,
+    check: impl FnMut() -> F,
 ) -> anyhow::Result<()>
 where
     F: Future<Output = Result<(), String>>,
 {
-    wait_without(context, &[], what, look).await
+    wait_ignoring(context, &[], condition, check).await
 }
 
-/// As [`wait_until`], whether the nodes named live or not.
-pub(crate) async fn wait_without<F>(
+/// Like [`wait_until`], but tolerates dead processes on the `ignored` nodes.
+pub(crate) async fn wait_ignoring<F>(
     context: &Context,
-    gone: &[String],
-    what: &str,
-    mut look: impl FnMut() -> F,
+    ignored: &[String],
+    condition: &str,
+    mut check: impl FnMut() -> F,
 ) -> anyhow::Result<()>
 where
     F: Future<Output = Result<(), String>>,
 {
-    let began = Instant::now();
-    let begun = context.recorder.begin("harness", "all", CLASS, what.to_owned());
+    let started = Instant::now();
+    let pending = context.recorder.begin("harness", "all", CLASS, condition.to_owned());
     let outcome = loop {
-        match look().await {
-            Ok(()) => break Outcome::Done { answer: Value::Null },
-            Err(why) if began.elapsed() > context.patience => break Outcome::Refused { why },
-            Err(why) if began.elapsed() > DEATH_LIMIT => match dead(context, gone).await?.first() {
-                Some(dead) => break Outcome::Refused { why: format!("{why}; dead: {dead}") },
-                None => tokio::time::sleep(AGAIN).await,
-            },
-            Err(_) => tokio::time::sleep(AGAIN).await,
+        match check().await {
+            Ok(()) => break Outcome::Done { response: Value::Null },
+            Err(reason) if started.elapsed() > context.recovery_timeout => {
+                break Outcome::Rejected { reason };
+            }
+            Err(reason) if started.elapsed() > DEAD_PROCESS_TIMEOUT => {
+                match dead_processes(context, ignored).await?.first() {
+                    Some(dead) => {
+                        break Outcome::Rejected { reason: format!("{reason}; dead: {dead}") };
+                    }
+                    None => tokio::time::sleep(POLL_INTERVAL).await,
+                }
+            }
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
-    context.recorder.end(begun, outcome)?;
+    context.recorder.end(pending, outcome)?;
     Ok(())
 }
 
-/// Waits until every global takes a write, and has seen those of the others.
-pub(crate) async fn globals_agree(context: &Context, mesh: &str) -> anyhow::Result<()> {
-    agree(context, mesh, &globals(&*context.cluster)).await
+/// Waits until every global node accepts a write and has applied the others' writes.
+pub(crate) async fn wait_for_globals(context: &Context, mesh: &str) -> anyhow::Result<()> {
+    wait_for_nodes(context, mesh, &globals(&*context.cluster)).await
 }
 
-/// The same of some of them.
-pub(crate) async fn agree(context: &Context, mesh: &str, nodes: &[String]) -> anyhow::Result<()> {
-    wait_until(context, "every global writes, and sees what the others wrote", || async {
+/// Like [`wait_for_globals`], but only for `nodes`.
+pub(crate) async fn wait_for_nodes(
+    context: &Context,
+    mesh: &str,
+    nodes: &[String],
+) -> anyhow::Result<()> {
+    wait_until(context, "global nodes accept writes and converge", || async {
         let mut newest = 0;
-        for (number, node) in nodes.iter().enumerate() {
+        for (index, node) in nodes.iter().enumerate() {
             let mut client = Client::new(context.cluster.clone(), node.clone());
-            let name = format!("recovered-{number}");
+            let name = format!("recovered-{index}");
             let (path, body) = permission(mesh, &name, "recovered", node);
-            let answered = client.call(client::Call::put(path, body)).await;
-            let written = client::of_write(answered);
-            let version = written.answer().and_then(|answer| answer.version);
+            let result = client.call(client::Call::put(path, body)).await;
+            let written = client::write_outcome(result);
+            let version = written.response().and_then(|response| response.version);
             newest = version.ok_or_else(|| format!("{node}: {written:?}"))?.max(newest);
         }
         for node in nodes {
             let mut client = Client::new(context.cluster.clone(), node.clone());
             let path = format!("/meshes/{mesh}?consistency=stale");
-            let read = client::of_read(client.call(client::Call::get(path)).await);
-            let version = read.answer().and_then(|answer| answer.version);
+            let read = client::read_outcome(client.call(client::Call::get(path)).await);
+            let version = read.response().and_then(|response| response.version);
             if version.is_none_or(|version| version < newest) {
                 return Err(format!("{node} is at {version:?}, others at {newest}"));
             }
         }
         for node in nodes {
             let mut client = Client::new(context.cluster.clone(), node.clone());
-            same_content(node, client.call(client::Call::get("/_cluster")).await)?;
+            check_not_diverged(node, client.call(client::Call::get("/_cluster")).await)?;
         }
         Ok(())
     })
     .await
 }
 
-/// Whether a node knows of none that says something else at the same version.
-fn same_content(node: &str, answered: Result<client::Answer, CallError>) -> Result<(), String> {
-    let answer = answered.map_err(|error| format!("{node}: {error}"))?;
-    match answer.body["diverged"].as_array() {
+/// Checks that `node` reports no state divergence.
+fn check_not_diverged(
+    node: &str,
+    result: Result<client::ApiResponse, CallError>,
+) -> Result<(), String> {
+    let response = result.map_err(|error| format!("{node}: {error}"))?;
+    match response.body["diverged"].as_array() {
         Some(diverged) if diverged.is_empty() => Ok(()),
-        Some(diverged) => Err(format!("nodes of one version differ: {diverged:?}")),
-        None => Err(format!("{node} does not say whether nodes differ")),
+        Some(diverged) => Err(format!("nodes diverged at the same version: {diverged:?}")),
+        None => Err(format!("{node}: response is missing `diverged`")),
     }
 }
 
-/// Judges the waits of a run.
-pub(crate) fn verdict(folder: &Path) -> anyhow::Result<Verdict> {
-    let waits: Vec<Operation> = history::read_classes(&Folder::open(folder).history(), &[CLASS])?;
-    let mut finding = Finding::Held;
+/// Checks that all recovery waits succeeded.
+pub(crate) fn verdict(dir: &Path) -> anyhow::Result<Verdict> {
+    let waits: Vec<Operation> = history::read_classes(&RunDir::open(dir).history(), &[CLASS])?;
+    let mut result = CheckResult::Held;
     if waits.is_empty() {
-        finding = Finding::Undecided { why: "nothing waited for recovery".to_owned() };
+        result = CheckResult::Undecided { reason: "no recovery wait was recorded".to_owned() };
     }
     let unhealed = |event: &&FaultEvent| event.installed.is_some() && event.healed.is_none();
-    let faults = Folder::open(folder).faults()?;
-    let holds = faults.iter().find(unhealed).map(|event| event.fault.to_string());
-    let mut figures = Vec::new();
+    let faults = RunDir::open(dir).faults()?;
+    let active_fault = faults.iter().find(unhealed).map(|event| event.fault.to_string());
+    let mut stats = Vec::new();
     for wait in &waits {
-        let what = wait.call.as_str().unwrap_or_default();
-        let took = (wait.end - wait.start) / 1000;
-        figures.push((what.to_owned(), format!("{}.{:03} s", took / 1000, took % 1000)));
-        if let Outcome::Refused { why } | Outcome::Unknown { why } = &wait.outcome {
-            let why = format!("not within {took} ms after healing: {what}: {why}");
-            finding = match &holds {
-                None => Finding::Violated { why, operations: vec![wait.id] },
-                Some(fault) => {
-                    Finding::Undecided { why: format!("{why}; `{fault}` could not be healed") }
-                }
+        let condition = wait.call.as_str().unwrap_or_default();
+        let elapsed_ms = (wait.end - wait.start) / 1000;
+        stats.push((
+            condition.to_owned(),
+            format!("{}.{:03} s", elapsed_ms / 1000, elapsed_ms % 1000),
+        ));
+        if let Outcome::Rejected { reason } | Outcome::Unknown { reason } = &wait.outcome {
+            let reason =
+                format!("not recovered {elapsed_ms} ms after healing: {condition}: {reason}");
+            result = match &active_fault {
+                None => CheckResult::Violated { reason, operations: vec![wait.id] },
+                Some(fault) => CheckResult::Undecided {
+                    reason: format!("{reason}; `{fault}` could not be healed"),
+                },
             };
         }
     }
-    figures.extend(notice::figures(&Folder::open(folder))?);
-    Ok(Verdict { checker: "recovers".to_owned(), finding, figures })
+    stats.extend(detection::stats(&RunDir::open(dir))?);
+    Ok(Verdict { checker: "recovers".to_owned(), result, stats })
 }
 
-/// The class of the last look at the processes.
+/// Operation class of the final liveness check.
 const ALIVE: &str = "alive";
 
-/// Records which processes should run and do not.
+/// Records the processes that exited unexpectedly.
 pub(crate) async fn record_alive(context: &Context) -> anyhow::Result<()> {
-    let begun = context.recorder.begin("harness", "all", ALIVE, Value::Null);
-    let answer = dead(context, &[]).await?;
-    context.recorder.end(begun, Outcome::Done { answer })?;
+    let pending = context.recorder.begin("harness", "all", ALIVE, Value::Null);
+    let response = dead_processes(context, &[]).await?;
+    context.recorder.end(pending, Outcome::Done { response })?;
     Ok(())
 }
 
-/// The class of how busy the machine was.
+/// Operation class of the load average sample.
 const LOAD: &str = "load";
 
-/// Processes that want to run, for each core. Beyond this elections fail for want of time to run,
-/// which says nothing about who should lead; a run alone on two cores stays below half of it.
-const OVERLOADED: f64 = 4.0;
+/// Above this load, CPU starvation makes elections fail. A single run on two cores stays below half
+/// of it.
+const MAX_LOAD_PER_CORE: f64 = 4.0;
 
-/// Records how busy the machine was in the last minute.
+/// Records the one-minute load average.
 pub(crate) fn record_load(context: &Context) -> anyhow::Result<()> {
-    let begun = context.recorder.begin("harness", "all", LOAD, Value::Null);
-    let text = std::fs::read_to_string("/proc/loadavg").context("cannot read /proc/loadavg")?;
+    let pending = context.recorder.begin("harness", "all", LOAD, Value::Null);
+    let text = std::fs::read_to_string("/proc/loadavg").context("failed to read /proc/loadavg")?;
     let load: f64 = text.split(' ').next().unwrap_or_default().parse()?;
     let cores = std::thread::available_parallelism()?.get();
-    let answer = json!({"load": load, "cores": cores});
-    context.recorder.end(begun, Outcome::Done { answer })?;
+    let response = json!({"load": load, "cores": cores});
+    context.recorder.end(pending, Outcome::Done { response })?;
     Ok(())
 }
 
-/// How busy the machine was, if it was too busy for times to mean something.
-pub(crate) fn overload(folder: &Folder) -> anyhow::Result<Option<String>> {
-    let loads: Vec<Operation> = history::read_classes(&folder.history(), &[LOAD])?;
-    let known = loads.last().and_then(|op| op.outcome.answer());
-    let Some(known) = known else { return Ok(None) };
-    let (load, cores) = (known["load"].as_f64(), known["cores"].as_f64());
+/// Describes the load if it was too high for timings to be meaningful.
+pub(crate) fn overload(dir: &RunDir) -> anyhow::Result<Option<String>> {
+    let loads: Vec<Operation> = history::read_classes(&dir.history(), &[LOAD])?;
+    let sample = loads.last().and_then(|op| op.outcome.response());
+    let Some(sample) = sample else { return Ok(None) };
+    let (load, cores) = (sample["load"].as_f64(), sample["cores"].as_f64());
     let (Some(load), Some(cores)) = (load, cores) else { return Ok(None) };
-    Ok((load > OVERLOADED * cores).then(|| format!("a load of {load} on {cores} cores")))
+    Ok((load > MAX_LOAD_PER_CORE * cores).then(|| format!("a load of {load} on {cores} cores")))
 }
 
-/// The nodes with dead processes, and their last words.
-async fn dead(context: &Context, gone: &[String]) -> anyhow::Result<Vec<Value>> {
+/// Returns the nodes with dead processes, and their last log lines.
+async fn dead_processes(context: &Context, ignored: &[String]) -> anyhow::Result<Vec<Value>> {
     let alive = context.cluster.alive().await?;
-    let dead = alive.iter().filter(|one| !one.dead.is_empty() && !gone.contains(&one.node));
+    let dead =
+        alive.iter().filter(|status| !status.dead.is_empty() && !ignored.contains(&status.node));
     Ok(dead.map(|node| json!({"node": node.node, "dead": node.dead})).collect())
 }
 
-/// Every process that should live, lives.
-pub(crate) fn alive(folder: &Path) -> anyhow::Result<Verdict> {
-    let looks: Vec<Operation> = history::read_classes(&Folder::open(folder).history(), &[ALIVE])?;
-    let finding = match looks.last().map(|look| (look, look.outcome.answer())) {
-        Some((_, Some(Value::Array(dead)))) if dead.is_empty() => Finding::Held,
-        Some((look, Some(Value::Array(dead)))) => {
-            let named: Vec<String> = dead.iter().map(ToString::to_string).collect();
-            let why = format!("dead at the end: {}", named.join("; "));
-            Finding::Violated { why, operations: vec![look.id] }
+/// Checks that no process exited unexpectedly.
+pub(crate) fn check_alive(dir: &Path) -> anyhow::Result<Verdict> {
+    let checks: Vec<Operation> = history::read_classes(&RunDir::open(dir).history(), &[ALIVE])?;
+    let result = match checks.last().map(|check| (check, check.outcome.response())) {
+        Some((_, Some(Value::Array(dead)))) if dead.is_empty() => CheckResult::Held,
+        Some((check, Some(Value::Array(dead)))) => {
+            let names: Vec<String> = dead.iter().map(ToString::to_string).collect();
+            let reason = format!("exited unexpectedly: {}", names.join("; "));
+            CheckResult::Violated { reason, operations: vec![check.id] }
         }
-        _ => Finding::Undecided { why: "the processes were not looked at".to_owned() },
+        _ => CheckResult::Undecided { reason: "no liveness check was recorded".to_owned() },
     };
-    Ok(Verdict { checker: "processes live".to_owned(), finding, figures: Vec::new() })
+    Ok(Verdict { checker: "no unexpected exits".to_owned(), result, stats: Vec::new() })
 }

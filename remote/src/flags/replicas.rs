@@ -9,18 +9,21 @@ use higuma_rest::{MemberFlag, member_list};
 use higuma_serve::Transport;
 use higuma_store::{MemberNames, NodeId};
 
-/// The only replica's number.
-const ALONE: NodeId = 1;
+/// Node ID of a zone's only replica.
+const DEFAULT_NODE_ID: NodeId = 1;
 
-/// One replica among others, as a node of the global is.
+/// Raft membership flags, equivalent to those of a global node.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ReplicaFlags {
-    /// This replica's number, where the zone has several: in the member list, or one that no replica of the
-    /// zone ever had.
+    /// Node ID of this replica in a replicated zone.
+    ///
+    /// Must be listed in --members, or never have been used in this zone.
     #[arg(long, env = "HIGUMA_NODE_ID", value_name = "N")]
     pub node_id: Option<NodeId>,
-    /// All replicas of the zone with their Raft addresses, this one included. Without it, and without --join, this is
-    /// the only one. One that was the only one becomes the first of several with a list of itself.
+    /// Raft addresses of all replicas, including this one.
+    ///
+    /// Without this flag or --join, the zone has a single replica. To add replicas to such a zone,
+    /// first restart its replica with a list that contains only itself.
     #[arg(
         long,
         env = "HIGUMA_MEMBERS",
@@ -28,85 +31,86 @@ pub struct ReplicaFlags {
         value_delimiter = ','
     )]
     pub members: Vec<MemberFlag>,
-    /// With an empty folder: wait until the zone's replicas add this one (`higuma cluster add`, at the zone's
-    /// REST). With a folder of theirs: take part; who the others are is in the folder.
+    /// Join an existing zone as a replica.
+    ///
+    /// With an empty data directory, waits for `higuma cluster add` at the zone's REST API.
+    /// Otherwise, rejoins the members recorded in the data directory.
     #[arg(long, env = "HIGUMA_JOIN")]
     pub join: bool,
-    /// The address to listen on for the other replicas [default: that of --bind].
+    /// Address to listen on for Raft [default: --bind].
     #[arg(long, env = "HIGUMA_RAFT_BIND", value_name = "IP")]
     pub raft_bind: Option<IpAddr>,
-    /// Where the other replicas reach this one [default: 5684].
+    /// Port to listen on for Raft [default: 5684].
     #[arg(long, env = "HIGUMA_RAFT_PORT", value_name = "PORT")]
     pub raft_port: Option<u16>,
 }
 
-/// Where a replica listens for others unless it is told otherwise.
+/// Default Raft port.
 const RAFT_PORT: u16 = 5684;
 
 impl ReplicaFlags {
-    /// Whether this is one of several, or is to become that.
-    pub(crate) fn are_several(&self) -> bool {
+    /// Returns whether this replica belongs to, or is joining, a replicated zone.
+    pub(crate) fn is_replicated(&self) -> bool {
         self.join || !self.members.is_empty()
     }
 
     pub(crate) fn node(&self) -> NodeId {
-        self.node_id.unwrap_or(ALONE)
+        self.node_id.unwrap_or(DEFAULT_NODE_ID)
     }
 
     pub(crate) fn raft_address(&self, bind: IpAddr) -> SocketAddr {
         SocketAddr::new(self.raft_bind.unwrap_or(bind), self.raft_port.unwrap_or(RAFT_PORT))
     }
 
-    /// The members by number; none: the others add this one.
-    ///
-    /// # Errors
-    /// Flags that contradict each other.
+    /// Validates the flags and returns the members by node ID. The map is empty with `--join`.
     pub(crate) fn members(&self) -> anyhow::Result<BTreeMap<NodeId, String>> {
         if self.join && !self.members.is_empty() {
             anyhow::bail!(
-                "--members lists the replicas of a new zone; --join stands in its place and lets a running one \
-                 add this replica: give one of them"
+                "--members and --join are mutually exclusive: use --members to create a \
+                 zone, or --join to add this replica to a running one"
             );
         }
-        if self.are_several() && self.node_id.is_none() {
-            anyhow::bail!("a zone with several replicas numbers them: give --node-id");
+        if self.is_replicated() && self.node_id.is_none() {
+            anyhow::bail!("--node-id is required with --members or --join");
         }
-        if !self.are_several() && (self.raft_bind.is_some() || self.raft_port.is_some()) {
+        if !self.is_replicated() && (self.raft_bind.is_some() || self.raft_port.is_some()) {
             anyhow::bail!(
-                "--raft-bind and --raft-port do nothing without --members or --join: leave them out"
+                "--raft-bind and --raft-port have no effect without --members or --join; \
+                 remove them"
             );
         }
         Ok(member_list(&self.members)?)
     }
 
-    /// The TLS that the zone's certificate has to be used for, and what other replicas have to carry: the zone's own
-    /// name. Whoever is let in has all that the zone has.
+    /// Returns the transport bound to the zone's URI, and the name that peer certificates must
+    /// carry. An accepted peer has access to all of the zone's data.
     ///
     /// # Errors
-    /// The certificate does not name the zone.
-    pub(crate) fn named(
+    /// Fails if the certificate does not name the zone.
+    pub(crate) fn peer_tls(
         &self,
         transport: Transport,
         zone: &str,
     ) -> anyhow::Result<(Transport, Option<MemberNames>)> {
-        if !self.are_several() {
+        if !self.is_replicated() {
             return Ok((transport, None));
         }
-        let uri = of_zone(transport.uris(), zone).next().with_context(|| {
+        let uri = zone_uris(transport.uris(), zone).next().with_context(|| {
             format!(
-                "the replicas of a zone let in only who has the zone's certificate, and that of --tls-cert does not \
-                 name zone {zone}: make one for all of them with `higuma generate cluster-tls --zones \
-                 {zone}=ADDRESS,{zone}=ADDRESS …`"
+                "replicas authenticate each other with the zone's certificate, but \
+                 --tls-cert does not name zone {zone}: create one for all replicas with \
+                 `higuma generate cluster-tls --zones {zone}=ADDRESS,{zone}=ADDRESS …`"
             )
         })?;
-        Ok((transport.held_by(&uri)?, Some(MemberNames::Shared(uri.into()))))
+        Ok((transport.require_uri(&uri)?, Some(MemberNames::Shared(uri.into()))))
     }
 }
 
-/// Those among the URIs of a certificate that name a zone.
-pub(crate) fn of_zone(uris: Vec<String>, zone: &str) -> impl Iterator<Item = String> {
-    let end = format!("/zone/{zone}");
-    uris.into_iter().filter(move |uri| uri.starts_with("higuma://cluster/") && uri.ends_with(&end))
+/// Returns the certificate URIs that identify `zone`.
+pub(crate) fn zone_uris(uris: Vec<String>, zone: &str) -> impl Iterator<Item = String> {
+    let suffix = format!("/zone/{zone}");
+    uris.into_iter()
+        .filter(move |uri| uri.starts_with("higuma://cluster/") && uri.ends_with(&suffix))
 }
 
 #[cfg(test)]
@@ -120,22 +124,22 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_is_alone_listed_or_joins() {
-        let members = |words: &[&str]| {
-            let words = ["replica"].iter().chain(words);
-            let Replica { flags } = clap::Parser::try_parse_from(words).unwrap();
-            (flags.are_several(), flags.members().map(|members| members.len()).ok())
+    fn validates_membership_flags() {
+        let members = |args: &[&str]| {
+            let args = ["replica"].iter().chain(args);
+            let Replica { flags } = clap::Parser::try_parse_from(args).unwrap();
+            (flags.is_replicated(), flags.members().map(|members| members.len()).ok())
         };
         assert_eq!(members(&[]), (false, Some(0)));
         assert_eq!(members(&["--node-id=2", "--join"]), (true, Some(0)));
         assert_eq!(members(&["--node-id=1", "--members=1=a:1,2=b:1"]), (true, Some(2)));
-        for wrong in [
+        for invalid in [
             &["--join"][..],
             &["--members=1=a:1"],
             &["--node-id=1", "--join", "--members=1=a:1"],
             &["--raft-port=9"],
         ] {
-            assert_eq!(members(wrong).1, None, "{wrong:?}");
+            assert_eq!(members(invalid).1, None, "{invalid:?}");
         }
     }
 }

@@ -1,16 +1,15 @@
-//! What the operator of a zone asks of it over REST: how it stands to its global, what would change
-//! if it followed that anew, and to do so.
+//! REST routes to inspect the zone's sync state and to adopt a global control plane.
 //!
 //! ```text
-//! GET  /_kds             the state, and why it is fenced
-//! GET  /_kds/difference  asks the global what it has; names the position at which it has it
-//! POST /_kds/adopt       follows the global from exactly that position
+//! GET  /_kds             the sync state, and the reason if the zone is fenced
+//! GET  /_kds/difference  the changes that adoption would make, and the global's position
+//! POST /_kds/adopt       syncs from the global at exactly that position
 //! ```
 
 use std::sync::Arc;
 
 use higuma_kds::batch::{Position, Verdict};
-use higuma_kds::{AdoptError, Adoption, ClientState, LookError, Named, Offer};
+use higuma_kds::{AdoptError, Adoption, AdoptionPlan, ClientState, PreviewError, ResourceRef};
 
 use higuma_model::{ClusterId, Owner};
 use higuma_rest::ApiError;
@@ -22,67 +21,70 @@ use higuma_serve::axum::routing::{any, get, post};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::global::Following;
+use super::global::SyncState;
 use crate::zone::Zone;
 
-/// Names that one list of a difference shows; the rest is counted.
-const MAX_NAMED: usize = 200;
+/// Maximum entries in each list of a difference. The rest are only counted.
+const MAX_LISTED: usize = 200;
 
-/// A position is some hundred bytes.
+/// A position is about a hundred bytes.
 const MAX_BODY: usize = 4 << 10;
 
-const LOOK: &str = "Could not compare with the global";
-const ADOPT: &str = "Could not adopt the global";
+const COMPARE_FAILED: &str = "Could not compare with the global";
+const ADOPT_FAILED: &str = "Could not adopt the global";
 
 #[derive(Clone)]
-struct Desk {
+struct KdsApi {
     zone: Arc<Zone>,
-    following: Following,
+    sync_state: SyncState,
 }
 
-impl Desk {
-    /// Only who follows the global can say how the zone stands to it.
+impl KdsApi {
+    /// Returns the KDS client's handle, which only the leader has.
     fn adoption(&self) -> Result<Arc<Adoption>, ApiError> {
-        self.following.borrow().clone().ok_or_else(|| {
+        self.sync_state.borrow().clone().ok_or_else(|| {
             let leader = match self.zone.store.leader() {
-                Some(leader) => format!("node {leader} does: ask its REST"),
-                None => "none is known to do so: ask again".to_owned(),
+                Some(leader) => format!("send the request to node {leader}"),
+                None => "no leader is known, retry later".to_owned(),
             };
-            let detail =
-                format!("this replica does not lead its zone, and follows no global; {leader}");
+            let detail = format!(
+                "this replica is not the zone leader, so it does not sync from the \
+                     global; {leader}"
+            );
             ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Not the leader", detail)
         })
     }
 }
 
-pub(crate) fn router(zone: Arc<Zone>, following: Following) -> Router {
+pub(crate) fn router(zone: Arc<Zone>, sync_state: SyncState) -> Router {
     Router::new()
         .route("/_kds", get(state))
         .route("/_kds/difference", get(difference))
         .route("/_kds/adopt", post(adopt))
         .layer(DefaultBodyLimit::max(MAX_BODY))
-        .with_state(Desk { zone, following })
+        .with_state(KdsApi { zone, sync_state })
 }
 
-/// What a standalone zone answers to the same.
-pub(crate) fn no_global() -> Router {
-    let refused =
-        || async { ApiError::bad_request("this zone is standalone: it follows no global") };
+/// Returns routes that reject these requests in a standalone zone.
+pub(crate) fn standalone_router() -> Router {
+    let reject = || async {
+        ApiError::bad_request("this zone is standalone: it has no global control plane")
+    };
     ["/_kds", "/_kds/difference", "/_kds/adopt"]
         .into_iter()
-        .fold(Router::new(), |router, path| router.route(path, any(refused)))
+        .fold(Router::new(), |router, path| router.route(path, any(reject)))
 }
 
-/// A position as it is written: epoch and cluster in hexadecimal.
+/// JSON form of a position, with the epoch and cluster ID in hexadecimal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Stand {
+struct PositionJson {
     cluster: String,
     epoch: String,
     version: u64,
 }
 
-impl From<Position> for Stand {
+impl From<Position> for PositionJson {
     fn from(position: Position) -> Self {
         Self {
             cluster: position.cluster.to_string(),
@@ -92,92 +94,95 @@ impl From<Position> for Stand {
     }
 }
 
-impl Stand {
+impl PositionJson {
     fn position(&self) -> Result<Position, ApiError> {
-        let digits =
+        let is_hex =
             |text: &str, n: usize| text.len() == n && text.bytes().all(|c| c.is_ascii_hexdigit());
-        if !digits(&self.cluster, 32) || !digits(&self.epoch, 16) {
+        if !is_hex(&self.cluster, 32) || !is_hex(&self.epoch, 16) {
             return Err(ApiError::bad_request(
-                "cluster is 32 and epoch 16 hexadecimal digits, as GET /_kds/difference offers them",
+                "invalid position: expected 32 hexadecimal digits for cluster and 16 for \
+                 epoch, as returned by GET /_kds/difference",
             ));
         }
-        let wrong = |error: std::num::ParseIntError| ApiError::bad_request(error.to_string());
+        let invalid = |error: std::num::ParseIntError| ApiError::bad_request(error.to_string());
         Ok(Position {
-            cluster: ClusterId(u128::from_str_radix(&self.cluster, 16).map_err(wrong)?),
-            epoch: u64::from_str_radix(&self.epoch, 16).map_err(wrong)?,
+            cluster: ClusterId(u128::from_str_radix(&self.cluster, 16).map_err(invalid)?),
+            epoch: u64::from_str_radix(&self.epoch, 16).map_err(invalid)?,
             version: self.version,
         })
     }
 }
 
-async fn state(State(desk): State<Desk>) -> Result<Json<Value>, ApiError> {
-    Ok(Json(desk.stands(&*desk.adoption()?)))
+async fn state(State(api): State<KdsApi>) -> Result<Json<Value>, ApiError> {
+    Ok(Json(api.status_json(&*api.adoption()?)))
 }
 
-async fn difference(State(desk): State<Desk>) -> Result<Json<Value>, ApiError> {
-    let adoption = desk.adoption()?;
-    let offer = adoption.look().await.map_err(|error| {
+async fn difference(State(api): State<KdsApi>) -> Result<Json<Value>, ApiError> {
+    let adoption = api.adoption()?;
+    let offer = adoption.preview().await.map_err(|error| {
         let status = match error {
-            LookError::Nothing => StatusCode::CONFLICT,
-            LookError::Unreachable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            PreviewError::NeverSynced => StatusCode::CONFLICT,
+            PreviewError::Unreachable(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
-        ApiError::new(status, LOOK, error.to_string())
+        ApiError::new(status, COMPARE_FAILED, error.to_string())
     })?;
-    let mut body = desk.stands(&adoption);
-    body["followed"] = json!(Stand::from(offer.replaces));
-    body["offered"] = json!(Stand::from(offer.position));
-    body["difference"] = shown(&offer);
+    let mut body = api.status_json(&adoption);
+    body["followed"] = json!(PositionJson::from(offer.replaces));
+    body["offered"] = json!(PositionJson::from(offer.position));
+    body["difference"] = difference_json(&offer);
     Ok(Json(body))
 }
 
 async fn adopt(
-    State(desk): State<Desk>,
-    named: Result<Json<Stand>, JsonRejection>,
+    State(api): State<KdsApi>,
+    request: Result<Json<PositionJson>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
-    let Json(named) = named.map_err(|why| ApiError::bad_request(why.body_text()))?;
-    let adopted = desk.adoption()?.adopt(named.position()?).await;
+    let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let adopted = api.adoption()?.adopt(request.position()?).await;
     let offer = adopted.map_err(|error| {
         let (status, title) = match error {
-            AdoptError::NotShown | AdoptError::Another(_) => (StatusCode::CONFLICT, ADOPT),
-            AdoptError::Unwritten(_) | AdoptError::Unreachable(_) => {
-                (StatusCode::SERVICE_UNAVAILABLE, ADOPT)
+            AdoptError::NotPreviewed | AdoptError::GlobalChanged(_) => {
+                (StatusCode::CONFLICT, ADOPT_FAILED)
             }
-            AdoptError::Unknown => (StatusCode::GATEWAY_TIMEOUT, "Fate unknown"),
+            AdoptError::WriteFailed(_) | AdoptError::Unreachable(_) => {
+                (StatusCode::SERVICE_UNAVAILABLE, ADOPT_FAILED)
+            }
+            AdoptError::Unknown => (StatusCode::GATEWAY_TIMEOUT, "Outcome unknown"),
         };
         ApiError::new(status, title, error.to_string())
     })?;
     Ok(Json(json!({
-        "zone": *desk.zone.name,
-        "adopted": Stand::from(offer.position),
-        "difference": shown(&offer),
+        "zone": *api.zone.name,
+        "adopted": PositionJson::from(offer.position),
+        "difference": difference_json(&offer),
     })))
 }
 
-impl Desk {
-    fn stands(&self, adoption: &Adoption) -> Value {
+impl KdsApi {
+    fn status_json(&self, adoption: &Adoption) -> Value {
         let (state, reason) = match adoption.state() {
             ClientState::Connecting { last_error } => ("Connecting", last_error),
             ClientState::Syncing => ("Syncing", None),
             ClientState::Synced { .. } => ("Synced", None),
             ClientState::Fenced { reason } => ("Fenced", Some(reason)),
         };
-        let followed = self.zone.store.snapshot().upstream().map(Stand::from);
+        let followed = self.zone.store.snapshot().upstream().map(PositionJson::from);
         json!({"zone": *self.zone.name, "state": state, "reason": reason, "followed": followed})
     }
 }
 
-fn shown(offer: &Offer) -> Value {
+fn difference_json(offer: &AdoptionPlan) -> Value {
     json!({
-        "added": named(&offer.added),
-        "changed": named(&offer.changed),
-        "removed": named(&offer.removed),
-        "kept": named(&offer.kept),
-        "refused": refused(&offer.refused),
+        "added": resources_json(&offer.added),
+        "changed": resources_json(&offer.changed),
+        "removed": resources_json(&offer.removed),
+        "kept": resources_json(&offer.retained),
+        "refused": rejections_json(&offer.rejected),
     })
 }
 
-fn named(list: &[Named]) -> Value {
-    let one = |named: &Named| {
+fn resources_json(list: &[ResourceRef]) -> Value {
+    let to_json = |named: &ResourceRef| {
         let zone = match &named.owner {
             Owner::Global => None,
             Owner::Zone(zone) => Some(zone.to_string()),
@@ -189,15 +194,15 @@ fn named(list: &[Named]) -> Value {
             "zone": zone,
         })
     };
-    let items: Vec<Value> = list.iter().take(MAX_NAMED).map(one).collect();
+    let items: Vec<Value> = list.iter().take(MAX_LISTED).map(to_json).collect();
     json!({"total": list.len(), "items": items})
 }
 
-fn refused(verdicts: &[Verdict]) -> Value {
-    let one =
+fn rejections_json(rejections: &[Verdict]) -> Value {
+    let to_json =
         |v: &Verdict| json!({"type": v.r#type, "mesh": v.mesh, "name": v.name, "reason": v.reason});
-    let items: Vec<Value> = verdicts.iter().take(MAX_NAMED).map(one).collect();
-    json!({"total": verdicts.len(), "items": items})
+    let items: Vec<Value> = rejections.iter().take(MAX_LISTED).map(to_json).collect();
+    json!({"total": rejections.len(), "items": items})
 }
 
 #[cfg(test)]
@@ -205,18 +210,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_is_read_as_it_is_written_and_nothing_else_is() {
+    fn position_round_trips_and_rejects_bad_hex() {
         let position = Position { cluster: ClusterId(0xabc), epoch: u64::MAX, version: 7 };
-        let stand = Stand::from(position);
-        assert_eq!(stand.position().unwrap(), position);
+        let encoded = PositionJson::from(position);
+        assert_eq!(encoded.position().unwrap(), position);
         for (cluster, epoch) in [
             ("", "0000000000000001"),
             ("+0000000000000000000000000000abc", "0000000000000001"),
             ("00000000000000000000000000000abc", "1"),
             ("00000000000000000000000000000abc", "-000000000000001"),
         ] {
-            let stand = Stand { cluster: cluster.into(), epoch: epoch.into(), version: 1 };
-            assert!(stand.position().is_err(), "{stand:?}");
+            let encoded = PositionJson { cluster: cluster.into(), epoch: epoch.into(), version: 1 };
+            assert!(encoded.position().is_err(), "{encoded:?}");
         }
     }
 }

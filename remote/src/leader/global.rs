@@ -1,4 +1,4 @@
-//! Follows the global, and says how the zone stands to it.
+//! Sync from the global control plane, and reporting of the sync state.
 
 use std::sync::Arc;
 
@@ -9,28 +9,28 @@ use tokio::sync::watch;
 
 use super::inbox::ZoneInbox;
 use crate::progress;
-use crate::start::TOO_EARLY;
+use crate::start::NOT_SYNCED;
 use crate::zone::Zone;
 
-/// How the zone stands to its global, for who asks this replica; none: another one follows that.
-pub(crate) type Following = watch::Receiver<Option<Arc<Adoption>>>;
+/// Handle to the running KDS client; `None` unless this replica is the leader.
+pub(crate) type SyncState = watch::Receiver<Option<Arc<Adoption>>>;
 
-/// What the global is followed with.
-pub(crate) struct Global {
-    /// The KDS addresses of its nodes.
+/// Configuration and outputs of the KDS client.
+pub(crate) struct GlobalSync {
+    /// KDS addresses of the global nodes.
     pub(crate) nodes: Vec<String>,
     pub(crate) transport: Option<Transport>,
     pub(crate) mutant: Option<higuma_kds::Mutant>,
-    pub(crate) following: watch::Sender<Option<Arc<Adoption>>>,
+    pub(crate) sync_state: watch::Sender<Option<Arc<Adoption>>>,
     pub(crate) ready: watch::Sender<Readiness>,
 }
 
-impl Global {
-    /// Follows until the zone stops. Whoever goes on begins where this ended.
-    pub(super) async fn follow(&self, zone: &Arc<Zone>) -> anyhow::Result<()> {
-        let (reports_in, reports) = watch::channel(ZoneReport::default());
+impl GlobalSync {
+    /// Syncs until shutdown. The next leader resumes from the stored position.
+    pub(super) async fn run(&self, zone: &Arc<Zone>) -> anyhow::Result<()> {
+        let (reports_tx, reports) = watch::channel(ZoneReport::default());
         let scheme = if self.transport.is_some() { "grpcs" } else { "grpc" };
-        let (adoption, following) = higuma_kds::client(Client {
+        let (adoption, client) = higuma_kds::client(Client {
             zone: zone.name.clone(),
             globals: self.nodes.iter().map(|address| format!("{scheme}://{address}")).collect(),
             tls: self.transport.as_ref().map(Transport::grpc_client),
@@ -42,45 +42,52 @@ impl Global {
             stop: zone.stop.clone(),
         })?;
         let states = adoption.states();
-        self.following.send_replace(Some(Arc::new(adoption)));
-        let _over = Over(self);
-        let following = async {
-            following.await;
+        self.sync_state.send_replace(Some(Arc::new(adoption)));
+        let _guard = SyncGuard(self);
+        let client = async {
+            client.await;
             anyhow::Ok(())
         };
-        let reports = progress::follow(zone, reports_in);
-        tokio::try_join!(following, reports, self.say(zone, states)).map(drop)
+        let reports = progress::publish_reports(zone, reports_tx);
+        tokio::try_join!(client, reports, self.report_state(zone, states)).map(drop)
     }
 
-    /// Says in the log, and beside its readiness, how the zone stands to its global. Once it has followed that,
-    /// it serves.
-    async fn say(
+    /// Reports the sync state in the log and in `/ready`. Starts serving after the first sync.
+    async fn report_state(
         &self,
         zone: &Zone,
         mut states: watch::Receiver<ClientState>,
     ) -> anyhow::Result<()> {
         loop {
             let state = states.borrow_and_update().clone();
-            if !zone.start.has_begun() && matches!(state, ClientState::Synced { .. }) {
-                zone.start.begin();
-                tracing::info!("the global is followed: serving proxies");
+            if !zone.start.is_open() && matches!(state, ClientState::Synced { .. }) {
+                zone.start.open();
+                tracing::info!("initial sync complete; serving proxies");
             }
-            let begun = zone.start.has_begun();
-            self.ready.send_modify(|ready| show(ready, &state, begun));
+            let is_serving = zone.start.is_open();
+            self.ready.send_modify(|ready| update_readiness(ready, &state, is_serving));
             match &state {
                 ClientState::Connecting { last_error: None } => {}
-                ClientState::Connecting { last_error: Some(why) } if begun => {
-                    tracing::warn!(why, "no global; going on with what the zone has");
+                ClientState::Connecting { last_error: Some(error) } if is_serving => {
+                    tracing::warn!(
+                        error,
+                        "cannot reach the global control plane; still serving proxies from \
+                         local data"
+                    );
                 }
-                ClientState::Connecting { last_error: Some(why) } => {
-                    tracing::warn!(why, "no global yet, and nobody is served before");
+                ClientState::Connecting { last_error: Some(error) } => {
+                    tracing::warn!(
+                        error,
+                        "cannot reach the global control plane; not serving proxies until \
+                         the first sync"
+                    );
                 }
                 ClientState::Syncing => tracing::info!("connected to the global"),
                 ClientState::Synced { version } => {
-                    tracing::debug!(version, "has what the global has");
+                    tracing::debug!(version, "in sync with the global");
                 }
                 ClientState::Fenced { reason } => {
-                    tracing::error!(reason, "the zone does not follow this global");
+                    tracing::error!(reason, "zone is fenced; not syncing from the global");
                 }
             }
             tokio::select! {
@@ -94,28 +101,28 @@ impl Global {
     }
 }
 
-/// Says that another replica follows the global by now.
-struct Over<'a>(&'a Global);
+/// Guard that clears the sync state when this replica loses leadership.
+struct SyncGuard<'a>(&'a GlobalSync);
 
-impl Drop for Over<'_> {
+impl Drop for SyncGuard<'_> {
     fn drop(&mut self) {
-        self.0.following.send_replace(None);
+        self.0.sync_state.send_replace(None);
         self.0.ready.send_modify(|ready| ready.done("global"));
     }
 }
 
-fn show(ready: &mut Readiness, state: &ClientState, begun: bool) {
-    let lacks = match state {
+fn update_readiness(ready: &mut Readiness, state: &ClientState, is_serving: bool) {
+    let problem = match state {
         ClientState::Connecting { last_error } => {
-            last_error.as_ref().map(|why| format!("not reached: {why}"))
+            last_error.as_ref().map(|error| format!("unreachable: {error}"))
         }
         ClientState::Fenced { reason } => Some(format!("fenced: {reason}")),
         ClientState::Syncing | ClientState::Synced { .. } => None,
     };
-    match lacks {
-        Some(why) if begun => ready.note("global", why),
-        None if begun => ready.done("global"),
-        Some(why) => ready.wait("global", format!("{TOO_EARLY}; {why}")),
-        None => ready.wait("global", TOO_EARLY),
+    match problem {
+        Some(error) if is_serving => ready.note("global", error),
+        None if is_serving => ready.done("global"),
+        Some(error) => ready.wait("global", format!("{NOT_SYNCED}; {error}")),
+        None => ready.wait("global", NOT_SYNCED),
     }
 }

@@ -1,18 +1,18 @@
-//! Where batches from the global go: one transaction each, with the position they lead to.
+//! Storage of batches from the global. Each batch is written with its position in one transaction.
 
 use std::sync::Arc;
 
 use higuma_kds::batch::Batch;
-use higuma_kds::inbox::{Inbox, InboxError, ZoneEnd};
+use higuma_kds::inbox::{ClientInbox, Inbox, InboxError};
 use higuma_model::spec::DataplaneInsight;
-use higuma_model::{Adopted, Draft, Operation, Resource, Role, ZoneRevocations, rfc3339};
+use higuma_model::{Adoption, Draft, Operation, Resource, Role, ZoneRevocations, rfc3339};
 use higuma_store::{Consistency, WriteError};
 
 use crate::progress::Rejected;
 use crate::replica::revoked;
 use crate::zone::{Zone, now};
 
-/// The zone's end of the downward stream.
+/// The receiving end of the stream from the global.
 pub(crate) struct ZoneInbox(pub(crate) Arc<Zone>);
 
 impl Drop for ZoneInbox {
@@ -27,23 +27,23 @@ impl Inbox for ZoneInbox {
     async fn apply(&self, batch: Batch) -> Result<(), InboxError> {
         self.0.rejected.send_modify(|rejected| rejected.record(&batch));
         let replaces = batch.replaces;
-        let (received, refused) = batch.into_received();
-        for verdict in &refused {
-            let (kind, name, reason) = (&verdict.r#type, &verdict.name, &verdict.reason);
+        let (batch, rejected) = batch.into_received();
+        for rejection in &rejected {
+            let (kind, name, reason) = (&rejection.r#type, &rejection.name, &rejection.reason);
             tracing::warn!(
                 kind,
                 name,
                 reason,
-                "the global sent what can't be used; kept as it was"
+                "rejected resource from the global; keeping the previous version"
             );
         }
-        let (position, builds_on) = (received.position, received.builds_on);
-        let (upserts, removed) = (received.upserts.len(), received.removed.len());
+        let (position, builds_on) = (batch.position, batch.base_version);
+        let (upserts, removed) = (batch.upserts.len(), batch.removed.len());
         let operation = match replaces {
-            Some(replaces) => Operation::Adopt(Adopted { replaces, received }),
-            None => Operation::Receive(received),
+            Some(replaces) => Operation::Adopt(Adoption { replaces, batch }),
+            None => Operation::Receive(batch),
         };
-        self.0.write(Vec::new(), vec![operation]).await.map_err(unwritten)?;
+        self.0.write(Vec::new(), vec![operation]).await.map_err(inbox_error)?;
         tracing::info!(
             cluster = %position.cluster,
             epoch = format!("{:016x}", position.epoch),
@@ -56,27 +56,28 @@ impl Inbox for ZoneInbox {
         Ok(())
     }
 
-    async fn proof(&self) -> Option<u64> {
+    async fn read_index(&self) -> Option<u64> {
         let read = self.0.store.read(Consistency::Linearizable).await;
         read.ok().map(|snapshot| snapshot.version())
     }
 }
 
 #[tonic::async_trait]
-impl ZoneEnd for ZoneInbox {
+impl ClientInbox for ZoneInbox {
     async fn revoke(&self, revocations: ZoneRevocations) -> Result<(), InboxError> {
-        revoked::store(&self.0, revocations).await.map_err(unwritten)
+        revoked::store(&self.0, revocations).await.map_err(inbox_error)
     }
 
-    async fn take_back(&self, owned: Vec<Resource>) -> Result<(), InboxError> {
-        let drafts = owned.into_iter().map(|resource| offline(&self.0.role, resource));
+    async fn recover_owned(&self, owned: Vec<Resource>) -> Result<(), InboxError> {
+        let drafts = owned.into_iter().map(|resource| offline_draft(&self.0.role, resource));
         let operations = drafts.map(Operation::Put).collect();
-        self.0.write(Vec::new(), operations).await.map(drop).map_err(unwritten)
+        self.0.write(Vec::new(), operations).await.map(drop).map_err(inbox_error)
     }
 }
 
-/// What is taken back as it is written here: an insight says that nobody is connected.
-fn offline(role: &Role, resource: Resource) -> Draft {
+/// Converts a resource restored from the global to a draft, closing an insight's open
+/// subscriptions.
+fn offline_draft(role: &Role, resource: Resource) -> Draft {
     let insight = resource.decode::<DataplaneInsight>().ok();
     let closed = insight.and_then(|mut insight| {
         for subscription in insight.subscriptions.iter_mut().filter(|s| s.is_open()) {
@@ -88,13 +89,15 @@ fn offline(role: &Role, resource: Resource) -> Draft {
     closed.unwrap_or(Draft { key, audience, labels, spec, status })
 }
 
-fn unwritten(error: WriteError) -> InboxError {
+fn inbox_error(error: WriteError) -> InboxError {
     match error {
-        WriteError::Refused(_) | WriteError::TooLarge(_) => InboxError::Refused(error.to_string()),
+        WriteError::Rejected(_) | WriteError::TooLarge(_) => {
+            InboxError::Rejected(error.to_string())
+        }
         WriteError::NoLeader(_)
         | WriteError::NoSecretsKey(_)
         | WriteError::Busy(_)
-        | WriteError::TooNew { .. }
+        | WriteError::UpgradeRequired { .. }
         | WriteError::Unknown(_) => InboxError::Unavailable(error.to_string()),
     }
 }

@@ -1,9 +1,9 @@
-//! What one replica does for all of its zone: it follows the global, gives host names their addresses, removes
-//! proxies that nobody holds, and leads meshes through changes of their mTLS. Another one goes on with it from the state.
+//! Leader-only tasks: syncing from the global, allocating VIPs, removing disconnected proxies and
+//! rolling out mTLS changes. A new leader resumes them from the stored state.
 
 pub(crate) mod adopt;
+pub(crate) mod gc;
 pub(crate) mod global;
-pub(crate) mod gone;
 mod inbox;
 mod mtls;
 pub(crate) mod vips;
@@ -14,63 +14,64 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::zone::Zone;
-use global::Global;
+use global::GlobalSync;
 
 pub(crate) struct Leader {
     pub(crate) zone: Arc<Zone>,
-    pub(crate) leads: watch::Sender<Option<Instant>>,
-    /// None: the zone is on its own.
-    pub(crate) global: Option<Global>,
+    pub(crate) leader_since: watch::Sender<Option<Instant>>,
+    /// `None` in a standalone zone.
+    pub(crate) global: Option<GlobalSync>,
 }
 
 impl Leader {
-    /// Leads whenever it is this replica's turn, until the zone stops.
+    /// Runs the leader tasks whenever this replica is the leader, until shutdown.
     pub(crate) async fn run(self) -> anyhow::Result<()> {
         loop {
             tokio::select! {
                 biased;
                 () = self.zone.stop.cancelled() => return Ok(()),
-                () = turn(&self.zone, true) => {}
+                () = wait_for_leadership(&self.zone, true) => {}
             }
-            self.leads.send_replace(Some(Instant::now()));
+            self.leader_since.send_replace(Some(Instant::now()));
             if self.zone.replicas.is_some() {
-                tracing::info!("this replica leads the zone");
+                tracing::info!("acquired zone leadership");
             }
             tokio::select! {
                 biased;
-                led = self.lead() => return led,
-                () = turn(&self.zone, false) => {}
+                result = self.lead() => return result,
+                () = wait_for_leadership(&self.zone, false) => {}
             }
-            self.leads.send_replace(None);
-            tracing::info!("another replica leads the zone");
+            self.leader_since.send_replace(None);
+            tracing::info!("lost zone leadership");
         }
     }
 
-    /// Until the zone stops.
+    /// Runs the leader tasks until shutdown.
     async fn lead(&self) -> anyhow::Result<()> {
-        let follow = async {
+        let sync = async {
             match &self.global {
-                Some(global) => global.follow(&self.zone).await,
+                Some(global) => global.run(&self.zone).await,
                 None => Ok(()),
             }
         };
-        tokio::try_join!(mtls::run(&self.zone), follow).map(drop)
+        tokio::try_join!(mtls::run(&self.zone), sync).map(drop)
     }
 }
 
-/// Resolves when this replica leads, or does not any more. The only one always leads.
-async fn turn(zone: &Zone, leads: bool) {
+/// Waits until this replica's leadership matches `is_leader`. A single replica is always the
+/// leader.
+async fn wait_for_leadership(zone: &Zone, is_leader: bool) {
     if zone.replicas.is_none() {
-        if !leads {
+        if !is_leader {
             std::future::pending::<()>().await;
         }
         return;
     }
-    let (own, mut leader) = (Some(zone.store.node()), zone.store.leader());
-    while (leader == own) != leads {
-        leader = match zone.store.leader_is_not(leader).await {
+    let (own_id, mut leader) = (Some(zone.store.node()), zone.store.leader());
+    while (leader == own_id) != is_leader {
+        leader = match zone.store.leader_changed(leader).await {
             Ok(leader) => leader,
-            // The store's own task says why.
+            // The store's task reports the error.
             Err(_) => std::future::pending().await,
         };
     }

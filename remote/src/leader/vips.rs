@@ -1,4 +1,4 @@
-//! Gives host names of services their addresses, each once, and takes them back long after the service went. Pure.
+//! VIP allocation for service host names. Performs no I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,38 +11,39 @@ use tokio::time::Instant;
 
 use crate::replica::registrar::plan::Planner;
 
-/// How long a name waits for a service that is gone: a deployment that comes back has its address.
-const KEPT: Duration = Duration::from_secs(3600);
+/// Time a VIP is retained after its service disappears, so that a redeployed service keeps its
+/// address.
+const VIP_RETENTION: Duration = Duration::from_secs(3600);
 
-/// Since when nobody claims a name, by name and mesh.
+/// The time at which each name became unclaimed, by name and mesh.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting(BTreeMap<(String, String), Instant>);
+pub(crate) struct UnclaimedNames(BTreeMap<(String, String), Instant>);
 
-impl Waiting {
-    /// What to write, and when to look again.
+impl UnclaimedNames {
+    /// Returns the changes to write and the time of the next check.
     fn changes(
         &mut self,
         world: &World,
         claims: &Claims,
         now: Instant,
     ) -> (Changes, Option<Instant>) {
-        let before = std::mem::take(&mut self.0);
+        let previous = std::mem::take(&mut self.0);
         let changes = changes(world.vips(), claims, |name, mesh| {
             let name = (name.to_owned(), mesh.to_owned());
-            let since = before.get(&name).copied().unwrap_or(now);
+            let since = previous.get(&name).copied().unwrap_or(now);
             self.0.insert(name, since);
-            now < since + KEPT
+            now < since + VIP_RETENTION
         });
-        let over = self.0.values().map(|since| *since + KEPT);
-        (changes, over.filter(|over| *over > now).min())
+        let expiry = self.0.values().map(|since| *since + VIP_RETENTION);
+        (changes, expiry.filter(|expiry| *expiry > now).min())
     }
 }
 
 impl Planner<'_> {
-    /// Host names of services, those of this plan included. Reruns when the services or the VIPs change,
-    /// or a name has been unclaimed for long enough.
-    pub(crate) fn give_names(&mut self, world: &World) {
-        let Some(services) = self.memory.services() else { return };
+    /// Allocates VIPs for all services, including those in this plan. Reruns when the services or
+    /// the VIPs change, or a name has been unclaimed for long enough.
+    pub(crate) fn allocate_vips(&mut self, world: &World) {
+        let Some(services) = self.state.services() else { return };
         let mut planned = Vec::new();
         for operation in &self.plan.operations {
             if let Operation::Put(Draft { key, spec: Spec::Json(spec), .. }) = operation
@@ -53,30 +54,31 @@ impl Planner<'_> {
                 planned.extend(new.map(|service| (key.mesh().to_owned(), service.to_owned())));
             }
         }
-        let is_due = self.memory.names_again.is_some_and(|at| at <= self.moment.now);
+        let is_due = self.state.vip_deadline.is_some_and(|at| at <= self.context.now);
         let vips = world.vip_table();
         let is_settled =
-            self.memory.settled_vips.as_ref().is_some_and(|last| last.ptr_eq(vips) || last == vips);
+            self.state.settled_vips.as_ref().is_some_and(|last| last.ptr_eq(vips) || last == vips);
         if is_settled && planned.is_empty() && !is_due {
             return;
         }
-        let mut claims = Claims::of(services);
+        let mut claims = Claims::from_services(services);
         planned.iter().for_each(|(mesh, service)| claims.add(mesh, service, true));
-        let (changes, again) = self.memory.names.changes(world, &claims, self.moment.now);
-        self.memory.names_again = again;
-        self.memory.settled_vips = Some(vips.clone());
-        self.write_names(changes);
+        let (changes, deadline) =
+            self.state.unclaimed_names.changes(world, &claims, self.context.now);
+        self.state.vip_deadline = deadline;
+        self.state.settled_vips = Some(vips.clone());
+        self.write_vips(changes);
     }
 
-    fn write_names(&mut self, changes: Changes) {
-        if changes.without > 0 {
-            let (without, most) = (changes.without, vip::MAX_VIPS);
-            tracing::error!(without, most, "the zone has no addresses left for host names");
+    fn write_vips(&mut self, changes: Changes) {
+        if changes.unallocated > 0 {
+            let (unallocated, max) = (changes.unallocated, vip::MAX_VIPS);
+            tracing::error!(unallocated, max, "VIP range exhausted");
         }
-        if let Some(check) = self.snapshot.same_epoch().filter(|_| self.moment.replicas.is_some())
+        if let Some(check) = self.snapshot.same_epoch().filter(|_| self.context.replicas.is_some())
             && !(changes.puts.is_empty() && changes.deletes.is_empty())
         {
-            // Two that think they lead would give one address twice.
+            // Two replicas that both act as leader could allocate the same address.
             self.plan.checks.push(check);
         }
         for (hostname, vip) in changes.puts {
@@ -86,7 +88,7 @@ impl Planner<'_> {
             }
             self.put("", &hostname, &vip);
         }
-        let gone = changes.deletes.iter().map(|hostname| Operation::Delete(vip::key(hostname)));
-        self.plan.operations.extend(gone);
+        let deletes = changes.deletes.iter().map(|hostname| Operation::Delete(vip::key(hostname)));
+        self.plan.operations.extend(deletes);
     }
 }

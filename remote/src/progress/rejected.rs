@@ -9,7 +9,7 @@ use higuma_model::{ClusterId, Kind};
 /// One rejection is enough to hold the report back; more only name the next cause.
 const MAX_REJECTED: usize = 4096;
 
-/// Kept in the leader's memory. A new leader receives the resources again.
+/// Rejected resources, kept in the leader's memory. A new leader receives them again.
 #[derive(Debug, Default)]
 pub(crate) struct Rejected {
     cluster: Option<ClusterId>,
@@ -26,15 +26,16 @@ impl Rejected {
             self.resources.remove(&[key.kind().name(), key.mesh(), key.name()].map(str::to_owned));
         }
         // Ingresses belong to other zones, which must not be able to block this zone's progress.
-        let own = batch.refused.iter().filter(|one| one.r#type != Kind::ZoneIngress.name());
-        for verdict in own.take(MAX_REJECTED - self.resources.len()) {
-            let key = [&verdict.r#type, &verdict.mesh, &verdict.name].map(String::clone);
-            let version = verdict.version.parse().unwrap_or_default();
+        let own =
+            batch.rejected.iter().filter(|rejection| rejection.r#type != Kind::ZoneIngress.name());
+        for rejection in own.take(MAX_REJECTED - self.resources.len()) {
+            let key = [&rejection.r#type, &rejection.mesh, &rejection.name].map(String::clone);
+            let version = rejection.version.parse().unwrap_or_default();
             self.resources
                 .entry(key)
                 .or_insert((version, String::new()))
                 .1
-                .clone_from(&verdict.reason);
+                .clone_from(&rejection.reason);
         }
     }
 
@@ -58,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rejected_resource_is_undelivered_until_it_is_replaced_or_deleted() {
+    fn rejected_resource_blocks_delivery_until_removed() {
         let mut batch = Batch {
             direction: Direction::ToZone("east".into()),
             position: Position { cluster: ClusterId(1), epoch: 1, version: 9 },
@@ -66,10 +67,10 @@ mod tests {
             replaces: None,
             upserts: Vec::new(),
             removed: Vec::new(),
-            refused: vec![Default::default()],
+            rejected: vec![Default::default()],
         };
-        let verdict = &mut batch.refused[0];
-        [verdict.r#type, verdict.mesh, verdict.name, verdict.version] =
+        let rejection = &mut batch.rejected[0];
+        [rejection.r#type, rejection.mesh, rejection.name, rejection.version] =
             ["MeshTimeout", "default", "slow", "7"].map(str::to_owned);
         let mut rejected = Rejected::default();
         let mut report_after = |batch: &Batch| {
@@ -79,7 +80,7 @@ mod tests {
             (report.version, report.pending.contains("MeshTimeout slow"))
         };
         assert_eq!(report_after(&batch), (6, true));
-        batch.refused.clear();
+        batch.rejected.clear();
         assert_eq!(report_after(&batch), (6, true));
         batch.removed.push(Key::new(Kind::MeshTimeout, "default", "slow"));
         assert_eq!(report_after(&batch), (9, false));

@@ -1,8 +1,8 @@
-//! What each connected proxy runs, as its acknowledgements say. Held in memory: acknowledged versions never enter a
-//! log, which would feed itself.
+//! The versions that connected proxies have acknowledged. They stay in memory, because storing an
+//! acknowledgment would create another version to acknowledge.
 //!
-//! A change is handed to the proxies that it concerns. All others run it as soon as those are known: they are
-//! written down nowhere, and cost nothing.
+//! A change is dispatched only to the proxies it affects. All others implicitly count as having
+//! applied it, at no cost per proxy.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -11,23 +11,23 @@ use higuma_model::Key;
 use higuma_xds::Versions;
 use tokio::sync::watch;
 
-use crate::replica::roster::fingerprint;
+use crate::replica::proxy_index::fingerprint;
 
-/// What one proxy runs.
+/// Acknowledgment state of one proxy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Acknowledged {
+pub(crate) struct AckState {
     pub(crate) stream: u64,
-    /// The last versions that it is known to run in full; none: it has not got its first configuration.
-    pub(crate) runs: Option<Versions>,
-    /// The last versions that concern it.
-    concerned: Versions,
-    /// What it refused, and what was left out of its configuration.
+    /// The latest fully applied versions; `None` before the first configuration.
+    pub(crate) applied: Option<Versions>,
+    /// The latest versions that affect this proxy.
+    target: Versions,
+    /// NACKs, and parts omitted from the configuration.
     pub(crate) faults: Arc<[String]>,
 }
 
-impl Acknowledged {
+impl AckState {
     fn is_behind(&self) -> bool {
-        self.runs.is_none_or(|runs| runs.local < self.concerned.local)
+        self.applied.is_none_or(|applied| applied.local < self.target.local)
     }
 }
 
@@ -39,14 +39,14 @@ fn later(a: Option<Versions>, b: Option<Versions>) -> Option<Versions> {
 /// All connected proxies.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Proxies {
-    by_key: HashMap<Key, Acknowledged>,
-    /// Those that have yet to acknowledge something.
+    by_key: HashMap<Key, AckState>,
+    /// Proxies with unacknowledged changes.
     behind: BTreeSet<Key>,
     faulty: BTreeSet<Key>,
     /// The fingerprints of all keys.
     pub(crate) connected: BTreeSet<u64>,
-    /// Up to here each change was handed to those that it concerns.
-    handed_out: Versions,
+    /// All changes up to these versions have been dispatched to the affected proxies.
+    dispatched: Versions,
 }
 
 impl Proxies {
@@ -54,30 +54,30 @@ impl Proxies {
         self.by_key.len()
     }
 
-    pub(crate) fn handed_out(&self) -> Versions {
-        self.handed_out
+    pub(crate) fn dispatched(&self) -> Versions {
+        self.dispatched
     }
 
-    pub(crate) fn get(&self, key: &Key) -> Option<&Acknowledged> {
+    pub(crate) fn get(&self, key: &Key) -> Option<&AckState> {
         self.by_key.get(key)
     }
 
-    /// The versions that a proxy runs; none: nothing yet.
-    pub(crate) fn runs(&self, proxy: &Acknowledged) -> Option<Versions> {
-        if proxy.is_behind() { proxy.runs } else { Some(self.handed_out) }
+    /// Returns the versions that a proxy has applied, if any.
+    pub(crate) fn applied(&self, proxy: &AckState) -> Option<Versions> {
+        if proxy.is_behind() { proxy.applied } else { Some(self.dispatched) }
     }
 
-    /// Those that have yet to acknowledge something, by key.
-    pub(crate) fn behind(&self) -> impl Iterator<Item = (&Key, &Acknowledged)> {
+    /// Returns the proxies with unacknowledged changes, in key order.
+    pub(crate) fn behind(&self) -> impl Iterator<Item = (&Key, &AckState)> {
         self.behind.iter().filter_map(|key| self.by_key.get_key_value(key))
     }
 
-    /// Those with faults, by key.
-    pub(crate) fn faulty(&self) -> impl Iterator<Item = (&Key, &Acknowledged)> {
+    /// Returns the proxies with faults, in key order.
+    pub(crate) fn faulty(&self) -> impl Iterator<Item = (&Key, &AckState)> {
         self.faulty.iter().filter_map(|key| self.by_key.get_key_value(key))
     }
 
-    fn put(&mut self, key: &Key, proxy: Acknowledged) {
+    fn put(&mut self, key: &Key, proxy: AckState) {
         let put = |set: &mut BTreeSet<Key>, belongs: bool| {
             if belongs { set.insert(key.clone()) } else { set.remove(key) }
         };
@@ -88,21 +88,23 @@ impl Proxies {
         }
     }
 
-    /// The local version up to which all of them run what concerns them.
-    pub(crate) fn all_run_up_to(&self) -> u64 {
-        let behind = self.behind().map(|(_, proxy)| proxy.runs.map_or(0, |runs| runs.local));
-        behind.min().unwrap_or(self.handed_out.local)
+    /// Returns the highest local version that all proxies have applied.
+    pub(crate) fn min_applied(&self) -> u64 {
+        let behind =
+            self.behind().map(|(_, proxy)| proxy.applied.map_or(0, |applied| applied.local));
+        behind.min().unwrap_or(self.dispatched.local)
     }
 
-    /// Whether all but one have acknowledged what concerns them up to a local version.
-    pub(crate) fn all_run(&self, local: u64, but: &Key) -> bool {
-        let runs = |proxy: &Acknowledged| proxy.runs.is_some_and(|runs| runs.local >= local);
-        let mut behind = self.behind().filter(|(key, _)| *key != but);
-        self.handed_out.local >= local && behind.all(|(_, proxy)| runs(proxy))
+    /// Returns whether all proxies other than `except` have applied version `local`.
+    pub(crate) fn all_applied(&self, local: u64, except: &Key) -> bool {
+        let applied =
+            |proxy: &AckState| proxy.applied.is_some_and(|applied| applied.local >= local);
+        let mut behind = self.behind().filter(|(key, _)| *key != except);
+        self.dispatched.local >= local && behind.all(|(_, proxy)| applied(proxy))
     }
 }
 
-/// The acknowledgements of all proxies, as they come.
+/// Shared acknowledgment tracker for all proxies.
 #[derive(Clone)]
 pub(crate) struct Acks {
     proxies: Arc<Mutex<Proxies>>,
@@ -114,58 +116,60 @@ impl Acks {
         Self { proxies: Arc::default(), changed: Arc::new(watch::Sender::new(())) }
     }
 
-    /// Told of each change; what it is, [`proxies`](Self::proxies) says.
+    /// Subscribes to changes. Read the new state with [`proxies`](Self::proxies).
     pub(crate) fn watch(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 
     pub(crate) fn proxies(&self) -> MutexGuard<'_, Proxies> {
-        self.proxies.lock().expect("invariant: nothing panics while it holds this lock")
+        self.proxies.lock().expect("invariant: lock is not poisoned")
     }
 
-    /// Notes that a change is handed to the proxies that it concerns.
-    pub(crate) fn hand_out<'a>(
+    /// Records that a change was dispatched to the affected proxies.
+    pub(crate) fn dispatch<'a>(
         &self,
-        concerned: impl IntoIterator<Item = &'a Key>,
+        affected: impl IntoIterator<Item = &'a Key>,
         versions: Versions,
     ) {
         let mut proxies = self.proxies();
-        for key in concerned {
+        for key in affected {
             if let Some(mut proxy) = proxies.by_key.get(key).cloned() {
-                proxy.runs = later(proxy.runs, proxies.runs(&proxy));
-                proxy.concerned = versions;
+                proxy.applied = later(proxy.applied, proxies.applied(&proxy));
+                proxy.target = versions;
                 proxies.put(key, proxy);
             }
         }
-        proxies.handed_out = versions;
+        proxies.dispatched = versions;
         drop(proxies);
         self.changed.send_replace(());
     }
 
-    /// Notes what a proxy's stream says.
-    pub(crate) fn note(
+    /// Records the versions and faults that a stream reports.
+    pub(crate) fn record(
         &self,
         key: &Key,
         stream: u64,
-        runs: Option<Versions>,
+        applied: Option<Versions>,
         faults: &Arc<[String]>,
     ) {
         let mut proxies = self.proxies();
-        let before = proxies.by_key.get(key).filter(|before| before.stream == stream);
-        // The stream does not hear of the versions that did not concern it.
-        let runs = later(before.and_then(|before| before.runs), runs);
-        if before.is_some_and(|before| before.runs == runs && before.faults == *faults) {
+        let previous = proxies.by_key.get(key).filter(|previous| previous.stream == stream);
+        // The stream is not notified of versions that do not affect it.
+        let applied = later(previous.and_then(|previous| previous.applied), applied);
+        if previous
+            .is_some_and(|previous| previous.applied == applied && previous.faults == *faults)
+        {
             return;
         }
-        let concerned = before.map_or(proxies.handed_out, |before| before.concerned);
-        let proxy = Acknowledged { stream, runs, concerned, faults: faults.clone() };
+        let target = previous.map_or(proxies.dispatched, |previous| previous.target);
+        let proxy = AckState { stream, applied, target, faults: faults.clone() };
         proxies.put(key, proxy);
         drop(proxies);
         self.changed.send_replace(());
     }
 
-    /// Forgets a proxy whose stream has ended, unless a newer stream speaks for it.
-    pub(crate) fn forget(&self, key: &Key, stream: u64) {
+    /// Removes a proxy whose stream closed, unless a newer stream replaced it.
+    pub(crate) fn remove(&self, key: &Key, stream: u64) {
         let mut proxies = self.proxies();
         if proxies.by_key.get(key).is_none_or(|proxy| proxy.stream != stream) {
             return;
@@ -178,11 +182,11 @@ impl Acks {
         self.changed.send_replace(());
     }
 
-    /// Resolves when all proxies but one run what concerns them up to a local version.
-    pub(crate) async fn all_run(&self, local: u64, but: &Key) {
+    /// Waits until all proxies other than `except` have applied version `local`.
+    pub(crate) async fn wait_all_applied(&self, local: u64, except: &Key) {
         let mut changed = self.watch();
-        while !self.proxies().all_run(local, but) {
-            // The sender is this value's own: it can't be gone.
+        while !self.proxies().all_applied(local, except) {
+            // Cannot fail: `self` owns the sender.
             let _ = changed.changed().await;
         }
     }
@@ -195,30 +199,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_not_concerned_runs_a_change_at_once() {
+    fn unaffected_proxy_is_current_immediately() {
         let at = |local| Versions { owner: 0, local };
         let key = |name: &str| Key::new(Kind::Dataplane, "default", name);
         let (acks, a, b) = (Acks::new(), key("a"), key("b"));
-        let runs = |key: &Key| {
+        let applied = |key: &Key| {
             let proxies = acks.proxies();
-            proxies.runs(proxies.get(key).unwrap()).map(|runs| runs.local)
+            proxies.applied(proxies.get(key).unwrap()).map(|applied| applied.local)
         };
-        acks.hand_out([], at(3));
+        acks.dispatch([], at(3));
         for key in [&a, &b] {
-            acks.note(key, 1, None, &Arc::default());
-            assert_eq!(runs(key), None);
-            acks.note(key, 1, Some(at(3)), &Arc::default());
+            acks.record(key, 1, None, &Arc::default());
+            assert_eq!(applied(key), None);
+            acks.record(key, 1, Some(at(3)), &Arc::default());
         }
-        acks.hand_out([&a], at(7));
-        assert_eq!((runs(&a), runs(&b)), (Some(3), Some(7)));
-        assert!(!acks.proxies().all_run(7, &b) && acks.proxies().all_run(7, &a));
-        assert!(acks.proxies().all_run(3, &b), "it has had that before");
-        assert!(!acks.proxies().all_run(8, &a), "nobody knows yet whom that concerns");
-        acks.note(&a, 1, Some(at(7)), &Arc::default());
-        assert!(acks.proxies().all_run(7, &b));
-        acks.forget(&a, 2);
-        assert_eq!(acks.proxies().len(), 2, "another stream's end is not its own");
-        acks.forget(&a, 1);
+        acks.dispatch([&a], at(7));
+        assert_eq!((applied(&a), applied(&b)), (Some(3), Some(7)));
+        assert!(!acks.proxies().all_applied(7, &b) && acks.proxies().all_applied(7, &a));
+        assert!(acks.proxies().all_applied(3, &b), "version 3 is already applied");
+        assert!(!acks.proxies().all_applied(8, &a), "version 8 is not dispatched yet");
+        acks.record(&a, 1, Some(at(7)), &Arc::default());
+        assert!(acks.proxies().all_applied(7, &b));
+        acks.remove(&a, 2);
+        assert_eq!(acks.proxies().len(), 2, "closing another stream has no effect");
+        acks.remove(&a, 1);
         assert_eq!(acks.proxies().len(), 1);
     }
 }

@@ -1,5 +1,5 @@
-//! Where the others of the zone reach a proxy. Two proxies at one address would share its connections by
-//! chance: Envoys listen with SO_REUSEPORT. Pure.
+//! The addresses at which a proxy is reached within its zone. They must be unique: Envoy listens
+//! with SO_REUSEPORT, so two proxies on one address would split its connections at random.
 
 use std::net::IpAddr;
 
@@ -9,40 +9,40 @@ use higuma_model::{Document, Kind, Spec, check};
 /// An address and a port.
 pub(crate) type Address = (IpAddr, u16);
 
-/// Where the inbounds of a Dataplane are announced. A DNS name says nothing of that, and neither does an
-/// ingress: others have what it advertises, which may be a load balancer's.
+/// Returns the advertised inbound addresses of a Dataplane. Ignores DNS names, and ingresses, which
+/// may advertise a shared load balancer.
 pub(crate) fn addresses(document: &Document) -> Vec<Address> {
     match check(document, false) {
-        Ok(checked) if document.kind == Kind::Dataplane => of_spec(&checked.spec),
+        Ok(checked) if document.kind == Kind::Dataplane => spec_addresses(&checked.spec),
         _ => Vec::new(),
     }
 }
 
-/// The same of a Dataplane as it is stored.
-pub(crate) fn of_spec(spec: &Spec) -> Vec<Address> {
+/// Returns the advertised inbound addresses of a stored Dataplane.
+pub(crate) fn spec_addresses(spec: &Spec) -> Vec<Address> {
     let Spec::Json(json) = spec else { return Vec::new() };
     let networking = serde_json::from_str::<Dataplane>(json).unwrap_or_default().networking;
     let advertised = networking.advertised_address.parse().ok();
-    let at = |(address, port): (&str, u16)| {
+    let resolve = |(address, port): (&str, u16)| {
         if !networking.advertised_address.is_empty() {
             return Some((advertised?, port));
         }
-        let own = address.parse::<IpAddr>().ok().filter(|ip| !ip.is_unspecified());
-        Some((own.or_else(|| networking.address.parse().ok())?, port))
+        let inbound_ip = address.parse::<IpAddr>().ok().filter(|ip| !ip.is_unspecified());
+        Some((inbound_ip.or_else(|| networking.address.parse().ok())?, port))
     };
     let inbounds = networking.inbound.iter().map(|inbound| (&*inbound.address, inbound.port));
-    inbounds.filter_map(at).collect()
+    inbounds.filter_map(resolve).collect()
 }
 
-/// The addresses that a proxy gets only if no running proxy has claimed them. Claims are unverified, so they do not lock
-/// a proxy out of an address that it is already registered at, or that it connects from: there, `dp run` has checked
-/// that the port is free.
+/// Returns the addresses that a proxy gets only if no running proxy has claimed them. Claims are
+/// unverified, so they do not lock a proxy out of an address that it is registered at, or that it
+/// connects from: there, `dp run` has checked that the port is free.
 pub(super) fn contestable(
     document: &Document,
     stored: Option<&Spec>,
     source: Option<IpAddr>,
 ) -> Vec<Address> {
-    let registered = stored.map(of_spec).unwrap_or_default();
+    let registered = stored.map(spec_addresses).unwrap_or_default();
     let source = source.filter(|ip| !ip.is_loopback());
     let mut claimed = addresses(document);
     claimed.retain(|address| !registered.contains(address) && Some(address.0) != source);
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_does_not_lock_a_proxy_out_of_the_address_it_connects_from() {
+    fn source_address_is_not_contestable() {
         let pay = dataplane("pay-1").address("10.1.0.3").tag("kuma.io/service", "pay");
         let pay = pay.inbound(80).document();
         assert_eq!(contestable(&pay, None, "10.1.0.3".parse().ok()), []);
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_is_where_its_inbounds_are_announced() {
+    fn uses_advertised_inbound_addresses() {
         let at = |address: &str, port: u16| (address.parse::<IpAddr>().unwrap(), port);
         let web = dataplane("web-1").address("10.1.0.3").tag("kuma.io/service", "web");
         let mut document = web.inbound(80).inbound(81).inbound(82).outbound(90, "api").document();

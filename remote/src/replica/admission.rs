@@ -1,4 +1,4 @@
-//! Whether a verified proxy may register at this replica, given the store and the other replicas.
+//! Admission of a verified proxy, checked against the store and the other replicas.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -7,9 +7,9 @@ use higuma_model::spec::Presence;
 use higuma_model::{Key, Kind, Snapshot};
 use tokio::time::Instant;
 
-use crate::replica::addresses::{Address, contestable, of_spec};
-use crate::replica::live::Taken;
-use crate::replica::others::{Holder, Standpoint};
+use crate::replica::addresses::{Address, contestable, spec_addresses};
+use crate::replica::connected::RegisterError;
+use crate::replica::peers::{Holder, ReplicaView};
 use crate::replica::process;
 use crate::replica::verified::VerifiedProxy;
 use crate::zone::Zone;
@@ -20,59 +20,59 @@ impl Zone {
         &self,
         proxy: &VerifiedProxy,
         instance: &str,
-    ) -> Result<Vec<Address>, Taken> {
+    ) -> Result<Vec<Address>, RegisterError> {
         let (snapshot, key) = (self.store.snapshot(), proxy.key());
         // Checked first: a degraded replica's state may be stale, and only this error makes the agent try another.
         if self.is_degraded() && !proxy.is_registered(&snapshot) {
-            return Err(Taken::Degraded);
+            return Err(RegisterError::Degraded);
         }
         if !proxy.principal().covers_stored(&snapshot) {
-            return Err(Taken::NotCovered(key.clone()));
+            return Err(RegisterError::NotCovered(key.clone()));
         }
         let stored = snapshot.get(key).map(|stored| &stored.spec);
         let addresses = contestable(&proxy.document().unpack(), stored, proxy.principal().source());
         if let Some(replicas) = &self.replicas {
-            self.places.admit(&snapshot, &replicas.standpoint(), (key, instance), &addresses)?;
+            self.addresses.admit(&snapshot, &replicas.view(), (key, instance), &addresses)?;
         }
-        self.live.admit(proxy.principal(), instance, &addresses)?;
+        self.connected.admit(proxy.principal(), instance, &addresses)?;
         Ok(addresses)
     }
 }
 
-/// Where the zone's registered proxies are reached.
+/// Index of the addresses of the zone's registered proxies.
 #[derive(Debug, Default)]
-pub(crate) struct Places(Mutex<Index>);
+pub(crate) struct AddressIndex(Mutex<Index>);
 
 #[derive(Debug, Default)]
 struct Index {
-    /// What is known up to here.
-    seen: Option<Arc<Snapshot>>,
+    /// The last snapshot that was indexed.
+    indexed: Option<Arc<Snapshot>>,
     holders: BTreeMap<Address, Key>,
 }
 
-impl Places {
-    /// Whether a process may run a proxy here, as far as other replicas know.
+impl AddressIndex {
+    /// Checks that no proxy on another replica holds the name or one of the addresses.
     fn admit(
         &self,
         snapshot: &Arc<Snapshot>,
-        standpoint: &Standpoint,
+        view: &ReplicaView,
         (key, instance): (&Key, &str),
         addresses: &[Address],
-    ) -> Result<(), Taken> {
+    ) -> Result<(), RegisterError> {
         let now = Instant::now();
         let running = |key: &Key| {
             let presence = snapshot.get(&Presence::key(key))?.decode::<Presence>().ok()?;
-            (standpoint.holder(&presence, now) == Holder::Running).then_some(presence)
+            (view.holder(&presence, now) == Holder::Running).then_some(presence)
         };
         if running(key).is_some_and(|presence| !process::owns(instance, &presence)) {
-            return Err(Taken::Name(key.clone()));
+            return Err(RegisterError::NameInUse(key.clone()));
         }
-        let mut index = self.0.lock().expect("invariant: nothing panics while it holds this lock");
-        index.follow(snapshot);
+        let mut index = self.0.lock().expect("invariant: lock is not poisoned");
+        index.update(snapshot);
         for &(address, port) in addresses {
             let holder = index.holders.get(&(address, port)).filter(|holder| *holder != key);
             if let Some(holder) = holder.filter(|holder| running(holder).is_some()) {
-                return Err(Taken::Address { address, port, holder: holder.clone() });
+                return Err(RegisterError::Address { address, port, holder: holder.clone() });
             }
         }
         Ok(())
@@ -80,24 +80,24 @@ impl Places {
 }
 
 impl Index {
-    /// At the cost of what changed.
-    fn follow(&mut self, snapshot: &Arc<Snapshot>) {
-        let changed: Vec<Key> = match &self.seen {
-            Some(seen) => snapshot.since(seen).keys().cloned().collect(),
+    /// Updates the index incrementally.
+    fn update(&mut self, snapshot: &Arc<Snapshot>) {
+        let changed: Vec<Key> = match &self.indexed {
+            Some(indexed) => snapshot.since(indexed).keys().cloned().collect(),
             None => {
                 snapshot.of_kind(Kind::Dataplane).map(|resource| resource.key.clone()).collect()
             }
         };
-        let at = |snapshot: &Snapshot, key: &Key| {
-            snapshot.get(key).map(|resource| of_spec(&resource.spec)).unwrap_or_default()
+        let addresses_of = |snapshot: &Snapshot, key: &Key| {
+            snapshot.get(key).map(|resource| spec_addresses(&resource.spec)).unwrap_or_default()
         };
         for key in changed.iter().filter(|key| key.kind() == Kind::Dataplane) {
-            for address in self.seen.iter().flat_map(|seen| at(seen, key)) {
+            for address in self.indexed.iter().flat_map(|indexed| addresses_of(indexed, key)) {
                 if self.holders.get(&address) == Some(key) {
                     self.holders.remove(&address);
                 }
             }
-            for address in at(snapshot, key) {
+            for address in addresses_of(snapshot, key) {
                 // Another proxy may have taken over the address of a silent one.
                 let is_silent = snapshot.get(key).is_some_and(|proxy| proxy.is_silent());
                 if !is_silent || !self.holders.contains_key(&address) {
@@ -105,7 +105,7 @@ impl Index {
                 }
             }
         }
-        self.seen = Some(snapshot.clone());
+        self.indexed = Some(snapshot.clone());
     }
 }
 
@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
     use crate::replica::addresses::addresses;
-    use crate::replica::others::{Heard, Others, Told};
+    use crate::replica::peers::{PeerState, PeerStatus, Peers};
 
     fn presence(proxy: &Resource, control_plane: &str) -> Resource {
         let presence = Presence {
@@ -132,27 +132,30 @@ mod tests {
     }
 
     #[test]
-    fn what_a_proxy_of_another_replica_has_is_taken_while_that_runs() {
-        let at = |name: &str, port| {
+    fn rejects_name_or_address_held_on_running_peer() {
+        let proxy = |name: &str, port| {
             dataplane(name).address("10.1.0.3").tag("kuma.io/service", "api").inbound(port)
         };
-        let first = at("api-1", 8000).resource(Owner::zone("east"), 1);
-        let told = Told { instance: "b".to_owned(), ..Told::default() };
-        let others = Others::from([(2, Heard { told, at: Instant::now(), left: None })]);
+        let first = proxy("api-1", 8000).resource(Owner::zone("east"), 1);
+        let status = PeerStatus { instance: "b".to_owned(), ..PeerStatus::default() };
+        let peers = Peers::from([(
+            2,
+            PeerState { status, seen_at: Instant::now(), remaining_proxies: None },
+        )]);
         let (instance, started) = ("a".into(), Instant::now());
-        let here = Standpoint { node: 1, instance, started, others: Arc::new(others) };
+        let view = ReplicaView { node: 1, instance, started, peers: Arc::new(peers) };
         for (control_plane, is_taken) in [("b", true), ("earlier", false)] {
             let state = Arc::new(snapshot([first.clone(), presence(&first, control_plane)]));
-            let places = Places::default();
+            let index = AddressIndex::default();
             let admit = |document: &Document, process: &str| {
-                places
-                    .admit(&state, &here, (&document.key(), process), &addresses(document))
+                index
+                    .admit(&state, &view, (&document.key(), process), &addresses(document))
                     .is_err()
             };
-            assert!(!admit(&at("api-1", 8000).document(), "p"), "its own process");
-            assert_eq!(admit(&at("api-1", 8000).document(), "q"), is_taken, "its name");
-            assert_eq!(admit(&at("api-2", 8000).document(), "q"), is_taken, "its address");
-            assert!(!admit(&at("api-2", 8001).document(), "q"));
+            assert!(!admit(&proxy("api-1", 8000).document(), "p"), "same process");
+            assert_eq!(admit(&proxy("api-1", 8000).document(), "q"), is_taken, "same name");
+            assert_eq!(admit(&proxy("api-2", 8000).document(), "q"), is_taken, "same address");
+            assert!(!admit(&proxy("api-2", 8001).document(), "q"));
         }
     }
 }

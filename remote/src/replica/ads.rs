@@ -6,7 +6,7 @@ use std::sync::Arc;
 use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryResponse;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use higuma_model::printable;
-use higuma_serve::Seldom;
+use higuma_serve::LogRateLimiter;
 use higuma_serve::axum::Router;
 use higuma_serve::axum::body::{Body, Bytes};
 use higuma_serve::axum::extract::Request;
@@ -20,9 +20,9 @@ use prost::Message;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Code, Status};
 
+use crate::replica::authn::RequestAuth;
 use crate::replica::degraded;
 use crate::replica::limits::Requests;
-use crate::replica::proof::Shown;
 use crate::replica::stream::ProxyStream;
 use crate::zone::Zone;
 
@@ -31,42 +31,43 @@ const DELTA: &str =
 const STATE_OF_THE_WORLD: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources";
 
-/// gRPC's, before each message: whether it is compressed, and its length.
+/// Size of gRPC's message prefix: a compression flag and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
-/// The routes of gRPC.
+/// Returns the gRPC routes.
 pub(crate) fn router(zone: Arc<Zone>) -> Router {
     let mark = map_response_with_state(zone.clone(), degraded::mark);
-    let refusals = Arc::<Seldom>::default();
+    let log_limiter = Arc::<LogRateLimiter>::default();
     let delta = async move |request: Request| {
         if request.headers().get("grpc-encoding").is_some_and(|encoding| encoding != "identity") {
-            return Status::unimplemented("requests are not to be compressed").into_http();
+            return Status::unimplemented("compressed requests are not supported").into_http();
         }
         let (request, body) = request.into_parts();
-        let shown = Shown::of(&request);
+        let auth = RequestAuth::from_parts(&request);
         let inbound = Requests::open(zone.clone(), &request, body).await;
-        let frames = frames(responses(zone.clone(), refusals.clone(), inbound, shown));
+        let frames = frames(responses(zone.clone(), log_limiter.clone(), inbound, auth));
         let mut response = Response::new(Body::new(StreamBody::new(frames)));
         response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
         response
     };
-    let other =
-        async || Status::unimplemented("only the delta form of ADS is served").into_http::<Body>();
-    Router::new().route(DELTA, post(delta)).route(STATE_OF_THE_WORLD, post(other)).layer(mark)
+    let unsupported =
+        async || Status::unimplemented("only delta ADS is supported").into_http::<Body>();
+    Router::new().route(DELTA, post(delta)).route(STATE_OF_THE_WORLD, post(unsupported)).layer(mark)
 }
 
 type Responses = BoxStream<'static, Result<DeltaDiscoveryResponse, Status>>;
 
 fn responses(
     zone: Arc<Zone>,
-    refusals: Arc<Seldom>,
+    log_limiter: Arc<LogRateLimiter>,
     inbound: Result<Requests, Status>,
-    shown: Shown,
+    auth: RequestAuth,
 ) -> Responses {
     let metrics = zone.metrics.clone();
-    // The first request may come only after the response headers: it is read in the stream.
+    // The client may wait for the response headers, so read its first request inside the response
+    // stream.
     let opening =
-        stream::once(Box::pin(async move { ProxyStream::open(zone, inbound?, shown).await }));
+        stream::once(Box::pin(async move { ProxyStream::open(zone, inbound?, auth).await }));
     let responses = opening.flat_map(move |opened| match opened {
         Ok(proxy) => stream::unfold(proxy, |mut proxy| async move {
             let response = proxy.next().await?;
@@ -75,10 +76,10 @@ fn responses(
         .boxed(),
         Err(status) => {
             if status.code() == Code::ResourceExhausted {
-                metrics.refused();
+                metrics.stream_rejected();
             }
-            refusals.say(|unsaid| {
-                tracing::warn!(why = %printable(status.message()), unsaid, "proxy refused");
+            log_limiter.log(|suppressed| {
+                tracing::warn!(reason = %printable(status.message()), suppressed, "proxy rejected");
             });
             stream::once(async { Err(status) }).boxed()
         }
@@ -86,8 +87,8 @@ fn responses(
     responses.boxed()
 }
 
-/// Messages as gRPC has them, and behind them how the stream ended. tonic's own encoder keeps the largest buffer that
-/// a stream ever needed: for a proxy with 100 listeners that was 120 kB.
+/// Encodes responses as gRPC frames, followed by trailers. tonic's encoder is not used because it
+/// retains its largest buffer: 120 kB for a proxy with 100 listeners.
 fn frames(responses: Responses) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> + Send {
     stream::unfold(Some(responses), async |responses| {
         let mut responses = responses?;
@@ -105,7 +106,7 @@ fn message(response: &DeltaDiscoveryResponse) -> Bytes {
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
     bytes.push(0);
     bytes.extend(u32::try_from(length).expect("invariant: responses are bounded").to_be_bytes());
-    response.encode(&mut bytes).expect("invariant: a Vec takes what is written to it");
+    response.encode(&mut bytes).expect("invariant: encoding into a Vec cannot fail");
     bytes.into()
 }
 

@@ -1,5 +1,5 @@
-//! What a proxy's process says over HTTP: it asks for the bootstrap of its Envoy, tells how its applications
-//! are, and leaves the mesh.
+//! HTTP API for agents: fetching the Envoy bootstrap, reporting application health and leaving the
+//! mesh.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use higuma_model::spec::SERVICE_TAG;
 use higuma_model::{Document, Key, MAX_RESOURCE_BYTES, Rejection, UniqueKeys, Violation};
-use higuma_rest::{ApiError, Doing};
+use higuma_rest::{Action, ApiError};
 use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::rejection::JsonRejection;
 use higuma_serve::axum::extract::{DefaultBodyLimit, Extension, Json, Request, State};
@@ -16,56 +16,56 @@ use higuma_serve::axum::http::{HeaderMap, StatusCode};
 use higuma_serve::axum::middleware::{self, Next};
 use higuma_serve::axum::response::{IntoResponse, Response};
 use higuma_serve::axum::routing::post;
-use higuma_tokens::BadToken;
+use higuma_tokens::TokenError;
 use higuma_xds::{BootstrapRequest, ProxyKind, bootstrap};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::replica::authn::{AuthnError, Principal, RequestAuth};
+use crate::replica::connected::{RegisterError, check_instance};
 use crate::replica::degraded;
-use crate::replica::health::{InboundHealth, check_report};
-use crate::replica::introduction::{
-    BIND_OUTBOUNDS_KEY, DOCUMENT_KEY, INSTANCE_KEY, Inadmissible, METRICS_KEY, admissible,
+use crate::replica::handshake::{
+    AdmissionError, BIND_OUTBOUNDS_KEY, DOCUMENT_KEY, INSTANCE_KEY, METRICS_KEY, check_admission,
     proxy_key,
 };
+use crate::replica::health::{InboundHealth, check_report};
 use crate::replica::limits::{self, Caller};
-use crate::replica::live::{Taken, check_instance};
-use crate::replica::proof::{Principal, Shown, Unproven};
 use crate::replica::revoked;
-use crate::replica::verified::{Unverified, VerifiedProxy};
-use crate::start::too_early;
+use crate::replica::verified::{VerifiedProxy, VerifyError};
+use crate::start::not_ready;
 use crate::zone::Zone;
 
-/// A document of the largest size as a JSON string, which may double it, and what is around it.
+/// Fits the largest document, which JSON escaping may double, and the surrounding fields.
 const MAX_BODY: usize = 2 * MAX_RESOURCE_BYTES + (64 << 10);
 
-/// The longest name of a resource.
+/// Maximum length of a resource name.
 const MAX_NAME_BYTES: usize = 253;
 
-/// How long a request may take, its body included. Longer than [`LEAVE_LIMIT`].
-const REQUEST_LIMIT: Duration = Duration::from_secs(15);
+/// Timeout for a request, including its body. Longer than [`LEAVE_TIMEOUT`].
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a leaving proxy waits until the others have stopped calling it.
-const LEAVE_LIMIT: Duration = Duration::from_millis(4500);
+/// Maximum time a leaving proxy waits for other proxies to stop routing to it.
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(4500);
 
 pub(crate) fn router(zone: Arc<Zone>) -> Router {
     Router::new()
-        .route("/bootstrap", post(answer))
+        .route("/bootstrap", post(serve_bootstrap))
         .route("/leave", post(leave))
         .route("/replicas", post(replicas))
         .route("/health", post(health))
         .layer(DefaultBodyLimit::max(MAX_BODY))
         .layer(middleware::from_fn_with_state(zone.clone(), limits::charge))
-        .layer(middleware::from_fn(in_time))
+        .layer(middleware::from_fn(enforce_timeout))
         .layer(middleware::map_response_with_state(zone.clone(), degraded::mark))
         .with_state(zone)
 }
 
-/// Gives up on a caller that sends its body forever.
-async fn in_time(request: Request, next: Next) -> Response {
-    match tokio::time::timeout(REQUEST_LIMIT, next.run(request)).await {
+/// Times out slow requests, such as a body that never ends.
+async fn enforce_timeout(request: Request, next: Next) -> Response {
+    match tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await {
         Ok(response) => response,
         Err(_) => {
-            let detail = format!("the request took longer than {} s", REQUEST_LIMIT.as_secs());
+            let detail = format!("the request took longer than {} s", REQUEST_TIMEOUT.as_secs());
             ApiError::new(StatusCode::REQUEST_TIMEOUT, "Request timeout", detail).into_response()
         }
     }
@@ -73,52 +73,54 @@ async fn in_time(request: Request, next: Next) -> Response {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Asked {
+struct BootstrapBody {
     instance: String,
     dataplane: Option<UniqueKeys>,
     zone_ingress: Option<UniqueKeys>,
     admin_address: IpAddr,
     admin_port: u16,
-    /// As the proxy reaches them.
+    /// Control plane addresses as seen from the proxy.
     control_planes: Vec<String>,
-    /// The addresses of `.mesh` names lead to the proxy's host itself.
+    /// Whether `.mesh` VIPs are routed to the proxy's own host.
     #[serde(default)]
     bind_outbounds: bool,
-    /// Where the proxy's process has metrics; none: it is of an older version.
+    /// The agent's metrics address. Older agents omit it.
     #[serde(default)]
     metrics: Option<SocketAddr>,
     #[serde(default)]
     version: Value,
 }
 
-async fn answer(
+async fn serve_bootstrap(
     State(zone): State<Arc<Zone>>,
-    shown: Shown,
+    auth: RequestAuth,
     headers: HeaderMap,
     Extension(caller): Extension<Arc<Caller>>,
-    asked: Result<Json<Asked>, JsonRejection>,
+    request: Result<Json<BootstrapBody>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
-    let Json(asked) = asked.map_err(|why| ApiError::bad_request(why.body_text()))?;
-    check_instance(&asked.instance).map_err(ApiError::bad_request)?;
-    if !zone.start.has_begun() {
-        return Err(too_early());
+    let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    check_instance(&request.instance).map_err(ApiError::bad_request)?;
+    if !zone.start.is_open() {
+        return Err(not_ready());
     }
     let caught_up = zone.catch_up().await;
-    caught_up.map_err(|why| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Not ready", why))?;
-    let (kind, value) = match (asked.dataplane, asked.zone_ingress) {
+    caught_up
+        .map_err(|error| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Not ready", error))?;
+    let (kind, value) = match (request.dataplane, request.zone_ingress) {
         (Some(UniqueKeys(value)), None) => (ProxyKind::Sidecar, value),
         (None, Some(UniqueKeys(value))) => (ProxyKind::Ingress, value),
         _ => {
             return Err(ApiError::bad_request(
-                "exactly one of dataplane and zoneIngress is needed",
+                "exactly one of dataplane and zoneIngress is required",
             ));
         }
     };
     let text = value.to_string();
-    let document = Document::parse(value).map_err(|wrong| ApiError::invalid(Doing::Put, wrong))?;
+    let document =
+        Document::parse(value).map_err(|violations| ApiError::invalid(Action::Put, violations))?;
     caller.record_rejection(&zone, &document);
-    admit(&zone, &shown, &document, &asked.instance)?;
-    let control_planes: Vec<(String, u16)> = asked
+    admit(&zone, &auth, &document, &request.instance)?;
+    let control_planes: Vec<(String, u16)> = request
         .control_planes
         .iter()
         .map(|address| host_and_port(address))
@@ -128,32 +130,32 @@ async fn answer(
     }
     let mut metadata = BTreeMap::from([
         (DOCUMENT_KEY.to_owned(), text),
-        (INSTANCE_KEY.to_owned(), asked.instance),
-        ("version".to_owned(), asked.version.to_string()),
+        (INSTANCE_KEY.to_owned(), request.instance),
+        ("version".to_owned(), request.version.to_string()),
     ]);
-    if asked.bind_outbounds {
+    if request.bind_outbounds {
         metadata.insert(BIND_OUTBOUNDS_KEY.to_owned(), "true".to_owned());
     }
-    metadata.extend(asked.metrics.map(|at| (METRICS_KEY.to_owned(), at.to_string())));
-    let service = service_of(&document);
+    metadata.extend(request.metrics.map(|address| (METRICS_KEY.to_owned(), address.to_string())));
+    let service = first_service(&document);
     let response = bootstrap(&BootstrapRequest {
         kind,
         mesh: document.mesh,
         name: document.name,
         service,
         zone: zone.name.to_string(),
-        admin: (asked.admin_address, asked.admin_port),
+        admin: (request.admin_address, request.admin_port),
         control_planes,
         control_plane_uris: zone.uris.clone(),
         ca_pem: (zone.ca_pem)(),
-        token: shown.token.map(|token| format!("Bearer {token}")),
+        token: auth.token.map(|token| format!("Bearer {token}")),
         metadata,
     });
     Ok(Json(with_revocations(response, &zone, &headers)))
 }
 
-/// Only for agents, which send `higuma-time`. An earlier `dp` passes the response to Envoy
-/// unchanged, and Envoy rejects unknown fields.
+/// Adds revoked certificates, but only for agents that send `higuma-time`. An older `dp` passes the
+/// response to Envoy unchanged, and Envoy rejects unknown fields.
 fn with_revocations(mut bootstrap: Value, zone: &Zone, headers: &HeaderMap) -> Value {
     if headers.contains_key("higuma-time") {
         bootstrap["revokedCertificates"] = json!(revoked::serials(zone));
@@ -162,79 +164,86 @@ fn with_revocations(mut bootstrap: Value, zone: &Zone, headers: &HeaderMap) -> V
 }
 
 /// Applies the checks that the proxy's stream will have to pass.
-fn admit(zone: &Zone, shown: &Shown, document: &Document, instance: &str) -> Result<(), ApiError> {
-    let proxy = VerifiedProxy::verify(zone, shown, document).map_err(|why| match why {
-        Unverified::Unauthenticated(why) => unauthenticated(&why, &document.key()),
-        Unverified::Invalid(violations) => ApiError::invalid(Doing::Put, violations),
+fn admit(
+    zone: &Zone,
+    auth: &RequestAuth,
+    document: &Document,
+    instance: &str,
+) -> Result<(), ApiError> {
+    let proxy = VerifiedProxy::verify(zone, auth, document).map_err(|error| match error {
+        VerifyError::Unauthenticated(error) => unauthenticated(&error, &document.key()),
+        VerifyError::Invalid(violations) => ApiError::invalid(Action::Put, violations),
     })?;
-    admissible(zone, document).map_err(|why| match why {
-        // The proxy waits for its mesh, told by this title.
-        Inadmissible::Rejected(Rejection::MeshNotFound(_)) => {
-            ApiError::new(StatusCode::NOT_FOUND, "Mesh not found", why.to_string())
+    check_admission(zone, document).map_err(|error| match error {
+        // This title makes the agent wait for the mesh.
+        AdmissionError::Rejected(Rejection::MeshNotFound(_)) => {
+            ApiError::new(StatusCode::NOT_FOUND, "Mesh not found", error.to_string())
         }
-        Inadmissible::Rejected(why) => ApiError::rejected(Doing::Put, why),
-        Inadmissible::Full(_) => {
-            ApiError::new(StatusCode::INSUFFICIENT_STORAGE, "No room", why.to_string())
-        }
+        AdmissionError::Rejected(error) => ApiError::rejected(Action::Put, error),
+        AdmissionError::Full(_) => ApiError::new(
+            StatusCode::INSUFFICIENT_STORAGE,
+            "Insufficient storage",
+            error.to_string(),
+        ),
     })?;
-    zone.admit(&proxy, instance).map_err(|taken| {
-        tracing::warn!(proxy = %document.key(), why = %taken, "proxy refused");
-        conflict(&taken)
+    zone.admit(&proxy, instance).map_err(|error| {
+        tracing::warn!(proxy = %document.key(), reason = %error, "proxy rejected");
+        conflict(&error)
     })?;
     Ok(())
 }
 
-fn conflict(taken: &Taken) -> ApiError {
-    let (status, title) = match taken {
-        Taken::Degraded => (StatusCode::SERVICE_UNAVAILABLE, "Degraded"),
+fn conflict(error: &RegisterError) -> ApiError {
+    let (status, title) = match error {
+        RegisterError::Degraded => (StatusCode::SERVICE_UNAVAILABLE, "Degraded"),
         _ => (StatusCode::CONFLICT, "Conflict"),
     };
-    ApiError::new(status, title, taken.to_string())
+    ApiError::new(status, title, error.to_string())
 }
 
-/// The first service that the proxy stands for.
-fn service_of(document: &Document) -> String {
+/// Returns the first service of a proxy.
+fn first_service(document: &Document) -> String {
     let networking = document.spec.get("networking");
     let inbound = networking.and_then(|networking| networking["inbound"].get(0));
     let gateway = networking.and_then(|networking| networking.get("gateway"));
-    let tags = inbound.or(gateway).and_then(|place| place.get("tags"));
+    let tags = inbound.or(gateway).and_then(|entry| entry.get("tags"));
     let service = tags.and_then(|tags| tags[SERVICE_TAG].as_str());
     service.unwrap_or_default().to_owned()
 }
 
 fn host_and_port(address: &str) -> Result<(String, u16), ApiError> {
-    let wrong = || {
+    let invalid = || {
         let reason = format!("{address:?} is not HOST:PORT");
         let violation = Violation { field: "controlPlanes".to_owned(), reason };
-        ApiError::invalid(Doing::Put, vec![violation])
+        ApiError::invalid(Action::Put, vec![violation])
     };
-    let (host, port) = address.rsplit_once(':').ok_or_else(wrong)?;
-    let port = port.parse().map_err(|_| wrong())?;
+    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
+    let port = port.parse().map_err(|_| invalid())?;
     Ok((host.trim_matches(['[', ']']).to_owned(), port))
 }
 
 #[derive(Deserialize)]
-struct Leaving {
+struct LeaveRequest {
     mesh: String,
     name: String,
     instance: String,
 }
 
 #[derive(Deserialize)]
-struct Asking {
+struct ReplicasRequest {
     mesh: String,
     name: String,
 }
 
-/// Where a proxy finds the zone's control planes, besides those that it was given.
+/// Lists the addresses of the zone's replicas, so that an agent can discover them.
 async fn replicas(
     State(zone): State<Arc<Zone>>,
-    shown: Shown,
-    asking: Result<Json<Asking>, JsonRejection>,
+    auth: RequestAuth,
+    request: Result<Json<ReplicasRequest>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
-    let Json(asking) = asking.map_err(|why| ApiError::bad_request(why.body_text()))?;
-    let key = known_by(&asking.mesh, &asking.name, "")?;
-    Principal::authenticate(&zone, &shown, &key).map_err(|why| unauthenticated(&why, &key))?;
+    let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let key = validated_key(&request.mesh, &request.name, "")?;
+    Principal::authenticate(&zone, &auth, &key).map_err(|error| unauthenticated(&error, &key))?;
     let (control_planes, complete) = match &zone.replicas {
         Some(replicas) => replicas.addresses(&zone.store),
         None => (Vec::new(), true),
@@ -247,80 +256,80 @@ async fn replicas(
     })))
 }
 
-/// Takes a proxy out of the mesh and answers when its peers in the zone have followed.
+/// Removes a proxy from the mesh, and responds once the zone's other proxies have applied that.
 async fn leave(
     State(zone): State<Arc<Zone>>,
-    shown: Shown,
-    leaving: Result<Json<Leaving>, JsonRejection>,
+    auth: RequestAuth,
+    request: Result<Json<LeaveRequest>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
-    let Json(leaving) = leaving.map_err(|why| ApiError::bad_request(why.body_text()))?;
-    let key = known_by(&leaving.mesh, &leaving.name, &leaving.instance)?;
-    let caller = authorize(&zone, &shown, &key)?;
-    if !zone.live.leave(&caller, &leaving.instance) {
-        let detail = format!("no stream of this process holds {key}");
+    let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let key = validated_key(&request.mesh, &request.name, &request.instance)?;
+    let caller = authorize(&zone, &auth, &key)?;
+    if !zone.connected.leave(&caller, &request.instance) {
+        let detail = format!("this process has no open stream for {key}");
         return Err(ApiError::new(StatusCode::NOT_FOUND, "Not found", detail));
     }
-    let gone = async {
+    let removed = async {
         let mut snapshots = zone.store.watch();
-        let gone = snapshots.wait_for(|snapshot| snapshot.get(&key).is_none()).await;
-        let version = gone.map(|snapshot| snapshot.version());
+        let removed = snapshots.wait_for(|snapshot| snapshot.get(&key).is_none()).await;
+        let version = removed.map(|snapshot| snapshot.version());
         if let Ok(version) = version {
-            zone.all_run(version, &key).await;
+            zone.wait_all_applied(version, &key).await;
         }
     };
-    let confirmed = tokio::time::timeout(LEAVE_LIMIT, gone).await.is_ok();
-    tracing::info!(proxy = %key, confirmed, "proxy leaves");
+    let confirmed = tokio::time::timeout(LEAVE_TIMEOUT, removed).await.is_ok();
+    tracing::info!(proxy = %key, confirmed, "proxy left");
     Ok(Json(json!({"confirmed": confirmed})))
 }
 
-/// The key of a proxy that will be remembered.
-fn known_by(mesh: &str, name: &str, instance: &str) -> Result<Key, ApiError> {
+/// Builds a proxy's key. Lengths are limited because the values are kept in memory.
+fn validated_key(mesh: &str, name: &str, instance: &str) -> Result<Key, ApiError> {
     check_instance(instance).map_err(ApiError::bad_request)?;
     if mesh.len().max(name.len()) > MAX_NAME_BYTES {
-        return Err(ApiError::bad_request("no proxy has so long a name"));
+        return Err(ApiError::bad_request("mesh or proxy name is too long"));
     }
     Ok(proxy_key(mesh, name))
 }
 
 /// Authenticates a caller that acts for a proxy. Its credential must cover what is stored under that name.
-fn authorize(zone: &Zone, shown: &Shown, key: &Key) -> Result<Principal, ApiError> {
+fn authorize(zone: &Zone, auth: &RequestAuth, key: &Key) -> Result<Principal, ApiError> {
     let caller =
-        Principal::authenticate(zone, shown, key).map_err(|why| unauthenticated(&why, key))?;
+        Principal::authenticate(zone, auth, key).map_err(|error| unauthenticated(&error, key))?;
     if !caller.covers_stored(&zone.store.snapshot()) {
-        let detail = Taken::NotCovered(key.clone()).to_string();
+        let detail = RegisterError::NotCovered(key.clone()).to_string();
         return Err(ApiError::new(StatusCode::FORBIDDEN, "Forbidden", detail));
     }
     Ok(caller)
 }
 
-fn unauthenticated(why: &Unproven, key: &Key) -> ApiError {
-    let title = match why {
+fn unauthenticated(error: &AuthnError, key: &Key) -> ApiError {
+    let title = match error {
         // The key may still be on its way from the global. This title makes the agent retry.
-        Unproven::Bad(BadToken::UnknownKey(_)) => "Signing key not known",
+        AuthnError::InvalidToken(TokenError::UnknownKey(_)) => "Signing key not known",
         _ => "Unauthenticated",
     };
-    ApiError::new(StatusCode::UNAUTHORIZED, title, why.advice(key))
+    ApiError::new(StatusCode::UNAUTHORIZED, title, error.with_hint(key))
 }
 
 #[derive(Deserialize)]
-struct Applications {
+struct HealthRequest {
     mesh: String,
     name: String,
     instance: String,
     inbounds: Vec<InboundHealth>,
 }
 
-/// Takes what a proxy's process knows of its applications; before its Envoy's stream, too.
+/// Records an agent's application health report, which may arrive before Envoy's stream opens.
 async fn health(
     State(zone): State<Arc<Zone>>,
-    shown: Shown,
-    said: Result<Json<Applications>, JsonRejection>,
+    auth: RequestAuth,
+    request: Result<Json<HealthRequest>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
-    let Json(said) = said.map_err(|why| ApiError::bad_request(why.body_text()))?;
-    let key = known_by(&said.mesh, &said.name, &said.instance)?;
-    let caller = authorize(&zone, &shown, &key)?;
-    check_report(&said.inbounds).map_err(ApiError::bad_request)?;
-    let report = said.inbounds.into();
-    zone.live.report(&caller, &said.instance, &report).map_err(|taken| conflict(&taken))?;
+    let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let key = validated_key(&request.mesh, &request.name, &request.instance)?;
+    let caller = authorize(&zone, &auth, &key)?;
+    check_report(&request.inbounds).map_err(ApiError::bad_request)?;
+    let report = request.inbounds.into();
+    zone.connected.report(&caller, &request.instance, &report).map_err(|error| conflict(&error))?;
     Ok(Json(json!({})))
 }

@@ -33,13 +33,14 @@ impl ProxyClock {
         Some(Self { received: Instant::now(), millis, local: now() })
     }
 
-    /// The proxy's current time. A jump of this host's wall clock does not affect it.
+    /// Returns the proxy's current time. A jump of this host's wall clock does not affect it.
     pub(super) fn now(self) -> Timestamp {
         let elapsed = i64::try_from(self.received.elapsed().as_millis()).unwrap_or(i64::MAX);
         Timestamp(self.millis.saturating_add(elapsed))
     }
 
-    /// Whether this host's wall clock has jumped since the reading. If so, the proxy's may have jumped too.
+    /// Returns whether this host's wall clock has jumped since the reading. If so, the proxy's may
+    /// have too.
     pub(super) fn predates_jump(self, now: Timestamp) -> bool {
         Self { millis: self.local.0, ..self }.skew(now).is_some()
     }
@@ -48,11 +49,11 @@ impl ProxyClock {
         self.received.elapsed() > STALE_AFTER
     }
 
-    /// A warning if the proxy's clock differs from the control plane's time `now`.
+    /// Returns a warning if the proxy's clock differs from the control plane's time `now`.
     pub(super) fn skew(self, now: Timestamp) -> Option<String> {
-        let theirs = self.now();
-        let minutes = theirs.0.abs_diff(now.0).saturating_add(30_000) / 60_000;
-        let direction = if theirs > now { "ahead of" } else { "behind" };
+        let proxy_now = self.now();
+        let minutes = proxy_now.0.abs_diff(now.0).saturating_add(30_000) / 60_000;
+        let direction = if proxy_now > now { "ahead of" } else { "behind" };
         (minutes >= REPORTED_SKEW_MINUTES).then(|| {
             format!(
                 "clock skew: the proxy's clock is {minutes} minutes {direction} the control plane's; \

@@ -1,5 +1,5 @@
-//! A replica without a quorum is degraded: it may have missed revocations and cannot register proxies. It tells probes
-//! and agents so.
+//! Reporting of degraded mode to probes and agents. A replica without a quorum is degraded: it may
+//! have missed revocations and cannot register proxies.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use higuma_serve::axum::http::HeaderValue;
 use higuma_serve::axum::response::Response;
 use tokio::sync::watch;
 
-use crate::replica::others::Standing;
+use crate::replica::peers::QuorumStatus;
 use crate::zone::Zone;
 
 /// Response header that tells an agent to prefer another replica.
@@ -29,18 +29,18 @@ pub(super) async fn mark(State(zone): State<Arc<Zone>>, mut response: Response) 
 /// Keeps `/ready` up to date until the zone stops. The status stays 200: a load balancer must not remove the last replica.
 pub(crate) async fn report(
     zone: Arc<Zone>,
-    mut standing: watch::Receiver<Standing>,
+    mut quorum: watch::Receiver<QuorumStatus>,
     ready: watch::Sender<Readiness>,
 ) -> anyhow::Result<()> {
     loop {
-        let current = *standing.borrow_and_update();
+        let current = *quorum.borrow_and_update();
         ready.send_modify(|ready| match current {
-            Standing::Together => ready.done("quorum"),
-            Standing::CutOff | Standing::Last => ready.note("quorum", DEGRADED),
+            QuorumStatus::Healthy => ready.done("quorum"),
+            QuorumStatus::Partitioned | QuorumStatus::LastResort => ready.note("quorum", DEGRADED),
         });
         tokio::select! {
             () = zone.stop.cancelled() => return Ok(()),
-            changed = standing.changed() => changed?,
+            changed = quorum.changed() => changed?,
         }
     }
 }

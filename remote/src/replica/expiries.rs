@@ -1,5 +1,5 @@
-//! When the credentials of this replica's proxies expire, and which proxies were rejected because
-//! theirs are no longer valid. Kept in memory, so that a rejected client causes no write.
+//! Credential expiry of this replica's proxies, and the proxies rejected for invalid credentials.
+//! Kept in memory, so that a rejected client causes no write.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,16 +10,16 @@ use higuma_model::spec::{DataplaneInsight, Presence};
 use higuma_model::{Key, Kind, Snapshot, fair_order};
 use higuma_rest::expiry::{Credentials, Expiry};
 use higuma_serve::{Budget, Permit};
-use higuma_tokens::BadToken;
+use higuma_tokens::TokenError;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::replica::limits::Presented;
-use crate::replica::proof::DataplaneAuth;
+use crate::replica::authn::DataplaneAuth;
+use crate::replica::limits::SignedCredential;
 use crate::replica::registrar::plan::insight_key;
 use crate::zone::{Zone, now};
 
-/// Rejected proxies that are remembered, and for how long after their last attempt.
+/// Limits on rejected proxies: how many are tracked, and for how long after their last attempt.
 const MAX_REJECTED: usize = 16_384;
 const REJECTION_TTL: Duration = Duration::from_secs(600);
 
@@ -39,7 +39,7 @@ pub(crate) struct Expiries {
 
 #[derive(Default)]
 struct Proxies {
-    connected: BTreeMap<Key, Arc<Presented>>,
+    connected: BTreeMap<Key, Arc<SignedCredential>>,
     rejected: BTreeMap<Key, Rejection>,
 }
 
@@ -59,14 +59,14 @@ impl Default for Expiries {
 }
 
 impl Expiries {
-    pub(crate) fn connect(&self, key: &Key, credential: &Arc<Presented>) {
+    pub(crate) fn connect(&self, key: &Key, credential: &Arc<SignedCredential>) {
         let mut proxies = self.proxies();
         proxies.rejected.remove(key);
         proxies.connected.insert(key.clone(), credential.clone());
     }
 
     /// Does nothing if a newer stream has replaced the one that presented `credential`.
-    pub(crate) fn disconnect(&self, zone: &Zone, key: &Key, credential: &Arc<Presented>) {
+    pub(crate) fn disconnect(&self, zone: &Zone, key: &Key, credential: &Arc<SignedCredential>) {
         let mut proxies = self.proxies();
         if proxies.connected.get(key).is_some_and(|current| Arc::ptr_eq(current, credential)) {
             proxies.connected.remove(key);
@@ -76,14 +76,16 @@ impl Expiries {
     }
 
     /// Lists the proxy as rejected if `credential`, which must cover it, is no longer valid.
-    pub(crate) fn check(&self, zone: &Zone, key: &Key, credential: &Presented) {
-        let problem =
-            match credential.problem(zone).filter(|_| zone.auth == DataplaneAuth::Required) {
-                None => return,
-                Some(BadToken::Revoked) => Some("is revoked"),
-                Some(BadToken::UnknownKey(_)) => Some("was signed by a key that has been deleted"),
-                Some(_) => None,
-            };
+    pub(crate) fn check(&self, zone: &Zone, key: &Key, credential: &SignedCredential) {
+        let problem = match credential
+            .problem(zone)
+            .filter(|_| zone.auth == DataplaneAuth::Required)
+        {
+            None => return,
+            Some(TokenError::Revoked) => Some("is revoked"),
+            Some(TokenError::UnknownKey(_)) => Some("was signed by a key that has been deleted"),
+            Some(_) => None,
+        };
         let (mut proxies, expiry) = (self.proxies(), credential.expiry.clone());
         proxies.rejected.remove(key);
         if !proxies.connected.contains_key(key)
@@ -94,12 +96,14 @@ impl Expiries {
         }
     }
 
-    /// The credentials in use. Expired ones stay while they are retried, so that alerts keep firing.
+    /// Returns the credentials in use. Expired ones stay while they are retried, so that alerts
+    /// keep firing.
     pub(crate) fn credentials(&self) -> Vec<Expiry> {
         let proxies = self.proxies();
-        let expired = proxies.rejected.values().filter(|one| one.problem.is_none());
-        let connected = proxies.connected.values().map(|one| &one.expiry);
-        let mut all: Vec<_> = connected.chain(expired.map(|one| &one.expiry)).cloned().collect();
+        let expired = proxies.rejected.values().filter(|entry| entry.problem.is_none());
+        let connected = proxies.connected.values().map(|entry| &entry.expiry);
+        let mut all: Vec<_> =
+            connected.chain(expired.map(|entry| &entry.expiry)).cloned().collect();
         drop(proxies);
         all.sort();
         all.dedup_by(|a, b| a.kind == b.kind && a.name == b.name);
@@ -108,7 +112,7 @@ impl Expiries {
         all
     }
 
-    /// What this replica adds to the zone's report.
+    /// Subscribes to this replica's notices for the zone report.
     pub(crate) fn notices(&self) -> watch::Receiver<Vec<CredentialNotice>> {
         self.notices.subscribe()
     }
@@ -116,16 +120,16 @@ impl Expiries {
     /// Every client gets a notice before any gets a second one. Rejections come first.
     fn proxy_notices(&self, snapshot: &Snapshot) -> Vec<CredentialNotice> {
         let (mut proxies, now) = (self.proxies(), now());
-        proxies.rejected.retain(|key, one| {
+        proxies.rejected.retain(|key, entry| {
             // The store takes a moment to show that a rejected proxy is offline.
-            let age = one.at.elapsed();
+            let age = entry.at.elapsed();
             age < REJECTION_TTL / 20 || age < REJECTION_TTL && !is_online(snapshot, key)
         });
         let rejected = proxies.rejected.iter().filter(|(key, _)| !is_online(snapshot, key));
-        let rejected = rejected.map(|(key, one)| (key, &one.expiry, Some(one)));
-        let due = proxies.connected.iter().filter(|(_, one)| one.expiry.is_due(now));
+        let rejected = rejected.map(|(key, entry)| (key, &entry.expiry, Some(entry)));
+        let due = proxies.connected.iter().filter(|(_, entry)| entry.expiry.is_due(now));
         let mut all: Vec<_> =
-            rejected.chain(due.map(|(key, one)| (key, &one.expiry, None))).collect();
+            rejected.chain(due.map(|(key, entry)| (key, &entry.expiry, None))).collect();
         all.sort_by_key(|(_, expiry, rejection)| (rejection.is_none(), expiry.at));
         let all = fair_order(all, 1, |&(_, expiry, _)| (&expiry.name, 1));
         let listed = all.iter().take(MAX_NOTICES).filter_map(|(key, expiry, rejection)| {
@@ -138,7 +142,7 @@ impl Expiries {
         });
         let omitted = (all.len() > MAX_NOTICES).then(|| {
             let count = all.len() - MAX_NOTICES;
-            general(format!("{count} more proxies have expiring or rejected credentials"))
+            general_notice(format!("{count} more proxies have expiring or rejected credentials"))
         });
         omitted.into_iter().chain(listed).collect()
     }
@@ -148,24 +152,29 @@ impl Expiries {
     }
 }
 
-/// Whether the store says that the proxy has a stream to some replica.
+/// Returns whether the store shows the proxy as connected to any replica.
 fn is_online(snapshot: &Snapshot, key: &Key) -> bool {
     if key.kind() == Kind::ZoneIngress {
         return snapshot.get(&Presence::key(key)).is_some();
     }
     let insight = snapshot.get(&insight_key(key));
-    insight
-        .is_some_and(|insight| insight.decode::<DataplaneInsight>().is_ok_and(|it| it.is_online()))
+    insight.is_some_and(|insight| {
+        insight.decode::<DataplaneInsight>().is_ok_and(|insight| insight.is_online())
+    })
 }
 
-fn general(message: String) -> CredentialNotice {
+fn general_notice(message: String) -> CredentialNotice {
     CredentialNotice { message, ..CredentialNotice::default() }
 }
 
 /// Keeps the notices current, including those about this replica's own TLS files.
-pub(crate) async fn refresh(zone: Arc<Zone>, own: Credentials) -> anyhow::Result<()> {
+pub(crate) async fn refresh(zone: Arc<Zone>, credentials: Credentials) -> anyhow::Result<()> {
     loop {
-        let files = own.files().into_iter().filter_map(|file| file.warning(now())).map(general);
+        let files = credentials
+            .files()
+            .into_iter()
+            .filter_map(|file| file.warning(now()))
+            .map(general_notice);
         let notices: Vec<_> =
             files.chain(zone.expiries.proxy_notices(&zone.store.snapshot())).collect();
         if *zone.expiries.notices.borrow() != notices {
@@ -177,13 +186,15 @@ pub(crate) async fn refresh(zone: Arc<Zone>, own: Credentials) -> anyhow::Result
     }
 }
 
-/// The notices of this replica and of those that it can reach.
-pub(crate) fn of_all_replicas(zone: &Zone) -> Vec<CredentialNotice> {
+/// Returns the notices of this replica and of all reachable peers.
+pub(crate) fn zone_notices(zone: &Zone) -> Vec<CredentialNotice> {
     let mut all = zone.expiries.notices.borrow().clone();
     let Some(replicas) = &zone.replicas else { return all };
-    let others = replicas.standpoint().others;
-    let reachable = others.values().filter(|heard| !heard.is_silent(Instant::now()));
-    for notice in reachable.flat_map(|heard| &heard.told.report).flat_map(|it| &it.credentials) {
+    let peers = replicas.view().peers;
+    let reachable = peers.values().filter(|peer| !peer.is_silent(Instant::now()));
+    for notice in
+        reachable.flat_map(|peer| &peer.status.report).flat_map(|report| &report.credentials)
+    {
         if !all.contains(notice) {
             all.push(notice.clone());
         }

@@ -1,24 +1,24 @@
-//! Who is told of a change: the proxies whose configuration it may alter, each through a mailbox of its own. Nobody
-//! else wakes.
+//! Change fan-out. Each stream has a mailbox, and a change wakes only the proxies that it may
+//! affect.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use higuma_model::{Key, Kind};
-use higuma_xds::{ServiceKey, Touched, Versions};
+use higuma_xds::{Affected, ServiceKey, Versions};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// What a stream has to look at, since it looked last.
+/// Pending work of a stream.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Work {
-    /// Its whole configuration.
+    /// Whether to regenerate the entire configuration.
     pub(crate) plan: bool,
-    /// The endpoints of these services.
+    /// Services whose endpoints changed.
     pub(crate) endpoints: BTreeSet<ServiceKey>,
-    /// Once that is done, it has all that concerns it up to here.
+    /// The versions that the stream reaches once this work is done.
     pub(crate) until: Versions,
-    /// When the first of it came.
+    /// Arrival time of the oldest pending change.
     pub(crate) since: Option<Instant>,
 }
 
@@ -28,22 +28,22 @@ impl Work {
     }
 }
 
-/// The work of one stream. What comes before it is done is one with it.
+/// A stream's mailbox. Changes are coalesced until the stream takes them.
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox {
     work: Mutex<Work>,
-    filled: Notify,
+    notify: Notify,
 }
 
 impl Mailbox {
-    /// Waits for work, and takes it. Nothing is lost where this is dropped.
+    /// Waits for work and takes it. Cancel safe.
     pub(crate) async fn next(&self) -> Work {
         loop {
             let work = self.take();
             if !work.is_empty() {
                 return work;
             }
-            self.filled.notified().await;
+            self.notify.notified().await;
         }
     }
 
@@ -51,13 +51,13 @@ impl Mailbox {
         std::mem::take(&mut *self.work())
     }
 
-    /// Has the stream look at its whole configuration.
+    /// Requests regeneration of the entire configuration.
     pub(crate) fn plan(&self) {
         let mut work = self.work();
         work.plan = true;
         work.since.get_or_insert_with(Instant::now);
         drop(work);
-        self.filled.notify_one();
+        self.notify.notify_one();
     }
 
     fn endpoints(&self, services: &[&ServiceKey], until: Versions) {
@@ -66,17 +66,17 @@ impl Mailbox {
         work.until = until;
         work.since.get_or_insert_with(Instant::now);
         drop(work);
-        self.filled.notify_one();
+        self.notify.notify_one();
     }
 
     fn work(&self) -> MutexGuard<'_, Work> {
-        self.work.lock().expect("invariant: nothing panics while it holds this lock")
+        self.work.lock().expect("invariant: lock is not poisoned")
     }
 }
 
-/// What a proxy's configuration depends on, beside the proxy.
+/// The services that a proxy's configuration depends on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Sees {
+pub(crate) enum Interest {
     Services(BTreeSet<ServiceKey>),
     /// All services of its mesh, by their host names.
     Names,
@@ -84,7 +84,7 @@ pub(crate) enum Sees {
     Zone,
 }
 
-/// All streams, by what they see.
+/// All streams, indexed by interest.
 #[derive(Clone, Default)]
 pub(crate) struct Fanout(Arc<Mutex<Subscribers>>);
 
@@ -93,7 +93,7 @@ struct Subscribers {
     by_key: HashMap<Key, Subscriber>,
     by_mesh: HashMap<Arc<str>, HashSet<Key>>,
     clients: HashMap<ServiceKey, HashSet<Key>>,
-    /// By mesh: who sees all of its services.
+    /// Proxies that depend on all services of a mesh, by mesh.
     names: HashMap<Arc<str>, HashSet<Key>>,
     ingresses: HashSet<Key>,
 }
@@ -101,19 +101,19 @@ struct Subscribers {
 struct Subscriber {
     stream: u64,
     mailbox: Arc<Mailbox>,
-    sees: Sees,
+    interest: Interest,
 }
 
 impl Fanout {
-    /// Adds a stream, in place of an older one of the same proxy. It is to plan once.
+    /// Adds a stream, replacing an older one of the same proxy, and schedules its first plan.
     pub(crate) fn join(&self, key: &Key, stream: u64) -> Arc<Mailbox> {
         let mailbox = Arc::<Mailbox>::default();
         mailbox.plan();
-        let sees = Sees::Services(BTreeSet::new());
+        let interest = Interest::Services(BTreeSet::new());
         let mut subscribers = self.subscribers();
-        subscribers.forget(key);
+        subscribers.remove(key);
         subscribers.by_mesh.entry(key.mesh().into()).or_default().insert(key.clone());
-        let subscriber = Subscriber { stream, mailbox: mailbox.clone(), sees };
+        let subscriber = Subscriber { stream, mailbox: mailbox.clone(), interest };
         subscribers.by_key.insert(key.clone(), subscriber);
         mailbox
     }
@@ -121,38 +121,40 @@ impl Fanout {
     pub(crate) fn leave(&self, key: &Key, stream: u64) {
         let mut subscribers = self.subscribers();
         if subscribers.by_key.get(key).is_some_and(|subscriber| subscriber.stream == stream) {
-            subscribers.forget(key);
+            subscribers.remove(key);
         }
     }
 
-    /// Notes what a stream's configuration depends on now; true: it did not depend on all of it before, so the
-    /// stream has to look whether that changed meanwhile.
-    pub(crate) fn sees(&self, key: &Key, stream: u64, sees: Sees) -> bool {
+    /// Updates a stream's interest. Returns true if it grew: the stream must then check for changes
+    /// that it missed.
+    pub(crate) fn set_interest(&self, key: &Key, stream: u64, interest: Interest) -> bool {
         let mut subscribers = self.subscribers();
         let Some(subscriber) = subscribers.by_key.get_mut(key) else { return false };
-        if subscriber.stream != stream || subscriber.sees == sees {
+        if subscriber.stream != stream || subscriber.interest == interest {
             return false;
         }
-        let before = std::mem::replace(&mut subscriber.sees, sees.clone());
-        subscribers.unsee(key, &before);
-        subscribers.see(key, &sees);
-        match (before, sees) {
-            (Sees::Services(before), Sees::Services(now)) => !now.is_subset(&before),
+        let previous = std::mem::replace(&mut subscriber.interest, interest.clone());
+        subscribers.remove_interest(key, &previous);
+        subscribers.add_interest(key, &interest);
+        match (previous, interest) {
+            (Interest::Services(previous), Interest::Services(current)) => {
+                !current.is_subset(&previous)
+            }
             _ => true,
         }
     }
 
-    /// Hands a change to whom it concerns. `announce` is told of them first.
+    /// Delivers a change to the affected proxies, after passing their keys to `announce`.
     pub(crate) fn deliver(
         &self,
-        touched: &Touched,
+        affected: &Affected,
         versions: Versions,
         announce: impl FnOnce(&HashSet<&Key>),
     ) {
         let subscribers = self.subscribers();
-        let plan = subscribers.to_plan(touched);
+        let plan = subscribers.to_plan(affected);
         let mut endpoints = HashMap::<&Key, Vec<&ServiceKey>>::new();
-        for service in &touched.endpoints {
+        for service in &affected.endpoints {
             let clients = subscribers.clients.get(service).into_iter().flatten();
             let names = subscribers.names.get(&service.0).into_iter().flatten();
             for key in clients.chain(names).chain(&subscribers.ingresses) {
@@ -162,7 +164,7 @@ impl Fanout {
             }
         }
         announce(&plan.iter().chain(endpoints.keys()).copied().collect());
-        let mailbox = |key: &Key| subscribers.by_key.get(key).map(|one| &one.mailbox);
+        let mailbox = |key: &Key| subscribers.by_key.get(key).map(|subscriber| &subscriber.mailbox);
         plan.iter().filter_map(|key| mailbox(key)).for_each(|mailbox| mailbox.plan());
         for (key, services) in endpoints {
             if let Some(mailbox) = mailbox(key) {
@@ -172,74 +174,74 @@ impl Fanout {
     }
 
     fn subscribers(&self) -> MutexGuard<'_, Subscribers> {
-        self.0.lock().expect("invariant: nothing panics while it holds this lock")
+        self.0.lock().expect("invariant: lock is not poisoned")
     }
 }
 
 impl Subscribers {
-    fn to_plan<'a>(&'a self, touched: &'a Touched) -> HashSet<&'a Key> {
+    fn to_plan<'a>(&'a self, affected: &'a Affected) -> HashSet<&'a Key> {
         let mut plan = HashSet::new();
-        plan.extend(touched.proxies.iter().filter(|key| self.by_key.contains_key(*key)));
-        plan.extend(touched.meshes.iter().filter_map(|mesh| self.by_mesh.get(mesh)).flatten());
-        plan.extend(touched.names.iter().filter_map(|mesh| self.names.get(mesh)).flatten());
-        for service in &touched.services {
+        plan.extend(affected.proxies.iter().filter(|key| self.by_key.contains_key(*key)));
+        plan.extend(affected.meshes.iter().filter_map(|mesh| self.by_mesh.get(mesh)).flatten());
+        plan.extend(affected.vip_meshes.iter().filter_map(|mesh| self.names.get(mesh)).flatten());
+        for service in &affected.services {
             plan.extend(self.clients.get(service).into_iter().flatten());
             plan.extend(self.names.get(&service.0).into_iter().flatten());
         }
-        if touched.ingresses || !touched.services.is_empty() || !touched.meshes.is_empty() {
+        if affected.ingresses || !affected.services.is_empty() || !affected.meshes.is_empty() {
             plan.extend(&self.ingresses);
         }
         plan
     }
 
-    fn forget(&mut self, key: &Key) {
+    fn remove(&mut self, key: &Key) {
         if let Some(subscriber) = self.by_key.remove(key) {
-            self.unsee(key, &subscriber.sees);
+            self.remove_interest(key, &subscriber.interest);
             take(&mut self.by_mesh, &Arc::from(key.mesh()), key);
         }
     }
 
-    fn see(&mut self, key: &Key, sees: &Sees) {
-        match sees {
-            Sees::Services(services) => {
+    fn add_interest(&mut self, key: &Key, interest: &Interest) {
+        match interest {
+            Interest::Services(services) => {
                 for service in services {
                     self.clients.entry(service.clone()).or_default().insert(key.clone());
                 }
             }
-            Sees::Names => {
+            Interest::Names => {
                 self.names.entry(key.mesh().into()).or_default().insert(key.clone());
             }
-            Sees::Zone => drop(self.ingresses.insert(key.clone())),
+            Interest::Zone => drop(self.ingresses.insert(key.clone())),
         }
     }
 
-    fn unsee(&mut self, key: &Key, sees: &Sees) {
-        match sees {
-            Sees::Services(services) => {
+    fn remove_interest(&mut self, key: &Key, interest: &Interest) {
+        match interest {
+            Interest::Services(services) => {
                 services.iter().for_each(|service| take(&mut self.clients, service, key));
             }
-            Sees::Names => take(&mut self.names, &Arc::from(key.mesh()), key),
-            Sees::Zone => drop(self.ingresses.remove(key)),
+            Interest::Names => take(&mut self.names, &Arc::from(key.mesh()), key),
+            Interest::Zone => drop(self.ingresses.remove(key)),
         }
     }
 }
 
-/// Takes a key out of a set, and an empty set out of the map.
-fn take<K: std::hash::Hash + Eq>(sets: &mut HashMap<K, HashSet<Key>>, of: &K, key: &Key) {
-    if let Some(set) = sets.get_mut(of) {
+/// Removes a key from a set, and the set from the map if it is empty.
+fn take<K: std::hash::Hash + Eq>(sets: &mut HashMap<K, HashSet<Key>>, index: &K, key: &Key) {
+    if let Some(set) = sets.get_mut(index) {
         set.remove(key);
         if set.is_empty() {
-            sets.remove(of);
+            sets.remove(index);
         }
     }
 }
 
-/// What wakes a proxy's stream; `names`: it listens on the addresses of host names.
-pub(crate) fn sees(key: &Key, names: bool, services: BTreeSet<ServiceKey>) -> Sees {
+/// Returns a proxy's interest. `names` is set if the proxy listens on the VIPs of host names.
+pub(crate) fn interest(key: &Key, names: bool, services: BTreeSet<ServiceKey>) -> Interest {
     match key.kind() {
-        Kind::ZoneIngress => Sees::Zone,
-        _ if names => Sees::Names,
-        _ => Sees::Services(services),
+        Kind::ZoneIngress => Interest::Zone,
+        _ if names => Interest::Names,
+        _ => Interest::Services(services),
     }
 }
 

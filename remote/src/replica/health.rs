@@ -1,5 +1,4 @@
-//! What a proxy's process finds out about the applications behind its inbounds, and what that makes of
-//! the proxy's Dataplane. Pure.
+//! Application health reports from agents, and their effect on the Dataplane. Performs no I/O.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,39 +8,41 @@ use higuma_model::{Document, Resource, Spec, check};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Inbounds of one report. It is remembered, so it has a bound; a host has some tens of applications.
+/// Maximum inbounds in a report, which is kept in memory. A host typically has tens of
+/// applications.
 const MAX_INBOUNDS: usize = 1024;
 
-/// The application behind one inbound.
+/// Health of the application behind one inbound.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct InboundHealth {
     pub(crate) port: u16,
-    /// As the Dataplane has it: two inbounds may have one port on two addresses.
+    /// The inbound's address in the Dataplane. Two inbounds may share a port on different
+    /// addresses.
     #[serde(default)]
     pub(crate) address: String,
     pub(crate) ready: bool,
-    /// Where it was found, if that is not where the Dataplane lets one look.
+    /// The address where the application was found, if it differs from the Dataplane's default.
     #[serde(default)]
     pub(crate) service_address: Option<IpAddr>,
 }
 
-/// All inbounds of a proxy that are looked at.
+/// Health of all probed inbounds of a proxy.
 pub(crate) type Report = Arc<[InboundHealth]>;
 
-/// Whether a report may be remembered and obeyed. An application is on its proxy's host: another address
-/// would lead the mesh's traffic elsewhere.
+/// Validates a report. Applications must be on the proxy's host, because another address would
+/// redirect mesh traffic.
 pub(crate) fn check_report(report: &[InboundHealth]) -> Result<(), String> {
     if report.len() > MAX_INBOUNDS {
-        return Err(format!("{} inbounds are more than {MAX_INBOUNDS}", report.len()));
+        return Err(format!("too many inbounds: {}; the limit is {MAX_INBOUNDS}", report.len()));
     }
     for inbound in report {
         if inbound.address.parse::<IpAddr>().is_err() && !inbound.address.is_empty() {
-            return Err(format!("{:?} is no IP address", inbound.address));
+            return Err(format!("invalid IP address {:?}", inbound.address));
         }
         match inbound.service_address {
             Some(address) if !address.is_loopback() => {
-                return Err(format!("serviceAddress {address} is no loopback address"));
+                return Err(format!("serviceAddress {address} is not a loopback address"));
             }
             _ => {}
         }
@@ -49,18 +50,20 @@ pub(crate) fn check_report(report: &[InboundHealth]) -> Result<(), String> {
     Ok(())
 }
 
-/// The document with what was found out. What its author decided stays: an inbound that is not ready, and
-/// the application's address.
+/// Applies a report to a document, or returns `None` if nothing changes. An explicit `ready: false`
+/// or `serviceAddress` takes precedence.
 pub(crate) fn apply(document: &Document, report: &[InboundHealth]) -> Option<Document> {
-    let mut dataplane = read(&check(document, false).ok()?.spec)?;
+    let mut dataplane = decode(&check(document, false).ok()?.spec)?;
     let mut changed = false;
     for inbound in &mut dataplane.networking.inbound {
-        let Some(found) = report.iter().find(|found| is_of(found, inbound)) else { continue };
-        if !found.ready && inbound.is_ready() {
+        let Some(health) = report.iter().find(|health| matches_inbound(health, inbound)) else {
+            continue;
+        };
+        if !health.ready && inbound.is_ready() {
             inbound.health = Some(Health { ready: false });
             changed = true;
         }
-        if let Some(address) = found.service_address.filter(|_| inbound.service_address.is_empty())
+        if let Some(address) = health.service_address.filter(|_| inbound.service_address.is_empty())
         {
             inbound.service_address = address.to_string();
             changed = true;
@@ -70,23 +73,23 @@ pub(crate) fn apply(document: &Document, report: &[InboundHealth]) -> Option<Doc
     changed.then(|| Document { spec, ..document.clone() })
 }
 
-/// What was known when a Dataplane was written, for a control plane that has just started.
-pub(crate) fn known(stored: &Resource) -> Vec<InboundHealth> {
-    let inbounds = read(&stored.spec).map(|dataplane| dataplane.networking.inbound);
-    let known = |inbound: Inbound| InboundHealth {
+/// Reconstructs the last report from a stored Dataplane, for use after a restart.
+pub(crate) fn stored_report(stored: &Resource) -> Vec<InboundHealth> {
+    let inbounds = decode(&stored.spec).map(|dataplane| dataplane.networking.inbound);
+    let to_health = |inbound: Inbound| InboundHealth {
         ready: inbound.is_ready(),
         service_address: inbound.service_address.parse().ok().filter(IpAddr::is_loopback),
         port: inbound.port,
         address: inbound.address,
     };
-    inbounds.unwrap_or_default().into_iter().map(known).collect()
+    inbounds.unwrap_or_default().into_iter().map(to_health).collect()
 }
 
-fn is_of(found: &InboundHealth, inbound: &Inbound) -> bool {
-    (found.port, &found.address) == (inbound.port, &inbound.address)
+fn matches_inbound(health: &InboundHealth, inbound: &Inbound) -> bool {
+    (health.port, &health.address) == (inbound.port, &inbound.address)
 }
 
-fn read(spec: &Spec) -> Option<Dataplane> {
+fn decode(spec: &Spec) -> Option<Dataplane> {
     let Spec::Json(json) = spec else { return None };
     serde_json::from_str(json).ok()
 }
@@ -98,7 +101,7 @@ mod tests {
 
     use super::*;
 
-    fn found(ready: bool, service_address: Option<&str>) -> InboundHealth {
+    fn health(ready: bool, service_address: Option<&str>) -> InboundHealth {
         let service_address = service_address.map(|address| address.parse().unwrap());
         InboundHealth { port: 80, address: String::new(), ready, service_address }
     }
@@ -113,42 +116,42 @@ mod tests {
     }
 
     #[test]
-    fn what_is_found_out_is_written_and_what_was_decided_stays() {
+    fn report_does_not_override_explicit_fields() {
         struct Case {
             fields: Value,
-            found: InboundHealth,
-            /// `health.ready` and `serviceAddress` of the result; none: it is as it was.
+            health: InboundHealth,
+            /// The resulting `health.ready` and `serviceAddress`; `None` if unchanged.
             expected: Option<(Value, Value)>,
         }
-        let case = |fields, found, expected| Case { fields, found, expected };
+        let case = |fields, health, expected| Case { fields, health, expected };
         let loopback = Some("127.0.0.1");
-        let dead = (json!(false), Value::Null);
+        let unready = (json!(false), Value::Null);
         for case in [
-            case(json!({}), found(true, None), None),
-            case(json!({}), found(false, None), Some(dead.clone())),
-            case(json!({"health": {"ready": true}}), found(false, None), Some(dead)),
-            case(json!({"health": {"ready": false}}), found(true, None), None),
-            case(json!({}), found(true, loopback), Some((Value::Null, json!("127.0.0.1")))),
-            case(json!({"serviceAddress": "10.9.9.9"}), found(true, loopback), None),
-            case(json!({}), InboundHealth { port: 81, ..found(false, None) }, None),
-            case(json!({}), InboundHealth { address: "::1".into(), ..found(false, None) }, None),
+            case(json!({}), health(true, None), None),
+            case(json!({}), health(false, None), Some(unready.clone())),
+            case(json!({"health": {"ready": true}}), health(false, None), Some(unready)),
+            case(json!({"health": {"ready": false}}), health(true, None), None),
+            case(json!({}), health(true, loopback), Some((Value::Null, json!("127.0.0.1")))),
+            case(json!({"serviceAddress": "10.9.9.9"}), health(true, loopback), None),
+            case(json!({}), InboundHealth { port: 81, ..health(false, None) }, None),
+            case(json!({}), InboundHealth { address: "::1".into(), ..health(false, None) }, None),
         ] {
-            let applied = apply(&inbound(case.fields.clone()), std::slice::from_ref(&case.found));
-            let seen = applied.map(|document| {
+            let applied = apply(&inbound(case.fields.clone()), std::slice::from_ref(&case.health));
+            let actual = applied.map(|document| {
                 let inbound = &document.spec["networking"]["inbound"][0];
                 (inbound["health"]["ready"].clone(), inbound["serviceAddress"].clone())
             });
-            assert_eq!(seen, case.expected, "{} and {:?}", case.fields, case.found);
+            assert_eq!(actual, case.expected, "{} and {:?}", case.fields, case.health);
         }
     }
 
     #[test]
-    fn a_report_is_bounded_and_leads_to_no_other_host() {
-        assert_eq!(check_report(&[found(true, Some("127.0.0.1")), found(false, None)]), Ok(()));
-        assert!(check_report(&[found(true, Some("10.0.0.1"))]).is_err());
+    fn rejects_oversized_or_non_local_report() {
+        assert_eq!(check_report(&[health(true, Some("127.0.0.1")), health(false, None)]), Ok(()));
+        assert!(check_report(&[health(true, Some("10.0.0.1"))]).is_err());
         assert!(
-            check_report(&[InboundHealth { address: "x".into(), ..found(true, None) }]).is_err()
+            check_report(&[InboundHealth { address: "x".into(), ..health(true, None) }]).is_err()
         );
-        assert!(check_report(&vec![found(true, None); MAX_INBOUNDS + 1]).is_err());
+        assert!(check_report(&vec![health(true, None); MAX_INBOUNDS + 1]).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! DNS names that proxies have for addresses: asked again and again, as long as somebody has them.
+//! Periodic resolution of the DNS names that proxies use as addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,73 +15,73 @@ use tokio_util::sync::CancellationToken;
 
 use crate::view::View;
 
-/// Names that are followed: as many as a large zone has proxies. Others have no address.
+/// Maximum tracked names, sized for a large zone. Further names are not resolved.
 const MAX_HOSTS: usize = 4_096;
 
-/// Questions under way at one time.
+/// Maximum concurrent lookups.
 const MAX_LOOKUPS: usize = 32;
 
-/// How long a start waits for the first answers. Without them the zone's other proxies would be told that
-/// nobody is there.
-const FIRST_ANSWERS: Duration = Duration::from_secs(5);
+/// Time to wait for the first answers at startup. Without them, proxies would receive empty
+/// endpoint lists.
+const INITIAL_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An answer is kept for its TTL, within these bounds; after a failure the shorter one counts.
+/// Bounds on the TTL of a cached answer. A failed lookup is retried after the minimum.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Pace {
-    pub(crate) shortest: Duration,
-    pub(crate) longest: Duration,
+pub(crate) struct TtlBounds {
+    pub(crate) min: Duration,
+    pub(crate) max: Duration,
 }
 
-pub(crate) const PACE: Pace =
-    Pace { shortest: Duration::from_secs(5), longest: Duration::from_secs(300) };
+pub(crate) const TTL_BOUNDS: TtlBounds =
+    TtlBounds { min: Duration::from_secs(5), max: Duration::from_secs(300) };
 
-/// Waits until every name was answered, or until it is known not to be for now.
-pub(crate) async fn first_answers(views: &watch::Receiver<Arc<View>>) {
+/// Waits until every name has an answer, or the timeout expires.
+pub(crate) async fn wait_for_initial_lookups(views: &watch::Receiver<Arc<View>>) {
     let mut views = views.clone();
-    let answered = |view: &Arc<View>| {
+    let resolved = |view: &Arc<View>| {
         let world = &view.world;
-        world.wanted_hosts().iter().all(|host| world.hosts().contains_key(host))
+        world.dns_names().iter().all(|host| world.hosts().contains_key(host))
     };
-    if timeout(FIRST_ANSWERS, views.wait_for(answered)).await.is_err() {
-        tracing::warn!("proxies whose addresses are DNS names without an answer are left out");
+    if timeout(INITIAL_LOOKUP_TIMEOUT, views.wait_for(resolved)).await.is_err() {
+        tracing::warn!("initial DNS lookups timed out; omitting proxies with unresolved addresses");
     }
 }
 
-/// Keeps the answers up with what the views want.
-pub(crate) async fn follow(
+/// Keeps the names in the current view resolved.
+pub(crate) async fn run(
     resolver: HostResolver,
-    pace: Pace,
+    bounds: TtlBounds,
     mut views: watch::Receiver<Arc<View>>,
     answers: watch::Sender<Arc<Hosts>>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let mut names = Names::default();
+    let mut cache = HostCache::default();
     let mut lookups = FuturesUnordered::new();
     let resolver = &resolver;
-    names.follow(&views.borrow_and_update().world);
+    cache.update(&views.borrow_and_update().world);
     loop {
         while lookups.len() < MAX_LOOKUPS
-            && let Some(host) = names.next_due(Instant::now())
+            && let Some(host) = cache.next_due(Instant::now())
         {
             lookups.push(async move {
                 let answer = resolver.lookup(&host).await;
                 (host, answer)
             });
         }
-        let wake = if lookups.len() < MAX_LOOKUPS { names.due_at() } else { None };
+        let wake = if lookups.len() < MAX_LOOKUPS { cache.due_at() } else { None };
         tokio::select! {
-            // First: the views end when the zone stops, which is no failure.
+            // Check for shutdown first: it also closes the view channel, which is not an error.
             biased;
             () = stop.cancelled() => return Ok(()),
             changed = views.changed() => {
                 changed?;
-                names.follow(&views.borrow_and_update().world);
+                cache.update(&views.borrow_and_update().world);
             }
-            Some((host, answer)) = lookups.next() => names.answered(&host, answer, pace),
+            Some((host, answer)) = lookups.next() => cache.record_answer(&host, answer, bounds),
             () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => continue,
         }
         answers.send_if_modified(|current| {
-            let hosts = names.hosts();
+            let hosts = cache.hosts();
             let changed = **current != hosts;
             if changed {
                 *current = Arc::new(hosts);
@@ -91,97 +91,104 @@ pub(crate) async fn follow(
     }
 }
 
-/// The names that are followed.
+/// The tracked names.
 #[derive(Debug, Default)]
-struct Names {
-    by_name: BTreeMap<Arc<str>, Followed>,
-    left_out: usize,
+struct HostCache {
+    by_name: BTreeMap<Arc<str>, HostEntry>,
+    skipped: usize,
 }
 
 #[derive(Debug)]
-struct Followed {
-    /// The last answer, which may be that there is none.
+struct HostEntry {
+    /// The last answer, which may be empty.
     ips: Option<Vec<IpAddr>>,
-    /// When to ask next; none: it is being asked.
+    /// Time of the next lookup; `None` while one is in flight.
     due: Option<Instant>,
-    fails: bool,
+    is_failing: bool,
 }
 
-impl Names {
-    /// Follows the names in `world`. If there are too many, each service keeps its share.
-    fn follow(&mut self, world: &World) {
-        let (wanted, now) = (world.wanted_hosts(), Instant::now());
+impl HostCache {
+    /// Tracks the names in `world`. If there are too many, each service keeps its share.
+    fn update(&mut self, world: &World) {
+        let (wanted, now) = (world.dns_names(), Instant::now());
         if wanted.len() > MAX_HOSTS {
-            let reported = self.left_out;
-            self.want(&world.wanted_hosts_within(MAX_HOSTS), now);
-            self.left_out = reported;
+            let reported = self.skipped;
+            self.track(&world.dns_names_up_to(MAX_HOSTS), now);
+            self.skipped = reported;
         }
         // Also reports the names that did not fit.
-        self.want(&wanted, now);
+        self.track(&wanted, now);
     }
 
-    /// Forgets what nobody has any more, and takes what is new, as long as there is room.
-    fn want(&mut self, wanted: &BTreeSet<Arc<str>>, now: Instant) {
+    /// Drops unused names and adds new ones up to the limit.
+    fn track(&mut self, wanted: &BTreeSet<Arc<str>>, now: Instant) {
         self.by_name.retain(|name, _| wanted.contains(name));
-        let mut left_out = 0;
+        let mut skipped = 0;
         for name in wanted {
             if self.by_name.contains_key(name) {
                 continue;
             }
             if self.by_name.len() == MAX_HOSTS {
-                left_out += 1;
+                skipped += 1;
                 continue;
             }
-            self.by_name.insert(name.clone(), Followed { ips: None, due: Some(now), fails: false });
+            self.by_name
+                .insert(name.clone(), HostEntry { ips: None, due: Some(now), is_failing: false });
         }
-        if left_out > self.left_out {
+        if skipped > self.skipped {
             tracing::error!(
-                left_out,
-                most = MAX_HOSTS,
-                "too many proxies have DNS names for addresses: some are not resolved; give IP addresses"
+                skipped,
+                max = MAX_HOSTS,
+                "too many proxy addresses are DNS names, so some are not resolved; use IP \
+                 addresses"
             );
         }
-        self.left_out = left_out;
+        self.skipped = skipped;
     }
 
-    /// A name that is to be asked now; it counts as being asked.
+    /// Returns a name that is due for a lookup and marks it as in flight.
     fn next_due(&mut self, now: Instant) -> Option<Arc<str>> {
-        let due = |followed: &Followed| followed.due.is_some_and(|due| due <= now);
-        let (name, followed) = self.by_name.iter_mut().find(|(_, followed)| due(followed))?;
-        followed.due = None;
+        let due = |entry: &HostEntry| entry.due.is_some_and(|due| due <= now);
+        let (name, entry) = self.by_name.iter_mut().find(|(_, entry)| due(entry))?;
+        entry.due = None;
         Some(name.clone())
     }
 
     fn due_at(&self) -> Option<Instant> {
-        self.by_name.values().filter_map(|followed| followed.due).min()
+        self.by_name.values().filter_map(|entry| entry.due).min()
     }
 
-    /// Takes an answer. A resolver that fails says nothing of the name: the last answer stays.
-    fn answered(&mut self, host: &str, answer: Result<HostAddresses, LookupError>, pace: Pace) {
-        let Some(followed) = self.by_name.get_mut(host) else { return };
+    /// Records a lookup result. A resolver failure keeps the last answer.
+    fn record_answer(
+        &mut self,
+        host: &str,
+        answer: Result<HostAddresses, LookupError>,
+        bounds: TtlBounds,
+    ) {
+        let Some(entry) = self.by_name.get_mut(host) else { return };
         let wait = match answer {
             Ok(HostAddresses { ips, ttl }) => {
-                if followed.ips.as_ref() != Some(&ips) {
-                    tracing::info!(host, ?ips, "DNS has new addresses for a proxy's name");
+                if entry.ips.as_ref() != Some(&ips) {
+                    tracing::info!(host, ?ips, "proxy DNS name resolved to new addresses");
                 }
-                (followed.ips, followed.fails) = (Some(ips), false);
-                ttl.clamp(pace.shortest, pace.longest)
+                (entry.ips, entry.is_failing) = (Some(ips), false);
+                ttl.clamp(bounds.min, bounds.max)
             }
-            Err(why) => {
-                if !std::mem::replace(&mut followed.fails, true) {
-                    let why = why.to_string();
-                    let why = printable(&why);
-                    tracing::warn!(host, %why, "no answer for a proxy's DNS name; what was known of it stays");
+            Err(error) => {
+                if !std::mem::replace(&mut entry.is_failing, true) {
+                    let error = error.to_string();
+                    let error = printable(&error);
+                    tracing::warn!(host, %error, "failed to resolve proxy DNS name; keeping the last answer");
                 }
-                pace.shortest
+                bounds.min
             }
         };
-        followed.due = Some(Instant::now() + wait);
+        entry.due = Some(Instant::now() + wait);
     }
 
     fn hosts(&self) -> Hosts {
-        let answered = self.by_name.iter();
-        answered.filter_map(|(name, one)| Some((name.clone(), one.ips.clone()?))).collect()
+        let resolved = self.by_name.iter();
+        resolved.filter_map(|(name, entry)| Some((name.clone(), entry.ips.clone()?))).collect()
     }
 }
 

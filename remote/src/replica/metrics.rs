@@ -1,4 +1,4 @@
-//! What the xDS server counts, in the field's terms.
+//! Metrics of the xDS server.
 
 use std::time::Duration;
 
@@ -11,20 +11,20 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 
-use crate::replica::live::Live;
+use crate::replica::connected::ConnectedProxies;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Labels {
     r#type: &'static str,
 }
 
-/// Upper bounds of buckets, in seconds: from a proxy nearby to one that hardly answers.
+/// Upper bounds of the latency buckets, in seconds.
 const BOUNDS: [f64; 12] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
 
-/// Clones count together.
+/// xDS counters and histograms. Clones share their values.
 #[derive(Debug, Clone)]
 pub(crate) struct XdsMetrics {
-    refused: Counter,
+    stream_rejected: Counter,
     planned: Counter,
     sent: Family<Labels, Counter>,
     rejected: Family<Labels, Counter>,
@@ -34,7 +34,7 @@ pub(crate) struct XdsMetrics {
 impl Default for XdsMetrics {
     fn default() -> Self {
         Self {
-            refused: Counter::default(),
+            stream_rejected: Counter::default(),
             planned: Counter::default(),
             sent: Family::default(),
             rejected: Family::default(),
@@ -44,35 +44,35 @@ impl Default for XdsMetrics {
 }
 
 impl XdsMetrics {
-    /// Registers them as `higuma_xds_…`.
+    /// Registers the metrics with the prefix `higuma_xds`.
     pub(crate) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("higuma_xds");
         registry.register(
             "proxies_refused",
-            "Streams that were refused for lack of room",
-            self.refused.clone(),
+            "Streams rejected because a resource limit was reached",
+            self.stream_rejected.clone(),
         );
         registry.register(
             "configurations_planned",
-            "Configurations made for a proxy, whether or not anything in them changed",
+            "Proxy configurations generated, including unchanged ones",
             self.planned.clone(),
         );
-        registry.register("responses_sent", "Responses, by type of resource", self.sent.clone());
+        registry.register("responses_sent", "Responses sent, by resource type", self.sent.clone());
         registry.register(
             "responses_rejected",
-            "Responses that a proxy refused (NACK), by type of resource",
+            "Responses rejected by a proxy (NACK), by resource type",
             self.rejected.clone(),
         );
         registry.register_with_unit(
             "change_to_ack",
-            "From a change in the zone's state to the acknowledgement of each proxy that it concerns",
+            "Time from a state change to its acknowledgment by each affected proxy",
             Unit::Seconds,
             self.acknowledged.clone(),
         );
     }
 
-    pub(crate) fn refused(&self) {
-        self.refused.inc();
+    pub(crate) fn stream_rejected(&self) {
+        self.stream_rejected.inc();
     }
 
     pub(crate) fn planned(&self) {
@@ -87,18 +87,18 @@ impl XdsMetrics {
         self.rejected.get_or_create(&labels(type_url)).inc();
     }
 
-    pub(crate) fn acknowledged(&self, after: Duration) {
-        self.acknowledged.observe(after.as_secs_f64());
+    pub(crate) fn acknowledged(&self, latency: Duration) {
+        self.acknowledged.observe(latency.as_secs_f64());
     }
 }
 
-/// Read when it is scraped.
-impl Collector for Live {
+/// Reads the proxy counts at scrape time.
+impl Collector for ConnectedProxies {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let (proxies, most) = self.count();
+        let (proxies, max) = self.count();
         for (name, help, value) in [
-            ("higuma_xds_proxies", "Proxies that are connected", proxies),
-            ("higuma_xds_proxies_limit", "Proxies that may be connected at one time", most),
+            ("higuma_xds_proxies", "Connected proxies", proxies),
+            ("higuma_xds_proxies_limit", "Maximum number of connected proxies", max),
         ] {
             let gauge = ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
@@ -107,7 +107,7 @@ impl Collector for Live {
     }
 }
 
-/// As people know the types; a client chooses no label.
+/// Maps a type URL to a fixed label, so that clients cannot create label values.
 fn labels(type_url: &str) -> Labels {
     let r#type = match ResourceType::from_url(type_url) {
         Some(ResourceType::Secret) => "secret",

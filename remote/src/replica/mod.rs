@@ -1,30 +1,30 @@
-//! What every replica of a zone does: it serves proxies with xDS, bootstraps and certificates, answers DNS, and speaks for the
-//! proxies whose streams it holds.
+//! Tasks that every replica runs: serving xDS, bootstraps, certificates and DNS, and registering
+//! its connected proxies.
 
 pub(crate) mod acks;
 mod addresses;
 pub(crate) mod admission;
 pub(crate) mod ads;
+pub(crate) mod authn;
 pub(crate) mod bootstrap;
 mod clock;
+pub(crate) mod connected;
 pub(crate) mod credential;
 pub(crate) mod degraded;
+pub(crate) mod dns;
 pub(crate) mod expiries;
 pub(crate) mod fanout;
+mod handshake;
 pub(crate) mod health;
 pub(crate) mod hosts;
-mod introduction;
 pub(crate) mod limits;
-pub(crate) mod live;
 pub(crate) mod metrics;
-pub(crate) mod names;
-pub(crate) mod others;
 mod packed;
+pub(crate) mod peers;
 mod process;
-pub(crate) mod proof;
+pub(crate) mod proxy_index;
 mod quota;
 pub(crate) mod registrar;
 pub(crate) mod revoked;
-pub(crate) mod roster;
 mod stream;
 pub(crate) mod verified;

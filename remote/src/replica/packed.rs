@@ -1,14 +1,14 @@
-//! A document that is kept for long.
+//! Compact storage for long-lived documents.
 
 use std::sync::Arc;
 
 use higuma_model::Document;
 use serde_json::{Map, Value};
 
-/// A document whose spec is text, which takes a tenth of the room that its values take.
+/// A document with its spec as JSON text, which needs a tenth of the memory of parsed values.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct PackedDocument {
-    /// Without its spec.
+    /// The document without its spec.
     envelope: Document,
     spec: Arc<str>,
 }
@@ -27,7 +27,7 @@ impl PackedDocument {
 
     pub(crate) fn unpack(&self) -> Document {
         let spec = serde_json::from_str::<Map<String, Value>>(&self.spec);
-        let spec = spec.expect("invariant: the text was made from such a map");
+        let spec = spec.expect("invariant: the spec was serialized from a map");
         Document { spec, ..self.envelope.clone() }
     }
 }
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_document_comes_out_as_it_went_in() {
+    fn document_round_trips() {
         let document = dataplane("web-1").tag("kuma.io/service", "web").inbound(80).document();
         assert!(!document.spec.is_empty());
         assert_eq!(PackedDocument::from(document.clone()).unpack(), document);

@@ -5,19 +5,20 @@ use std::sync::Arc;
 
 use higuma_model::Key;
 use higuma_model::spec::Presence;
-use higuma_tokens::Proof;
+use higuma_tokens::VerifiedCredential;
 use sha2::{Digest as _, Sha256};
 
-use crate::replica::proof::Principal;
+use crate::replica::authn::Principal;
 use crate::replica::verified::VerifiedProxy;
 
-/// The form in which a process ID is stored. It is too long to be accepted as an ID itself.
+/// Returns the stored form of a process ID, which is too long to be accepted as an ID itself.
 pub(super) fn digest(instance: &str) -> String {
     let hex: String = Sha256::digest(instance).iter().map(|byte| format!("{byte:02x}")).collect();
     format!("sha256:{hex}")
 }
 
-/// Whether a Presence belongs to this process. Replicas of older versions store the ID itself.
+/// Returns whether a Presence belongs to this process. Replicas of older versions store the ID
+/// itself.
 pub(super) fn owns(instance: &str, presence: &Presence) -> bool {
     presence.process == instance || presence.process == digest(instance)
 }
@@ -40,7 +41,7 @@ struct Entry<T> {
 
 impl<T> Entry<T> {
     fn credential(&self) -> Option<&str> {
-        self.sender.proof().map(Proof::id)
+        self.sender.credential().map(VerifiedCredential::id)
     }
 }
 

@@ -1,27 +1,31 @@
-//! `--state-quota` for what proxies write.
+//! Enforcement of `--state-quota` on proxy registrations.
 
-use higuma_model::{Draft, Operation, Refusal, Snapshot, Spec};
+use higuma_model::{ApplyRejection, Draft, Operation, Snapshot, Spec};
 
-/// What a proxy that is registered may grow by all the same: it goes on, though a newer control plane
-/// adds a label or a tag.
+/// Growth that is always allowed for a registered proxy, so that a newer control plane can add a
+/// label or tag.
 const SLACK: u64 = 4 << 10;
 
-/// By how much a proxy's registration makes the state grow, beside what else is about to.
+/// Returns the bytes that a registration adds to the state.
 ///
 /// # Errors
-/// There is no room for it.
+/// Fails if these and the `pending` bytes would exceed the quota.
 pub(crate) fn growth(
     snapshot: &Snapshot,
     quota: u64,
-    others: u64,
+    pending: u64,
     operations: &[Operation],
-) -> Result<u64, Refusal> {
-    let growth = operations.iter().map(|operation| grows(snapshot, operation)).sum();
-    let bytes = snapshot.bytes().saturating_add(others).saturating_add(growth);
-    if growth > 0 && bytes > quota { Err(Refusal::Full { bytes, quota }) } else { Ok(growth) }
+) -> Result<u64, ApplyRejection> {
+    let growth = operations.iter().map(|operation| operation_growth(snapshot, operation)).sum();
+    let bytes = snapshot.bytes().saturating_add(pending).saturating_add(growth);
+    if growth > 0 && bytes > quota {
+        Err(ApplyRejection::QuotaExceeded { bytes, quota })
+    } else {
+        Ok(growth)
+    }
 }
 
-fn grows(snapshot: &Snapshot, operation: &Operation) -> u64 {
+fn operation_growth(snapshot: &Snapshot, operation: &Operation) -> u64 {
     let Operation::Put(Draft { key, labels, spec, .. }) = operation else { return 0 };
     let spec = match spec {
         Spec::Json(json) => json.len(),
@@ -48,19 +52,20 @@ mod tests {
     }
 
     #[test]
-    fn a_full_zone_takes_no_new_proxy_and_those_that_are_there_go_on() {
-        let there = dataplane("there").tag("kuma.io/service", "web").inbound(80);
+    fn full_zone_accepts_only_existing_proxies() {
+        let existing = dataplane("existing").tag("kuma.io/service", "web").inbound(80);
         let state = snapshot([
             mesh("default").resource(Owner::Global, 1),
-            there.resource(Owner::zone("east"), 2),
+            existing.resource(Owner::zone("east"), 2),
         ]);
         let full = state.bytes();
-        let may =
-            |quota, others, name, label| growth(&state, quota, others, &[put(name, label)]).is_ok();
-        assert!(may(full + 1_000, 0, "new", 0));
-        assert!(!may(full, 0, "new", 0), "there is no room");
-        assert!(!may(full + 1_000, 1_000, "new", 0), "others take it");
-        assert!(may(full, 0, "there", 0) && may(full, 0, "there", 500));
-        assert!(!may(full, 0, "there", 50_000), "it does not grow without end");
+        let fits = |quota, pending, name, label| {
+            growth(&state, quota, pending, &[put(name, label)]).is_ok()
+        };
+        assert!(fits(full + 1_000, 0, "new", 0));
+        assert!(!fits(full, 0, "new", 0), "the quota is reached");
+        assert!(!fits(full + 1_000, 1_000, "new", 0), "pending writes count");
+        assert!(fits(full, 0, "existing", 0) && fits(full, 0, "existing", 500));
+        assert!(!fits(full, 0, "existing", 50_000), "growth is bounded");
     }
 }

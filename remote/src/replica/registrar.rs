@@ -1,6 +1,6 @@
-//! Keeps what the store says of the zone's proxies true: the live ones are in it, the gone ones
-//! leave it. The only writer of Dataplanes and ingresses that come with a stream, and of their
-//! insights; one transaction a flush, not one a proxy. Each replica writes what it holds.
+//! The registrar, which keeps the store in sync with the connected proxies. It is the only writer
+//! of stream-registered Dataplanes and ingresses and of their insights. Each replica writes its own
+//! proxies, batched into one transaction per flush.
 
 mod departed;
 mod input;
@@ -13,51 +13,52 @@ use std::time::Duration;
 
 use higuma_model::{Check, Draft, Key, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Operation, Spec};
 use higuma_store::WriteError;
-use higuma_tokens::BadToken;
+use higuma_tokens::TokenError;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::replica::live::LiveProxy;
-use crate::replica::others::{Replicas, Running};
+use crate::replica::connected::ConnectedProxy;
+use crate::replica::peers::{Replicas, Running};
 use crate::zone::{Zone, now};
-use departed::Departed;
-use plan::{Memory, Moment, plan};
+use departed::DepartedProxies;
+use plan::{PlanContext, PlannerState, plan};
 
-/// After a start, proxies get this long to come back before one is called gone. Longer than
-/// Envoy's reconnect back-off (at most 2 s), many times over.
+/// Time that proxies have to reconnect after a restart. Far longer than Envoy's maximum backoff of
+/// 2 s.
 pub(crate) const START_GRACE: Duration = Duration::from_secs(30);
 
-/// Between attempts while the store takes no writes.
-const RETRY: Duration = Duration::from_millis(200);
+/// Delay before retrying a failed write.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Runs until the zone stops.
 pub(crate) async fn run(zone: Arc<Zone>) -> anyhow::Result<()> {
     tokio::select! {
         () = zone.stop.cancelled() => return Ok(()),
-        () = zone.start.begun() => {}
+        () = zone.start.wait() => {}
     }
-    let (mut live, mut views) = (zone.live.watch(), zone.views.clone());
-    let mut standing = Standing::of(&zone);
-    let (mut memory, mut departed) = (Memory::default(), Departed::default());
+    let (mut connected, mut views) = (zone.connected.watch(), zone.views.clone());
+    let mut leadership = LeadershipWatch::new(&zone);
+    let (mut state, mut departed) = (PlannerState::default(), DepartedProxies::default());
     loop {
-        if standing.has_changed() {
-            memory.forget();
+        if leadership.has_changed() {
+            state.invalidate();
         }
-        let (now_live, view) =
-            (live.borrow_and_update().clone(), views.borrow_and_update().clone());
-        let moment = standing.moment(&zone);
-        let mut plan = plan(&zone.role, &view, &now_live, &mut memory, &moment);
-        let is_revoked = |proxy: &LiveProxy| {
-            let proof = proxy.verified.principal().proof();
-            let result = proof.map(|proof| proof.is_good(zone.trust(&view.snapshot), moment.time));
-            matches!(result, Some(Err(BadToken::Revoked | BadToken::UnknownKey(_))))
+        let (proxies, view) =
+            (connected.borrow_and_update().clone(), views.borrow_and_update().clone());
+        let context = leadership.context(&zone);
+        let mut plan = plan(&zone.role, &view, &proxies, &mut state, &context);
+        let is_revoked = |proxy: &ConnectedProxy| {
+            let credential = proxy.verified.principal().credential();
+            let result = credential
+                .map(|credential| credential.check(zone.trust(&view.snapshot), context.time));
+            matches!(result, Some(Err(TokenError::Revoked | TokenError::UnknownKey(_))))
         };
-        departed.evict(&now_live, &view.snapshot, is_revoked, &mut plan);
+        departed.evict(&proxies, &view.snapshot, is_revoked, &mut plan);
         let failed = match write(&zone, &plan.checks, plan.operations).await {
             Ok(Some(version)) => {
-                memory.written(plan.claims);
+                state.commit_claims(plan.claims);
                 if version > view.snapshot.version() {
-                    // The next plan sees what this one wrote; else it would write that again.
+                    // Wait for the view to include this write, or the next plan would repeat it.
                     tokio::select! {
                         biased;
                         () = zone.stop.cancelled() => return Ok(()),
@@ -69,114 +70,115 @@ pub(crate) async fn run(zone: Arc<Zone>) -> anyhow::Result<()> {
             }
             Ok(None) => false,
             Err(error) => {
-                tracing::warn!(%error, "the zone's proxies are not written yet");
-                memory.forget();
+                tracing::warn!(%error, "failed to write proxy registrations; retrying");
+                state.invalidate();
                 true
             }
         };
-        let wake = if failed { Some(Instant::now() + RETRY) } else { plan.wake_at };
+        let wake = if failed { Some(Instant::now() + RETRY_DELAY) } else { plan.wake_at };
         tokio::select! {
-            // First: the views end when the zone stops, which is no failure.
+            // Check for shutdown first: it also closes the view channel, which is not an error.
             biased;
             () = zone.stop.cancelled() => return Ok(()),
-            changed = live.changed(), if !failed => changed?,
+            changed = connected.changed(), if !failed => changed?,
             changed = views.changed(), if !failed => changed?,
-            () = standing.changed(), if !failed => {}
-            () = until(wake) => {}
+            () = leadership.changed(), if !failed => {}
+            () = sleep_until_deadline(wake) => {}
         }
     }
 }
 
-/// Whether this replica leads, and which others run.
-struct Standing {
+/// A watch on this replica's leadership and the set of running peers.
+struct LeadershipWatch {
     started: Instant,
-    leads: watch::Receiver<Option<Instant>>,
+    leader_since: watch::Receiver<Option<Instant>>,
     running: Option<watch::Receiver<Running>>,
 }
 
-impl Standing {
-    fn of(zone: &Zone) -> Self {
+impl LeadershipWatch {
+    fn new(zone: &Zone) -> Self {
         let running = zone.replicas.as_ref().map(Replicas::running);
-        Self { started: Instant::now(), leads: zone.leads.clone(), running }
+        Self { started: Instant::now(), leader_since: zone.leader_since.clone(), running }
     }
 
-    /// Whether proxies that nobody held are this replica's to look at, or others are, since the last look.
+    /// Returns whether the leadership or the running peers changed since the last call.
     fn has_changed(&mut self) -> bool {
-        // An error says that the zone stops.
-        let changed = self.leads.has_changed().unwrap_or(false);
-        self.leads.mark_unchanged();
+        // An error means that the zone is shutting down.
+        let changed = self.leader_since.has_changed().unwrap_or(false);
+        self.leader_since.mark_unchanged();
         let Some(running) = &mut self.running else { return changed };
-        let others = running.has_changed().unwrap_or(false);
+        let peers_changed = running.has_changed().unwrap_or(false);
         running.mark_unchanged();
-        changed || others
+        changed || peers_changed
     }
 
-    /// Resolves with the next change.
+    /// Waits for the next change.
     async fn changed(&mut self) {
-        let others = async {
+        let peers_changed = async {
             match &mut self.running {
                 Some(running) => drop(running.changed().await),
                 None => std::future::pending().await,
             }
         };
         let changed = tokio::select! {
-            changed = self.leads.changed() => changed,
-            () = others => Ok(()),
+            changed = self.leader_since.changed() => changed,
+            () = peers_changed => Ok(()),
         };
         if changed.is_err() {
             std::future::pending::<()>().await;
         }
-        // The next look is to find it.
-        self.leads.mark_changed();
+        // Keep the change visible to `has_changed`.
+        self.leader_since.mark_changed();
     }
 
-    fn moment<'a>(&self, zone: &'a Zone) -> Moment<'a> {
-        let leads = *self.leads.borrow();
-        Moment {
+    fn context<'a>(&self, zone: &'a Zone) -> PlanContext<'a> {
+        let leader_since = *self.leader_since.borrow();
+        PlanContext {
             now: Instant::now(),
-            settled_at: leads.map_or(self.started, |since| since.max(self.started)) + START_GRACE,
+            settled_at: leader_since.map_or(self.started, |since| since.max(self.started))
+                + START_GRACE,
             time: now(),
             instance: &zone.instance,
             quota: zone.quota,
-            leads: leads.is_some(),
-            replicas: zone.replicas.as_ref().map(Replicas::standpoint),
+            is_leader: leader_since.is_some(),
+            replicas: zone.replicas.as_ref().map(Replicas::view),
         }
     }
 }
 
-/// Writes operations in as few transactions as they fit in, and returns the last one's version. What one
-/// writes goes up to the global in one batch, which holds less than an entry of the log. One
-/// that alone is too large is left out: it must not keep the other proxies from being written.
+/// Writes operations in as few transactions as possible, and returns the last version. Each
+/// transaction must fit in one KDS batch, which is smaller than a log entry. An oversized operation
+/// is skipped, so that it does not block other proxies.
 async fn write(
     zone: &Zone,
     checks: &[Check],
     operations: Vec<Operation>,
 ) -> Result<Option<u64>, WriteError> {
     let mut version = None;
-    let mut parts = vec![operations];
-    while let Some(mut part) = parts.pop() {
-        if part.is_empty() {
+    let mut batches = vec![operations];
+    while let Some(mut batch) = batches.pop() {
+        if batch.is_empty() {
             continue;
         }
-        if part.len() > MAX_OPERATIONS {
-            let rest = part.split_off(MAX_OPERATIONS);
-            parts.extend([rest, part]);
+        if batch.len() > MAX_OPERATIONS {
+            let rest = batch.split_off(MAX_OPERATIONS);
+            batches.extend([rest, batch]);
             continue;
         }
-        if part.len() > 1 && part.iter().map(bytes).sum::<usize>() > MAX_TRANSACTION_BYTES {
-            let rest = part.split_off(part.len() / 2);
-            parts.extend([rest, part]);
+        if batch.len() > 1 && batch.iter().map(bytes).sum::<usize>() > MAX_TRANSACTION_BYTES {
+            let rest = batch.split_off(batch.len() / 2);
+            batches.extend([rest, batch]);
             continue;
         }
-        match zone.write(of_part(checks, &part), part.clone()).await {
+        match zone.write(batch_checks(checks, &batch), batch.clone()).await {
             Ok(written) => version = Some(written),
-            Err(WriteError::TooLarge(_)) if part.len() > 1 => {
-                let rest = part.split_off(part.len() / 2);
-                parts.extend([rest, part]);
+            Err(WriteError::TooLarge(_)) if batch.len() > 1 => {
+                let rest = batch.split_off(batch.len() / 2);
+                batches.extend([rest, batch]);
             }
-            Err(WriteError::TooLarge(why)) => {
-                let key = part.first().map(|operation| format!("{operation:.120?}"));
-                tracing::error!(operation = key, %why, "left out: its document must be made smaller");
+            Err(WriteError::TooLarge(error)) => {
+                let key = batch.first().map(|operation| format!("{operation:.120?}"));
+                tracing::error!(operation = key, %error, "skipped oversized registration; reduce the size of its document");
             }
             Err(error) => return Err(error),
         }
@@ -184,20 +186,21 @@ async fn write(
     Ok(version)
 }
 
-/// The checks that a part of the operations rests on: what an earlier part wrote is no longer as it was.
-fn of_part(checks: &[Check], part: &[Operation]) -> Vec<Check> {
-    let written: BTreeSet<&Key> = part.iter().filter_map(key).collect();
-    let mut there = BTreeSet::new();
-    let mut rests = Vec::new();
+/// Returns the checks that apply to one batch. Checks on keys that an earlier batch wrote would
+/// fail.
+fn batch_checks(checks: &[Check], batch: &[Operation]) -> Vec<Check> {
+    let written: BTreeSet<&Key> = batch.iter().filter_map(key).collect();
+    let mut seen = BTreeSet::new();
+    let mut relevant = Vec::new();
     for check in checks {
-        let counts = match check {
-            Check::Exists(key) => there.insert(key),
+        let applies = match check {
+            Check::Exists(key) => seen.insert(key),
             Check::Empty { .. } | Check::Epoch(_) => true,
             Check::Absent(key) | Check::Unchanged { key, .. } => written.contains(key),
         };
-        rests.extend(counts.then(|| check.clone()));
+        relevant.extend(applies.then(|| check.clone()));
     }
-    rests
+    relevant
 }
 
 fn key(operation: &Operation) -> Option<&Key> {
@@ -208,7 +211,7 @@ fn key(operation: &Operation) -> Option<&Key> {
     }
 }
 
-/// What an operation adds to the state, but for its labels.
+/// Returns the size of an operation's spec.
 fn bytes(operation: &Operation) -> usize {
     match operation {
         Operation::Put(Draft { spec: Spec::Json(json), .. }) => json.len(),
@@ -216,7 +219,7 @@ fn bytes(operation: &Operation) -> usize {
     }
 }
 
-async fn until(time: Option<Instant>) {
+async fn sleep_until_deadline(time: Option<Instant>) {
     match time {
         Some(time) => tokio::time::sleep_until(time).await,
         None => std::future::pending().await,

@@ -12,7 +12,7 @@ use higuma_model::{
     ZoneRevocations,
 };
 use higuma_serve::Transport;
-use higuma_serve::pki::Described;
+use higuma_serve::pki::CertInfo;
 use higuma_store::WriteError;
 use serde_json::json;
 
@@ -21,8 +21,9 @@ use crate::zone::Zone;
 /// Recorded certificates. Beyond this the oldest are dropped; the date still covers them.
 const MAX_CERTIFICATES: usize = 256;
 
-/// How often a replica checks that its certificate is recorded. Shorter than the reload interval.
-const INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between checks that this replica's certificate is recorded. Shorter than the reload
+/// interval.
+const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Hexadecimal serial number to `notBefore` in Unix seconds.
 type Certificates = BTreeMap<String, i64>;
@@ -39,7 +40,7 @@ fn certificates(state: &Snapshot) -> Certificates {
 /// Adds revocations from the global to the stored ones. A restored global cannot undo any.
 pub(crate) async fn store(zone: &Zone, new: ZoneRevocations) -> Result<(), WriteError> {
     let state = zone.store.snapshot();
-    let stored = ZoneRevocations::of(&state, &zone.name);
+    let stored = ZoneRevocations::load(&state, &zone.name);
     let mut merged = stored.clone();
     merged.merge(new);
     if merged != stored {
@@ -52,17 +53,17 @@ pub(crate) async fn store(zone: &Zone, new: ZoneRevocations) -> Result<(), Write
     Ok(())
 }
 
-/// The serial numbers of the revoked certificates that the zone knows of, in hexadecimal.
+/// Returns the hexadecimal serial numbers of the known revoked certificates.
 pub(super) fn serials(zone: &Zone) -> BTreeSet<String> {
     let state = zone.store.snapshot();
-    let (revoked, mut known) = (ZoneRevocations::of(&state, &zone.name), certificates(&state));
+    let (revoked, mut known) = (ZoneRevocations::load(&state, &zone.name), certificates(&state));
     known.retain(|serial, not_before| revoked.covers(serial, *not_before));
     known.into_keys().chain(revoked.serials.into_keys()).collect()
 }
 
-/// Certificates whose `notBefore` is earlier than this are revoked, known or not. Unix seconds.
+/// Returns the cutoff in Unix seconds. Every certificate with an earlier `notBefore` is revoked.
 pub(super) fn before(zone: &Zone) -> i64 {
-    ZoneRevocations::of(&zone.store.snapshot(), &zone.name).min_not_before().max(0)
+    ZoneRevocations::load(&zone.store.snapshot(), &zone.name).min_not_before().max(0)
 }
 
 /// Records this replica's certificates until the zone stops.
@@ -73,16 +74,16 @@ pub(crate) async fn record_certificates(
     let run = async {
         let mut pending = Certificates::new();
         loop {
-            let own = Described::of(&transport.certificate())?;
-            pending.insert(own.serial_text(), own.begins);
-            // Only a global revokes.
-            if matches!(zone.role, Role::Zone(_)) && zone.start.has_begun() {
+            let own = CertInfo::from_der(&transport.certificate())?;
+            pending.insert(own.serial_hex(), own.not_before);
+            // Only the global control plane revokes certificates.
+            if matches!(zone.role, Role::Zone(_)) && zone.start.is_open() {
                 match record(&zone, &pending).await {
                     Ok(()) => pending.clear(),
                     Err(error) => tracing::debug!(%error, "cannot record the certificate yet"),
                 }
             }
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(RECORD_INTERVAL).await;
         }
     };
     zone.stop.run_until_cancelled(run).await.unwrap_or(Ok(()))

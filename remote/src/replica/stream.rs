@@ -1,7 +1,7 @@
-//! One Envoy's ADS stream: what it asks, what it is to run, what it confirms.
+//! The ADS stream of one Envoy: its requests, configuration and acknowledgments.
 //!
-//! Driven by whoever polls its responses: when the connection ends, the value is dropped and with
-//! it the proxy's presence.
+//! The response body drives the stream. When the connection closes, the stream is dropped, which
+//! removes the proxy from the connected set.
 
 mod certificate;
 
@@ -14,57 +14,56 @@ use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
 use higuma_model::{Kind, Rejection};
-use higuma_xds::{Depends, Endpoints, Proxy, ProxyKind, Session, configure};
+use higuma_xds::{Dependencies, EndpointDeps, Proxy, ProxyKind, Session, configure};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
+use crate::replica::authn::{AuthnError, DataplaneAuth, RequestAuth};
+use crate::replica::connected::{ConnectedProxy, ConnectionGuard, RegisterError};
 use crate::replica::credential::Credential;
-use crate::replica::fanout::{Mailbox, Sees, Work, sees};
-use crate::replica::introduction::{BIND_OUTBOUNDS_KEY, METRICS_KEY, admit, introduced, text};
+use crate::replica::fanout::{Interest, Mailbox, Work, interest};
+use crate::replica::handshake::{BIND_OUTBOUNDS_KEY, METRICS_KEY, admit, metadata_str, parse_node};
 use crate::replica::limits::Requests;
-use crate::replica::live::{LiveProxy, Presence, Taken};
-use crate::replica::proof::{DataplaneAuth, Shown, Unproven};
-use crate::replica::verified::{Unverified, VerifiedProxy};
+use crate::replica::verified::{VerifiedProxy, VerifyError};
 use crate::view::View;
-use crate::zone::{CUT_OFF, Zone, now, random};
+use crate::zone::{PARTITIONED, Zone, now, random};
 
-/// Faults that are kept of one proxy; the first ones say what to mend.
+/// Maximum faults kept per proxy. The first few are enough to diagnose it.
 const MAX_FAULTS: usize = 8;
 
-/// How long a stream may be open before it says whose it is. Envoy sends its first request with
-/// the stream.
-const FIRST_REQUEST_LIMIT: Duration = Duration::from_secs(10);
+/// Timeout for the request that identifies the proxy. Envoy sends it when it opens the stream.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Between two looks at whether a certificate is due, and between attempts to renew one. A timer to its
-/// end would stand still while the machine sleeps, and the certificate ends all the same.
-const CREDENTIAL_LOOK: Duration = Duration::from_secs(30);
+/// Interval between renewal checks and attempts. A single timer would pause while the machine is
+/// suspended and miss the expiry.
+const CREDENTIAL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Whether a stream's proxy is in the state.
+/// Registration state of a stream's proxy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Registration {
     /// The registrar is about to write it.
-    Awaited,
+    Pending,
     Registered,
-    /// No longer: it is leaving, or was deleted.
-    Gone,
+    /// The proxy is leaving or was deleted.
+    Removed,
 }
 
 /// A stream whose proxy is registered.
 pub(crate) struct ProxyStream {
     zone: Arc<Zone>,
-    presence: Presence,
+    connection: ConnectionGuard,
     proxy: Proxy,
     inbound: Requests,
     mailbox: Arc<Mailbox>,
     session: Session,
-    endpoints: Endpoints,
-    /// Since when there is something that the proxy has not acknowledged.
-    changed: Option<Instant>,
+    endpoints: EndpointDeps,
+    /// Time of the oldest unacknowledged change.
+    unacked_since: Option<Instant>,
     credential: Option<Credential>,
-    credential_looks: Interval,
+    credential_timer: Interval,
     verified: Arc<VerifiedProxy>,
-    /// Why it is not authenticated, in a zone where that is optional.
-    unproven: Option<Unproven>,
+    /// The authentication error, in a zone where authentication is optional.
+    authn_error: Option<AuthnError>,
     /// An earlier stream has configured the proxy.
     resumed: bool,
     /// The clock skew warning that was last reported.
@@ -77,42 +76,48 @@ pub(crate) struct ProxyStream {
 }
 
 impl ProxyStream {
-    /// Reads the first request, which names the proxy, and registers it. Envoy goes on with what it has
-    /// while that waits.
+    /// Reads the first request and registers the proxy that it identifies. Envoy keeps its current
+    /// configuration while this waits.
     pub(crate) async fn open(
         zone: Arc<Zone>,
         mut inbound: Requests,
-        shown: Shown,
+        auth: RequestAuth,
     ) -> Result<Self, Status> {
         tokio::select! {
-            () = zone.stop.cancelled() => return Err(stopping()),
-            () = zone.start.begun() => {}
+            () = zone.stop.cancelled() => return Err(shutting_down()),
+            () = zone.start.wait() => {}
         }
         zone.catch_up().await.map_err(Status::unavailable)?;
-        let first = tokio::time::timeout(FIRST_REQUEST_LIMIT, inbound.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("no request came"))??;
-        let first = first.ok_or_else(|| Status::invalid_argument("no request came"))?;
+        let first = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, inbound.message()).await;
+        let first = first
+            .map_err(|_| Status::deadline_exceeded("timed out waiting for the first request"))??;
+        let first = first
+            .ok_or_else(|| Status::invalid_argument("stream closed before the first request"))?;
         let node = first.node.as_ref();
         let node = node.ok_or_else(|| Status::invalid_argument("the first request has no node"))?;
-        let (document, instance) = introduced(node)?;
+        let (document, instance) = parse_node(node)?;
         inbound.caller().record_rejection(&zone, &document);
-        let bind_outbounds = text(node, BIND_OUTBOUNDS_KEY).is_some_and(|value| value == "true");
-        // Envoy itself connects to it, so it is on the proxy's own host.
-        let metrics = text(node, METRICS_KEY).and_then(|at| at.parse::<SocketAddr>().ok());
-        let metrics = metrics.filter(|at| at.ip().is_loopback());
+        let bind_outbounds =
+            metadata_str(node, BIND_OUTBOUNDS_KEY).is_some_and(|value| value == "true");
+        // Envoy connects to this address, so it must be on the proxy's own host.
+        let metrics =
+            metadata_str(node, METRICS_KEY).and_then(|address| address.parse::<SocketAddr>().ok());
+        let metrics = metrics.filter(|address| address.ip().is_loopback());
         let key = document.key();
         let verified =
-            VerifiedProxy::verify(&zone, &shown, &document).map_err(|why| match why {
-                Unverified::Unauthenticated(why) => Status::unauthenticated(why.advice(&key)),
-                Unverified::Invalid(all) => {
-                    Status::invalid_argument(Rejection::Invalid(all).to_string())
+            VerifiedProxy::verify(&zone, &auth, &document).map_err(|error| match error {
+                VerifyError::Unauthenticated(error) => {
+                    Status::unauthenticated(error.with_hint(&key))
+                }
+                VerifyError::Invalid(violations) => {
+                    Status::invalid_argument(Rejection::Invalid(violations).to_string())
                 }
             })?;
         admit(&zone, &document)?;
-        let addresses = zone.admit(&verified, &instance).map_err(refused)?;
+        let addresses = zone.admit(&verified, &instance).map_err(register_status)?;
         inbound.charge_storage(&document)?;
-        let proxy = LiveProxy::verified(random(), instance, verified.clone(), now());
-        let presence = zone.live.enter(proxy, &addresses).map_err(refused)?;
+        let proxy = ConnectedProxy::verified(random(), instance, verified.clone(), now());
+        let connection = zone.connected.register(proxy, &addresses).map_err(register_status)?;
         tracing::info!(proxy = %key, "proxy connected");
         inbound.connected(&key);
         let kind = match key.kind() {
@@ -120,31 +125,31 @@ impl ProxyStream {
             _ => ProxyKind::Sidecar,
         };
         let mut stream = Self {
-            mailbox: zone.fanout.join(&key, presence.stream()),
+            mailbox: zone.fanout.join(&key, connection.stream()),
             proxy: Proxy { key, kind, zone: zone.name.clone(), bind_outbounds, metrics },
             zone,
-            presence,
+            connection,
             inbound,
             session: Session::new(),
-            endpoints: Endpoints::default(),
-            changed: None,
+            endpoints: EndpointDeps::default(),
+            unacked_since: None,
             credential: None,
-            credential_looks: credential_looks(),
-            unproven: verified.principal().failure().cloned(),
+            credential_timer: credential_timer(),
+            authn_error: verified.principal().failure().cloned(),
             verified,
             resumed: !first.initial_resource_versions.is_empty(),
             skew: None,
             withheld: false,
-            registration: Registration::Awaited,
+            registration: Registration::Pending,
             faults: Arc::default(),
             out: VecDeque::new(),
         };
-        stream.note();
-        stream.requested(&first)?;
+        stream.record_acks();
+        stream.handle_request(&first)?;
         Ok(stream)
     }
 
-    /// The next response; an error ends the stream.
+    /// Returns the next response. An error closes the stream.
     pub(crate) async fn next(&mut self) -> Option<Result<DeltaDiscoveryResponse, Status>> {
         loop {
             if let Some(response) = self.out.pop_front() {
@@ -153,12 +158,12 @@ impl ProxyStream {
             }
             tokio::select! {
                 () = self.zone.stop.cancelled() => {
-                    return Some(Err(stopping()));
+                    return Some(Err(shutting_down()));
                 }
-                () = self.zone.cut_off() => return Some(Err(Status::unavailable(CUT_OFF))),
+                () = self.zone.wait_partitioned() => return Some(Err(Status::unavailable(PARTITIONED))),
                 request = self.inbound.message() => match request {
                     Ok(Some(request)) => {
-                        if let Err(status) = self.requested(&request) {
+                        if let Err(status) = self.handle_request(&request) {
                             return Some(Err(status));
                         }
                     }
@@ -166,14 +171,14 @@ impl ProxyStream {
                     Err(status) => return Some(Err(status)),
                 },
                 work = self.mailbox.next() => {
-                    // A token that is revoked is a change of its mesh.
-                    if work.plan && let Err(status) = self.prove_again() {
+                    // Revoking a token triggers a replan of its mesh.
+                    if work.plan && let Err(status) = self.reauthenticate() {
                         return Some(Err(status));
                     }
-                    self.work(&work);
+                    self.handle_work(&work);
                 }
-                _ = self.credential_looks.tick() => {
-                    if let Err(status) = self.prove_again().and_then(|()| self.renew()) {
+                _ = self.credential_timer.tick() => {
+                    if let Err(status) = self.reauthenticate().and_then(|()| self.renew()) {
                         return Some(Err(status));
                     }
                 }
@@ -182,152 +187,156 @@ impl ProxyStream {
     }
 
     /// Checks that the credential is still valid and still covers the stored Dataplane. An error closes the stream.
-    fn prove_again(&mut self) -> Result<(), Status> {
+    fn reauthenticate(&mut self) -> Result<(), Status> {
         let (principal, snapshot) = (self.verified.principal(), self.zone.store.snapshot());
         if !principal.covers_stored(&snapshot) {
-            return Err(refused(Taken::NotCovered(self.proxy.key.clone())));
+            return Err(register_status(RegisterError::NotCovered(self.proxy.key.clone())));
         }
-        let (Some(proof), None) = (principal.proof(), &self.unproven) else { return Ok(()) };
-        let Err(why) = proof.is_good(self.zone.trust(&snapshot), now()) else { return Ok(()) };
-        tracing::warn!(proxy = %self.proxy.key, %why, "a proxy's token is no longer valid");
-        let why = Unproven::from(why);
+        let (Some(credential), None) = (principal.credential(), &self.authn_error) else {
+            return Ok(());
+        };
+        let Err(error) = credential.check(self.zone.trust(&snapshot), now()) else { return Ok(()) };
+        tracing::warn!(proxy = %self.proxy.key, %error, "proxy token is no longer valid");
+        let error = AuthnError::from(error);
         if self.zone.auth == DataplaneAuth::Required {
-            return Err(Status::unauthenticated(why.advice(&self.proxy.key)));
+            return Err(Status::unauthenticated(error.with_hint(&self.proxy.key)));
         }
-        self.unproven = Some(why);
-        // Its faults are told with its next plan.
+        self.authn_error = Some(error);
+        // The next plan reports the fault.
         self.mailbox.plan();
         Ok(())
     }
 
-    fn requested(&mut self, request: &DeltaDiscoveryRequest) -> Result<(), Status> {
+    fn handle_request(&mut self, request: &DeltaDiscoveryRequest) -> Result<(), Status> {
         if request.error_detail.is_some() {
             self.zone.metrics.rejected(&request.type_url);
         }
         let sent = self.session.on_request(request);
         self.out.extend(sent.map_err(|error| Status::invalid_argument(error.to_string()))?);
         self.inbound.charge_subscriptions(request, &self.session)?;
-        self.note();
+        self.record_acks();
         Ok(())
     }
 
-    /// Does what a change asks for.
-    fn work(&mut self, work: &Work) {
-        self.changed = self.changed.or(work.since);
-        let mine = self.registration == Registration::Registered && self.presence.is_current();
-        if work.plan || !mine {
+    /// Processes pending changes.
+    fn handle_work(&mut self, work: &Work) {
+        self.unacked_since = self.unacked_since.or(work.since);
+        let is_active =
+            self.registration == Registration::Registered && self.connection.is_current();
+        if work.plan || !is_active {
             return self.generate();
         }
         let view = self.zone.views.borrow().clone();
         let new = |service| view.world.endpoints(&self.proxy, &self.endpoints, service);
         match work.endpoints.iter().map(new).collect::<Option<Vec<_>>>() {
-            Some(changed) => {
-                let changed = changed.into_iter().flatten();
-                self.out.extend(self.session.on_endpoints(changed, work.until));
-                self.note();
+            Some(unacked_since) => {
+                let unacked_since = unacked_since.into_iter().flatten();
+                self.out.extend(self.session.on_endpoints(unacked_since, work.until));
+                self.record_acks();
             }
             None => self.generate(),
         }
     }
 
-    /// Generates what the proxy is to run now. One that left the state (it is leaving, or was
-    /// deleted) keeps what it has until its stream ends.
+    /// Generates the proxy's configuration. A proxy that is leaving or was deleted keeps its last
+    /// configuration until its stream closes.
     fn generate(&mut self) {
         let view = self.zone.views.borrow().clone();
-        // Its successor of the same name has come while it drains.
-        let succeeded = !self.presence.is_current();
+        // A replacement with the same name connected while this proxy drains.
+        let superseded = !self.connection.is_current();
         // The configuration is built from the stored Dataplane, so that must not be another proxy's.
         let foreign = !self.verified.principal().covers_stored(&view.snapshot);
-        if succeeded || foreign || view.snapshot.get(&self.proxy.key).is_none() {
+        if superseded || foreign || view.snapshot.get(&self.proxy.key).is_none() {
             if self.registration == Registration::Registered {
-                // It confirms no later version, and nobody is to wait for one.
-                self.registration = Registration::Gone;
-                self.zone.acks.forget(self.presence.key(), self.presence.stream());
+                // The proxy acknowledges no further versions, so stop waiting for it.
+                self.registration = Registration::Removed;
+                self.zone.acks.remove(self.connection.key(), self.connection.stream());
             }
             return;
         }
         self.registration = Registration::Registered;
         self.zone.metrics.planned();
-        let (identity, unissued) = self.identity(&view);
+        let (identity, issue_error) = self.identity(&view);
         let configured = configure(&view.world, &self.proxy, &identity);
         let problems = configured.problems.iter().map(ToString::to_string);
-        let unproven = self.unproven.as_ref().map(|why| why.advice(&self.proxy.key));
+        let authn_error = self.authn_error.as_ref().map(|error| error.with_hint(&self.proxy.key));
         self.skew = self.current_skew();
-        let faults = unproven.into_iter().chain(self.skew.clone()).chain(unissued).chain(problems);
+        let faults =
+            authn_error.into_iter().chain(self.skew.clone()).chain(issue_error).chain(problems);
         self.faults = faults.take(MAX_FAULTS).collect();
-        self.follow(&view, configured.depends);
+        self.update_interest(&view, configured.dependencies);
         self.out.extend(self.session.on_config(configured.config, view.world.versions()));
-        self.note();
+        self.record_acks();
     }
 
-    /// Has the stream woken by what its configuration depends on. What of that changed before this was known
-    /// woke nobody.
-    fn follow(&mut self, view: &Arc<View>, depends: Depends) {
+    /// Subscribes to the configuration's dependencies, and replans if any changed before the
+    /// subscription.
+    fn update_interest(&mut self, view: &Arc<View>, depends: Dependencies) {
         self.endpoints = depends.endpoints;
         let key = &self.proxy.key;
-        let sees = sees(key, self.proxy.bind_outbounds, depends.services.clone());
-        let sees_services = matches!(sees, Sees::Services(_));
-        if !self.zone.fanout.sees(key, self.presence.stream(), sees) {
+        let interest = interest(key, self.proxy.bind_outbounds, depends.services.clone());
+        let is_per_service = matches!(interest, Interest::Services(_));
+        if !self.zone.fanout.set_interest(key, self.connection.stream(), interest) {
             return;
         }
-        let now = self.zone.views.borrow().clone();
-        let same = if sees_services {
-            now.world.has_same(&depends.services, &view.world)
+        let latest = self.zone.views.borrow().clone();
+        let same = if is_per_service {
+            latest.world.services_unchanged(&depends.services, &view.world)
         } else {
-            Arc::ptr_eq(&now, view)
+            Arc::ptr_eq(&latest, view)
         };
         if !same {
             self.mailbox.plan();
         }
     }
 
-    /// Notes what is known of the proxy.
-    fn note(&mut self) {
+    /// Publishes the proxy's acknowledged version and faults.
+    fn record_acks(&mut self) {
         if self.session.is_current()
-            && let Some(changed) = self.changed.take()
+            && let Some(unacked_since) = self.unacked_since.take()
         {
-            self.zone.metrics.acknowledged(changed.elapsed());
+            self.zone.metrics.acknowledged(unacked_since.elapsed());
         }
-        // A stream that another of the same process has followed speaks for the proxy no more.
-        if self.registration == Registration::Gone || !self.presence.is_current() {
+        // A superseded stream no longer reports for the proxy.
+        if self.registration == Registration::Removed || !self.connection.is_current() {
             return;
         }
         let nacks = self.session.nacks();
         let faults = if nacks.is_empty() {
             self.faults.clone()
         } else {
-            let refused =
-                nacks.iter().map(|nack| format!("{}: refused: {}", nack.name, nack.error));
-            refused.chain(self.faults.iter().cloned()).take(MAX_FAULTS).collect()
+            let rejections =
+                nacks.iter().map(|nack| format!("{}: rejected: {}", nack.name, nack.error));
+            rejections.chain(self.faults.iter().cloned()).take(MAX_FAULTS).collect()
         };
-        let (key, stream) = (&self.proxy.key, self.presence.stream());
-        self.zone.acks.note(key, stream, self.session.acked_version(), &faults);
+        let (key, stream) = (&self.proxy.key, self.connection.stream());
+        self.zone.acks.record(key, stream, self.session.acked_version(), &faults);
     }
 }
 
 impl Drop for ProxyStream {
     fn drop(&mut self) {
-        let (key, stream) = (self.presence.key(), self.presence.stream());
+        let (key, stream) = (self.connection.key(), self.connection.stream());
         self.zone.fanout.leave(key, stream);
-        self.zone.acks.forget(key, stream);
+        self.zone.acks.remove(key, stream);
         tracing::info!(proxy = %self.proxy.key, "proxy disconnected");
     }
 }
 
-fn credential_looks() -> Interval {
-    let mut looks = tokio::time::interval(CREDENTIAL_LOOK);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    looks
+fn credential_timer() -> Interval {
+    let mut timer = tokio::time::interval(CREDENTIAL_CHECK_INTERVAL);
+    timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    timer
 }
 
-fn refused(taken: Taken) -> Status {
-    match taken {
-        Taken::Full(_) => Status::resource_exhausted(taken.to_string()),
-        Taken::Degraded => Status::unavailable(taken.to_string()),
-        _ => Status::already_exists(taken.to_string()),
+fn register_status(error: RegisterError) -> Status {
+    match error {
+        RegisterError::Full(_) => Status::resource_exhausted(error.to_string()),
+        RegisterError::Degraded => Status::unavailable(error.to_string()),
+        _ => Status::already_exists(error.to_string()),
     }
 }
 
-fn stopping() -> Status {
-    Status::unavailable("the control plane stops")
+fn shutting_down() -> Status {
+    Status::unavailable("the control plane is shutting down")
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use higuma_model::spec::Dataplane;
 use higuma_model::{Document, Key, Kind, Role, Snapshot, Spec, Violation, check, labels};
 
+use crate::replica::authn::{AuthnError, Principal, RequestAuth};
 use crate::replica::packed::PackedDocument;
-use crate::replica::proof::{Principal, Shown, Unproven};
 use crate::zone::Zone;
 
 /// Part of the name under which the global stores a proxy, so it could produce the name of another zone's proxy.
@@ -25,10 +25,10 @@ pub(crate) struct VerifiedProxy {
     uris: Arc<[String]>,
 }
 
-/// Why a proxy's document was rejected.
+/// The reason a proxy's document was rejected.
 #[derive(Debug)]
-pub(crate) enum Unverified {
-    Unauthenticated(Unproven),
+pub(crate) enum VerifyError {
+    Unauthenticated(AuthnError),
     Invalid(Vec<Violation>),
 }
 
@@ -36,18 +36,18 @@ impl VerifiedProxy {
     /// Authenticates the caller, validates its document and checks that the credential covers it.
     pub(crate) fn verify(
         zone: &Zone,
-        shown: &Shown,
+        auth: &RequestAuth,
         document: &Document,
-    ) -> Result<Arc<Self>, Unverified> {
-        let principal = Principal::authenticate(zone, shown, &document.key());
-        let mut principal = principal.map_err(Unverified::Unauthenticated)?;
-        let dataplane = canonical(&zone.role, document).map_err(Unverified::Invalid)?;
-        if let Err(why) = principal.cover(&document.labels, &dataplane) {
-            principal.fail(zone, why.into()).map_err(Unverified::Unauthenticated)?;
+    ) -> Result<Arc<Self>, VerifyError> {
+        let principal = Principal::authenticate(zone, auth, &document.key());
+        let mut principal = principal.map_err(VerifyError::Unauthenticated)?;
+        let dataplane = canonical(&zone.role, document).map_err(VerifyError::Invalid)?;
+        if let Err(error) = principal.cover(&document.labels, &dataplane) {
+            principal.fail(zone, error.into()).map_err(VerifyError::Unauthenticated)?;
         }
         let violations = impersonations(document, &dataplane);
         if !violations.is_empty() {
-            return Err(Unverified::Invalid(violations));
+            return Err(VerifyError::Invalid(violations));
         }
         let (role, uris) = (zone.role.clone(), uris(principal.key(), &dataplane));
         Ok(Arc::new(Self { principal, document: document.clone().into(), role, uris }))
@@ -65,12 +65,12 @@ impl VerifiedProxy {
         &self.document
     }
 
-    /// The URI SANs of the proxy's certificate, in order.
+    /// Returns the URI SANs of the proxy's certificate, in order.
     pub(super) fn uris(&self) -> &[String] {
         &self.uris
     }
 
-    /// Whether `caller` could have registered this proxy, and so may act for it.
+    /// Returns whether `caller` could have registered this proxy, and so may act for it.
     pub(super) fn is_covered_by(&self, caller: &Principal) -> bool {
         let covers = || {
             let document = self.document.unpack();
@@ -80,7 +80,7 @@ impl VerifiedProxy {
         caller.key() == self.key() && (caller.has_grant_of(&self.principal) || covers())
     }
 
-    /// Whether the proxy is stored with exactly the identity that it asks for.
+    /// Returns whether the proxy is stored with exactly the identity that it requests.
     pub(super) fn is_registered(&self, snapshot: &Snapshot) -> bool {
         let key = self.key();
         snapshot.get(key).is_some_and(|stored| {
@@ -90,14 +90,14 @@ impl VerifiedProxy {
     }
 }
 
-/// The Dataplane as admission would store it; empty for an ingress.
+/// Returns the Dataplane as admission would store it; empty for an ingress.
 fn canonical(role: &Role, document: &Document) -> Result<Dataplane, Vec<Violation>> {
     let (Kind::Dataplane, Spec::Json(json)) = (document.kind, check(document, false)?.spec) else {
         return Ok(Dataplane::default());
     };
     let mut dataplane = serde_json::from_str(&json)
-        .map_err(|why| vec![Violation { field: String::new(), reason: why.to_string() }])?;
-    role.stamp(&mut dataplane);
+        .map_err(|error| vec![Violation { field: String::new(), reason: error.to_string() }])?;
+    role.set_zone_tag(&mut dataplane);
     Ok(dataplane)
 }
 
@@ -107,7 +107,8 @@ fn tags(dataplane: &Dataplane) -> BTreeSet<(&String, &String)> {
     inbound.chain(gateway).flatten().collect()
 }
 
-/// Labels and tags that would let a proxy pass for another one, whatever its credential allows.
+/// Finds labels and tags that would let a proxy impersonate another, whatever its credential
+/// allows.
 fn impersonations(document: &Document, dataplane: &Dataplane) -> Vec<Violation> {
     let labels = document.labels.iter().filter_map(|(label, value)| {
         let reason = if label == labels::DISPLAY_NAME && *value != document.name {
@@ -142,7 +143,7 @@ fn uris(key: &Key, dataplane: &Dataplane) -> Arc<[String]> {
 
 #[cfg(test)]
 impl VerifiedProxy {
-    /// A proxy of zone east whose credential is bound to `service`, or is unrestricted.
+    /// Creates a proxy in zone east whose credential is bound to `service`, or is unrestricted.
     pub(crate) fn for_test(document: Document, service: Option<&str>) -> Arc<Self> {
         let (key, role) = (document.key(), Role::Zone("east".into()));
         let uris = uris(&key, &canonical(&role, &document).unwrap_or_default());

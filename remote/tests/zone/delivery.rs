@@ -3,19 +3,19 @@
 use super::*;
 
 /// Waits until `/_progress` satisfies a condition, and returns the zone's part.
-async fn progress(zone: &Zone, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+async fn progress(zone: &Zone, description: &str, condition: impl Fn(&Value) -> bool) -> Value {
     let progress = async || zone.rest("/_progress").await["zones"]["east"].clone();
-    poll_until(what, PATIENCE, progress, wanted).await.unwrap()
+    poll_until(description, TIMEOUT, progress, condition).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disconnected_proxy_is_unknown_at_every_replica() {
-    let zones = replicas::three().await;
+async fn disconnected_proxy_is_silent_on_every_replica() {
+    let zones = replicas::start_three().await;
     let mut mirror = web();
     (mirror["name"], mirror["networking"]["address"]) = (json!("mirror"), json!("10.0.0.9"));
     assert_eq!(zones[0].put("/meshes/default/dataplanes/mirror", &mirror).await.0, 201);
-    for at in &zones[..2] {
-        let envoy = at.connect("a", &web()).await.unwrap();
+    for replica in &zones[..2] {
+        let envoy = replica.connect("a", &web()).await.unwrap();
         for zone in &zones {
             let delivered = |east: &Value| east["proxies"] == 1 && east["upToDate"] == true;
             progress(zone, "delivery, ignoring the mirror", delivered).await;
@@ -30,14 +30,12 @@ async fn a_disconnected_proxy_is_unknown_at_every_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_mtls_change_is_delivered_with_its_last_step() {
+async fn mtls_change_is_delivered_after_last_step() {
     let zone = Zone::start_in(tempfile::tempdir().unwrap(), Vec::new());
     let mut mesh = json!({"type": "Mesh", "name": "default"});
     assert_eq!(zone.put("/meshes/default", &mesh).await.0, 201);
     let step = async || zone.rest("/meshes/default/mtls-progress/default").await;
-    poll_until("the first record", PATIENCE, step, |step| step["takesPlain"] == true)
-        .await
-        .unwrap();
+    poll_until("the first record", TIMEOUT, step, |step| step["takesPlain"] == true).await.unwrap();
     mesh["mtls"] = json!({"enabledBackend": "ca",
         "backends": [{"name": "ca", "type": "builtin", "mode": "PERMISSIVE"}]});
     assert_eq!(zone.put("/meshes/default", &mesh).await.0, 200);
@@ -47,7 +45,7 @@ async fn an_mtls_change_is_delivered_with_its_last_step() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_zone_reports_its_own_writes_in_its_own_versions() {
+async fn local_writes_are_reported_in_local_versions() {
     let zone = Zone::start().await;
     assert_eq!(zone.put("/meshes/default/dataplanes/web-1", &web()).await.0, 201);
     let version = zone.rest("/_progress").await["version"].as_u64();

@@ -1,4 +1,4 @@
-//! Everything that expires is announced in advance.
+//! Tests of advance warnings for expiring credentials.
 
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
 
@@ -10,7 +10,7 @@ const ALERTS: &str = include_str!("../../../deploy/prometheus/alerts.yml");
 
 async fn notices(zone: &Zone, until: impl Fn(&String) -> bool) -> String {
     let list = async || zone.rest("/_credentials").await.to_string();
-    poll_until("the notices", PATIENCE, list, until).await.unwrap()
+    poll_until("the notices", TIMEOUT, list, until).await.unwrap()
 }
 
 /// Stores a CA in Secrets, and returns a Mesh that uses it.
@@ -26,15 +26,15 @@ async fn provide_ca(zone: &Zone, validity: Duration) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_credential_has_a_metric_an_alert_and_a_warning() {
+async fn every_credential_has_metric_alert_and_warning() {
     let (zone, http) = (zone(1 << 20).await, reqwest::Client::new());
     let mesh = provide_ca(&zone, 29 * DAY).await;
     let preview = http.post(format!("http://{}/_transactions?dry-run=true", zone.rest));
     let preview = preview.json(&json!({"operations": [{"put": mesh}]})).send().await.unwrap();
-    for said in
+    for response in
         [preview.text().await.unwrap(), zone.put("/meshes/default", &mesh).await.1.to_string()]
     {
-        assert!(said.contains("the mesh CA default/own expires at"), "{said}");
+        assert!(response.contains("the mesh CA default/own expires at"), "{response}");
     }
     let user = issue(&zone, "user", json!({"name": "a\"nn", "validFor": "6d"})).await;
     http.get(format!("http://{}/who-am-i", zone.rest)).bearer_auth(user).send().await.unwrap();
@@ -82,7 +82,7 @@ async fn every_credential_has_a_metric_an_alert_and_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_mesh_ca_is_reported_with_the_advice_to_replace_it() {
+async fn reports_expired_mesh_ca_with_remedy() {
     let zone = zone(1 << 20).await;
     let token = token(&zone, "web", "30d").await;
     let mesh = provide_ca(&zone, Duration::from_secs(5)).await;
@@ -90,13 +90,13 @@ async fn an_expired_mesh_ca_is_reported_with_the_advice_to_replace_it() {
     notices(&zone, |all| all.contains("the mesh CA default/own expired at")).await;
     let _envoy = zone.connect_with(Some(&token), "a", &web()).await.unwrap();
     let overview = async || zone.rest("/meshes/default/dataplanes/_overview").await.to_string();
-    poll_until("the reason", PATIENCE, overview, |text| text.contains("replace the CA"))
+    poll_until("the reason", TIMEOUT, overview, |text| text.contains("replace the CA"))
         .await
         .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rejected_proxy_is_listed_only_if_its_token_was_issued_for_it() {
+async fn lists_rejected_proxy_only_for_its_own_token() {
     let zone = zone(1 << 20).await;
     let (expired, revoked) = (token(&zone, "api", "1s").await, token(&zone, "web", "30d").await);
     let valid = token(&zone, "web", "30d").await;
@@ -119,7 +119,7 @@ async fn a_rejected_proxy_is_listed_only_if_its_token_was_issued_for_it() {
     let bootstrap = json!({"instance": "a", "dataplane": proxy("api", 5), "adminAddress": "127.0.0.1",
         "adminPort": 9901, "controlPlanes": ["127.0.0.1:5678"]});
     let status = async || zone.post_with(Some(&expired), "/bootstrap", &bootstrap).await.0;
-    poll_until("the token expires", PATIENCE, status, |status| *status == 401).await.unwrap();
+    poll_until("the token expires", TIMEOUT, status, |status| *status == 401).await.unwrap();
     assert_eq!(status().await, 401);
     let all = notices(&zone, |all| all.contains("api-5") && all.contains("expired at")).await;
     assert_eq!(all.matches("\"rejected\":true").count(), 2, "{all}");

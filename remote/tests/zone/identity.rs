@@ -10,7 +10,7 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 use envoy_types::pb::google::protobuf::{self, Struct, value::Kind};
 use futures::channel::mpsc;
 use futures::{StreamExt as _, stream};
-use higuma_serve::pki::Described;
+use higuma_serve::pki::CertInfo;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status, Streaming};
 
@@ -20,21 +20,21 @@ const PAY_1: &str = "/meshes/default/dataplanes/pay-1";
 
 /// An open ADS stream and the first certificate sent on it.
 #[derive(Debug)]
-struct Certified {
-    certificate: Described,
+struct CertifiedStream {
+    certificate: CertInfo,
     degraded: bool,
     stream: Streaming<DeltaDiscoveryResponse>,
     /// Dropping it closes the stream.
     _requests: mpsc::UnboundedSender<DeltaDiscoveryRequest>,
 }
 
-/// A proxy's process.
+/// A simulated agent.
 #[derive(Clone)]
 struct Client {
     token: String,
     instance: String,
     document: Value,
-    /// How far its clock is ahead, in seconds.
+    /// Offset of its clock in seconds; positive if ahead.
     skew: i64,
 }
 
@@ -43,7 +43,7 @@ fn unix_time() -> i64 {
 }
 
 impl Client {
-    /// With a token that is bound only to `service`.
+    /// Creates a client whose token is bound only to `service`.
     async fn new(zone: &Zone, name: &str, service: &str, port: u16) -> Self {
         let claims = json!({"mesh": "default", "tags": {"kuma.io/service": [service]}});
         let document = json!({"type": "Dataplane", "mesh": "default", "name": name, "networking": {
@@ -63,7 +63,7 @@ impl Client {
         changed
     }
 
-    async fn open(&self, zone: &Zone) -> Result<Certified, Status> {
+    async fn open(&self, zone: &Zone) -> Result<CertifiedStream, Status> {
         let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&zone.ca_pem));
         let endpoint = Endpoint::from_shared(format!("https://{}", zone.address)).unwrap();
         let channel = endpoint.tls_config(tls).unwrap().connect_lazy();
@@ -91,18 +91,19 @@ impl Client {
         let response = client.delta_aggregated_resources(request).await?;
         let degraded = response.metadata().contains_key("higuma-degraded");
         let mut stream = response.into_inner();
-        let response = tokio::time::timeout(PATIENCE, stream.message()).await.unwrap()?.unwrap();
+        let response = tokio::time::timeout(TIMEOUT, stream.message()).await.unwrap()?.unwrap();
         let secret = response.resources.first().and_then(|secret| secret.resource.as_ref());
         let secret = secret.ok_or_else(|| Status::unavailable("no certificate yet"))?;
         let secret = String::from_utf8_lossy(&secret.value);
-        let certificate = Described::of_pem(&secret[secret.find("-----BEGIN").unwrap()..]).unwrap();
-        Ok(Certified { certificate, degraded, stream, _requests: requests })
+        let certificate =
+            CertInfo::from_pem(&secret[secret.find("-----BEGIN").unwrap()..]).unwrap();
+        Ok(CertifiedStream { certificate, degraded, stream, _requests: requests })
     }
 
     /// Retries while the replica is unavailable.
-    async fn connect(&self, zone: &Zone) -> Result<Certified, Status> {
-        let decided = |result: &Result<_, Status>| !matches!(result, Err(status) if status.code() == Code::Unavailable);
-        poll_until("a decision", PATIENCE, async || self.open(zone).await, decided).await.unwrap()
+    async fn connect(&self, zone: &Zone) -> Result<CertifiedStream, Status> {
+        let is_final = |result: &Result<_, Status>| !matches!(result, Err(status) if status.code() == Code::Unavailable);
+        poll_until("a decision", TIMEOUT, async || self.open(zone).await, is_final).await.unwrap()
     }
 
     async fn assert_rejected(&self, zone: &Zone, reason: &str) {
@@ -110,11 +111,12 @@ impl Client {
         assert!(status.message().contains(reason), "{status}");
     }
 
-    /// The status of `POST /health` or `POST /leave`. Retries while the replica is unavailable.
+    /// Returns the status of `POST /health` or `POST /leave`. Retries while the replica is
+    /// unavailable.
     async fn post(&self, zone: &Zone, path: &str) -> u16 {
         let body = json!({"mesh": "default", "name": self.document["name"], "instance": self.instance, "inbounds": []});
         let post = async || zone.post_with(Some(&self.token), path, &body).await;
-        poll_until(path, PATIENCE, post, |(status, _)| *status != 503).await.unwrap().0
+        poll_until(path, TIMEOUT, post, |(status, _)| *status != 503).await.unwrap().0
     }
 }
 
@@ -134,11 +136,11 @@ async fn zone() -> Zone {
 
 async fn wait_for_overview(zone: &Zone, text: &str) {
     let overview = async || zone.rest(&format!("{PAY_1}/_overview")).await.to_string();
-    poll_until(text, PATIENCE, overview, |shown| shown.contains(text)).await.unwrap();
+    poll_until(text, TIMEOUT, overview, |body| body.contains(text)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stored_name_goes_only_to_a_credential_that_covers_it() {
+async fn stored_name_requires_covering_credential() {
     let zone = zone().await;
     let pay = Client::new(&zone, "pay-1", "pay", 18001).await;
     let hostile = Client::new(&zone, "pay-1", "web", 18002).await;
@@ -157,22 +159,22 @@ async fn a_stored_name_goes_only_to_a_credential_that_covers_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_is_closed_when_its_name_is_assigned_to_another_service() {
+async fn closes_stream_when_name_is_reassigned() {
     let zone = zone().await;
     let mut squatter =
         Client::new(&zone, "pay-1", "web", 18002).await.connect(&zone).await.unwrap();
     let pay = Client::new(&zone, "pay-1", "pay", 18001).await;
     assert_eq!(zone.put(PAY_1, &pay.document).await.0, 200);
-    let closed = tokio::time::timeout(PATIENCE, squatter.stream.message()).await.unwrap();
+    let closed = tokio::time::timeout(TIMEOUT, squatter.stream.message()).await.unwrap();
     assert_eq!(closed.unwrap_err().code(), Code::AlreadyExists);
-    poll_until("the owner", PATIENCE, async || pay.open(&zone).await, Result::is_ok)
+    poll_until("the owner", TIMEOUT, async || pay.open(&zone).await, Result::is_ok)
         .await
         .unwrap()
         .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn claiming_the_address_of_a_disconnected_proxy_does_not_lock_it_out() {
+async fn address_claim_does_not_lock_out_disconnected_proxy() {
     let zone = zone().await;
     let pay = Client::new(&zone, "pay-1", "pay", 18001).await;
     drop(pay.connect(&zone).await.unwrap());
@@ -187,9 +189,9 @@ async fn tags_and_labels_cannot_impersonate_another_proxy() {
     let mut web = Client::new(&zone, "web-1", "web", 18001).await;
     web.with_tag("spiffe://default", "db").assert_rejected(&zone, "rename the tag").await;
     for label in ["kuma.io/display-name", "k8s.kuma.io/namespace", "higuma.io/mirror-of"] {
-        let mut labelled = web.clone();
-        labelled.document["labels"] = json!({label: "pay-1"});
-        labelled.assert_rejected(&zone, "remove the label").await;
+        let mut labeled = web.clone();
+        labeled.document["labels"] = json!({label: "pay-1"});
+        labeled.assert_rejected(&zone, "remove the label").await;
     }
 
     let tags = json!({"kuma.io/service": ["web"], "env": ["test"]});
@@ -207,13 +209,13 @@ async fn clock_skew_is_reported_and_does_not_extend_a_certificate() {
     let zone = zone().await;
     let pay = Client { skew: 2 * 3600, ..Client::new(&zone, "pay-1", "pay", 18001).await };
     let connected = pay.connect(&zone).await.unwrap();
-    assert!(connected.certificate.ends <= unix_time() + 24 * 3600);
+    assert!(connected.certificate.not_after <= unix_time() + 24 * 3600);
     wait_for_overview(&zone, "clock is 120 minutes ahead").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_process_id_gives_no_control_over_a_proxy_at_any_replica() {
-    let zones = replicas::three_with(DataplaneAuth::Required, &mesh_with_mtls()).await;
+async fn process_id_grants_no_control_over_proxy() {
+    let zones = replicas::start_three_with(DataplaneAuth::Required, &mesh_with_mtls()).await;
     let pay = Client::new(&zones[0], "pay-1", "pay", 18001).await;
     let _running = pay.connect(&zones[0]).await.unwrap();
     let hostile = Client::new(&zones[0], "pay-1", "web", 18001).await;
@@ -232,8 +234,8 @@ async fn a_process_id_gives_no_control_over_a_proxy_at_any_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_degraded_replica_says_so_and_gives_short_certificates_to_registered_proxies_only() {
-    let mut zones = replicas::three_with(DataplaneAuth::Required, &mesh_with_mtls()).await;
+async fn degraded_replica_issues_short_certs_to_registered_proxies() {
+    let mut zones = replicas::start_three_with(DataplaneAuth::Required, &mesh_with_mtls()).await;
     let zone = zones.remove(0);
     let pay = Client::new(&zone, "pay-1", "pay", 18001).await;
     let unregistered = Client::new(&zone, "pay-2", "pay", 18002).await;
@@ -242,14 +244,16 @@ async fn a_degraded_replica_says_so_and_gives_short_certificates_to_registered_p
     let ready = async || reqwest::get(&url).await.unwrap().text().await.unwrap();
     // An election can make the replica degraded for a moment.
     let connect = async || pay.connect(&zone).await.unwrap();
-    let full = |got: &Certified| !got.degraded && got.certificate.ends > unix_time() + 3600;
-    let _before = poll_until("a full lifetime", PATIENCE, connect, full).await.unwrap();
-    poll_until("a quorum", PATIENCE, ready, |text| !text.contains("degraded")).await.unwrap();
+    let full = |stream: &CertifiedStream| {
+        !stream.degraded && stream.certificate.not_after > unix_time() + 3600
+    };
+    let _before = poll_until("a full lifetime", TIMEOUT, connect, full).await.unwrap();
+    poll_until("a quorum", TIMEOUT, ready, |text| !text.contains("degraded")).await.unwrap();
 
     drop(zones);
-    poll_until("no quorum", PATIENCE, ready, |text| text.contains("degraded")).await.unwrap();
+    poll_until("no quorum", TIMEOUT, ready, |text| text.contains("degraded")).await.unwrap();
     let after = pay.connect(&zone).await.unwrap();
-    assert!(after.degraded && after.certificate.ends <= unix_time() + 3600);
+    assert!(after.degraded && after.certificate.not_after <= unix_time() + 3600);
     for client in [unregistered, hostile, pay.with_tag("team", "admin")] {
         let status = client.open(&zone).await.unwrap_err();
         assert!(

@@ -1,4 +1,4 @@
-//! No client can exhaust what the clients of the proxy port share.
+//! Tests that no client can exhaust the shared limits of the proxy port.
 
 use envoy_types::pb::envoy::config::core::v3::Node;
 use envoy_types::pb::envoy::service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
@@ -12,7 +12,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::*;
 
-/// A standalone zone with the mesh `default` that requires tokens.
+/// Starts a standalone zone that has the mesh `default` and requires tokens.
 pub(super) async fn zone(quota: u64) -> Zone {
     let zone = Zone::start_with(tempfile::tempdir().unwrap(), Vec::new(), |args| {
         (args.dataplane_auth, args.state_quota) = (DataplaneAuth::Required, quota);
@@ -24,8 +24,8 @@ pub(super) async fn zone(quota: u64) -> Zone {
     zone
 }
 
-pub(super) async fn issue(zone: &Zone, family: &str, claims: Value) -> String {
-    zone.issue(family, &claims).await
+pub(super) async fn issue(zone: &Zone, kind: &str, claims: Value) -> String {
+    zone.issue(kind, &claims).await
 }
 
 pub(super) async fn token(zone: &Zone, service: &str, valid_for: &str) -> String {
@@ -68,7 +68,7 @@ pub(super) async fn open(
     let channel = endpoint.unwrap().tls_config(tls).unwrap().connect().await.unwrap();
     let mut client = AggregatedDiscoveryServiceClient::new(channel);
     let mut responses = client.delta_aggregated_resources(request).await?.into_inner();
-    tokio::time::timeout(PATIENCE, responses.message()).await.unwrap()?.unwrap();
+    tokio::time::timeout(TIMEOUT, responses.message()).await.unwrap()?.unwrap();
     Ok(responses)
 }
 
@@ -76,7 +76,7 @@ pub(super) async fn open(
 async fn exhaust(zone: &Zone, padding: [usize; 2]) -> Status {
     let mut held = Vec::new();
     for number in 1..40 {
-        // A new token each time: the share is the service's.
+        // Use a new token each time, because the share is per service.
         match open(zone, &token(zone, "aaa", "1h").await, &proxy("aaa", number), padding).await {
             Ok(stream) => held.push(stream),
             Err(status) => {
@@ -128,7 +128,7 @@ async fn unfinished_bodies_are_rejected_before_they_are_buffered() {
         });
         let (first, _, _pending) = futures::future::select_all(requests).await;
         assert_eq!(first.unwrap().status(), status, "{count} of {bytes} bytes");
-        let asking = json!({"mesh": "default", "name": "web-1"});
-        assert_eq!(zone.post_with(Some(&web), "/replicas", &asking).await.0, 200);
+        let request = json!({"mesh": "default", "name": "web-1"});
+        assert_eq!(zone.post_with(Some(&web), "/replicas", &request).await.0, 200);
     }
 }

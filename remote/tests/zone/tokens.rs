@@ -1,10 +1,10 @@
-//! Proxies prove who they are: a zone on its own, which issues the tokens itself.
+//! Tests of proxy authentication in a standalone zone, which issues its own tokens.
 
 use super::*;
 
 async fn zone(auth: DataplaneAuth) -> Zone {
-    let folder = tempfile::tempdir().unwrap();
-    let zone = Zone::start_with(folder, Vec::new(), |args| args.dataplane_auth = auth);
+    let dir = tempfile::tempdir().unwrap();
+    let zone = Zone::start_with(dir, Vec::new(), |args| args.dataplane_auth = auth);
     for mesh in ["default", "other"] {
         let body = json!({"type": "Mesh", "name": mesh});
         assert_eq!(zone.put(&format!("/meshes/{mesh}"), &body).await.0, 201);
@@ -13,17 +13,17 @@ async fn zone(auth: DataplaneAuth) -> Zone {
 }
 
 impl Zone {
-    pub(super) async fn token(&self, wanted: &Value) -> String {
-        self.issue("dataplane", wanted).await
+    pub(super) async fn token(&self, claims: &Value) -> String {
+        self.issue("dataplane", claims).await
     }
 
-    async fn refused(&self, token: Option<&str>, document: &Value) -> String {
+    async fn rejection(&self, token: Option<&str>, document: &Value) -> String {
         let mut envoy = self.connect_with(token, "x", document).await.unwrap();
-        envoy.ended().await.to_string()
+        envoy.closed().await.to_string()
     }
 }
 
-fn for_web() -> Value {
+fn web_claims() -> Value {
     json!({"mesh": "default", "name": "web-1", "tags": {"kuma.io/service": ["web"]}, "validFor": "1h"})
 }
 
@@ -33,55 +33,58 @@ fn bootstrap() -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_proxy_gets_nothing_before_it_proves_who_it_is() {
+async fn rejects_unauthenticated_proxy() {
     let zone = zone(DataplaneAuth::Required).await;
-    let good = zone.token(&for_web()).await;
-    let mut other = for_web();
-    for (field, value, says) in [
+    let valid = zone.token(&web_claims()).await;
+    let mut other = web_claims();
+    for (field, value, expected) in [
         ("mesh", json!("other"), "signing key"),
         ("name", json!("web-2"), "for proxy"),
         ("tags", json!({"kuma.io/service": ["api"]}), "and this proxy has"),
         ("workload", json!("pay"), "for workload"),
     ] {
         let before = std::mem::replace(&mut other[field], value);
-        let why = zone.refused(Some(&zone.token(&other).await), &web()).await;
-        assert!(why.contains(says) && why.contains("generate dataplane-token"), "{field}: {why}");
+        let error = zone.rejection(Some(&zone.token(&other).await), &web()).await;
+        assert!(
+            error.contains(expected) && error.contains("generate dataplane-token"),
+            "{field}: {error}"
+        );
         other[field] = before;
     }
     let user = json!({"name": "web-1", "validFor": "1h"});
     let user = zone.issue("user", &user).await;
     for token in [None, Some(&*user), Some("a.b.c")] {
-        let why = zone.refused(token, &web()).await;
-        assert!(why.contains("--dataplane-token-file"), "{why}");
+        let error = zone.rejection(token, &web()).await;
+        assert!(error.contains("--dataplane-token-file"), "{error}");
         assert_eq!(zone.post_with(token, "/bootstrap", &bootstrap()).await.0, 401);
         let leave = json!({"mesh": "default", "name": "web-1", "instance": "a"});
         assert_eq!(zone.post_with(token, "/leave", &leave).await.0, 401);
         let health = json!({"mesh": "default", "name": "web-1", "instance": "a", "inbounds": []});
         assert_eq!(zone.post_with(token, "/health", &health).await.0, 401);
     }
-    assert!(zone.dataplanes().await.is_empty(), "nobody was registered");
+    assert!(zone.dataplanes().await.is_empty(), "no proxy was registered");
 
-    let (status, config) = zone.post_with(Some(&good), "/bootstrap", &bootstrap()).await;
+    let (status, config) = zone.post_with(Some(&valid), "/bootstrap", &bootstrap()).await;
     assert_eq!(status, 200, "{config}");
-    assert!(config.to_string().contains(&format!("Bearer {good}")), "Envoy's streams carry it");
-    let mut envoy = zone.connect_with(Some(&good), "a", &web()).await.unwrap();
-    let any = |all: &higuma_testkit::Resources| all.contains_key("listener");
-    wait_for(&mut envoy.resources, "a listener", PATIENCE, any).await.unwrap();
+    assert!(config.to_string().contains(&format!("Bearer {valid}")), "Envoy's streams carry it");
+    let mut envoy = zone.connect_with(Some(&valid), "a", &web()).await.unwrap();
+    let has_listener = |all: &higuma_testkit::Resources| all.contains_key("listener");
+    wait_for(&mut envoy.resources, "a listener", TIMEOUT, has_listener).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_that_is_revoked_ends_its_stream_and_a_new_key_ends_none() {
+async fn revocation_closes_stream_but_rotation_does_not() {
     let zone = zone(DataplaneAuth::Required).await;
-    let token = zone.token(&for_web()).await;
+    let token = zone.token(&web_claims()).await;
     let mut envoy = zone.connect_with(Some(&token), "a", &web()).await.unwrap();
-    let any = |all: &higuma_testkit::Resources| all.contains_key("listener");
-    wait_for(&mut envoy.resources, "a listener", PATIENCE, any).await.unwrap();
+    let has_listener = |all: &higuma_testkit::Resources| all.contains_key("listener");
+    wait_for(&mut envoy.resources, "a listener", TIMEOUT, has_listener).await.unwrap();
 
     let tokens = format!("http://{}/tokens/dataplane/default", zone.rest);
     let client = reqwest::Client::new();
-    let made = client.post(format!("{tokens}/signing-keys")).send().await.unwrap();
-    assert_eq!(made.status(), 201);
-    let again = zone.token(&for_web()).await;
+    let created = client.post(format!("{tokens}/signing-keys")).send().await.unwrap();
+    assert_eq!(created.status(), 201);
+    let new_token = zone.token(&web_claims()).await;
     let connected = zone.connect_with(Some(&token), "a", &web()).await.unwrap();
     drop(connected);
 
@@ -90,73 +93,73 @@ async fn a_token_that_is_revoked_ends_its_stream_and_a_new_key_ends_none() {
     let claims: Value = serde_json::from_slice(&claims).unwrap();
     let id = claims["jti"].as_str().unwrap();
     let mut envoy = zone.connect_with(Some(&token), "a", &web()).await.unwrap();
-    wait_for(&mut envoy.resources, "a listener", PATIENCE, any).await.unwrap();
+    wait_for(&mut envoy.resources, "a listener", TIMEOUT, has_listener).await.unwrap();
     let revoked = client.put(format!("{tokens}/revocations/{id}")).send().await.unwrap();
     assert_eq!(revoked.status(), 200);
-    let why = tokio::time::timeout(PATIENCE, envoy.ended()).await.unwrap().to_string();
-    assert!(why.contains("the token is revoked"), "{why}");
-    let mut envoy = zone.connect_with(Some(&again), "a", &web()).await.unwrap();
-    wait_for(&mut envoy.resources, "a listener", PATIENCE, any).await.unwrap();
+    let error = tokio::time::timeout(TIMEOUT, envoy.closed()).await.unwrap().to_string();
+    assert!(error.contains("the token is revoked"), "{error}");
+    let mut envoy = zone.connect_with(Some(&new_token), "a", &web()).await.unwrap();
+    wait_for(&mut envoy.resources, "a listener", TIMEOUT, has_listener).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_no_token_is_shown_before_tokens_are_required() {
+async fn optional_auth_flags_proxy_without_token() {
     let zone = zone(DataplaneAuth::Optional).await;
     let mut envoy = zone.connect("a", &web()).await.unwrap();
-    let any = |all: &higuma_testkit::Resources| all.contains_key("listener");
-    wait_for(&mut envoy.resources, "a listener", PATIENCE, any).await.unwrap();
-    let shown = async || zone.rest("/meshes/default/dataplanes/_overview").await.to_string();
-    let told = |text: &String| text.contains("it shows no token");
-    poll_until("the proxy is named", PATIENCE, shown, told).await.unwrap();
+    let has_listener = |all: &higuma_testkit::Resources| all.contains_key("listener");
+    wait_for(&mut envoy.resources, "a listener", TIMEOUT, has_listener).await.unwrap();
+    let overview = async || zone.rest("/meshes/default/dataplanes/_overview").await.to_string();
+    let is_flagged = |text: &String| text.contains("no token or proxy certificate");
+    poll_until("the proxy is flagged", TIMEOUT, overview, is_flagged).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_ingress_proves_that_it_is_of_this_zone() {
+async fn ingress_requires_zone_token() {
     let zone = zone(DataplaneAuth::Required).await;
     let ingress = json!({"type": "ZoneIngress", "name": "ingress-1", "networking": {
         "address": "127.0.0.1", "port": 10001,
         "advertisedAddress": "127.0.0.1", "advertisedPort": 10001}});
-    let ask = async |wanted: &Value| {
+    let send = async |claims: &Value| {
         let url = format!("http://{}/tokens/zone", zone.rest);
-        let answer = reqwest::Client::new().post(url).json(wanted).send().await.unwrap();
-        (answer.status().as_u16(), answer.text().await.unwrap())
+        let response = reqwest::Client::new().post(url).json(claims).send().await.unwrap();
+        (response.status().as_u16(), response.text().await.unwrap())
     };
-    let wanted = json!({"zone": "east", "scope": ["ingress"], "validFor": "1h"});
-    let (status, token) = ask(&wanted).await;
+    let claims = json!({"zone": "east", "scope": ["ingress"], "validFor": "1h"});
+    let (status, token) = send(&claims).await;
     assert_eq!(status, 200, "{token}");
-    for wrong in [
+    for invalid in [
         json!({"zone": "west", "scope": ["ingress"], "validFor": "1h"}),
         json!({"scope": ["egress"], "validFor": "1h"}),
         json!({"validFor": "1h"}),
     ] {
-        assert_eq!(ask(&wrong).await.0, 400, "{wrong}");
+        assert_eq!(send(&invalid).await.0, 400, "{invalid}");
     }
-    let of_a_proxy = zone.token(&for_web()).await;
-    for token in [None, Some(&*of_a_proxy)] {
-        let why = zone.refused(token, &ingress).await;
-        assert!(why.contains("higuma generate zone-token"), "{why}");
+    let dataplane_token = zone.token(&web_claims()).await;
+    for token in [None, Some(&*dataplane_token)] {
+        let error = zone.rejection(token, &ingress).await;
+        assert!(error.contains("higuma generate zone-token"), "{error}");
     }
-    let why = zone.refused(Some(&token), &web()).await;
-    assert!(why.contains("higuma generate dataplane-token"), "{why}");
+    let error = zone.rejection(Some(&token), &web()).await;
+    assert!(error.contains("higuma generate dataplane-token"), "{error}");
     let _connected = zone.connect_with(Some(&token), "i", &ingress).await.unwrap();
     let listed = async || zone.rest("/zoneingresses").await["total"].clone();
-    poll_until("it is registered", PATIENCE, listed, |total| *total == 1).await.unwrap();
+    poll_until("registration", TIMEOUT, listed, |total| *total == 1).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_that_ended_lets_nobody_in_and_nobody_stay() {
+async fn expired_token_is_rejected_and_closes_stream() {
     let zone = zone(DataplaneAuth::Required).await;
-    let mut short = for_web();
+    let mut short = web_claims();
     short["validFor"] = json!("6s");
     let token = zone.token(&short).await;
     let mut envoy = zone.connect_with(Some(&token), "a", &web()).await.unwrap();
-    let any = |all: &higuma_testkit::Resources| all.contains_key("listener");
-    wait_for(&mut envoy.resources, "a listener", PATIENCE, any).await.unwrap();
-    let ask = async || zone.post_with(Some(&token), "/bootstrap", &bootstrap()).await;
-    poll_until("it ends", PATIENCE, ask, |(status, _)| *status == 401).await.unwrap();
-    // A change of the mesh's secrets has its streams look again at once.
+    let has_listener = |all: &higuma_testkit::Resources| all.contains_key("listener");
+    wait_for(&mut envoy.resources, "a listener", TIMEOUT, has_listener).await.unwrap();
+    let send = async || zone.post_with(Some(&token), "/bootstrap", &bootstrap()).await;
+    poll_until("token expiry", TIMEOUT, send, |(status, _)| *status == 401).await.unwrap();
+    // Changing the mesh's secrets makes its streams reauthenticate immediately.
     let keys = format!("http://{}/tokens/dataplane/default/signing-keys", zone.rest);
     assert_eq!(reqwest::Client::new().post(keys).send().await.unwrap().status(), 201);
-    let why = tokio::time::timeout(PATIENCE, envoy.ended()).await.unwrap().to_string();
-    assert!(why.contains("the token ended at"), "{why}");
+    let error = tokio::time::timeout(TIMEOUT, envoy.closed()).await.unwrap().to_string();
+    assert!(error.contains("token expired at"), "{error}");
 }

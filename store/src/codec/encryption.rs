@@ -1,46 +1,49 @@
-//! The command that says which key secrets are stored under.
+//! The command that sets the encryption key for secrets.
 
 use bytes::Bytes;
-use higuma_model::{Reencrypted, SecretsKeyId};
+use higuma_model::{ReencryptedSecret, SecretsKeyId};
 
-use super::{Command, FRAME_BYTES, TooLarge, Undecodable, all, decode_command, framed};
+use super::{
+    Command, DecodeError, EntryTooLarge, FRAME_HEADER_BYTES, decode_all, decode_command,
+    encode_frame,
+};
 use crate::proto;
 
-/// What the message of this command begins with: its field, and that a message follows.
+/// First protobuf tag of this command: field 5, length-delimited.
 const ENCRYPT_TAG: u8 = 5 << 3 | 2;
 
-/// From now on secrets are stored under a key; some of those that are there, under it.
+/// A command that activates a secrets key and re-encrypts a batch of existing secrets with it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Encrypt {
     pub(crate) key: SecretsKeyId,
-    /// The key until now; none: in plain. Where it is another by then, nothing is done.
+    /// The expected current key (`None` for plaintext). On a mismatch the command is a no-op.
     pub(crate) replaces: Option<SecretsKeyId>,
-    pub(crate) secrets: Vec<Reencrypted>,
+    pub(crate) secrets: Vec<ReencryptedSecret>,
 }
 
-pub(crate) fn encode_encrypt(encrypt: &Encrypt) -> Result<Bytes, TooLarge> {
+pub(crate) fn encode_encrypt(encrypt: &Encrypt) -> Result<Bytes, EntryTooLarge> {
     let kind = proto::command::Kind::Encrypt(proto::Encrypt {
         key: encrypt.key.0,
         replaces: encrypt.replaces.map(|key| key.0),
         secrets: encrypt.secrets.iter().map(Into::into).collect(),
     });
-    framed(&proto::Command { kind: Some(kind), origin: None })
+    encode_frame(&proto::Command { kind: Some(kind), origin: None })
 }
 
-/// What a command says of the key that secrets are stored under. Reads no other command.
-pub(crate) fn encryption_in(framed: &Bytes) -> Option<Encrypt> {
-    let begins = framed.get(FRAME_BYTES).copied();
-    match begins.filter(|tag| *tag == ENCRYPT_TAG).map(|_| decode_command(framed)) {
+/// Decodes `framed` if it is an [`Encrypt`] command. Other commands are not decoded.
+pub(crate) fn peek_encrypt(framed: &Bytes) -> Option<Encrypt> {
+    let first_tag = framed.get(FRAME_HEADER_BYTES).copied();
+    match first_tag.filter(|tag| *tag == ENCRYPT_TAG).map(|_| decode_command(framed)) {
         Some(Ok(Command::Encrypt(encrypt))) => Some(encrypt),
         _ => None,
     }
 }
 
 impl TryFrom<proto::Encrypt> for Encrypt {
-    type Error = Undecodable;
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::Encrypt) -> Result<Self, Undecodable> {
+    fn try_from(wire: proto::Encrypt) -> Result<Self, DecodeError> {
         let replaces = wire.replaces.map(SecretsKeyId);
-        Ok(Self { key: SecretsKeyId(wire.key), replaces, secrets: all(wire.secrets)? })
+        Ok(Self { key: SecretsKeyId(wire.key), replaces, secrets: decode_all(wire.secrets)? })
     }
 }

@@ -1,19 +1,19 @@
-//! What is kept of a request beside what it changes: who asked, and under which name.
+//! Encoding of request metadata: the origin and the idempotency key.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use higuma_model::{Effect, Idempotency, Origin};
 
-use super::{Undecodable, all};
+use super::{DecodeError, decode_all};
 use crate::proto;
 
 impl From<&Origin> for proto::Origin {
     fn from(origin: &Origin) -> Self {
         let text = |text: &Option<Arc<str>>| text.as_deref().unwrap_or_default().to_owned();
         Self {
-            who: text(&origin.who),
-            from: text(&origin.from),
+            who: text(&origin.actor),
+            from: text(&origin.address),
             node: origin.node,
             reason: text(&origin.reason),
         }
@@ -24,8 +24,8 @@ impl From<proto::Origin> for Origin {
     fn from(wire: proto::Origin) -> Self {
         let text = |text: String| Some(text).filter(|text| !text.is_empty()).map(Into::into);
         Self {
-            who: text(wire.who),
-            from: text(wire.from),
+            actor: text(wire.who),
+            address: text(wire.from),
             node: wire.node,
             reason: text(wire.reason),
         }
@@ -33,23 +33,23 @@ impl From<proto::Origin> for Origin {
 }
 
 impl From<&Idempotency> for proto::Idempotency {
-    fn from(named: &Idempotency) -> Self {
+    fn from(idempotency: &Idempotency) -> Self {
         Self {
-            key: digest_bytes(named.key),
-            request: digest_bytes(named.request),
-            effects: named.effects.iter().map(Into::into).collect(),
+            key: digest_bytes(idempotency.key),
+            request: digest_bytes(idempotency.request),
+            effects: idempotency.effects.iter().map(Into::into).collect(),
         }
     }
 }
 
 impl TryFrom<proto::Idempotency> for Idempotency {
-    type Error = Undecodable;
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::Idempotency) -> Result<Self, Undecodable> {
+    fn try_from(wire: proto::Idempotency) -> Result<Self, DecodeError> {
         Ok(Self {
             key: digest(&wire.key)?,
             request: digest(&wire.request)?,
-            effects: all(wire.effects)?.into(),
+            effects: decode_all(wire.effects)?.into(),
         })
     }
 }
@@ -68,26 +68,26 @@ impl From<&Effect> for proto::Effect {
 }
 
 impl TryFrom<proto::Effect> for Effect {
-    type Error = Undecodable;
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::Effect) -> Result<Self, Undecodable> {
+    fn try_from(wire: proto::Effect) -> Result<Self, DecodeError> {
         use proto::effect::Kind;
         match Kind::try_from(wire.kind) {
             Ok(Kind::Created) => Ok(Self::Created),
             Ok(Kind::Updated) => Ok(Self::Updated),
             Ok(Kind::Unchanged) => Ok(Self::Unchanged { modified_at: wire.modified_at }),
             Ok(Kind::Deleted) => Ok(Self::Deleted),
-            Ok(Kind::Unspecified) | Err(_) => Err(Undecodable::Unknown("effect")),
+            Ok(Kind::Unspecified) | Err(_) => Err(DecodeError::Unknown("effect")),
         }
     }
 }
 
-/// A digest as it is kept: 16 bytes, big endian.
+/// Encodes a digest for storage: 16 bytes, big-endian.
 pub(crate) fn digest_bytes(digest: u128) -> Bytes {
     Bytes::copy_from_slice(&digest.to_be_bytes())
 }
 
-pub(crate) fn digest(bytes: &Bytes) -> Result<u128, Undecodable> {
-    let bytes = bytes.as_ref().try_into().map_err(|_| Undecodable::Unknown("digest"))?;
+pub(crate) fn digest(bytes: &Bytes) -> Result<u128, DecodeError> {
+    let bytes = bytes.as_ref().try_into().map_err(|_| DecodeError::Unknown("digest"))?;
     Ok(u128::from_be_bytes(bytes))
 }

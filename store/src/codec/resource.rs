@@ -1,54 +1,54 @@
-//! Resources and what is received of them, as prost.
+//! Protobuf conversions for resources and synced batches.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use higuma_model::{
-    Adopted, Audience, Draft, Encrypted, Received, Reencrypted, ReplacedStore, Resource,
-    SecretBytes, SecretsKeyId, Spec, Timestamp, Upstream,
+    Adoption, Audience, Ciphertext, Draft, ReencryptedSecret, ReplacedStore, Resource, SecretBytes,
+    SecretsKeyId, Spec, SyncBatch, Timestamp, Upstream,
 };
 
-use super::{Undecodable, all, cluster_bytes, cluster_id, some_key};
+use super::{DecodeError, cluster_bytes, cluster_id, decode_all, required_key};
 use crate::proto;
 
-impl From<&Received> for proto::Received {
-    fn from(received: &Received) -> Self {
+impl From<&SyncBatch> for proto::Received {
+    fn from(received: &SyncBatch) -> Self {
         Self {
             zone: received.zone.as_ref().map_or_else(String::new, |zone| zone.to_string()),
             position: Some(received.position.into()),
-            builds_on: received.builds_on,
+            builds_on: received.base_version,
             upserts: received.upserts.iter().map(Into::into).collect(),
             removed: received.removed.iter().map(Into::into).collect(),
         }
     }
 }
 
-impl TryFrom<proto::Received> for Received {
-    type Error = Undecodable;
+impl TryFrom<proto::Received> for SyncBatch {
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::Received) -> Result<Self, Undecodable> {
+    fn try_from(wire: proto::Received) -> Result<Self, DecodeError> {
         Ok(Self {
             zone: Some(wire.zone).filter(|zone| !zone.is_empty()).map(Into::into),
-            position: some_position(wire.position)?,
-            builds_on: wire.builds_on,
-            upserts: all(wire.upserts)?,
-            removed: all(wire.removed)?,
+            position: required_position(wire.position)?,
+            base_version: wire.builds_on,
+            upserts: decode_all(wire.upserts)?,
+            removed: decode_all(wire.removed)?,
         })
     }
 }
 
-impl From<&Adopted> for proto::Adopted {
-    fn from(adopted: &Adopted) -> Self {
-        Self { replaces: Some(adopted.replaces.into()), received: Some((&adopted.received).into()) }
+impl From<&Adoption> for proto::Adopted {
+    fn from(adopted: &Adoption) -> Self {
+        Self { replaces: Some(adopted.replaces.into()), received: Some((&adopted.batch).into()) }
     }
 }
 
-impl TryFrom<proto::Adopted> for Adopted {
-    type Error = Undecodable;
+impl TryFrom<proto::Adopted> for Adoption {
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::Adopted) -> Result<Self, Undecodable> {
-        let received = wire.received.ok_or(Undecodable::Unknown("received"))?;
-        Ok(Self { replaces: some_position(wire.replaces)?, received: received.try_into()? })
+    fn try_from(wire: proto::Adopted) -> Result<Self, DecodeError> {
+        let received = wire.received.ok_or(DecodeError::Unknown("received"))?;
+        Ok(Self { replaces: required_position(wire.replaces)?, batch: received.try_into()? })
     }
 }
 
@@ -59,9 +59,9 @@ impl From<&ReplacedStore> for proto::ReplacedStore {
 }
 
 impl TryFrom<proto::ReplacedStore> for ReplacedStore {
-    type Error = Undecodable;
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::ReplacedStore) -> Result<Self, Undecodable> {
+    fn try_from(wire: proto::ReplacedStore) -> Result<Self, DecodeError> {
         Ok(Self { zone: wire.zone.into(), store: cluster_id(&wire.store)? })
     }
 }
@@ -73,8 +73,8 @@ impl From<Upstream> for proto::Position {
     }
 }
 
-pub(crate) fn some_position(wire: Option<proto::Position>) -> Result<Upstream, Undecodable> {
-    let position = wire.ok_or(Undecodable::Unknown("position"))?;
+pub(crate) fn required_position(wire: Option<proto::Position>) -> Result<Upstream, DecodeError> {
+    let position = wire.ok_or(DecodeError::Unknown("position"))?;
     Ok(Upstream {
         cluster: cluster_id(&position.cluster)?,
         epoch: position.epoch,
@@ -103,14 +103,14 @@ impl From<&Resource> for proto::Resource {
 }
 
 impl TryFrom<proto::Resource> for Resource {
-    type Error = Undecodable;
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::Resource) -> Result<Self, Undecodable> {
-        let content = wire.content.ok_or(Undecodable::Unknown("resource"))?;
+    fn try_from(wire: proto::Resource) -> Result<Self, DecodeError> {
+        let content = wire.content.ok_or(DecodeError::Unknown("resource"))?;
         let Draft { key, audience, labels, spec, status } = content.try_into()?;
         Ok(Self {
             key,
-            owner: wire.owner.ok_or(Undecodable::Unknown("owner"))?.into(),
+            owner: wire.owner.ok_or(DecodeError::Unknown("owner"))?.into(),
             version: wire.version,
             modified_at: wire.modified_at,
             created: Timestamp(wire.created_ms),
@@ -142,26 +142,26 @@ impl From<&Draft> for proto::Draft {
 }
 
 impl TryFrom<proto::Draft> for Draft {
-    type Error = Undecodable;
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::Draft) -> Result<Self, Undecodable> {
+    fn try_from(wire: proto::Draft) -> Result<Self, DecodeError> {
         use proto::draft::Spec as Wire;
-        let spec = match wire.spec.ok_or(Undecodable::Unknown("spec"))? {
-            Wire::Json(json) => Spec::Json(text(&json)?),
+        let spec = match wire.spec.ok_or(DecodeError::Unknown("spec"))? {
+            Wire::Json(json) => Spec::Json(decode_utf8(&json)?),
             Wire::Secret(secret) => Spec::Secret(secret.try_into()?),
         };
         Ok(Self {
-            key: some_key(wire.key)?,
-            audience: wire.audience.ok_or(Undecodable::Unknown("audience"))?.try_into()?,
+            key: required_key(wire.key)?,
+            audience: wire.audience.ok_or(DecodeError::Unknown("audience"))?.try_into()?,
             labels: wire.labels,
             spec,
-            status: wire.status.map(|json| text(&json)).transpose()?,
+            status: wire.status.map(|json| decode_utf8(&json)).transpose()?,
         })
     }
 }
 
-fn text(bytes: &Bytes) -> Result<Arc<str>, Undecodable> {
-    std::str::from_utf8(bytes).map(Into::into).map_err(|_| Undecodable::Unknown("JSON"))
+fn decode_utf8(bytes: &Bytes) -> Result<Arc<str>, DecodeError> {
+    std::str::from_utf8(bytes).map(Into::into).map_err(|_| DecodeError::Unknown("JSON"))
 }
 
 impl From<&Audience> for proto::Audience {
@@ -169,7 +169,7 @@ impl From<&Audience> for proto::Audience {
         use proto::audience::Kind as Wire;
         let (kind, but) = match audience {
             Audience::AllZones => (Wire::AllZones, None),
-            Audience::AllBut(owner) => (Wire::AllBut, Some(owner.into())),
+            Audience::AllExcept(owner) => (Wire::AllBut, Some(owner.into())),
             Audience::Only(_) => (Wire::Only, None),
             Audience::None => (Wire::None, None),
         };
@@ -182,16 +182,16 @@ impl From<&Audience> for proto::Audience {
 }
 
 impl TryFrom<proto::Audience> for Audience {
-    type Error = Undecodable;
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::Audience) -> Result<Self, Undecodable> {
+    fn try_from(wire: proto::Audience) -> Result<Self, DecodeError> {
         use proto::audience::Kind as Wire;
         match (wire.kind(), wire.but) {
             (Wire::AllZones, None) => Ok(Self::AllZones),
-            (Wire::AllBut, Some(owner)) => Ok(Self::AllBut(owner.into())),
+            (Wire::AllBut, Some(owner)) => Ok(Self::AllExcept(owner.into())),
             (Wire::None, None) => Ok(Self::None),
             (Wire::Only, None) => Ok(Self::Only(wire.zones.into_iter().map(Into::into).collect())),
-            _ => Err(Undecodable::Unknown("audience")),
+            _ => Err(DecodeError::Unknown("audience")),
         }
     }
 }
@@ -209,8 +209,8 @@ impl From<&SecretBytes> for proto::SecretBytes {
     }
 }
 
-impl From<&Encrypted> for proto::SecretBytes {
-    fn from(encrypted: &Encrypted) -> Self {
+impl From<&Ciphertext> for proto::SecretBytes {
+    fn from(encrypted: &Ciphertext) -> Self {
         Self {
             scheme: proto::secret_bytes::Scheme::Aes256Gcm.into(),
             key_id: encrypted.key.to_string(),
@@ -219,46 +219,46 @@ impl From<&Encrypted> for proto::SecretBytes {
     }
 }
 
-/// What is encrypted has no plain bytes yet: see [`SecretsKeys`](crate::SecretsKeys).
+/// Leaves the plaintext of an encrypted secret empty; [`SecretsKeys`](crate::SecretsKeys) fills it.
 impl TryFrom<proto::SecretBytes> for SecretBytes {
-    type Error = Undecodable;
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::SecretBytes) -> Result<Self, Undecodable> {
+    fn try_from(wire: proto::SecretBytes) -> Result<Self, DecodeError> {
         match wire.scheme() {
             proto::secret_bytes::Scheme::Plain => Ok(Self::plain(&wire.bytes)),
             proto::secret_bytes::Scheme::Aes256Gcm => {
                 Ok(Self { encrypted: Some(wire.try_into()?), ..Self::plain(&[]) })
             }
-            proto::secret_bytes::Scheme::Unspecified => Err(Undecodable::Unknown("secret scheme")),
+            proto::secret_bytes::Scheme::Unspecified => Err(DecodeError::Unknown("secret scheme")),
         }
     }
 }
 
-impl TryFrom<proto::SecretBytes> for Encrypted {
-    type Error = Undecodable;
+impl TryFrom<proto::SecretBytes> for Ciphertext {
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::SecretBytes) -> Result<Self, Undecodable> {
+    fn try_from(wire: proto::SecretBytes) -> Result<Self, DecodeError> {
         if wire.scheme() != proto::secret_bytes::Scheme::Aes256Gcm {
-            return Err(Undecodable::Unknown("secret scheme"));
+            return Err(DecodeError::Unknown("secret scheme"));
         }
         let key = u64::from_str_radix(&wire.key_id, 16);
-        let key = SecretsKeyId(key.map_err(|_| Undecodable::Unknown("secrets key"))?);
+        let key = SecretsKeyId(key.map_err(|_| DecodeError::Unknown("secrets key"))?);
         Ok(Self { key, bytes: wire.bytes.as_ref().into() })
     }
 }
 
-impl From<&Reencrypted> for proto::Reencrypted {
-    fn from(reencrypted: &Reencrypted) -> Self {
-        let Reencrypted { key, modified_at, encrypted } = reencrypted;
+impl From<&ReencryptedSecret> for proto::Reencrypted {
+    fn from(reencrypted: &ReencryptedSecret) -> Self {
+        let ReencryptedSecret { key, modified_at, encrypted } = reencrypted;
         Self { key: Some(key.into()), modified_at: *modified_at, secret: Some(encrypted.into()) }
     }
 }
 
-impl TryFrom<proto::Reencrypted> for Reencrypted {
-    type Error = Undecodable;
+impl TryFrom<proto::Reencrypted> for ReencryptedSecret {
+    type Error = DecodeError;
 
-    fn try_from(wire: proto::Reencrypted) -> Result<Self, Undecodable> {
-        let encrypted = wire.secret.ok_or(Undecodable::Unknown("secret"))?.try_into()?;
-        Ok(Self { key: some_key(wire.key)?, modified_at: wire.modified_at, encrypted })
+    fn try_from(wire: proto::Reencrypted) -> Result<Self, DecodeError> {
+        let encrypted = wire.secret.ok_or(DecodeError::Unknown("secret"))?.try_into()?;
+        Ok(Self { key: required_key(wire.key)?, modified_at: wire.modified_at, encrypted })
     }
 }

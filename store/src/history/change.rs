@@ -1,4 +1,4 @@
-//! What one version changed: made where entries are applied, by the node itself or from its log.
+//! Per-version changes, computed when an entry is applied or replayed from the log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,26 +9,26 @@ use higuma_model::{
     Transaction,
 };
 
-use crate::codec::{self, Command, Undecodable};
+use crate::codec::{self, Command, DecodeError};
 use crate::machine::Machine;
 
-/// What an edit counts beside its values, in bytes: keys, pointers and their allocations.
-const EDIT_BYTES: usize = 256;
+/// Estimated size of an edit excluding its values: keys, pointers and their allocations.
+const EDIT_OVERHEAD_BYTES: usize = 256;
 
-/// One version: what it changed, who asked for it, when and why.
+/// The edits made by one version, with their author, time and reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     pub version: u64,
-    /// The clock of the node that took the request.
+    /// Time on the node that accepted the request.
     pub at: Timestamp,
-    /// On whose behalf it was written.
+    /// The owner on whose behalf the change was written.
     pub writer: Owner,
     pub origin: Origin,
-    /// Of kept kinds, by kind, mesh and name; never empty.
+    /// Edits to kinds that have history, sorted by kind, mesh and name. Never empty.
     pub edits: Vec<Edit>,
 }
 
-/// One resource before and after; one of the two is there.
+/// A resource before and after a change. At least one of the values is present.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Edit {
     pub key: Key,
@@ -36,35 +36,35 @@ pub struct Edit {
     pub after: Option<Arc<Resource>>,
 }
 
-/// Whether the history keeps versions of a kind: those that operators write. Nothing secret is
-/// among them.
-pub const fn keeps(kind: Kind) -> bool {
+/// Returns whether the history records `kind`. It records operator-managed kinds, none of which
+/// contain secrets.
+pub const fn has_history(kind: Kind) -> bool {
     matches!(kind.info().author, Author::Operator)
 }
 
 impl Change {
-    /// What it costs to keep in memory.
+    /// Returns the approximate memory usage in bytes.
     pub(super) fn size(&self) -> usize {
         let value = |value: &Option<Arc<Resource>>| value.as_ref().map_or(0, |v| v.size());
-        let edit = |edit: &Edit| EDIT_BYTES + value(&edit.before) + value(&edit.after);
-        EDIT_BYTES + self.edits.iter().map(edit).sum::<usize>()
+        let edit = |edit: &Edit| EDIT_OVERHEAD_BYTES + value(&edit.before) + value(&edit.after);
+        EDIT_OVERHEAD_BYTES + self.edits.iter().map(edit).sum::<usize>()
     }
 }
 
-/// Applies a transaction and says what it changed of what is kept.
-pub(super) fn applied(
+/// Applies a transaction and returns its outcome and the change to record, if any.
+pub(super) fn apply_transaction(
     machine: &mut Machine,
     index: u64,
     transaction: &Transaction,
     origin: Origin,
 ) -> (Outcome, Option<Change>) {
-    if !concerns(transaction) {
+    if !affects_history(transaction) {
         return (machine.apply(index, transaction), None);
     }
-    let (outcome, edits) = match named(machine.snapshot(), transaction) {
+    let (outcome, edits) = match previous_values(machine.snapshot(), transaction) {
         Some(before) => {
             let outcome = machine.apply(index, transaction);
-            (outcome, edits(before, machine.snapshot()))
+            (outcome, collect_edits(before, machine.snapshot()))
         }
         None => {
             let before = machine.snapshot().clone();
@@ -72,7 +72,7 @@ pub(super) fn applied(
             let after = machine.snapshot();
             let changed = after.since(&before);
             let keys = changed.keys().map(|key| (key.clone(), before.get(key).cloned()));
-            (outcome, edits(keys.collect(), after))
+            (outcome, collect_edits(keys.collect(), after))
         }
     };
     let after = machine.snapshot();
@@ -86,10 +86,10 @@ pub(super) fn applied(
     (outcome, change)
 }
 
-/// Whether a transaction may change what is kept; most are about proxies and don't.
-fn concerns(transaction: &Transaction) -> bool {
-    let key = |key: &Key| keeps(key.kind());
-    let received = |received: &higuma_model::Received| {
+/// Returns whether a transaction may change a recorded kind. Most only affect proxies.
+fn affects_history(transaction: &Transaction) -> bool {
+    let key = |key: &Key| has_history(key.kind());
+    let received = |received: &higuma_model::SyncBatch| {
         received.upserts.iter().any(|r| key(&r.key)) || received.removed.iter().any(key)
     };
     transaction.operations.iter().any(|operation| match operation {
@@ -98,14 +98,14 @@ fn concerns(transaction: &Transaction) -> bool {
         Operation::DeleteMesh(_) | Operation::DeleteZone(_) => true,
         Operation::ReplaceStore(_) => false,
         Operation::Receive(batch) => received(batch),
-        Operation::Adopt(adopted) => received(&adopted.received),
+        Operation::Adopt(adopted) => received(&adopted.batch),
     })
 }
 
-/// Resources as they were, by their keys.
-type Before = BTreeMap<Key, Option<Arc<Resource>>>;
+/// Resource values before a transaction.
+type PreviousValues = BTreeMap<Key, Option<Arc<Resource>>>;
 
-fn edits(before: Before, after: &Snapshot) -> Vec<Edit> {
+fn collect_edits(before: PreviousValues, after: &Snapshot) -> Vec<Edit> {
     let edit = |(key, before): (Key, Option<Arc<Resource>>)| {
         let after = after.get(&key).cloned();
         let same = match (&before, &after) {
@@ -114,13 +114,13 @@ fn edits(before: Before, after: &Snapshot) -> Vec<Edit> {
         };
         (!same).then_some(Edit { key, before, after })
     };
-    before.into_iter().filter(|(key, _)| keeps(key.kind())).filter_map(edit).collect()
+    before.into_iter().filter(|(key, _)| has_history(key.kind())).filter_map(edit).collect()
 }
 
-/// What a transaction may change, if it says so itself: most do, and then the states need not be
-/// compared.
-fn named(before: &Snapshot, transaction: &Transaction) -> Option<Before> {
-    let each = transaction.operations.iter().map(|operation| match operation {
+/// Returns the current values of the keys a transaction writes, if it names them all. Most do,
+/// which avoids diffing two snapshots.
+fn previous_values(before: &Snapshot, transaction: &Transaction) -> Option<PreviousValues> {
+    let values = transaction.operations.iter().map(|operation| match operation {
         Operation::Put(Draft { key, .. }) | Operation::Delete(key) => {
             Some((key.clone(), before.get(key).cloned()))
         }
@@ -130,7 +130,7 @@ fn named(before: &Snapshot, transaction: &Transaction) -> Option<Before> {
         | Operation::Receive(_)
         | Operation::Adopt(_) => None,
     });
-    each.collect()
+    values.collect()
 }
 
 /// Applies a framed command.
@@ -138,20 +138,20 @@ pub(crate) fn apply_command(
     machine: &mut Machine,
     index: u64,
     framed: &Bytes,
-) -> Result<(Outcome, Option<Change>), Undecodable> {
+) -> Result<(Outcome, Option<Change>), DecodeError> {
     match codec::decode_command(framed)? {
         Command::Transaction(mut transaction, origin) => {
-            machine.open(&mut transaction)?;
-            Ok(applied(machine, index, &transaction, origin))
+            machine.decrypt(&mut transaction)?;
+            Ok(apply_transaction(machine, index, &transaction, origin))
         }
         Command::Compact(version) => {
             machine.compact(version);
-            Ok((Outcome::Done { version: machine.snapshot().version() }, None))
+            Ok((Outcome::Applied { version: machine.snapshot().version() }, None))
         }
         Command::Encrypt(encrypt) => Ok((machine.encrypt(index, &encrypt)?, None)),
         Command::Upgrade(to) => {
             machine.upgrade(to);
-            Ok((Outcome::Done { version: machine.snapshot().version() }, None))
+            Ok((Outcome::Applied { version: machine.snapshot().version() }, None))
         }
     }
 }

@@ -1,4 +1,4 @@
-//! When the history is compacted: the leader proposes it, every node then does it.
+//! History compaction. The leader proposes it and every node applies it.
 
 use std::sync::Weak;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,50 +9,54 @@ use tokio_util::sync::CancellationToken;
 use super::History;
 use crate::store::{Inner, Store};
 
-/// How long a version is kept: as long as an audit is likely to ask.
+/// Retention period, chosen to cover a typical audit.
 const MAX_AGE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-/// What the history takes on disk at most, keys and values, before its oldest part is given up;
-/// sled needs some more. A million small changes.
+/// Size of keys and values above which the oldest changes are compacted, excluding sled's overhead.
+/// About a million small changes.
 const MAX_BYTES: u64 = 256 << 20;
-/// How often the leader looks.
-const EVERY: Duration = Duration::from_secs(60);
+/// Interval at which the leader checks the limits.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What of the history is kept.
+/// Age and size limits for the history.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Kept {
+pub(super) struct RetentionLimits {
     pub(super) age: Duration,
     pub(super) bytes: u64,
 }
 
-const KEPT: Kept = Kept { age: MAX_AGE, bytes: MAX_BYTES };
+const RETENTION: RetentionLimits = RetentionLimits { age: MAX_AGE, bytes: MAX_BYTES };
 
 impl History {
-    /// The version up to which the history is to be given up now, if there is one.
-    pub(super) async fn due(&self, kept: Kept, now: Timestamp) -> Option<u64> {
-        let (shelf, extent) = self.shared.lock().shelf.clone()?;
-        let age = i64::try_from(kept.age.as_millis()).unwrap_or(i64::MAX);
+    /// Returns the version to compact up to, if a compaction is due.
+    pub(super) async fn compaction_target(
+        &self,
+        limits: RetentionLimits,
+        now: Timestamp,
+    ) -> Option<u64> {
+        let (db, extent) = self.shared.lock().db.clone()?;
+        let age = i64::try_from(limits.age.as_millis()).unwrap_or(i64::MAX);
         let oldest = Timestamp(now.0.saturating_sub(age));
         let compacted = self.compacted();
         let until = extent.mark.version;
-        // To three quarters, so that it is not due again with the next write.
-        let excess = match extent.bytes > kept.bytes {
-            true => extent.bytes.saturating_sub(kept.bytes / 4 * 3),
+        // Shrink to 75% of the limit so that the next write does not trigger another compaction.
+        let excess = match extent.bytes > limits.bytes {
+            true => extent.bytes.saturating_sub(limits.bytes / 4 * 3),
             false => 0,
         };
         let excess = usize::try_from(excess).unwrap_or(usize::MAX);
-        let due = tokio::task::spawn_blocking(move || {
-            let old = shelf.version_at(oldest)?;
-            let large = match excess {
+        let target = tokio::task::spawn_blocking(move || {
+            let by_age = db.version_at(oldest)?;
+            let by_size = match excess {
                 0 => None,
-                excess => shelf.frees(excess, until)?,
+                excess => db.version_to_free(excess, until)?,
             };
-            Ok::<_, super::ShelfError>(old.max(large))
+            Ok::<_, super::HistoryDbError>(by_age.max(by_size))
         });
-        match due.await {
-            Ok(Ok(due)) => due.filter(|version| *version > compacted),
-            // The next reader finds it too, and has it mended.
+        match target.await {
+            Ok(Ok(target)) => target.filter(|version| *version > compacted),
+            // The next reader hits the same error and triggers a rebuild.
             Ok(Err(error)) => {
-                tracing::debug!(%error, "the history was not looked through");
+                tracing::debug!(%error, "failed to scan history for compaction");
                 None
             }
             Err(_) => None,
@@ -60,7 +64,7 @@ impl History {
     }
 }
 
-/// Proposes compactions while this node leads.
+/// A task that proposes compactions while this node is the leader.
 pub(crate) struct Compactor {
     pub(crate) store: Weak<Inner>,
     pub(crate) stop: CancellationToken,
@@ -68,7 +72,7 @@ pub(crate) struct Compactor {
 
 impl Compactor {
     pub(crate) async fn run(self) {
-        while self.stop.run_until_cancelled(tokio::time::sleep(EVERY)).await.is_some() {
+        while self.stop.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
             let Some(inner) = self.store.upgrade() else { return };
             let store = Store { inner };
             self.stop.run_until_cancelled(compact(&store)).await;
@@ -80,11 +84,11 @@ async fn compact(store: &Store) {
     if store.leader() != Some(store.node()) {
         return;
     }
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now = Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX));
-    let Some(version) = store.history().due(KEPT, now).await else { return };
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = Timestamp(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX));
+    let Some(version) = store.history().compaction_target(RETENTION, now).await else { return };
     match store.compact(version).await {
-        Ok(()) => tracing::info!(version, "the history up to here is given up"),
-        Err(why) => tracing::warn!(version, why, "the history was not compacted"),
+        Ok(()) => tracing::info!(version, "history compacted"),
+        Err(error) => tracing::warn!(version, error, "failed to compact history"),
     }
 }

@@ -1,4 +1,4 @@
-//! What the history on disk answers: changes in both directions, and values as they were.
+//! History database queries: forward and reverse scans, and point-in-time reads.
 
 use std::sync::Arc;
 
@@ -6,171 +6,183 @@ use bytes::Bytes;
 use higuma_model::{Key, Resource, Timestamp};
 
 use super::change::{Change, Edit};
-use super::record::{self, Stored};
-use super::shelf::{Result, Shelf, ShelfError};
+use super::db::{HistoryDb, HistoryDbError, Result};
+use super::record::{self, StoredChange};
 use crate::proto::HistoryIndex;
 
-/// A group by its first version, and what it has.
-pub(super) type Indexed = (u64, HistoryIndex);
+/// A group's first version and its index.
+pub(super) type GroupIndex = (u64, HistoryIndex);
 
-/// A change that is still to be read.
-type Framed = (u64, Bytes);
+/// A version and its encoded change.
+type FramedChange = (u64, Bytes);
 
-impl Shelf {
-    /// The newest group that begins before a version.
-    pub(super) fn group_before(&self, version: u64) -> Result<Option<Indexed>> {
-        let found = self.db.get_lt(record::of_index(version))?;
-        self.indexed(found.and_then(|(key, _)| record::first_in(&key)))
+impl HistoryDb {
+    /// Returns the newest group that starts before `version`.
+    pub(super) fn group_before(&self, version: u64) -> Result<Option<GroupIndex>> {
+        let found = self.tree.get_lt(record::index_key(version))?;
+        self.read_index(found.and_then(|(key, _)| record::parse_index_key(&key)))
     }
 
-    /// The oldest group that begins after a version.
-    fn group_after(&self, version: u64) -> Result<Option<Indexed>> {
-        let found = self.db.get_gt(record::part(record::of_index(version), u16::MAX))?;
-        self.indexed(found.and_then(|(key, _)| record::first_in(&key)))
+    /// Returns the oldest group that starts after `version`.
+    fn group_after(&self, version: u64) -> Result<Option<GroupIndex>> {
+        let found = self.tree.get_gt(record::part_key(record::index_key(version), u16::MAX))?;
+        self.read_index(found.and_then(|(key, _)| record::parse_index_key(&key)))
     }
 
-    fn indexed(&self, first: Option<u64>) -> Result<Option<Indexed>> {
+    fn read_index(&self, first: Option<u64>) -> Result<Option<GroupIndex>> {
         let Some(first) = first else { return Ok(None) };
-        let framed = self.value(&record::of_index(first))?.ok_or(ShelfError::Missing(first))?;
+        let framed =
+            self.value(&record::index_key(first))?.ok_or(HistoryDbError::Missing(first))?;
         Ok(Some((first, record::unframe(&framed)?)))
     }
 
-    /// The groups that begin before a version, newest first.
-    fn groups_back(&self, before: u64) -> impl Iterator<Item = Result<Indexed>> + '_ {
+    /// Iterates over the groups that start before version `before`, newest first.
+    fn groups_before(&self, before: u64) -> impl Iterator<Item = Result<GroupIndex>> + '_ {
         walk(before, |version| self.group_before(version))
     }
 
-    /// The groups from the one on that has a version, oldest first.
+    /// Iterates over the groups, oldest first, starting with the one that contains `version`.
     pub(super) fn groups_from(
         &self,
         version: u64,
-    ) -> Result<impl Iterator<Item = Result<Indexed>> + '_> {
-        let holder = self.group_before(version.saturating_add(1))?;
-        let first = holder.map_or(version, |(first, _)| first);
+    ) -> Result<impl Iterator<Item = Result<GroupIndex>> + '_> {
+        let containing = self.group_before(version.saturating_add(1))?;
+        let first = containing.map_or(version, |(first, _)| first);
         Ok(walk(first.saturating_sub(1), |version| self.group_after(version)))
     }
 
-    /// The changes of a group, oldest first.
-    pub(super) fn group(&self, first: u64) -> Result<Vec<Framed>> {
-        let bytes = self.value(&record::of_group(first))?.ok_or(ShelfError::Missing(first))?;
-        Ok(record::entries(bytes.into())?)
+    /// Returns the changes in a group, oldest first.
+    pub(super) fn read_group(&self, first: u64) -> Result<Vec<FramedChange>> {
+        let bytes = self.value(&record::group_key(first))?.ok_or(HistoryDbError::Missing(first))?;
+        Ok(record::split_entries(bytes.into())?)
     }
 
-    fn changes(&self, group: Result<Indexed>) -> Vec<Result<Framed>> {
-        match group.and_then(|(first, _)| self.group(first)) {
+    fn changes(&self, group: Result<GroupIndex>) -> Vec<Result<FramedChange>> {
+        match group.and_then(|(first, _)| self.read_group(first)) {
             Ok(changes) => changes.into_iter().map(Ok).collect(),
             Err(error) => vec![Err(error)],
         }
     }
 
-    /// The changes before a version, newest first; with a key, those that touched it.
-    pub(super) fn back<'a>(
+    /// Iterates over the changes before a version, newest first, optionally filtered by key.
+    pub(super) fn changes_before<'a>(
         &'a self,
         before: u64,
         key: Option<&'a Key>,
-    ) -> impl Iterator<Item = Result<Stored>> + 'a {
+    ) -> impl Iterator<Item = Result<StoredChange>> + 'a {
         let hash = key.map(record::hash);
-        let has = move |(_, index): &Indexed| hash.is_none_or(|hash| index.keys.contains(&hash));
-        let groups = self.groups_back(before).filter(move |g| g.as_ref().map_or(true, has));
+        let may_contain =
+            move |(_, index): &GroupIndex| hash.is_none_or(|hash| index.keys.contains(&hash));
+        let groups =
+            self.groups_before(before).filter(move |g| g.as_ref().map_or(true, may_contain));
         let changes = groups.flat_map(|group| self.changes(group).into_iter().rev());
-        let changes = changes.filter(move |c| c.as_ref().map_or(true, |(at, _)| *at < before));
-        let stored = changes.map(|change| Ok(Stored::decode(&change?.1)?));
-        let touches = |stored: &Stored, key: &Key| stored.edits.iter().any(|t| t.key == *key);
+        let changes =
+            changes.filter(move |c| c.as_ref().map_or(true, |(version, _)| *version < before));
+        let stored = changes.map(|change| Ok(StoredChange::decode(&change?.1)?));
+        let touches = |stored: &StoredChange, key: &Key| stored.edits.iter().any(|e| e.key == *key);
         stored.filter(move |s| s.as_ref().map_or(true, |s| key.is_none_or(|key| touches(s, key))))
     }
 
-    /// The changes in `after < version <= until`, oldest first.
-    pub(super) fn forth(
+    /// Iterates over the changes in `after < version <= until`, oldest first.
+    pub(super) fn changes_between(
         &self,
         after: u64,
         until: u64,
-    ) -> Result<impl Iterator<Item = Result<Stored>> + '_> {
+    ) -> Result<impl Iterator<Item = Result<StoredChange>> + '_> {
         let changes = self.groups_from(after.saturating_add(1))?.flat_map(|g| self.changes(g));
         let changes = changes.filter(move |c| c.as_ref().map_or(true, |(v, _)| *v > after));
         let changes = changes.take_while(move |c| c.as_ref().map_or(true, |(v, _)| *v <= until));
-        Ok(changes.map(|change| Ok(Stored::decode(&change?.1)?)))
+        Ok(changes.map(|change| Ok(StoredChange::decode(&change?.1)?)))
     }
 
-    /// A change with its values, of the resources that `wanted` says.
-    pub(super) fn change(&self, stored: Stored, wanted: impl Fn(&Key) -> bool) -> Result<Change> {
-        let Stored { version, at, writer, origin, edits } = stored;
-        let wanted = edits.into_iter().filter(|touched| wanted(&touched.key));
-        let edits = wanted.map(|touched| {
-            let before = self.value_of(&touched.key, touched.before)?;
-            Ok(Edit { key: touched.key, before, after: touched.after })
+    /// Loads a change with its previous values, keeping only the edits that match `wanted`.
+    pub(super) fn load_change(
+        &self,
+        stored: StoredChange,
+        wanted: impl Fn(&Key) -> bool,
+    ) -> Result<Change> {
+        let StoredChange { version, at, writer, origin, edits } = stored;
+        let wanted = edits.into_iter().filter(|edit| wanted(&edit.key));
+        let edits = wanted.map(|edit| {
+            let before = self.value_written_at(&edit.key, edit.before)?;
+            Ok(Edit { key: edit.key, before, after: edit.after })
         });
         let edits = edits.collect::<Result<_>>()?;
         Ok(Change { version, at, writer, origin, edits })
     }
 
-    /// The value that a version gave to a resource; none for version 0.
-    pub(super) fn value_of(&self, key: &Key, version: u64) -> Result<Option<Arc<Resource>>> {
+    /// Returns the value that `version` wrote to `key`, or `None` for version 0.
+    pub(super) fn value_written_at(
+        &self,
+        key: &Key,
+        version: u64,
+    ) -> Result<Option<Arc<Resource>>> {
         if version == 0 {
             return Ok(None);
         }
         if let Some((first, _)) = self.group_before(version.saturating_add(1))? {
-            let group = self.group(first)?;
-            if let Some((_, framed)) = group.into_iter().find(|(at, _)| *at == version) {
-                let edits = Stored::decode(&framed)?.edits;
-                let touched = edits.into_iter().find(|touched| touched.key == *key);
-                let value = touched.and_then(|touched| touched.after);
-                return value.map(Some).ok_or(ShelfError::Missing(version));
+            let group = self.read_group(first)?;
+            if let Some((_, framed)) = group.into_iter().find(|(v, _)| *v == version) {
+                let edits = StoredChange::decode(&framed)?.edits;
+                let edit = edits.into_iter().find(|edit| edit.key == *key);
+                let value = edit.and_then(|edit| edit.after);
+                return value.map(Some).ok_or(HistoryDbError::Missing(version));
             }
         }
-        let first = self.first_value(key)?.filter(|value| value.modified_at == version);
-        first.map(Some).ok_or(ShelfError::Missing(version))
+        let first = self.base_value(key)?.filter(|value| value.modified_at == version);
+        first.map(Some).ok_or(HistoryDbError::Missing(version))
     }
 
-    /// A resource as it was at a version, if it was there.
-    pub(super) fn at(&self, key: &Key, version: u64) -> Result<Option<Arc<Resource>>> {
-        match self.back(version.saturating_add(1), Some(key)).next().transpose()? {
+    /// Returns a resource as of `version`, if it existed.
+    pub(super) fn value_at(&self, key: &Key, version: u64) -> Result<Option<Arc<Resource>>> {
+        match self.changes_before(version.saturating_add(1), Some(key)).next().transpose()? {
             Some(change) => {
-                let touched = change.edits.into_iter().find(|touched| touched.key == *key);
-                Ok(touched.and_then(|touched| touched.after))
+                let edit = change.edits.into_iter().find(|edit| edit.key == *key);
+                Ok(edit.and_then(|edit| edit.after))
             }
-            None => match self.first_value(key)? {
-                // Swept while it was read.
-                Some(later) if later.modified_at > version => Err(ShelfError::Missing(version)),
+            None => match self.base_value(key)? {
+                // Compacted during the read.
+                Some(later) if later.modified_at > version => Err(HistoryDbError::Missing(version)),
                 first => Ok(first),
             },
         }
     }
 
-    /// A resource's value before the oldest change.
-    fn first_value(&self, key: &Key) -> Result<Option<Arc<Resource>>> {
-        let framed = self.value(&record::of_resource(key))?;
+    /// Returns a resource's value before the oldest retained change.
+    fn base_value(&self, key: &Key) -> Result<Option<Arc<Resource>>> {
+        let framed = self.value(&record::resource_key(key))?;
         Ok(framed.map(|framed| record::decode_value(&framed)).transpose()?)
     }
 
-    /// The version up to which must be given up so that `bytes` become free.
-    pub(super) fn frees(&self, bytes: usize, until: u64) -> Result<Option<u64>> {
+    /// Returns the version to compact up to in order to free `bytes`.
+    pub(super) fn version_to_free(&self, bytes: usize, until: u64) -> Result<Option<u64>> {
         let (mut freed, mut version) = (0, None);
         for group in self.groups_from(0)? {
             let (first, index) = group?;
             if index.last > until || freed >= bytes {
                 break;
             }
-            for (_, framed) in self.group(first)? {
-                // What was new stays, as what later changes go on from.
-                let edits = Stored::decode(&framed)?.edits.into_iter();
-                let new = edits.filter(|touched| touched.before == 0).filter_map(|t| t.after);
-                let stays: usize = new.map(|value| value.size()).sum();
-                freed += framed.len().saturating_sub(stays);
+            for (_, framed) in self.read_group(first)? {
+                // Created resources remain as base values for later changes.
+                let edits = StoredChange::decode(&framed)?.edits.into_iter();
+                let created = edits.filter(|edit| edit.before == 0).filter_map(|e| e.after);
+                let retained: usize = created.map(|value| value.size()).sum();
+                freed += framed.len().saturating_sub(retained);
             }
             version = Some(index.last);
         }
         Ok(version)
     }
 
-    /// The newest change at a time or before it.
+    /// Returns the version of the latest change at or before `at`.
     pub(super) fn version_at(&self, at: Timestamp) -> Result<Option<u64>> {
-        for group in self.groups_back(u64::MAX) {
+        for group in self.groups_before(u64::MAX) {
             let (first, index) = group?;
             if index.oldest_ms > at.0 {
                 continue;
             }
-            for (version, framed) in self.group(first)?.into_iter().rev() {
-                if Stored::decode(&framed)?.at <= at {
+            for (version, framed) in self.read_group(first)?.into_iter().rev() {
+                if StoredChange::decode(&framed)?.at <= at {
                     return Ok(Some(version));
                 }
             }
@@ -179,11 +191,11 @@ impl Shelf {
     }
 }
 
-/// One group after the other, each found from where the last begins; ends with the first error.
+/// Iterates over groups by calling `step` with each first version. Stops after the first error.
 fn walk(
     from: u64,
-    step: impl Fn(u64) -> Result<Option<Indexed>>,
-) -> impl Iterator<Item = Result<Indexed>> {
+    step: impl Fn(u64) -> Result<Option<GroupIndex>>,
+) -> impl Iterator<Item = Result<GroupIndex>> {
     let mut next = Some(from);
     std::iter::from_fn(move || {
         let found = step(next.take()?).transpose();

@@ -1,22 +1,22 @@
-//! The history: every version of what operators wrote, on the node's own disk. It is written
-//! behind what is applied, by its own thread, and can be made again from the log: it is never the
-//! truth.
+//! Change history: every version of the operator-managed resources, stored on the node's own disk.
+//! A dedicated thread writes it asynchronously after entries are applied. It can be rebuilt from
+//! the log and is never the source of truth.
 //!
 //! ```text
 //! applied entries ──► Ring (bounded, in memory) ──► watches
-//!                        └──► thread ──► Shelf (sled) ──► history, at, diff, older watches
-//! log ── where the ring dropped what was not written ──► thread
+//!                        └──► writer ──► HistoryDb (sled) ──► history, at, diff, lagging watches
+//! log ── changes evicted from the ring before they were written ──► writer
 //! ```
 
-mod aside;
+mod backfill;
 mod change;
 mod compact;
+mod db;
 mod lookup;
-mod past;
+mod quarantine;
 mod read;
 mod record;
 mod ring;
-mod shelf;
 mod watch;
 mod writer;
 
@@ -30,42 +30,42 @@ use crate::machine::Machine;
 use crate::raft::types::{Entry, LogId};
 use crate::secrets::SecretsKeys;
 
-pub use change::{Change, Edit, keeps};
+pub use change::{Change, Edit, has_history};
 pub use read::{Filter, HistoryError, Page};
-pub use watch::{Seen, Watcher};
+pub use watch::{WatchEvent, Watcher};
 
+pub(crate) use backfill::{Backfiller, MAX_BACKFILL_CHANGES};
 pub(crate) use change::apply_command;
 pub(crate) use compact::Compactor;
-pub(crate) use past::{PAST_AT_ONCE, PastSeeker};
 pub(crate) use ring::Mark;
 pub(crate) use writer::HistoryWriter;
 
-use past::Past;
+use backfill::Backfill;
+use db::{Extent, HistoryDb, HistoryDbError};
 use ring::Ring;
-use shelf::{Extent, Shelf, ShelfError};
 use writer::Step;
 
-/// Bytes that may wait for the thread while it rests; far less than the ring holds.
-const REST_BYTES: u64 = 1 << 20;
+/// Bytes that may accumulate while the writer pauses. Far below the ring's capacity.
+const MAX_PENDING_BYTES: u64 = 1 << 20;
 
-/// What the history is made from.
-pub(crate) trait Source: Send {
-    /// Some entries of the log in `from..to`, the first of them first; none: it holds none.
+/// The log and snapshots from which the history is rebuilt.
+pub(crate) trait ReplaySource: Send {
+    /// Returns a prefix of the log entries in `from..to`, in order. Empty if the log has none.
     fn entries(&self, from: u64, to: u64) -> Vec<Entry>;
 
-    /// A state that the log goes on from: the newest one that is not above `version`, else the
-    /// oldest there is. None: the log begins with its first entry.
-    fn base(&self, version: u64) -> Result<Option<Base>, String>;
+    /// Returns a state to replay the log from: the newest at or below `version`, otherwise the
+    /// oldest available. `None` means replay starts at the first entry.
+    fn base(&self, version: u64) -> Result<Option<BaseState>, String>;
 
-    /// What is in the log up to an entry is no longer needed.
-    fn written(&self, index: u64);
+    /// Signals that the history no longer needs log entries up to `index`.
+    fn release_log(&self, index: u64);
 
-    /// With which the log's secrets are read.
+    /// Returns the keys that decrypt secrets in the log.
     fn keys(&self) -> SecretsKeys;
 }
 
-/// A state, and the last entry in it.
-pub(crate) struct Base {
+/// A state machine and the last entry applied to it.
+pub(crate) struct BaseState {
     pub(crate) last: LogId,
     pub(crate) machine: Machine,
 }
@@ -80,44 +80,44 @@ struct Shared {
     path: PathBuf,
     cluster: ClusterId,
     state: Mutex<State>,
-    /// Something for the thread to do.
+    /// Wakes the writer thread.
     wake: Condvar,
-    /// The newest version whose change, if it made one, is in the ring.
+    /// The latest version whose change, if any, has been pushed to the ring.
     head: channel::Sender<u64>,
-    /// The newest version whose change is on the shelf, while there is one.
+    /// The latest version written to the database, or `None` while it is closed.
     written: channel::Sender<Option<u64>>,
 }
 
 struct State {
     ring: Ring,
-    shelf: Option<(Arc<Shelf>, Extent)>,
-    /// What another member told of before the state that the shelf began with.
-    past: Option<Past>,
-    /// A reader found damage.
-    doubt: Option<ShelfError>,
-    /// Why there is no shelf.
-    trouble: Option<String>,
-    /// A reader waits for what is up to here.
-    wanted: u64,
-    /// While the thread rests between two batches: bytes that had been pushed when it began.
-    rests: Option<u64>,
+    db: Option<(Arc<HistoryDb>, Extent)>,
+    /// Changes fetched from a peer that precede the database's base state.
+    backfill: Option<Backfill>,
+    /// Corruption detected by a reader.
+    read_error: Option<HistoryDbError>,
+    /// The reason the database is unavailable.
+    failure: Option<String>,
+    /// The highest version a reader is waiting for.
+    requested_version: u64,
+    /// While the writer pauses between batches, the total bytes pushed when the pause began.
+    pushed_at_pause: Option<u64>,
     stopping: bool,
 }
 
 impl History {
     pub(crate) fn new(path: PathBuf, cluster: ClusterId) -> Self {
-        Self::with(path, cluster, Ring::new())
+        Self::with_ring(path, cluster, Ring::new())
     }
 
-    fn with(path: PathBuf, cluster: ClusterId, ring: Ring) -> Self {
+    fn with_ring(path: PathBuf, cluster: ClusterId, ring: Ring) -> Self {
         let state = State {
             ring,
-            shelf: None,
-            past: None,
-            doubt: None,
-            trouble: None,
-            wanted: 0,
-            rests: None,
+            db: None,
+            backfill: None,
+            read_error: None,
+            failure: None,
+            requested_version: 0,
+            pushed_at_pause: None,
             stopping: false,
         };
         let shared = Shared {
@@ -131,8 +131,8 @@ impl History {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Takes what was applied, up to `head`; never waits for the disk.
-    pub(crate) fn applied(
+    /// Records the changes applied up to `head`. Never blocks on the disk.
+    pub(crate) fn record_applied(
         &self,
         changes: impl IntoIterator<Item = (LogId, Change)>,
         head: Mark,
@@ -142,58 +142,58 @@ impl History {
         for (entry, change) in changes {
             state.ring.push(entry, change);
         }
-        state.ring.reach(head, compacted);
-        let wake = !state.may_rest();
+        state.ring.advance(head, compacted);
+        let wake = !state.can_defer_write();
         drop(state);
         if wake {
             self.shared.wake.notify_one();
         }
-        self.shared.head.send_if_modified(|known| {
-            let newer = *known != head.version;
-            *known = head.version;
-            newer
+        self.shared.head.send_if_modified(|current| {
+            let changed = *current != head.version;
+            *current = head.version;
+            changed
         });
     }
 
-    /// Begins with a state as a whole: what led to it never comes by.
-    pub(crate) fn begins(&self, at: Mark, compacted: u64) {
-        self.shared.lock().ring.jump(at, compacted);
+    /// Resets to an installed snapshot. The changes leading up to it are not recorded.
+    pub(crate) fn reset_to(&self, mark: Mark, compacted: u64) {
+        self.shared.lock().ring.reset_to(mark, compacted);
         self.shared.wake.notify_one();
-        self.shared.head.send_replace(at.version);
+        self.shared.head.send_replace(mark.version);
     }
 
-    /// Up to which version the history is given up.
+    /// Returns the version up to which the history has been compacted.
     pub fn compacted(&self) -> u64 {
         self.shared.lock().compacted()
     }
 }
 
 impl Shared {
-    /// Has the thread write what is up to `version` without rest.
-    fn want(&self, version: u64) {
+    /// Makes the writer persist changes up to `version` without pausing.
+    fn request_flush(&self, version: u64) {
         let mut state = self.lock();
-        state.wanted = state.wanted.max(version);
+        state.requested_version = state.requested_version.max(version);
         drop(state);
         self.wake.notify_one();
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("invariant: nothing panics while it holds this lock")
+        self.state.lock().expect("invariant: the lock is not poisoned")
     }
 }
 
 impl State {
     fn compacted(&self) -> u64 {
-        let on_disk = self.shelf.as_ref().map_or(0, |(_, extent)| extent.compacted);
+        let on_disk = self.db.as_ref().map_or(0, |(_, extent)| extent.compacted);
         self.ring.compacted().max(on_disk)
     }
 
-    /// Whether the thread rests, and nothing is there that should end it.
-    fn may_rest(&self) -> bool {
-        let written = self.shelf.as_ref().map_or(0, |(_, extent)| extent.mark.version);
-        let few = |pushed| self.ring.pushed() - pushed < REST_BYTES;
-        let idle = !self.stopping && self.doubt.is_none() && self.wanted <= written;
-        idle && self.rests.is_some_and(few)
+    /// Returns whether the writer is paused and has no reason to resume early.
+    fn can_defer_write(&self) -> bool {
+        let written = self.db.as_ref().map_or(0, |(_, extent)| extent.mark.version);
+        let below_limit = |pushed| self.ring.pushed_bytes() - pushed < MAX_PENDING_BYTES;
+        let idle = !self.stopping && self.read_error.is_none() && self.requested_version <= written;
+        idle && self.pushed_at_pause.is_some_and(below_limit)
     }
 }
 

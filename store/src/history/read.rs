@@ -1,4 +1,4 @@
-//! What is asked of the history.
+//! History queries.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -7,68 +7,72 @@ use std::time::Duration;
 
 use higuma_model::{Key, Kind, Resource, Timestamp};
 
-use super::change::{Change, Edit, keeps};
-use super::ring::Pushed;
-use super::shelf::{Shelf, ShelfError};
+use super::change::{Change, Edit, has_history};
+use super::db::{HistoryDb, HistoryDbError};
+use super::ring::RingEntry;
 use super::{History, State};
 
-/// Bytes of values on one page, and versions looked at for it: a page never holds up a node.
-const PAGE_BYTES: usize = 4 << 20;
-const PAGE_SCAN: usize = 20_000;
-/// Resources that a difference may have, and versions that it may span.
-const MAX_DIFFERENT: usize = 10_000;
-const DIFF_SCAN: usize = 200_000;
-/// How long a reader waits for what is still to be written: some milliseconds, but on a busy disk.
-pub(super) const PATIENCE: Duration = Duration::from_secs(3);
-/// Bytes that a watch reads at once.
-const READ_BYTES: usize = 1 << 20;
+/// Limits on the bytes returned and versions scanned per page, so a query cannot stall a node.
+const MAX_PAGE_BYTES: usize = 4 << 20;
+const MAX_PAGE_SCAN: usize = 20_000;
+/// Limits on the resources a diff may contain and the versions it may span.
+const MAX_DIFF_RESOURCES: usize = 10_000;
+const MAX_DIFF_SCAN: usize = 200_000;
+/// Time a reader waits for pending writes. They take milliseconds unless the disk is busy.
+pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Bytes that a watch reads per batch.
+const WATCH_BATCH_BYTES: usize = 1 << 20;
 
-/// Why the history does not answer.
+/// An error querying the history.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HistoryError {
-    /// Changes up to this version are no longer kept; the state at it is.
+    /// Changes up to this version were compacted. The state at this version is still readable.
     #[error(
-        "the history up to version {compacted} is compacted: ask for version {compacted} or later"
+        "the history up to version {compacted} is compacted: request version {compacted} or \
+         later"
     )]
     Compacted { compacted: u64 },
-    #[error("version {want} is not there: the state is at version {have}")]
-    NotYet { have: u64, want: u64 },
-    #[error("versions of {0} are not kept; those of {kept} are", kept = kept())]
-    NotKept(Kind),
-    #[error("more than {0} between these versions; ask for less: one mesh, or one resource")]
-    TooMuch(&'static str),
-    #[error("the history of this node is at version {have} of {want}: try again, or another node")]
-    Filling { have: u64, want: u64 },
-    #[error("the history of this node can't be used now: {0}; try another node")]
-    Unusable(String),
+    #[error("version {requested} does not exist yet: the current version is {current}")]
+    FutureVersion { current: u64, requested: u64 },
+    #[error("history is not recorded for {0}, only for {kept}", kept = recorded_kinds())]
+    UnrecordedKind(Kind),
+    #[error("more than {0} between these versions; narrow the request to one mesh or one resource")]
+    DiffTooLarge(&'static str),
+    #[error(
+        "this node's history is catching up (version {current} of {requested}): retry, or \
+         try another node"
+    )]
+    CatchingUp { current: u64, requested: u64 },
+    #[error("this node's history is unavailable: {0}; try another node")]
+    Unavailable(String),
 }
 
-fn kept() -> String {
-    let kept = Kind::ALL.into_iter().filter(|kind| keeps(*kind));
-    kept.map(Kind::name).collect::<Vec<_>>().join(", ")
+fn recorded_kinds() -> String {
+    let kinds = Kind::ALL.into_iter().filter(|kind| has_history(*kind));
+    kinds.map(Kind::name).collect::<Vec<_>>().join(", ")
 }
 
-/// Which resources are meant; nothing given means all that are kept.
+/// A resource filter. The default matches every recorded kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Filter {
     pub kind: Option<Kind>,
-    /// What is in the mesh, and the Mesh itself.
+    /// Matches the resources in this mesh and the Mesh itself.
     pub mesh: Option<String>,
     pub name: Option<String>,
 }
 
-/// Changes, newest first.
+/// A page of changes, newest first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
     pub changes: Vec<Change>,
-    /// Ask for what is before this version to go on; none: that was all.
+    /// Cursor for the next page, or `None` on the last page.
     pub before: Option<u64>,
-    /// Changes up to this version are no longer kept.
+    /// The version up to which changes have been compacted.
     pub compacted: u64,
 }
 
 impl Filter {
-    pub fn of(key: &Key) -> Self {
+    pub fn for_key(key: &Key) -> Self {
         let mesh = Some(key.mesh().to_owned()).filter(|mesh| !mesh.is_empty());
         Self { kind: Some(key.kind()), mesh, name: Some(key.name().to_owned()) }
     }
@@ -76,14 +80,14 @@ impl Filter {
     pub fn matches(&self, key: &Key) -> bool {
         let in_mesh =
             |mesh: &String| key.mesh() == mesh || (key.kind() == Kind::Mesh && key.name() == mesh);
-        keeps(key.kind())
+        has_history(key.kind())
             && self.kind.is_none_or(|kind| key.kind() == kind)
             && self.mesh.as_ref().is_none_or(in_mesh)
             && self.name.as_ref().is_none_or(|name| key.name() == name)
     }
 
-    /// The one resource that is meant.
-    fn one(&self) -> Option<Key> {
+    /// Returns the key if the filter selects exactly one resource.
+    fn single_key(&self) -> Option<Key> {
         let (kind, name) = (self.kind?, self.name.as_deref()?);
         match (kind.scope(), &self.mesh) {
             (higuma_model::Scope::Mesh, Some(mesh)) => Some(Key::new(kind, mesh, name)),
@@ -92,125 +96,127 @@ impl Filter {
         }
     }
 
-    fn check(&self) -> Result<(), HistoryError> {
+    fn validate(&self) -> Result<(), HistoryError> {
         match self.kind {
-            Some(kind) if !keeps(kind) => Err(HistoryError::NotKept(kind)),
+            Some(kind) if !has_history(kind) => Err(HistoryError::UnrecordedKind(kind)),
             _ => Ok(()),
         }
     }
 }
 
 impl History {
-    /// A page of the changes before a version, of all that `filter` means.
+    /// Returns a page of the changes that precede version `before` and match `filter`.
     pub async fn page(
         &self,
         filter: Filter,
         before: Option<u64>,
         size: usize,
     ) -> Result<Page, HistoryError> {
-        filter.check()?;
+        filter.validate()?;
         let compacted = self.compacted();
-        // What is given up may be on disk until it is swept.
+        // Compacted changes may remain on disk until the next sweep.
         let range = compacted..before.unwrap_or(u64::MAX);
-        let read = move |shelf: &Shelf| page(shelf, &filter, &range, size);
+        let read = move |db: &HistoryDb| page(db, &filter, &range, size);
         let (changes, before) = self.read(read).await?;
         Ok(Page { changes, before, compacted })
     }
 
-    /// A resource as it was at a version, if it was there.
+    /// Returns a resource as of `version`, if it existed.
     pub async fn at(&self, key: &Key, version: u64) -> Result<Option<Arc<Resource>>, HistoryError> {
-        Filter::of(key).check()?;
-        self.has(version)?;
+        Filter::for_key(key).validate()?;
+        self.check_version(version)?;
         let key = key.clone();
-        self.read(move |shelf| shelf.at(&key, version)).await
+        self.read(move |db| db.value_at(&key, version)).await
     }
 
-    /// The version of the newest change at a time or before it; 0: there was none yet.
+    /// Returns the version of the latest change at or before `at`, or 0 if there is none.
     pub async fn version_at(&self, at: Timestamp) -> Result<u64, HistoryError> {
         let compacted = self.compacted();
-        match self.read(move |shelf| shelf.version_at(at)).await? {
+        match self.read(move |db| db.version_at(at)).await? {
             Some(version) => Ok(version),
             None if compacted > 0 => Err(HistoryError::Compacted { compacted }),
             None => Ok(0),
         }
     }
 
-    /// What differs between two versions, by kind, mesh and name.
+    /// Returns the differences between two versions, sorted by kind, mesh and name.
     pub async fn diff(
         &self,
         from: u64,
         to: u64,
         filter: Filter,
     ) -> Result<Vec<Edit>, HistoryError> {
-        filter.check()?;
-        self.has(from)?;
-        self.has(to)?;
-        let read = move |shelf: &Shelf| diff(shelf, from, to, &filter);
-        self.read(read).await?.map_err(HistoryError::TooMuch)
+        filter.validate()?;
+        self.check_version(from)?;
+        self.check_version(to)?;
+        let read = move |db: &HistoryDb| diff(db, from, to, &filter);
+        self.read(read).await?.map_err(HistoryError::DiffTooLarge)
     }
 
-    /// Whether the state at a version can be told.
-    pub(super) fn has(&self, version: u64) -> Result<(), HistoryError> {
+    /// Checks that `version` is neither compacted nor in the future.
+    pub(super) fn check_version(&self, version: u64) -> Result<(), HistoryError> {
         let state = self.shared.lock();
-        let (compacted, have) = (state.compacted(), state.ring.version());
+        let (compacted, current) = (state.compacted(), state.ring.version());
         if version < compacted {
             return Err(HistoryError::Compacted { compacted });
         }
-        if version > have {
-            return Err(HistoryError::NotYet { have, want: version });
+        if version > current {
+            return Err(HistoryError::FutureVersion { current, requested: version });
         }
         Ok(())
     }
 
-    /// Waits until all up to a version can be read.
+    /// Waits until all changes up to `version` are readable.
     ///
     /// # Errors
-    /// It is not written in time.
-    pub async fn reaches(&self, version: u64) -> Result<(), HistoryError> {
+    /// Fails if they are not written in time.
+    pub async fn wait_for_version(&self, version: u64) -> Result<(), HistoryError> {
         let mut written = self.shared.written.subscribe();
-        self.shared.want(version);
+        self.shared.request_flush(version);
         let reached = written.wait_for(|written| written.is_some_and(|at| at >= version));
-        if let Ok(Ok(_)) = tokio::time::timeout(PATIENCE, reached).await {
+        if let Ok(Ok(_)) = tokio::time::timeout(FLUSH_TIMEOUT, reached).await {
             return Ok(());
         }
-        Err(self.shared.lock().filling(version))
+        Err(self.shared.lock().not_ready_error(version))
     }
 
     pub(super) async fn read<T: Send + 'static>(
         &self,
-        read: impl Fn(&Shelf) -> Result<T, ShelfError> + Send + 'static,
+        read: impl Fn(&HistoryDb) -> Result<T, HistoryDbError> + Send + 'static,
     ) -> Result<T, HistoryError> {
-        let shelf = {
+        let db = {
             let state = self.shared.lock();
-            let Some((shelf, _)) = &state.shelf else {
-                return Err(state.filling(state.ring.version()));
+            let Some((db, _)) = &state.db else {
+                return Err(state.not_ready_error(state.ring.version()));
             };
-            shelf.clone()
+            db.clone()
         };
-        // What was swept or written again under the reader is whole the second time.
-        let twice = move || read(&shelf).or_else(|_| read(&shelf));
-        let error = match tokio::task::spawn_blocking(twice).await {
-            Ok(Ok(done)) => return Ok(done),
+        // Retry once, because a concurrent sweep or group rewrite can make a read fail.
+        let read_with_retry = move || read(&db).or_else(|_| read(&db));
+        let error = match tokio::task::spawn_blocking(read_with_retry).await {
+            Ok(Ok(value)) => return Ok(value),
             Ok(Err(error)) => error,
-            Err(ended) => ShelfError::Panicked(ended.to_string()),
+            Err(error) => HistoryDbError::Panicked(error.to_string()),
         };
-        let unusable = HistoryError::Unusable(error.to_string());
-        if !error.may_pass() && !matches!(error, ShelfError::Missing(v) if v <= self.compacted()) {
-            self.shared.lock().doubt = Some(error);
+        let unavailable = HistoryError::Unavailable(error.to_string());
+        if !error.is_transient()
+            && !matches!(error, HistoryDbError::Missing(v) if v <= self.compacted())
+        {
+            self.shared.lock().read_error = Some(error);
             self.shared.wake.notify_one();
         }
-        Err(unusable)
+        Err(unavailable)
     }
 
-    /// The next changes after a version, whoever has them, and how far they lead.
-    pub(super) async fn after(
+    /// Returns the next changes after `version`, from memory or disk, and the version they reach.
+    pub(super) async fn changes_after(
         &self,
         version: u64,
     ) -> Result<(Vec<Arc<Change>>, u64), HistoryError> {
         let floor = {
             let state = self.shared.lock();
-            if let Some((changes, mark)) = state.ring.after(version, READ_BYTES) {
-                let changes = changes.into_iter().map(|(_, change): Pushed| change);
+            if let Some((changes, mark)) = state.ring.after(version, WATCH_BATCH_BYTES) {
+                let changes = changes.into_iter().map(|(_, change): RingEntry| change);
                 return Ok((changes.collect(), mark.version));
             }
             let compacted = state.compacted();
@@ -219,12 +225,12 @@ impl History {
             }
             state.ring.floor()
         };
-        self.reaches(floor).await?;
+        self.wait_for_version(floor).await?;
         let until = self.shared.written.borrow().unwrap_or(0);
-        let changes = self.read(move |shelf| changes(shelf, version, until)).await?;
+        let changes = self.read(move |db| read_changes(db, version, until)).await?;
         let compacted = self.compacted();
         if version < compacted {
-            // Swept while it was read.
+            // Compacted during the read.
             return Err(HistoryError::Compacted { compacted });
         }
         Ok(changes)
@@ -232,92 +238,96 @@ impl History {
 }
 
 impl State {
-    pub(super) fn filling(&self, want: u64) -> HistoryError {
-        match (&self.trouble, &self.shelf) {
-            (Some(trouble), _) => HistoryError::Unusable(trouble.clone()),
-            (None, shelf) => {
-                let have = shelf.as_ref().map_or(0, |(_, extent)| extent.mark.version);
-                HistoryError::Filling { have, want }
+    pub(super) fn not_ready_error(&self, requested: u64) -> HistoryError {
+        match (&self.failure, &self.db) {
+            (Some(failure), _) => HistoryError::Unavailable(failure.clone()),
+            (None, db) => {
+                let current = db.as_ref().map_or(0, |(_, extent)| extent.mark.version);
+                HistoryError::CatchingUp { current, requested }
             }
         }
     }
 }
 
-/// The newest changes after the begin of `range` and before its end, and where the next page goes on.
+/// Returns the newest changes strictly inside `range`, and the cursor for the next page.
 pub(super) fn page(
-    shelf: &Shelf,
+    db: &HistoryDb,
     filter: &Filter,
     range: &Range<u64>,
     size: usize,
-) -> Result<(Vec<Change>, Option<u64>), ShelfError> {
-    let key = filter.one();
+) -> Result<(Vec<Change>, Option<u64>), HistoryDbError> {
+    let key = filter.single_key();
     let (mut changes, mut bytes) = (Vec::new(), 0);
-    for (scanned, stored) in shelf.back(range.end, key.as_ref()).enumerate() {
+    for (scanned, stored) in db.changes_before(range.end, key.as_ref()).enumerate() {
         let stored = stored?;
         let version = stored.version;
         if version <= range.start {
             break;
         }
-        let change = shelf.change(stored, |key| filter.matches(key))?;
+        let change = db.load_change(stored, |key| filter.matches(key))?;
         if !change.edits.is_empty() {
             bytes += change.size();
             changes.push(change);
         }
-        if changes.len() >= size || bytes >= PAGE_BYTES || scanned >= PAGE_SCAN {
+        if changes.len() >= size || bytes >= MAX_PAGE_BYTES || scanned >= MAX_PAGE_SCAN {
             return Ok((changes, Some(version)));
         }
     }
     Ok((changes, None))
 }
 
-fn changes(shelf: &Shelf, after: u64, until: u64) -> Result<(Vec<Arc<Change>>, u64), ShelfError> {
+fn read_changes(
+    db: &HistoryDb,
+    after: u64,
+    until: u64,
+) -> Result<(Vec<Arc<Change>>, u64), HistoryDbError> {
     let (mut changes, mut bytes) = (Vec::new(), 0);
-    for stored in shelf.forth(after, until)? {
-        let change = shelf.change(stored?, |_| true)?;
+    for stored in db.changes_between(after, until)? {
+        let change = db.load_change(stored?, |_| true)?;
         let version = change.version;
         bytes += change.size();
         changes.push(Arc::new(change));
-        if bytes >= READ_BYTES {
+        if bytes >= WATCH_BATCH_BYTES {
             return Ok((changes, version));
         }
     }
     Ok((changes, until))
 }
 
-/// A resource at both ends.
-struct Ends {
-    /// The version of the value before the first change; 0: none.
+/// A resource at both ends of a diff.
+struct NetChange {
+    /// Version of the value before the first change, or 0 if the resource did not exist.
     before: u64,
-    /// What the last change left.
+    /// The value after the last change.
     after: Option<Arc<Resource>>,
 }
 
-/// The difference, or what it has too many of.
+/// Computes a diff. The inner error describes the limit that was exceeded.
 fn diff(
-    shelf: &Shelf,
+    db: &HistoryDb,
     from: u64,
     to: u64,
     filter: &Filter,
-) -> Result<Result<Vec<Edit>, &'static str>, ShelfError> {
+) -> Result<Result<Vec<Edit>, &'static str>, HistoryDbError> {
     let (low, high) = (from.min(to), from.max(to));
-    let mut ends: BTreeMap<Key, Ends> = BTreeMap::new();
-    for (scanned, stored) in shelf.forth(low, high)?.enumerate() {
+    let mut net: BTreeMap<Key, NetChange> = BTreeMap::new();
+    for (scanned, stored) in db.changes_between(low, high)?.enumerate() {
         let stored = stored?;
-        if scanned >= DIFF_SCAN {
+        if scanned >= MAX_DIFF_SCAN {
             return Ok(Err("200,000 changes"));
         }
-        for touched in stored.edits.into_iter().filter(|touched| filter.matches(&touched.key)) {
-            let first = Ends { before: touched.before, after: None };
-            ends.entry(touched.key).or_insert(first).after = touched.after;
+        for edit in stored.edits.into_iter().filter(|edit| filter.matches(&edit.key)) {
+            let first = NetChange { before: edit.before, after: None };
+            net.entry(edit.key).or_insert(first).after = edit.after;
         }
-        if ends.len() > MAX_DIFFERENT {
-            return Ok(Err("10,000 resources that changed"));
+        if net.len() > MAX_DIFF_RESOURCES {
+            return Ok(Err("10,000 changed resources"));
         }
     }
     let mut edits = Vec::new();
-    for (key, ends) in ends {
-        let (old, new) = (shelf.value_of(&key, ends.before)?, ends.after);
-        if same(old.as_deref(), new.as_deref()) {
+    for (key, net) in net {
+        let (old, new) = (db.value_written_at(&key, net.before)?, net.after);
+        if has_same_content(old.as_deref(), new.as_deref()) {
             continue;
         }
         let (before, after) = if from <= to { (old, new) } else { (new, old) };
@@ -326,8 +336,8 @@ fn diff(
     Ok(Ok(edits))
 }
 
-/// Whether two values say the same, whenever they were written.
-fn same(a: Option<&Resource>, b: Option<&Resource>) -> bool {
+/// Returns whether two values are equal, ignoring versions and timestamps.
+fn has_same_content(a: Option<&Resource>, b: Option<&Resource>) -> bool {
     match (a, b) {
         (Some(a), Some(b)) => {
             a.spec == b.spec && a.labels == b.labels && a.status == b.status && a.owner == b.owner

@@ -1,13 +1,13 @@
-//! Keys and values of the history on disk.
+//! Key and value encoding for the history database.
 //!
 //! ```text
-//! g first part              a group: changes from version `first` on, with the values that they left
-//! i first part              what that group has
-//! k kind mesh name part     a resource's value before the oldest change that is kept
-//! m                         how far the history goes
+//! g first part              a group: changes starting at version `first`, with their new values
+//! i first part              the group's index
+//! k kind mesh name part     a resource's value before the oldest retained change
+//! m                         the progress mark
 //! ```
-//! Numbers are big endian, texts have their length before them, so that keys sort as they are read.
-//! A value is in parts: sled writes what is large into files of its own, and never syncs those.
+//! Integers are big-endian and strings are length-prefixed, so keys sort in scan order. Values are
+//! split into parts because sled stores large values in separate files that it never syncs.
 
 use std::sync::Arc;
 
@@ -19,43 +19,43 @@ use super::change::{Change, Edit};
 use crate::codec;
 use crate::proto;
 
-/// Of what the tree holds.
+/// Format version of the database.
 pub(super) const FORMAT: u32 = 2;
 
-/// Of a frame.
-const FRAMED: u8 = 1;
+/// Format version of a frame.
+const FRAME_FORMAT: u8 = 1;
 
-/// Frame's format byte and CRC-32 (IEEE, little endian) of what follows.
-const FRAME_BYTES: usize = 5;
+/// Format byte, then the CRC-32 (IEEE, little-endian) of the body.
+const FRAME_HEADER_BYTES: usize = 5;
 
-/// Bytes of a part. A leaf of sled's tree has at most 16 items, so it stays below the 2 MiB that
-/// segments of 8 MiB hold within.
+/// Size of one part. A sled leaf has at most 16 items, so it stays below the 2 MiB that an 8 MiB
+/// segment stores inline.
 const PART_BYTES: usize = 60 << 10;
 
-/// Before each change of a group: its version, and the length of its frame.
-const ENTRY_HEAD: usize = 12;
+/// Header of each change in a group: the version and the frame length.
+const ENTRY_HEADER_BYTES: usize = 12;
 
 pub(super) const MARK_KEY: &[u8] = b"m";
 
-/// Why a record can't be used.
+/// An error decoding a record.
 #[derive(Debug, thiserror::Error)]
-#[error("a record of the history is damaged: {0}")]
-pub(super) struct BadRecord(pub(super) &'static str);
+#[error("corrupt history record: {0}")]
+pub(super) struct CorruptRecord(pub(super) &'static str);
 
-/// A change as it stands on disk: the values that it left, and where those before it stand.
+/// The on-disk form of a change: the new values, and the versions of the previous values.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Stored {
+pub(super) struct StoredChange {
     pub(super) version: u64,
     pub(super) at: Timestamp,
     pub(super) writer: Owner,
     pub(super) origin: Origin,
-    pub(super) edits: Vec<Touched>,
+    pub(super) edits: Vec<StoredEdit>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Touched {
+pub(super) struct StoredEdit {
     pub(super) key: Key,
-    /// The version of the value before it; 0: there was none.
+    /// Version of the previous value, or 0 if the resource did not exist.
     pub(super) before: u64,
     pub(super) after: Option<Arc<Resource>>,
 }
@@ -77,72 +77,73 @@ impl From<&Change> for proto::HistoryChange {
     }
 }
 
-/// The values that a change left, in the order of its edits.
-pub(super) fn left(change: &Change) -> Vec<proto::Resource> {
+/// Returns the values that a change wrote, in edit order.
+pub(super) fn new_values(change: &Change) -> Vec<proto::Resource> {
     change.edits.iter().filter_map(|edit| edit.after.as_deref()).map(Into::into).collect()
 }
 
-impl Stored {
+impl StoredChange {
     pub(super) fn new(
         change: proto::HistoryChange,
-        left: Vec<proto::Resource>,
-    ) -> Result<Self, BadRecord> {
-        let mut left = left.into_iter();
-        let touched = |edit: proto::HistoryEdit| {
-            let key = edit.key.ok_or(BadRecord("no key"))?;
-            let kind = codec::kind(&key.kind).map_err(|_| BadRecord("unknown kind"))?;
+        values: Vec<proto::Resource>,
+    ) -> Result<Self, CorruptRecord> {
+        let mut values = values.into_iter();
+        let decode_edit = |edit: proto::HistoryEdit| {
+            let key = edit.key.ok_or(CorruptRecord("missing key"))?;
+            let kind = codec::parse_kind(&key.kind).map_err(|_| CorruptRecord("unknown kind"))?;
             let key = Key::new(kind, &key.mesh, &key.name);
-            let after = if edit.removed { None } else { Some(next(&mut left)?) };
-            Ok(Touched { key, before: edit.before, after })
+            let after = if edit.removed { None } else { Some(next_value(&mut values)?) };
+            Ok(StoredEdit { key, before: edit.before, after })
         };
         Ok(Self {
             version: change.version,
             at: Timestamp(change.at_ms),
-            writer: change.writer.ok_or(BadRecord("no writer"))?.into(),
+            writer: change.writer.ok_or(CorruptRecord("missing writer"))?.into(),
             origin: change.origin.map(Into::into).unwrap_or_default(),
-            edits: change.edits.into_iter().map(touched).collect::<Result<_, _>>()?,
+            edits: change.edits.into_iter().map(decode_edit).collect::<Result<_, _>>()?,
         })
     }
 
-    pub(super) fn decode(framed: &[u8]) -> Result<Self, BadRecord> {
+    pub(super) fn decode(framed: &[u8]) -> Result<Self, CorruptRecord> {
         let stored: proto::HistoryStored = unframe(framed)?;
-        Self::new(stored.change.ok_or(BadRecord("no change"))?, stored.after)
+        Self::new(stored.change.ok_or(CorruptRecord("missing change"))?, stored.after)
     }
 }
 
-/// The next of the values that stand beside a change.
-pub(super) fn next(
+/// Decodes the next value stored with a change.
+pub(super) fn next_value(
     values: &mut std::vec::IntoIter<proto::Resource>,
-) -> Result<Arc<Resource>, BadRecord> {
-    resource(values.next().ok_or(BadRecord("a value is missing"))?)
+) -> Result<Arc<Resource>, CorruptRecord> {
+    decode_resource(values.next().ok_or(CorruptRecord("missing value"))?)
 }
 
-fn resource(wire: proto::Resource) -> Result<Arc<Resource>, BadRecord> {
-    wire.try_into().map(Arc::new).map_err(|_| BadRecord("unknown resource"))
+fn decode_resource(wire: proto::Resource) -> Result<Arc<Resource>, CorruptRecord> {
+    wire.try_into().map(Arc::new).map_err(|_| CorruptRecord("unknown resource"))
 }
 
-/// A change as a group has it.
-pub(super) fn entry(change: &Change) -> Vec<u8> {
-    let framed = frame(&proto::HistoryStored { change: Some(change.into()), after: left(change) });
-    // An entry of the log has 2 MiB at most.
+/// Encodes a change as a group entry.
+pub(super) fn encode_entry(change: &Change) -> Vec<u8> {
+    let framed =
+        frame(&proto::HistoryStored { change: Some(change.into()), after: new_values(change) });
+    // A log entry is at most 2 MiB.
     let length = u32::try_from(framed.len()).unwrap_or(u32::MAX);
-    let mut entry = Vec::with_capacity(ENTRY_HEAD + framed.len());
+    let mut entry = Vec::with_capacity(ENTRY_HEADER_BYTES + framed.len());
     entry.extend(change.version.to_be_bytes());
     entry.extend(length.to_be_bytes());
     entry.extend(framed);
     entry
 }
 
-/// The changes of a group, oldest first: versions, and frames that are still to be read.
-pub(super) fn entries(mut group: Bytes) -> Result<Vec<(u64, Bytes)>, BadRecord> {
+/// Splits a group into versions and encoded frames, oldest first.
+pub(super) fn split_entries(mut group: Bytes) -> Result<Vec<(u64, Bytes)>, CorruptRecord> {
     let mut entries = Vec::new();
     while !group.is_empty() {
-        if group.len() < ENTRY_HEAD {
-            return Err(BadRecord("a group is cut short"));
+        if group.len() < ENTRY_HEADER_BYTES {
+            return Err(CorruptRecord("truncated group"));
         }
         let (version, length) = (group.get_u64(), group.get_u32() as usize);
         if length > group.len() {
-            return Err(BadRecord("a group is cut short"));
+            return Err(CorruptRecord("truncated group"));
         }
         entries.push((version, group.split_to(length)));
     }
@@ -153,43 +154,43 @@ pub(super) fn encode_value(value: &Resource) -> Vec<u8> {
     frame(&proto::Resource::from(value))
 }
 
-pub(super) fn decode_value(framed: &[u8]) -> Result<Arc<Resource>, BadRecord> {
-    resource(unframe(framed)?)
+pub(super) fn decode_value(framed: &[u8]) -> Result<Arc<Resource>, CorruptRecord> {
+    decode_resource(unframe(framed)?)
 }
 
 pub(super) fn frame(message: &impl Message) -> Vec<u8> {
     let body = message.encode_to_vec();
-    let mut framed = Vec::with_capacity(FRAME_BYTES + body.len());
-    framed.push(FRAMED);
+    let mut framed = Vec::with_capacity(FRAME_HEADER_BYTES + body.len());
+    framed.push(FRAME_FORMAT);
     framed.extend(crc32fast::hash(&body).to_le_bytes());
     framed.extend(body);
     framed
 }
 
-pub(super) fn unframe<M: Message + Default>(framed: &[u8]) -> Result<M, BadRecord> {
-    let Some((head, body)) = framed.split_at_checked(FRAME_BYTES) else {
-        return Err(BadRecord("cut short"));
+pub(super) fn unframe<M: Message + Default>(framed: &[u8]) -> Result<M, CorruptRecord> {
+    let Some((header, body)) = framed.split_at_checked(FRAME_HEADER_BYTES) else {
+        return Err(CorruptRecord("truncated frame"));
     };
-    if head[0] != FRAMED {
-        return Err(BadRecord("unknown format"));
+    if header[0] != FRAME_FORMAT {
+        return Err(CorruptRecord("unknown format"));
     }
-    if crc32fast::hash(body).to_le_bytes() != head[1..] {
-        return Err(BadRecord("wrong checksum"));
+    if crc32fast::hash(body).to_le_bytes() != header[1..] {
+        return Err(CorruptRecord("checksum mismatch"));
     }
-    M::decode(body).map_err(|_| BadRecord("unreadable"))
+    M::decode(body).map_err(|_| CorruptRecord("unreadable"))
 }
 
-/// The parts of a value, each with its number.
+/// Splits a value into numbered parts.
 pub(super) fn parts(framed: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
-    // A frame of 65,536 parts would have 3.7 GiB; an entry of the log has 2 MiB at most.
+    // The counter cannot overflow: 65,536 parts are 3.7 GiB, and a log entry is at most 2 MiB.
     (0..).zip(framed.chunks(PART_BYTES))
 }
 
-/// A resource's value in the state that the history goes on from.
-pub(super) fn of_resource(key: &Key) -> Vec<u8> {
+/// Returns the database key of a resource's base value.
+pub(super) fn resource_key(key: &Key) -> Vec<u8> {
     let mut bytes = vec![b'k'];
     for text in [key.kind().name(), key.mesh(), key.name()] {
-        // Names have at most 253 bytes.
+        // Names are at most 253 bytes.
         let length = u16::try_from(text.len()).unwrap_or(u16::MAX);
         bytes.extend(length.to_be_bytes());
         bytes.extend(text.as_bytes());
@@ -197,32 +198,32 @@ pub(super) fn of_resource(key: &Key) -> Vec<u8> {
     bytes
 }
 
-/// What stands for a key in an index.
+/// Returns the hash that represents `key` in a group index.
 pub(super) fn hash(key: &Key) -> u32 {
-    crc32fast::hash(&of_resource(key))
+    crc32fast::hash(&resource_key(key))
 }
 
-pub(super) fn of_group(first: u64) -> Vec<u8> {
-    with(b'g', first)
+pub(super) fn group_key(first: u64) -> Vec<u8> {
+    versioned_key(b'g', first)
 }
 
-pub(super) fn of_index(first: u64) -> Vec<u8> {
-    with(b'i', first)
+pub(super) fn index_key(first: u64) -> Vec<u8> {
+    versioned_key(b'i', first)
 }
 
-fn with(kind: u8, version: u64) -> Vec<u8> {
+fn versioned_key(kind: u8, version: u64) -> Vec<u8> {
     let mut bytes = vec![kind];
     bytes.extend(version.to_be_bytes());
     bytes
 }
 
-pub(super) fn part(mut prefix: Vec<u8>, part: u16) -> Vec<u8> {
+pub(super) fn part_key(mut prefix: Vec<u8>, part: u16) -> Vec<u8> {
     prefix.extend(part.to_be_bytes());
     prefix
 }
 
-/// The first version of the group that a key of an index is about; none: it is of something else.
-pub(super) fn first_in(key: &[u8]) -> Option<u64> {
+/// Returns the group's first version from an index key, or `None` for any other key.
+pub(super) fn parse_index_key(key: &[u8]) -> Option<u64> {
     let first = key.strip_prefix(b"i")?.first_chunk()?;
     Some(u64::from_be_bytes(*first))
 }

@@ -1,6 +1,6 @@
-//! The history against the log that it comes from, and what etcd's robustness tests ask of a watch.
+//! Tests that compare the history with the log and check etcd's watch guarantees.
 
-mod keeping;
+mod recovery;
 
 use std::fs;
 use std::path::Path;
@@ -12,8 +12,8 @@ use higuma_model::{
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use super::compact::Kept;
-use super::record::Stored;
+use super::compact::RetentionLimits;
+use super::record::StoredChange;
 use super::*;
 use crate::codec;
 use crate::machine::Machine;
@@ -23,12 +23,12 @@ use crate::secrets::SecretsKeys;
 
 const CLUSTER: ClusterId = ClusterId(7);
 
-/// A machine, its log, and the history behind it.
-struct World {
-    folder: TempDir,
+/// A state machine with its log and history.
+struct Fixture {
+    dir: TempDir,
     machine: Machine,
     log: Arc<Mutex<Vec<Entry>>>,
-    /// Where the log begins.
+    /// The snapshot that the log starts from.
     base: Arc<Mutex<Option<(LogId, Machine)>>>,
     history: History,
     writer: Option<HistoryWriter>,
@@ -43,19 +43,19 @@ struct TestSource {
     base: Arc<Mutex<Option<(LogId, Machine)>>>,
 }
 
-impl Source for TestSource {
+impl ReplaySource for TestSource {
     fn entries(&self, from: u64, to: u64) -> Vec<Entry> {
         let log = self.log.lock().unwrap();
-        let held = log.iter().filter(|entry| (from..to).contains(&entry.log_id.index));
-        held.take(3).cloned().collect()
+        let in_range = log.iter().filter(|entry| (from..to).contains(&entry.log_id.index));
+        in_range.take(3).cloned().collect()
     }
 
-    fn base(&self, _: u64) -> Result<Option<Base>, String> {
+    fn base(&self, _: u64) -> Result<Option<BaseState>, String> {
         let base = self.base.lock().unwrap().clone();
-        Ok(base.map(|(last, machine)| Base { last, machine }))
+        Ok(base.map(|(last, machine)| BaseState { last, machine }))
     }
 
-    fn written(&self, _: u64) {}
+    fn release_log(&self, _: u64) {}
 
     fn keys(&self) -> SecretsKeys {
         SecretsKeys::default()
@@ -66,19 +66,19 @@ impl Source for TestSource {
 enum Step {
     Put(u8, u8, u8),
     Delete(u8, u8),
-    /// Several in one transaction.
-    Both(u8, u8, u8),
+    /// Several operations in one transaction.
+    Batch(u8, u8, u8),
     Mesh(u8, bool),
-    /// Of a kind that is not kept.
+    /// A write to a kind without history.
     Proxy(u8),
 }
 
-fn mesh(at: u8) -> &'static str {
-    if at.is_multiple_of(2) { "even" } else { "odd" }
+fn mesh(index: u8) -> &'static str {
+    if index.is_multiple_of(2) { "even" } else { "odd" }
 }
 
-fn key(mesh_at: u8, name: u8) -> Key {
-    Key::new(Kind::TrafficPermission, mesh(mesh_at), &format!("p{}", name % 4))
+fn key(mesh_index: u8, name: u8) -> Key {
+    Key::new(Kind::TrafficPermission, mesh(mesh_index), &format!("p{}", name % 4))
 }
 
 fn draft(key: Key, value: &str) -> Operation {
@@ -91,8 +91,8 @@ fn operations(step: &Step) -> Vec<Operation> {
     match *step {
         Step::Put(mesh, name, value) => vec![draft(key(mesh, name), &value.to_string())],
         Step::Delete(mesh, name) => vec![Operation::Delete(key(mesh, name))],
-        // Large ones stand in several parts.
-        Step::Both(mesh, name, value) => vec![
+        // Large values are stored in several parts.
+        Step::Batch(mesh, name, value) => vec![
             draft(key(mesh, name), &"x".repeat(200_000 + usize::from(value))),
             draft(key(mesh + 1, name), &value.to_string()),
             Operation::Delete(key(mesh, name + 1)),
@@ -109,19 +109,19 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => (0..2u8, 0..4u8, 0..3u8).prop_map(|(m, n, v)| Step::Put(m, n, v)),
         2 => (0..2u8, 0..4u8).prop_map(|(m, n)| Step::Delete(m, n)),
-        1 => (0..2u8, 0..4u8, 0..3u8).prop_map(|(m, n, v)| Step::Both(m, n, v)),
-        1 => (0..2u8, any::<bool>()).prop_map(|(m, there)| Step::Mesh(m, there)),
+        1 => (0..2u8, 0..4u8, 0..3u8).prop_map(|(m, n, v)| Step::Batch(m, n, v)),
+        1 => (0..2u8, any::<bool>()).prop_map(|(m, exists)| Step::Mesh(m, exists)),
         2 => (0..5u8).prop_map(Step::Proxy),
     ]
 }
 
-impl World {
+impl Fixture {
     fn new(ring: usize) -> Self {
         let blank = Entry { log_id: log_id(1, 0), payload: Payload::Blank { nonce: 5 } };
-        let folder = tempfile::tempdir().unwrap();
-        let mut world = Self {
-            history: History::with(folder.path().join("history"), CLUSTER, Ring::new()),
-            folder,
+        let dir = tempfile::tempdir().unwrap();
+        let mut fixture = Self {
+            history: History::with_ring(dir.path().join("history"), CLUSTER, Ring::new()),
+            dir,
             machine: Machine::new(CLUSTER),
             log: Arc::new(Mutex::new(vec![blank])),
             base: Arc::default(),
@@ -130,36 +130,36 @@ impl World {
             changes: Vec::new(),
             states: Vec::new(),
         };
-        world.machine.begin_term(1, 0, 5);
-        world.start();
-        world
+        fixture.machine.begin_term(1, 0, 5);
+        fixture.start();
+        fixture
     }
 
     fn path(&self) -> PathBuf {
-        self.folder.path().join("history")
+        self.dir.path().join("history")
     }
 
     fn start(&mut self) {
         let ring = Ring::bounded(self.ring, 1 << 20);
-        self.history = History::with(self.path(), CLUSTER, ring);
+        self.history = History::with_ring(self.path(), CLUSTER, ring);
         let source = Box::new(TestSource { log: self.log.clone(), base: self.base.clone() });
         self.writer = Some(HistoryWriter::start(&self.history, source).unwrap());
     }
 
-    /// Ends it, does something to its files, and replays the log as a node that starts does.
-    fn restart(&mut self, meanwhile: impl FnOnce(&Path)) {
+    /// Stops the writer, runs a callback on its files, and replays the log like a starting node.
+    fn restart(&mut self, while_stopped: impl FnOnce(&Path)) {
         self.writer.take().unwrap().join();
-        meanwhile(&self.path());
+        while_stopped(&self.path());
         self.start();
         let mut machine = Machine::new(CLUSTER);
         machine.begin_term(1, 0, 5);
         for entry in &self.log.lock().unwrap()[1..] {
-            let Payload::Command(command) = &entry.payload else { panic!("a command") };
+            let Payload::Command(command) = &entry.payload else { panic!("expected a command") };
             let index = entry.log_id.index;
             let (_, change) = apply_command(&mut machine, index, &command.0).unwrap();
             let head = Mark { last: entry.log_id, version: machine.snapshot().version() };
             let change = change.map(|change| (entry.log_id, change));
-            self.history.applied(change, head, machine.compacted());
+            self.history.record_applied(change, head, machine.compacted());
         }
     }
 
@@ -170,15 +170,15 @@ impl World {
             id: RequestId { at, random: index },
             at,
             writer: Owner::Global,
-            demands: vec![],
+            preconditions: vec![],
             checks: vec![],
             operations: operations(step),
-            terms: Default::default(),
+            options: Default::default(),
         };
         let reason = Some(format!("step {index}").into());
-        let who = Some("tester".into());
-        let origin = Origin { who, from: Some("127.0.0.1:9".into()), node: 3, reason };
-        self.command(codec::encode_from(&transaction, &origin).unwrap());
+        let actor = Some("tester".into());
+        let origin = Origin { actor, address: Some("127.0.0.1:9".into()), node: 3, reason };
+        self.command(codec::encode_with_origin(&transaction, &origin).unwrap());
     }
 
     fn command(&mut self, command: bytes::Bytes) {
@@ -193,37 +193,37 @@ impl World {
         }
         let head = Mark { last: id, version: self.machine.snapshot().version() };
         let change = change.map(|change| (id, change));
-        self.history.applied(change, head, self.machine.compacted());
+        self.history.record_applied(change, head, self.machine.compacted());
     }
 
-    /// Begins with the state of another: what led there never comes by.
-    fn begins_as(&mut self, other: &Self) {
+    /// Installs the state of `other` without the changes that preceded it.
+    fn install_snapshot_from(&mut self, other: &Self) {
         self.writer.take().unwrap().join();
         let last = other.log.lock().unwrap().last().unwrap().log_id;
         self.machine = other.machine.clone();
         (self.changes, self.states) = (other.changes.clone(), other.states.clone());
-        // Indexes go on from there; what is before is in no log here.
+        // Copy the log only so that indexes continue; replay starts after the snapshot.
         *self.log.lock().unwrap() = other.log.lock().unwrap().clone();
         *self.base.lock().unwrap() = Some((last, self.machine.clone()));
         fs::remove_dir_all(self.path()).unwrap();
         self.start();
         let head = Mark { last, version: self.machine.snapshot().version() };
-        self.history.begins(head, self.machine.compacted());
+        self.history.reset_to(head, self.machine.compacted());
     }
 
-    /// The state at a version.
-    fn state(&self, version: u64) -> Option<&Snapshot> {
-        let at = self.changes.partition_point(|change| change.version <= version);
-        at.checked_sub(1).map(|at| &self.states[at])
+    fn state_at(&self, version: u64) -> Option<&Snapshot> {
+        let i = self.changes.partition_point(|change| change.version <= version);
+        i.checked_sub(1).map(|i| &self.states[i])
     }
 
-    /// What there is to be read, newest first, page by page.
-    async fn all(&self, filter: Filter) -> Vec<Change> {
+    /// Reads all pages, newest change first.
+    async fn read_all(&self, filter: Filter) -> Vec<Change> {
         let version = self.machine.snapshot().version();
-        // Whoever is told that it is not there yet comes again.
-        let reaches = async || self.history.reaches(version).await;
-        let patience = std::time::Duration::from_secs(60);
-        let reached = higuma_testkit::poll_until("the history", patience, reaches, Result::is_ok);
+        // Retry while the history is catching up, as a client would.
+        let catch_up = async || self.history.wait_for_version(version).await;
+        let timeout = std::time::Duration::from_secs(60);
+        let reached =
+            higuma_testkit::poll_until("history catch-up", timeout, catch_up, Result::is_ok);
         reached.await.unwrap().unwrap();
         let (mut all, mut before) = (Vec::new(), None);
         loop {
@@ -236,21 +236,21 @@ impl World {
         }
     }
 
-    /// That the history says what the log says, from `compacted` on.
-    async fn agrees(&self, compacted: u64) {
-        let kept = self.changes.iter().filter(|change| change.version > compacted);
-        let expected: Vec<Change> = kept.rev().cloned().collect();
-        assert_eq!(self.all(Filter::default()).await, expected);
-        let of_mesh = Filter { mesh: Some("odd".to_owned()), ..Filter::default() };
-        let one = Filter::of(&key(0, 1));
-        for filter in [of_mesh, one] {
+    /// Asserts that the history matches the log after version `compacted`.
+    async fn assert_matches_log(&self, compacted: u64) {
+        let retained = self.changes.iter().filter(|change| change.version > compacted);
+        let expected: Vec<Change> = retained.rev().cloned().collect();
+        assert_eq!(self.read_all(Filter::default()).await, expected);
+        let by_mesh = Filter { mesh: Some("odd".to_owned()), ..Filter::default() };
+        let by_key = Filter::for_key(&key(0, 1));
+        for filter in [by_mesh, by_key] {
             let narrowed: Vec<_> = expected.iter().filter_map(|c| filter.narrow(c)).collect();
-            assert_eq!(self.all(filter).await, narrowed);
+            assert_eq!(self.read_all(filter).await, narrowed);
         }
         for version in compacted.max(1)..=self.machine.snapshot().version() {
-            for key in (0..8).map(|at| key(at, at / 2)).chain([Key::mesh_resource("odd")]) {
+            for key in (0..8).map(|i| key(i, i / 2)).chain([Key::mesh_resource("odd")]) {
                 let found = self.history.at(&key, version).await.unwrap();
-                let expected = self.state(version).and_then(|state| state.get(&key).cloned());
+                let expected = self.state_at(version).and_then(|state| state.get(&key).cloned());
                 assert_eq!(found, expected, "{key} at {version}");
             }
         }
@@ -265,61 +265,61 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
-    fn the_history_is_the_log_replayed(
+    fn history_matches_log_replay(
         steps in prop::collection::vec(step(), 1..40),
         ring in 1..60usize,
         restart in 0..40usize,
         compact in 0..40u64,
     ) {
         runtime().block_on(async {
-            let mut world = World::new(ring);
+            let mut fixture = Fixture::new(ring);
             for (at, step) in steps.iter().enumerate() {
                 if at == restart {
-                    world.restart(|_| {});
+                    fixture.restart(|_| {});
                 }
-                world.apply(step);
+                fixture.apply(step);
             }
-            world.agrees(0).await;
-            world.command(codec::encode_compact(compact).unwrap());
-            let compacted = world.machine.compacted();
+            fixture.assert_matches_log(0).await;
+            fixture.command(codec::encode_compact(compact).unwrap());
+            let compacted = fixture.machine.compacted();
             let swept = async || {
-                let shelf = world.history.shared.lock().shelf.clone();
-                let old = |(shelf, _): (Arc<Shelf>, _)| {
-                    let oldest = shelf.groups_from(0).unwrap().next();
+                let db = fixture.history.shared.lock().db.clone();
+                let old = |(db, _): (Arc<HistoryDb>, _)| {
+                    let oldest = db.groups_from(0).unwrap().next();
                     oldest.is_some_and(|group| group.unwrap().1.last <= compacted)
                 };
-                shelf.is_some_and(|shelf| !old(shelf))
+                db.is_some_and(|db| !old(db))
             };
-            let patience = std::time::Duration::from_secs(20);
-            // The compaction changes no state, so it is the sweep that is waited for.
-            higuma_testkit::poll_until("the sweep", patience, swept, |swept| *swept).await.unwrap();
-            world.agrees(compacted).await;
+            let timeout = std::time::Duration::from_secs(20);
+            // Compaction does not change the state, so wait for the sweep instead.
+            higuma_testkit::poll_until("the sweep", timeout, swept, |swept| *swept).await.unwrap();
+            fixture.assert_matches_log(compacted).await;
             if compacted > 1 {
-                let below = world.history.at(&key(0, 0), compacted - 1).await;
+                let below = fixture.history.at(&key(0, 0), compacted - 1).await;
                 prop_assert_eq!(below, Err(HistoryError::Compacted { compacted }));
             }
-            world.restart(|_| {});
-            world.agrees(compacted).await;
+            fixture.restart(|_| {});
+            fixture.assert_matches_log(compacted).await;
             Ok(())
         })?;
     }
 
     #[test]
-    fn a_difference_is_what_leads_from_one_version_to_the_other(
+    fn diff_matches_snapshot_difference(
         steps in prop::collection::vec(step(), 1..40),
         (from, to) in (0..40u64, 0..40u64),
     ) {
         runtime().block_on(async {
-            let mut world = World::new(64);
-            steps.iter().for_each(|step| world.apply(step));
-            let last = world.machine.snapshot().version();
-            world.history.reaches(last).await.unwrap();
+            let mut fixture = Fixture::new(64);
+            steps.iter().for_each(|step| fixture.apply(step));
+            let last = fixture.machine.snapshot().version();
+            fixture.history.wait_for_version(last).await.unwrap();
             let (from, to) = (from.min(last), to.min(last));
-            let edits = world.history.diff(from, to, Filter::default()).await.unwrap();
+            let edits = fixture.history.diff(from, to, Filter::default()).await.unwrap();
             let empty = Snapshot::new(CLUSTER);
-            let (old, new) = (world.state(from).unwrap_or(&empty), world.state(to).unwrap_or(&empty));
+            let (old, new) = (fixture.state_at(from).unwrap_or(&empty), fixture.state_at(to).unwrap_or(&empty));
             let spec = |resource: Option<&Arc<Resource>>| resource.map(|r| r.spec.clone());
-            let mut keys: Vec<Key> = new.since(old).keys().filter(|k| keeps(k.kind())).cloned().collect();
+            let mut keys: Vec<Key> = new.since(old).keys().filter(|k| has_history(k.kind())).cloned().collect();
             keys.sort();
             keys.retain(|key| spec(old.get(key)) != spec(new.get(key)));
             prop_assert_eq!(edits.iter().map(|edit| edit.key.clone()).collect::<Vec<_>>(), keys);
@@ -331,82 +331,82 @@ proptest! {
         })?;
     }
 
-    /// The nine of etcd's robustness tests: ordered, unique, atomic, reliable, resumable,
-    /// bookmarkable, previous value, is-create, filter.
+    /// Checks the nine watch properties from etcd's robustness tests: ordered, unique, atomic,
+    /// reliable, resumable, bookmarkable, previous value, is-create, filter.
     #[test]
-    fn a_watch_keeps_what_watches_promise(
+    fn watch_upholds_guarantees(
         steps in prop::collection::vec(step(), 4..60),
         ring in 1..20usize,
         from in 0..60u64,
-        begins in 0..60usize,
-        cuts in prop::collection::vec(1..12usize, 0..4),
+        watch_start in 0..60usize,
+        disconnects in prop::collection::vec(1..12usize, 0..4),
         filter in prop_oneof![
             Just(Filter::default()),
             Just(Filter { mesh: Some("odd".to_owned()), ..Filter::default() }),
             Just(Filter { kind: Some(Kind::Mesh), ..Filter::default() }),
-            Just(Filter::of(&key(0, 1))),
+            Just(Filter::for_key(&key(0, 1))),
         ],
     ) {
         runtime().block_on(async {
-            let mut world = World::new(ring);
-            let begins = begins.min(steps.len());
-            steps[..begins].iter().for_each(|step| world.apply(step));
-            let (history, mut cuts) = (world.history.clone(), cuts.into_iter());
+            let mut fixture = Fixture::new(ring);
+            let watch_start = watch_start.min(steps.len());
+            steps[..watch_start].iter().for_each(|step| fixture.apply(step));
+            let (history, mut disconnects) = (fixture.history.clone(), disconnects.into_iter());
             let mut watcher = history.watch(from, filter.clone()).unwrap();
-            let (mut seen, mut left) = (Vec::new(), cuts.next());
-            // Read while the rest is written.
-            for step in &steps[begins..] {
-                world.apply(step);
-                let moment = std::time::Duration::from_millis(1);
-                if let Ok(next) = tokio::time::timeout(moment, watcher.next()).await {
+            let (mut seen, mut remaining) = (Vec::new(), disconnects.next());
+            // Read while the remaining steps are applied.
+            for step in &steps[watch_start..] {
+                fixture.apply(step);
+                let timeout = std::time::Duration::from_millis(1);
+                if let Ok(next) = tokio::time::timeout(timeout, watcher.next()).await {
                     seen.push(next.unwrap());
-                    left = left.map(|left| left - 1);
+                    remaining = remaining.map(|remaining| remaining - 1);
                 }
-                if left == Some(0) {
-                    // Resumable: from the last that was told.
-                    let told = seen.iter().map(version).max().unwrap_or(from);
-                    watcher = history.watch(told, filter.clone()).unwrap();
-                    left = cuts.next();
+                if remaining == Some(0) {
+                    // Resumable: restart from the last delivered version.
+                    let last_version = seen.iter().map(version).max().unwrap_or(from);
+                    watcher = history.watch(last_version, filter.clone()).unwrap();
+                    remaining = disconnects.next();
                 }
             }
-            let last = world.machine.snapshot().version();
+            let last = fixture.machine.snapshot().version();
             while last > from && seen.last().is_none_or(|seen| version(seen) < last) {
                 seen.push(watcher.next().await.unwrap());
             }
-            judge(&world, from, &filter, &seen);
+            check_watch_guarantees(&fixture, from, &filter, &seen);
         });
     }
 }
 
-fn version(seen: &Seen) -> u64 {
-    match seen {
-        Seen::Change(change) => change.version,
-        Seen::Mark(version) => *version,
+fn version(event: &WatchEvent) -> u64 {
+    match event {
+        WatchEvent::Change(change) => change.version,
+        WatchEvent::Bookmark(version) => *version,
     }
 }
 
-fn judge(world: &World, from: u64, filter: &Filter, seen: &[Seen]) {
+fn check_watch_guarantees(fixture: &Fixture, from: u64, filter: &Filter, seen: &[WatchEvent]) {
     let changes: Vec<&Change> = seen
         .iter()
         .filter_map(|seen| match seen {
-            Seen::Change(change) => Some(change),
-            Seen::Mark(_) => None,
+            WatchEvent::Change(change) => Some(change),
+            WatchEvent::Bookmark(_) => None,
         })
         .collect();
     assert!(changes.is_sorted_by(|a, b| a.version < b.version), "ordered, unique, atomic");
-    let after = world.changes.iter().filter(|change| change.version > from);
+    let after = fixture.changes.iter().filter(|change| change.version > from);
     let expected: Vec<Change> = after.filter_map(|change| filter.narrow(change)).collect();
-    let told: Vec<Change> = changes.iter().map(|change| (*change).clone()).collect();
-    assert_eq!(told, expected, "reliable, resumable, atomic");
-    for (at, mark) in seen.iter().enumerate() {
-        if let Seen::Mark(mark) = mark {
-            let later = &seen[at + 1..];
+    let actual: Vec<Change> = changes.iter().map(|change| (*change).clone()).collect();
+    assert_eq!(actual, expected, "reliable, resumable, atomic");
+    for (i, mark) in seen.iter().enumerate() {
+        if let WatchEvent::Bookmark(mark) = mark {
+            let later = &seen[i + 1..];
             assert!(later.iter().all(|later| version(later) > *mark), "bookmarkable");
         }
     }
     for change in changes {
         let empty = Snapshot::new(CLUSTER);
-        let before = world.state(change.version - 1).unwrap_or(&empty);
+        let before = fixture.state_at(change.version - 1).unwrap_or(&empty);
         for edit in &change.edits {
             assert!(filter.matches(&edit.key), "filter");
             assert_eq!(edit.before.as_ref(), before.get(&edit.key), "previous value");
@@ -415,10 +415,10 @@ fn judge(world: &World, from: u64, filter: &Filter, seen: &[Seen]) {
     }
 }
 
-/// What this version writes is read by the next one: these bytes never change.
+/// Later releases must read these records, so the encoding must not change.
 #[test]
-fn records_have_the_bytes_that_they_always_had() {
-    let origin = Origin { who: Some("a".into()), node: 3, ..Origin::default() };
+fn record_encoding_is_stable() {
+    let origin = Origin { actor: Some("a".into()), node: 3, ..Origin::default() };
     let value = |modified_at| Resource {
         key: Key::mesh_resource("m"),
         owner: Owner::Global,
@@ -435,32 +435,32 @@ fn records_have_the_bytes_that_they_always_had() {
     let edit = Edit { key: old.key.clone(), before: Some(old.clone()), after: Some(new.clone()) };
     let (version, at, writer) = (7, Timestamp(1_000), Owner::Global);
     let change = Change { version, at, writer, origin, edits: vec![edit] };
-    let entry = record::entry(&change);
+    let entry = record::encode_entry(&change);
     assert_eq!(
         hex::encode(&entry),
         "000000000000000700000045011b355e0c0a1d080710e8071a0022050a016118032a0d0a090a044d6573681a016d1005121f0a130a090a044d6573681a016d1202080122027b7d12001807200728013002"
     );
-    let mut entries = record::entries(entry.into()).unwrap();
+    let mut entries = record::split_entries(entry.into()).unwrap();
     let (first, framed) = entries.pop().unwrap();
-    let stored = Stored::decode(&framed).unwrap();
+    let stored = StoredChange::decode(&framed).unwrap();
     assert_eq!((first, stored.edits[0].before, stored.edits[0].after.clone()), (7, 5, Some(new)));
     assert_eq!(record::decode_value(&record::encode_value(&old)).unwrap(), old);
-    let key = record::of_resource(&key(0, 1));
+    let key = record::resource_key(&key(0, 1));
     let names = "6b0011547261666669635065726d697373696f6e00046576656e00027031";
-    assert_eq!(hex::encode(record::part(key, 3)), format!("{names}0003"));
-    assert_eq!(hex::encode(record::part(record::of_index(258), 1)), "6900000000000001020001");
+    assert_eq!(hex::encode(record::part_key(key, 3)), format!("{names}0003"));
+    assert_eq!(hex::encode(record::part_key(record::index_key(258), 1)), "6900000000000001020001");
 }
 
 #[test]
-fn an_entry_that_is_older_than_the_audit_says_nothing_of_its_origin() {
+fn legacy_entry_decodes_with_default_origin() {
     let transaction = Transaction {
         id: RequestId { at: Timestamp(1), random: 2 },
         at: Timestamp(3),
         writer: Owner::Global,
-        demands: vec![],
+        preconditions: vec![],
         checks: vec![],
         operations: operations(&Step::Put(0, 1, 2)),
-        terms: Default::default(),
+        options: Default::default(),
     };
     let kind = crate::proto::command::Kind::Transaction((&transaction).into());
     let old = record::frame(&crate::proto::Command { kind: Some(kind), origin: None });

@@ -1,4 +1,4 @@
-//! A watch: every change after a version, in order, each once, and how far that is.
+//! Watches, which deliver every change after a version exactly once and in order, with bookmarks.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,45 +9,45 @@ use tokio::time::Instant;
 
 use super::change::Change;
 use super::read::{Filter, HistoryError};
-use super::{History, keeps};
+use super::{History, has_history};
 
-/// How long nothing is said while others are written: a mark then says how far the watch is.
-const MARK_EVERY: Duration = Duration::from_secs(1);
-/// Before a history that is being filled is asked again.
-const RETRY: Duration = Duration::from_millis(200);
+/// Time without a matching change after which a bookmark reports the watch's progress.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before retrying while the history is catching up.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Reads changes as fast as it is asked for them; holds at most what one read gave. One that falls
-/// behind the ring reads from disk, and behind that is told that it is compacted.
+/// A pull-based stream of changes that buffers at most one batch. A watcher that falls behind the
+/// ring reads from disk, and one that falls behind compaction gets an error.
 pub struct Watcher {
     history: History,
     head: channel::Receiver<u64>,
     filter: Filter,
-    /// Read and not said yet.
-    read: VecDeque<Arc<Change>>,
-    /// All up to here was read.
-    upto: u64,
-    /// All up to here was said.
-    told: u64,
-    quiet_since: Instant,
+    /// Changes read but not yet delivered.
+    pending: VecDeque<Arc<Change>>,
+    /// All changes up to this version have been read.
+    read_version: u64,
+    /// All changes up to this version have been delivered.
+    sent_version: u64,
+    last_event_at: Instant,
 }
 
-/// What a watch says next.
+/// An event delivered by a watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Seen {
-    /// One version, whole.
+pub enum WatchEvent {
+    /// All matching edits of one version.
     Change(Change),
-    /// All up to this version was said.
-    Mark(u64),
+    /// All changes up to this version have been delivered.
+    Bookmark(u64),
 }
 
 impl History {
-    /// Watches what changes after `from`; where this node is not that far, it begins when it is.
+    /// Watches changes after `from`. If this node is behind, the watch waits for it to catch up.
     ///
     /// # Errors
-    /// Changes after `from` are no longer kept, or those of the kind never were.
+    /// Fails if changes after `from` were compacted, or the kind has no history.
     pub fn watch(&self, from: u64, filter: Filter) -> Result<Watcher, HistoryError> {
-        if let Some(kind) = filter.kind.filter(|kind| !keeps(*kind)) {
-            return Err(HistoryError::NotKept(kind));
+        if let Some(kind) = filter.kind.filter(|kind| !has_history(*kind)) {
+            return Err(HistoryError::UnrecordedKind(kind));
         }
         let compacted = self.compacted();
         if from < compacted {
@@ -57,53 +57,57 @@ impl History {
             history: self.clone(),
             head: self.shared.head.subscribe(),
             filter,
-            read: VecDeque::new(),
-            upto: from,
-            told: from,
-            quiet_since: Instant::now(),
+            pending: VecDeque::new(),
+            read_version: from,
+            sent_version: from,
+            last_event_at: Instant::now(),
         })
     }
 }
 
 impl Watcher {
-    /// The next change, or a mark; waits for it. Safe to drop while it waits.
+    /// Waits for the next change or bookmark. This method is cancel safe.
     ///
     /// # Errors
-    /// [`HistoryError::Compacted`]: what comes next is no longer kept.
-    pub async fn next(&mut self) -> Result<Seen, HistoryError> {
+    /// Returns [`HistoryError::Compacted`] if the next change was compacted.
+    pub async fn next(&mut self) -> Result<WatchEvent, HistoryError> {
         loop {
-            while let Some(change) = self.read.pop_front() {
+            while let Some(change) = self.pending.pop_front() {
                 if let Some(change) = self.filter.narrow(&change) {
-                    self.told = change.version;
-                    self.quiet_since = Instant::now();
-                    return Ok(Seen::Change(change));
+                    self.sent_version = change.version;
+                    self.last_event_at = Instant::now();
+                    return Ok(WatchEvent::Change(change));
                 }
             }
-            if self.upto > self.told && self.quiet_since.elapsed() >= MARK_EVERY {
-                self.told = self.upto;
-                self.quiet_since = Instant::now();
-                return Ok(Seen::Mark(self.upto));
+            if self.read_version > self.sent_version
+                && self.last_event_at.elapsed() >= BOOKMARK_INTERVAL
+            {
+                self.sent_version = self.read_version;
+                self.last_event_at = Instant::now();
+                return Ok(WatchEvent::Bookmark(self.read_version));
             }
-            let upto = self.upto;
+            let read_version = self.read_version;
             let head = &mut self.head;
-            let more = async { head.wait_for(|head| *head > upto).await.is_ok() };
-            let more = match upto > self.told {
-                true => tokio::time::timeout_at(self.quiet_since + MARK_EVERY, more).await,
+            let more = async { head.wait_for(|head| *head > read_version).await.is_ok() };
+            let more = match read_version > self.sent_version {
+                true => tokio::time::timeout_at(self.last_event_at + BOOKMARK_INTERVAL, more).await,
                 false => Ok(more.await),
             };
             match more {
                 Err(_) => continue,
-                Ok(false) => return Err(HistoryError::Unusable("the node stops".to_owned())),
+                Ok(false) => {
+                    return Err(HistoryError::Unavailable("the node is shutting down".to_owned()));
+                }
                 Ok(true) => {}
             }
-            match self.history.after(upto).await {
-                Ok((changes, upto)) => {
-                    self.read.extend(changes);
-                    self.upto = upto;
+            match self.history.changes_after(read_version).await {
+                Ok((changes, read_version)) => {
+                    self.pending.extend(changes);
+                    self.read_version = read_version;
                 }
-                Err(error @ (HistoryError::Filling { .. } | HistoryError::Unusable(_))) => {
-                    tracing::debug!(%error, "a watch waits");
-                    tokio::time::sleep(RETRY).await;
+                Err(error @ (HistoryError::CatchingUp { .. } | HistoryError::Unavailable(_))) => {
+                    tracing::debug!(%error, "watch is waiting for history");
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -112,7 +116,7 @@ impl Watcher {
 }
 
 impl Filter {
-    /// What a change says of the resources that are meant; nothing: it is about others.
+    /// Restricts a change to the matching edits. Returns `None` if no edit matches.
     pub(super) fn narrow(&self, change: &Change) -> Option<Change> {
         let edits: Vec<_> =
             change.edits.iter().filter(|edit| self.matches(&edit.key)).cloned().collect();

@@ -1,4 +1,4 @@
-//! The thread that writes the history behind what is applied.
+//! The thread that writes applied changes to the history database.
 
 use std::any::Any;
 use std::panic::{self, AssertUnwindSafe};
@@ -6,37 +6,37 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::aside::put_aside;
+use super::backfill::Backfill;
 use super::change::{Change, apply_command};
-use super::past::Past;
-use super::ring::{Mark, Pushed};
-use super::shelf::{Extent, Shelf, ShelfError};
-use super::{Base, History, Shared, Source};
+use super::db::{Extent, HistoryDb, HistoryDbError};
+use super::quarantine::quarantine;
+use super::ring::{Mark, RingEntry};
+use super::{BaseState, History, ReplaySource, Shared};
 use crate::host;
 use crate::machine::Machine;
 use crate::raft::types::{Entry, Payload};
 
-/// Bytes of changes written at once.
+/// Maximum bytes of changes per batch.
 const BATCH_BYTES: usize = 1 << 20;
-/// Between two batches, where nobody waits for the second: sled's work is per batch as much as per
-/// change, and under load each would hold a few changes only.
-const PACE: Duration = Duration::from_millis(200);
-/// How long the mark on disk may lag behind where nothing was to be written: the log can't be purged
-/// above it, and is read again from there after a start.
-const MARK_EVERY: Duration = Duration::from_secs(1);
-/// After this long without anything to write the mark is brought up to date.
-const IDLE: Duration = Duration::from_millis(200);
-/// Before a disk that was full, say, is tried again: at first, and at most.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LAST_PAUSE: Duration = Duration::from_secs(5);
-/// Damages in the life of a process after which it is the disk, or a defect, and not an accident.
-const MAX_DAMAGES: u32 = 8;
+/// Delay between batches unless a reader is waiting. sled has a high per-batch cost, and without
+/// the delay each batch would hold only a few changes under load.
+const BATCH_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum lag of the on-disk mark when there are no changes to write. The log cannot be purged
+/// past the mark, and is replayed from it after a restart.
+const MARK_INTERVAL: Duration = Duration::from_secs(1);
+/// Idle time after which the on-disk mark is updated.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(200);
+/// Backoff after a transient error such as a full disk.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
+/// Corruptions per process lifetime that indicate a bad disk or a bug, and disable the history.
+const MAX_CORRUPTIONS: u32 = 8;
 
-const NO_PANIC: &str = "invariant: nothing panics while it holds this lock";
+const NOT_POISONED: &str = "invariant: the lock is not poisoned";
 
-type Result<T> = std::result::Result<T, ShelfError>;
+type Result<T> = std::result::Result<T, HistoryDbError>;
 
-/// Writes the history until it is joined.
+/// A handle to the history writer thread.
 pub(crate) struct HistoryWriter {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -44,28 +44,28 @@ pub(crate) struct HistoryWriter {
 
 struct Writer {
     shared: Arc<Shared>,
-    source: Box<dyn Source>,
+    source: Box<dyn ReplaySource>,
 }
 
 pub(super) enum Step {
     Stop,
-    Doubt(ShelfError),
-    /// Changes, how far they lead, and whether that is all there is.
-    Write(Vec<Pushed>, Mark, bool),
-    /// The ring no longer has what is next.
-    Refill,
+    Fail(HistoryDbError),
+    /// Changes, the mark they reach, and whether that mark is the head.
+    Write(Vec<RingEntry>, Mark, bool),
+    /// The next change was evicted from the ring and must be replayed from the log.
+    Rebuild,
     Sweep(u64),
-    Past(Past),
-    /// Nothing to do but to say how far it is.
-    Mark,
+    Backfill(Backfill),
+    /// Only the progress mark needs to be written.
+    WriteMark,
 }
 
 impl HistoryWriter {
-    /// Starts the thread. What of the log is committed is said by the history.
-    pub(crate) fn start(history: &History, source: Box<dyn Source>) -> std::io::Result<Self> {
+    /// Starts the thread. It learns from `history` which log entries are committed.
+    pub(crate) fn start(history: &History, source: Box<dyn ReplaySource>) -> std::io::Result<Self> {
         if host::is_simulated() {
-            // sled has threads and files of its own. The log is not kept for it.
-            source.written(u64::MAX);
+            // sled's threads and files cannot be simulated, so do not retain the log for it.
+            source.release_log(u64::MAX);
             return Ok(Self { shared: history.shared.clone(), thread: None });
         }
         let writer = Writer { shared: history.shared.clone(), source };
@@ -74,13 +74,13 @@ impl HistoryWriter {
         Ok(Self { shared: history.shared.clone(), thread: Some(thread) })
     }
 
-    /// Writes what was applied and ends.
+    /// Writes the pending changes and waits for the thread to exit.
     pub(crate) fn join(mut self) {
         self.stop();
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the history's thread panicked");
+            tracing::error!("history writer panicked");
         }
     }
 
@@ -98,167 +98,174 @@ impl Drop for HistoryWriter {
 
 impl Writer {
     fn run(self) {
-        let (mut damages, mut pause) = (0, FIRST_PAUSE);
+        let (mut corruptions, mut backoff) = (0, INITIAL_BACKOFF);
         loop {
-            let ended = panic::catch_unwind(AssertUnwindSafe(|| self.session()));
-            let error = match ended {
+            let result = panic::catch_unwind(AssertUnwindSafe(|| self.write_loop()));
+            let error = match result {
                 Ok(Ok(())) => return self.close(None),
                 Ok(Err(error)) => error,
-                Err(panic) => ShelfError::Panicked(words(&*panic)),
+                Err(panic) => HistoryDbError::Panicked(panic_message(&*panic)),
             };
-            let mut trouble = error.to_string();
-            if !error.may_pass() {
-                damages += 1;
-                trouble = self.put_aside(&error);
+            let mut failure = error.to_string();
+            if !error.is_transient() {
+                corruptions += 1;
+                failure = self.quarantine(&error);
             }
-            self.close(Some(trouble.clone()));
-            if damages >= MAX_DAMAGES {
-                tracing::error!(trouble, "the history is off until this node is restarted");
-                // The log must not grow for it.
-                self.source.written(u64::MAX);
+            self.close(Some(failure.clone()));
+            if corruptions >= MAX_CORRUPTIONS {
+                tracing::error!(failure, "history disabled until this node is restarted");
+                // Stop retaining the log for the history.
+                self.source.release_log(u64::MAX);
                 return;
             }
-            if error.may_pass() {
-                tracing::warn!(trouble, "the history can't be written; trying again in a moment");
-                if self.stops_within(pause) {
+            if error.is_transient() {
+                tracing::warn!(failure, "failed to write history; retrying");
+                if self.wait_for_stop(backoff) {
                     return;
                 }
-                pause = LAST_PAUSE.min(pause * 2);
+                backoff = MAX_BACKOFF.min(backoff * 2);
             }
         }
     }
 
-    fn put_aside(&self, error: &ShelfError) -> String {
+    fn quarantine(&self, error: &HistoryDbError) -> String {
         let path = self.shared.path.display();
-        match put_aside(&self.shared.path) {
-            Ok(aside) => {
-                let aside = aside.display();
-                tracing::warn!(%error, "the history in {path} can't be used: it is kept as {aside}, and refilled from the log");
-                format!("it is being refilled from the log: {error}")
+        match quarantine(&self.shared.path) {
+            Ok(new_path) => {
+                let new_path = new_path.display();
+                tracing::warn!(%error, "history in {path} is unusable; quarantined as {new_path}, rebuilding \
+                     from the log");
+                format!("rebuilding from the log: {error}")
             }
-            Err(why) => format!("{error}; {path} can't be renamed: {why}"),
+            Err(rename_error) => format!("{error}; failed to rename {path}: {rename_error}"),
         }
     }
 
-    fn close(&self, trouble: Option<String>) {
+    fn close(&self, failure: Option<String>) {
         let mut state = self.shared.lock();
-        (state.shelf, state.doubt, state.trouble) = (None, None, trouble);
+        (state.db, state.read_error, state.failure) = (None, None, failure);
         drop(state);
         self.shared.written.send_replace(None);
     }
 
-    /// Waits a moment; whether it is time to stop.
-    fn stops_within(&self, moment: Duration) -> bool {
+    /// Waits up to `timeout` and returns whether shutdown was requested.
+    fn wait_for_stop(&self, timeout: Duration) -> bool {
         let state = self.shared.lock();
-        let waited = self.shared.wake.wait_timeout_while(state, moment, |state| !state.stopping);
-        waited.is_ok_and(|(state, _)| state.stopping)
+        let result = self.shared.wake.wait_timeout_while(state, timeout, |state| !state.stopping);
+        result.is_ok_and(|(state, _)| state.stopping)
     }
 
-    /// Writes until it is stopped.
-    fn session(&self) -> Result<()> {
-        let (shelf, extent) = Shelf::open(&self.shared.path, self.shared.cluster)?;
-        let shelf = Arc::new(shelf);
+    /// Opens the database and writes to it until shutdown.
+    fn write_loop(&self) -> Result<()> {
+        let (db, extent) = HistoryDb::open(&self.shared.path, self.shared.cluster)?;
+        let db = Arc::new(db);
         let mut extent = extent.unwrap_or_else(Extent::empty);
-        self.check(&extent)?;
+        self.verify_against_log(&extent)?;
         let mut on_disk = extent.mark;
         let mut swept = 0;
-        let (mut paced, mut marked) = (Instant::now(), Instant::now());
-        self.source.written(on_disk.last.index);
-        self.wrote(&shelf, extent);
+        let (mut next_batch_at, mut last_mark_at) = (Instant::now(), Instant::now());
+        self.source.release_log(on_disk.last.index);
+        self.publish(&db, extent);
         loop {
-            match self.next(&extent, (swept, paced), extent.mark != on_disk) {
+            match self.next_step(&extent, (swept, next_batch_at), extent.mark != on_disk) {
                 Step::Stop => {
-                    shelf.write(&[], &mut extent)?;
-                    return shelf.flush();
+                    db.write(&[], &mut extent)?;
+                    return db.flush();
                 }
-                Step::Doubt(error) => return Err(error),
-                Step::Write(changes, mark, all) => {
+                Step::Fail(error) => return Err(error),
+                Step::Write(changes, mark, caught_up) => {
                     extent.mark = mark;
-                    if all {
-                        paced = Instant::now() + PACE;
+                    if caught_up {
+                        next_batch_at = Instant::now() + BATCH_INTERVAL;
                     }
-                    if !changes.is_empty() || marked.elapsed() > MARK_EVERY {
-                        shelf.write(&changes, &mut extent)?;
-                        (on_disk, marked) = (mark, Instant::now());
-                        self.source.written(mark.last.index);
+                    if !changes.is_empty() || last_mark_at.elapsed() > MARK_INTERVAL {
+                        db.write(&changes, &mut extent)?;
+                        (on_disk, last_mark_at) = (mark, Instant::now());
+                        self.source.release_log(mark.last.index);
                     }
                 }
-                Step::Refill => {
-                    self.refill(&shelf, &mut extent)?;
+                Step::Rebuild => {
+                    self.rebuild(&db, &mut extent)?;
                     on_disk = extent.mark;
-                    self.source.written(on_disk.last.index);
+                    self.source.release_log(on_disk.last.index);
                 }
-                Step::Mark => {
-                    shelf.write(&[], &mut extent)?;
+                Step::WriteMark => {
+                    db.write(&[], &mut extent)?;
                     on_disk = extent.mark;
-                    self.source.written(on_disk.last.index);
+                    self.source.release_log(on_disk.last.index);
                 }
-                Step::Past(past) => {
-                    shelf.precede(&past, &mut extent)?;
+                Step::Backfill(backfill) => {
+                    db.prepend(&backfill, &mut extent)?;
                     swept = swept.min(extent.compacted);
                 }
                 Step::Sweep(until) => {
-                    if !shelf.sweep(until, &mut extent)? {
+                    if !db.sweep(until, &mut extent)? {
                         swept = until;
                     }
                 }
             }
-            self.wrote(&shelf, extent);
+            self.publish(&db, extent);
         }
     }
 
-    /// The history and the log must agree on the entry up to which it was written: a log that lost
-    /// its end, to a disk that lied, has other entries under the same numbers by now.
-    fn check(&self, extent: &Extent) -> Result<()> {
-        let kept = extent.mark.last;
+    /// Verifies that the log contains the last entry written to the history. If the disk lost
+    /// synced writes, the log may now have different entries at the same indexes.
+    fn verify_against_log(&self, extent: &Extent) -> Result<()> {
+        let stored = extent.mark.last;
         if extent.mark.version == 0 {
             return Ok(());
         }
-        let entry = self.source.entries(kept.index, kept.index + 1).pop();
+        let entry = self.source.entries(stored.index, stored.index + 1).pop();
         let same = match entry {
-            Some(entry) => entry.log_id == kept,
-            // Purged, if something follows; else lost.
-            None => !self.source.entries(kept.index, u64::MAX).is_empty(),
+            Some(entry) => entry.log_id == stored,
+            // The entry was purged if later entries exist, and lost otherwise.
+            None => !self.source.entries(stored.index, u64::MAX).is_empty(),
         };
         if same {
             return Ok(());
         }
-        let (version, kept) = (extent.mark.version, kept.leader_id.term);
-        Err(ShelfError::OtherHistory { version, kept })
+        let (version, stored) = (extent.mark.version, stored.leader_id.term);
+        Err(HistoryDbError::Diverged { version, term: stored })
     }
 
-    fn wrote(&self, shelf: &Arc<Shelf>, extent: Extent) {
+    fn publish(&self, db: &Arc<HistoryDb>, extent: Extent) {
         let mut state = self.shared.lock();
-        state.shelf = Some((shelf.clone(), extent));
-        state.trouble = None;
+        state.db = Some((db.clone(), extent));
+        state.failure = None;
         drop(state);
         self.shared.written.send_replace(Some(extent.mark.version));
     }
 
-    fn next(&self, extent: &Extent, (swept, paced): (u64, Instant), lags: bool) -> Step {
+    fn next_step(
+        &self,
+        extent: &Extent,
+        (swept, next_batch_at): (u64, Instant),
+        mark_is_stale: bool,
+    ) -> Step {
         let mut state = self.shared.lock();
         loop {
-            if let Some(doubt) = state.doubt.take() {
-                return Step::Doubt(doubt);
+            if let Some(error) = state.read_error.take() {
+                return Step::Fail(error);
             }
             let version = extent.mark.version;
-            let kept = extent.mark.last.index;
-            if state.ring.head().is_some_and(|head| head.last.index > kept) {
-                state.rests = state.rests.or_else(|| Some(state.ring.pushed()));
-                let pause = paced.saturating_duration_since(Instant::now());
-                if !pause.is_zero() && state.may_rest() {
-                    state = self.shared.wake.wait_timeout(state, pause).expect(NO_PANIC).0;
+            let stored = extent.mark.last.index;
+            if state.ring.head().is_some_and(|head| head.last.index > stored) {
+                state.pushed_at_pause =
+                    state.pushed_at_pause.or_else(|| Some(state.ring.pushed_bytes()));
+                let delay = next_batch_at.saturating_duration_since(Instant::now());
+                if !delay.is_zero() && state.can_defer_write() {
+                    state = self.shared.wake.wait_timeout(state, delay).expect(NOT_POISONED).0;
                     continue;
                 }
-                state.rests = None;
+                state.pushed_at_pause = None;
                 return match state.ring.after(version, BATCH_BYTES) {
                     Some((changes, mark)) => {
-                        let all = state.ring.head() == Some(mark);
-                        Step::Write(changes, mark, all)
+                        let caught_up = state.ring.head() == Some(mark);
+                        Step::Write(changes, mark, caught_up)
                     }
-                    // The log still has it after the next start.
+                    // The changes are replayed from the log after the next start.
                     None if state.stopping => Step::Stop,
-                    None => Step::Refill,
+                    None => Step::Rebuild,
                 };
             }
             if state.stopping {
@@ -268,47 +275,47 @@ impl Writer {
             if until > swept && until <= version {
                 return Step::Sweep(until);
             }
-            if let Some(step) = state.told(extent.compacted) {
+            if let Some(step) = state.take_backfill(extent.compacted) {
                 return step;
             }
             let wake = &self.shared.wake;
-            if !lags {
-                state = wake.wait(state).expect(NO_PANIC);
+            if !mark_is_stale {
+                state = wake.wait(state).expect(NOT_POISONED);
                 continue;
             }
-            let (next, waited) = wake.wait_timeout(state, IDLE).expect(NO_PANIC);
-            if waited.timed_out() {
-                return Step::Mark;
+            let (next, result) = wake.wait_timeout(state, IDLE_TIMEOUT).expect(NOT_POISONED);
+            if result.timed_out() {
+                return Step::WriteMark;
             }
             state = next;
         }
     }
 
-    /// Replays the log until the ring has all that follows.
-    fn refill(&self, shelf: &Arc<Shelf>, extent: &mut Extent) -> Result<()> {
+    /// Replays the log until the ring contains all remaining changes.
+    fn rebuild(&self, db: &Arc<HistoryDb>, extent: &mut Extent) -> Result<()> {
         let version = extent.mark.version;
-        tracing::info!(version, "the history is filled from the log");
-        let base = self.source.base(version).map_err(ShelfError::Base)?;
+        tracing::info!(version, "rebuilding history from the log");
+        let base = self.source.base(version).map_err(HistoryDbError::Base)?;
         let (mut machine, mut next) = match base {
             None => (Machine::new(self.shared.cluster).with_keys(self.source.keys()), 0),
             Some(base) => {
-                self.begin(shelf, extent, &base)?;
+                self.reset_to_base(db, extent, &base)?;
                 (base.machine, base.last.index + 1)
             }
         };
         loop {
             let state = self.shared.lock();
-            let known = state.ring.after(extent.mark.version, 0).is_some();
-            if known || state.stopping || state.doubt.is_some() {
+            let in_ring = state.ring.after(extent.mark.version, 0).is_some();
+            if in_ring || state.stopping || state.read_error.is_some() {
                 return Ok(());
             }
             let end = state.ring.head().map_or(0, |head| head.last.index + 1);
             drop(state);
             let entries = self.source.entries(next, end);
             let Some(first) = entries.first() else { return Ok(()) };
-            // The first entry of a log is 0, or 1.
+            // A log starts at index 0 or 1.
             if first.log_id.index > next.max(1) {
-                return Err(ShelfError::Gap { from: next, to: first.log_id.index });
+                return Err(HistoryDbError::Gap { from: next, to: first.log_id.index });
             }
             let mut changes = Vec::new();
             let mut mark = extent.mark;
@@ -323,32 +330,34 @@ impl Writer {
             }
             if mark != extent.mark {
                 extent.mark = mark;
-                shelf.write(&changes, extent)?;
-                self.wrote(shelf, *extent);
+                db.write(&changes, extent)?;
+                self.publish(db, *extent);
             }
         }
     }
 }
 
 impl Writer {
-    /// What led to a state above all that was written is in no log any more: the history begins
-    /// with that state.
-    fn begin(&self, shelf: &Arc<Shelf>, extent: &mut Extent, base: &Base) -> Result<()> {
+    /// Resets the history to `base` if `base` is ahead of it, because the entries in between have
+    /// been purged.
+    fn reset_to_base(
+        &self,
+        db: &Arc<HistoryDb>,
+        extent: &mut Extent,
+        base: &BaseState,
+    ) -> Result<()> {
         let version = base.machine.snapshot().version();
         if version <= extent.mark.version {
             return Ok(());
         }
         if extent.mark.version > 0 {
-            tracing::warn!(
-                version,
-                "the history begins anew: what led here is no longer in the log"
-            );
+            tracing::warn!(version, "resetting history: earlier entries were purged from the log");
         }
         let mark = Mark { last: base.last, version };
-        // Nobody reads it while it is emptied.
-        self.shared.lock().shelf = None;
-        *extent = shelf.begin(base.machine.snapshot(), mark)?;
-        self.wrote(shelf, *extent);
+        // Hide the database from readers while it is cleared.
+        self.shared.lock().db = None;
+        *extent = db.reset_to(base.machine.snapshot(), mark)?;
+        self.publish(db, *extent);
         Ok(())
     }
 }
@@ -363,12 +372,14 @@ fn replay(machine: &mut Machine, entry: &Entry) -> Result<Option<Change>> {
         Payload::Membership(_) => Ok(None),
         Payload::Command(command) => match apply_command(machine, id.index, &command.0) {
             Ok((_, change)) => Ok(change),
-            Err(error) => Err(ShelfError::Undecodable { index: id.index, why: error.to_string() }),
+            Err(error) => {
+                Err(HistoryDbError::Decode { index: id.index, reason: error.to_string() })
+            }
         },
     }
 }
 
-fn words(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()
 }

@@ -1,5 +1,5 @@
-//! A machine that is simulated. The network is of the process that simulates; the disks are here:
-//! what was not synced is lost, torn and reordered when their power is cut.
+//! A simulated host. The simulator provides the network and this module provides the disks, which
+//! drop, tear and reorder unsynced writes on power loss.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,93 +15,92 @@ use tonic::service::Routes;
 use tonic::transport::Uri;
 
 use crate::log::disk::lossy::{Fault, LossyDisk, LossyFile};
-use crate::log::disk::{self, Disk, DiskFile, FolderFile, Syncs};
+use crate::log::disk::{self, Disk, DiskFile, OsFile, SyncMode};
 
-/// What a sync takes at most.
-const SYNC_MS_MAX: u32 = 5;
+const MAX_SYNC_LATENCY_MS: u32 = 5;
 
 /// One end of a connection.
-pub trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// A connection that is being made.
-pub type Connecting = BoxFuture<'static, io::Result<TokioIo<Box<dyn Wire>>>>;
+/// A pending connection attempt.
+pub type ConnectFuture = BoxFuture<'static, io::Result<TokioIo<Box<dyn Connection>>>>;
 
 /// The network of a simulation.
 pub struct Machine {
-    pub connect: fn(Uri) -> Connecting,
-    /// Serves the members' calls at the host that runs it, until the token is cancelled.
+    pub connect: fn(Uri) -> ConnectFuture,
+    /// Serves peer RPCs on the current simulated host until the token is cancelled.
     pub serve: fn(Routes, CancellationToken) -> BoxFuture<'static, ()>,
 }
 
 static MACHINE: OnceLock<Machine> = OnceLock::new();
 static DISKS: Mutex<BTreeMap<PathBuf, LossyDisk>> = Mutex::new(BTreeMap::new());
 
-/// From now on all stores of this process run on `machine`, for good.
+/// Permanently makes all stores in this process run on `machine`.
 pub fn simulate(machine: Machine) {
-    assert!(MACHINE.set(machine).is_ok(), "a process simulates once");
+    assert!(MACHINE.set(machine).is_ok(), "a process can run only one simulation");
 }
 
 pub(crate) fn machine() -> Option<&'static Machine> {
     MACHINE.get()
 }
 
-/// What becomes of what a store had written and not synced when it ended.
+/// The type of a crash, which determines the fate of unsynced writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
-    /// Any part of it may be lost.
+pub enum CrashKind {
+    /// Any unsynced data may be lost.
     PowerCut,
-    /// The kernel has it.
+    /// Unsynced data survives in the page cache.
     Killed,
 }
 
-/// Cuts the power of the store in `folder` in the midst of its work: `after` so many changes of its disk.
-pub fn cut_power(folder: &Path, after: u64) {
-    for (_, disk) in disks().iter().filter(|(path, _)| path.starts_with(folder)) {
+/// Schedules a power cut for the store in `dir` after `after` more mutating disk operations.
+pub fn cut_power(dir: &Path, after: u64) {
+    for (_, disk) in disks().iter().filter(|(path, _)| path.starts_with(dir)) {
         disk.fail_after(after, Fault::PowerCut);
     }
 }
 
-/// Whether that has come to pass.
-pub fn is_dark(folder: &Path) -> bool {
-    disks().iter().any(|(path, disk)| path.starts_with(folder) && disk.is_dead())
+/// Returns whether the scheduled power cut has occurred.
+pub fn is_powered_off(dir: &Path) -> bool {
+    disks().iter().any(|(path, disk)| path.starts_with(dir) && disk.is_powered_off())
 }
 
-/// The store in `folder` has ended, its tasks are gone, and the next one finds what is left.
-pub fn ended(folder: &Path, how: Ending) {
-    for (_, disk) in disks().iter_mut().filter(|(path, _)| path.starts_with(folder)) {
-        *disk = match how {
-            Ending::PowerCut => disk.power_cycle(),
-            Ending::Killed => disk.process_killed(),
+/// Applies a crash to the disks under `dir`. The store's tasks must already have stopped.
+pub fn crash(dir: &Path, kind: CrashKind) {
+    for (_, disk) in disks().iter_mut().filter(|(path, _)| path.starts_with(dir)) {
+        *disk = match kind {
+            CrashKind::PowerCut => disk.power_cycle(),
+            CrashKind::Killed => disk.process_killed(),
         };
     }
 }
 
 fn disks() -> MutexGuard<'static, BTreeMap<PathBuf, LossyDisk>> {
-    DISKS.lock().expect("invariant: nothing panics while it holds this lock")
+    DISKS.lock().expect("invariant: the lock is not poisoned")
 }
 
 fn random() -> u32 {
-    getrandom::u32().expect("invariant: a simulation draws random numbers")
+    getrandom::u32().expect("invariant: the simulated random source is available")
 }
 
-/// Lets the time pass that a disk takes.
-pub(crate) async fn disk_works() {
-    let pause = Duration::from_millis((random() % (SYNC_MS_MAX + 1)).into());
-    tokio::time::sleep(pause).await;
+/// Sleeps for a random disk latency.
+pub(crate) async fn disk_latency() {
+    let delay = Duration::from_millis((random() % (MAX_SYNC_LATENCY_MS + 1)).into());
+    tokio::time::sleep(delay).await;
 }
 
-/// A folder on a disk, real or simulated.
+/// A directory on a real or simulated disk.
 #[derive(Clone)]
-pub(crate) enum Folder {
-    Real(disk::Folder),
-    Simulated { disk: LossyDisk, syncs: Syncs },
+pub(crate) enum Directory {
+    Real(disk::Directory),
+    Simulated { disk: LossyDisk, sync_mode: SyncMode },
 }
 
 pub(crate) enum File {
-    Real(FolderFile),
-    Simulated { file: LossyFile, syncs: Syncs },
+    Real(OsFile),
+    Simulated { file: LossyFile, sync_mode: SyncMode },
 }
 
 impl fmt::Debug for File {
@@ -110,86 +109,85 @@ impl fmt::Debug for File {
     }
 }
 
-impl Folder {
-    /// The folder must exist.
-    pub(crate) fn new(path: PathBuf, syncs: Syncs) -> Self {
+impl Directory {
+    /// The directory must exist.
+    pub(crate) fn new(path: PathBuf, sync_mode: SyncMode) -> Self {
         if machine().is_none() {
-            return Self::Real(disk::Folder::new(path, syncs));
+            return Self::Real(disk::Directory::new(path, sync_mode));
         }
         let disk = disks().entry(path).or_insert_with(|| LossyDisk::new(random().into())).clone();
-        Self::Simulated { disk, syncs }
+        Self::Simulated { disk, sync_mode }
     }
 }
 
-/// What becomes of a sync.
-fn synced(syncs: Syncs, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-    match syncs {
-        Syncs::Done => sync(),
-        Syncs::Skipped => Ok(()),
-        Syncs::Unheeded => sync().or(Ok(())),
+fn sync_with_mode(sync_mode: SyncMode, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    match sync_mode {
+        SyncMode::Normal => sync(),
+        SyncMode::Skip => Ok(()),
+        SyncMode::IgnoreErrors => sync().or(Ok(())),
     }
 }
 
-impl Disk for Folder {
+impl Disk for Directory {
     type File = File;
 
     fn path(&self, name: &str) -> PathBuf {
         match self {
-            Self::Real(folder) => folder.path(name),
+            Self::Real(dir) => dir.path(name),
             Self::Simulated { disk, .. } => disk.path(name),
         }
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
         match self {
-            Self::Real(folder) => folder.list(),
+            Self::Real(dir) => dir.list(),
             Self::Simulated { disk, .. } => disk.list(),
         }
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
         match self {
-            Self::Real(folder) => folder.read(name),
+            Self::Real(dir) => dir.read(name),
             Self::Simulated { disk, .. } => disk.read(name),
         }
     }
 
     fn create(&self, name: &str) -> io::Result<File> {
         Ok(match self {
-            Self::Real(folder) => File::Real(folder.create(name)?),
-            Self::Simulated { disk, syncs } => {
-                File::Simulated { file: disk.create(name)?, syncs: *syncs }
+            Self::Real(dir) => File::Real(dir.create(name)?),
+            Self::Simulated { disk, sync_mode } => {
+                File::Simulated { file: disk.create(name)?, sync_mode: *sync_mode }
             }
         })
     }
 
     fn open(&self, name: &str) -> io::Result<File> {
         Ok(match self {
-            Self::Real(folder) => File::Real(folder.open(name)?),
-            Self::Simulated { disk, syncs } => {
-                File::Simulated { file: disk.open(name)?, syncs: *syncs }
+            Self::Real(dir) => File::Real(dir.open(name)?),
+            Self::Simulated { disk, sync_mode } => {
+                File::Simulated { file: disk.open(name)?, sync_mode: *sync_mode }
             }
         })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         match self {
-            Self::Real(folder) => folder.rename(from, to),
+            Self::Real(dir) => dir.rename(from, to),
             Self::Simulated { disk, .. } => disk.rename(from, to),
         }
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         match self {
-            Self::Real(folder) => folder.remove(name),
+            Self::Real(dir) => dir.remove(name),
             Self::Simulated { disk, .. } => disk.remove(name),
         }
     }
 
-    fn sync_names(&self) -> io::Result<()> {
+    fn sync_dir(&self) -> io::Result<()> {
         match self {
-            Self::Real(folder) => folder.sync_names(),
-            Self::Simulated { disk, syncs } => synced(*syncs, || disk.sync_names()),
+            Self::Real(dir) => dir.sync_dir(),
+            Self::Simulated { disk, sync_mode } => sync_with_mode(*sync_mode, || disk.sync_dir()),
         }
     }
 }
@@ -219,14 +217,14 @@ impl DiskFile for File {
     fn sync(&self) -> io::Result<()> {
         match self {
             Self::Real(file) => file.sync(),
-            Self::Simulated { file, syncs } => synced(*syncs, || file.sync()),
+            Self::Simulated { file, sync_mode } => sync_with_mode(*sync_mode, || file.sync()),
         }
     }
 
-    fn forget_cached(&self) {
+    fn drop_cache(&self) {
         match self {
-            Self::Real(file) => file.forget_cached(),
-            Self::Simulated { file, .. } => file.forget_cached(),
+            Self::Real(file) => file.drop_cache(),
+            Self::Simulated { file, .. } => file.drop_cache(),
         }
     }
 }

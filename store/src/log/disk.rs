@@ -1,8 +1,8 @@
-//! The file operations that the log needs, in one folder: few enough to be imitated by a disk that
-//! loses, tears and reorders whatever was not synced.
+//! The file operations that the log needs. The interface is small so that tests can substitute a
+//! disk that drops, tears and reorders unsynced writes.
 
 #[cfg(any(test, feature = "simulation"))]
-#[cfg_attr(not(test), expect(dead_code, reason = "tests use more of it than a simulation"))]
+#[cfg_attr(not(test), expect(dead_code, reason = "simulations use only part of this module"))]
 pub(crate) mod lossy;
 
 use std::fs::{self, File};
@@ -10,72 +10,72 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt as _};
 use std::path::PathBuf;
 
-use crate::snapshot::SNAPSHOT_BYTES_MAX;
+use crate::snapshot::MAX_SNAPSHOT_BYTES;
 
-/// One folder of files. Names are plain file names.
+/// A flat directory of files, addressed by file name.
 pub(crate) trait Disk: Clone + Send + Sync + 'static {
     type File: DiskFile;
 
-    /// The whole path of a name, for messages.
+    /// Returns the full path of a file, for error messages.
     fn path(&self, name: &str) -> PathBuf;
     fn list(&self) -> io::Result<Vec<String>>;
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
-    /// An empty file to write; what stood under the name is gone.
+    /// Creates an empty file, replacing any existing one.
     fn create(&self, name: &str) -> io::Result<Self::File>;
-    /// An existing file.
+    /// Opens an existing file.
     fn open(&self, name: &str) -> io::Result<Self::File>;
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Makes every creation, renaming and removal so far durable.
-    fn sync_names(&self) -> io::Result<()>;
+    /// Makes all previous creations, renames and removals durable.
+    fn sync_dir(&self) -> io::Result<()>;
 }
 
 /// A file open for reading and writing.
 pub(crate) trait DiskFile: Send + Sync + 'static {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// Fills `bytes` from `offset`; an error where the file is too short.
+    /// Fills `bytes` from `offset`. Fails if the file is too short.
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()>;
     fn length(&self) -> io::Result<u64>;
-    /// Makes what was written durable, and the length with it.
+    /// Makes the written data and the file length durable.
     fn sync(&self) -> io::Result<()>;
-    /// Lets the kernel forget what it holds of a synced file, so that the next read comes from the
-    /// disk. A hint: where it can't be followed, nothing is lost but the sharpness of a check.
-    fn forget_cached(&self);
+    /// Evicts a synced file from the page cache so that the next read hits the disk. Best effort: a
+    /// failure only weakens read-back verification.
+    fn drop_cache(&self);
 }
 
-/// What becomes of syncs. All but the first are for mutants.
+/// The sync behavior. All modes except `Normal` are for mutants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Syncs {
-    Done,
-    /// Nothing that is written is durable.
-    Skipped,
-    /// Done, and whether the disk could is not looked at.
-    Unheeded,
+pub(crate) enum SyncMode {
+    Normal,
+    /// Never syncs, so writes are not durable.
+    Skip,
+    /// Syncs but ignores the result.
+    IgnoreErrors,
 }
 
-/// A real folder.
+/// A directory on the real file system.
 #[derive(Debug, Clone)]
-pub(crate) struct Folder {
+pub(crate) struct Directory {
     path: PathBuf,
-    syncs: Syncs,
+    sync_mode: SyncMode,
 }
 
-/// A real file.
+/// A file on the real file system.
 #[derive(Debug)]
-pub(crate) struct FolderFile {
+pub(crate) struct OsFile {
     file: File,
-    syncs: Syncs,
+    sync_mode: SyncMode,
 }
 
-impl Folder {
-    /// The folder must exist.
-    pub(crate) fn new(path: PathBuf, syncs: Syncs) -> Self {
-        Self { path, syncs }
+impl Directory {
+    /// The directory must exist.
+    pub(crate) fn new(path: PathBuf, sync_mode: SyncMode) -> Self {
+        Self { path, sync_mode }
     }
 }
 
-impl Disk for Folder {
-    type File = FolderFile;
+impl Disk for Directory {
+    type File = OsFile;
 
     fn path(&self, name: &str) -> PathBuf {
         self.path.join(name)
@@ -87,20 +87,20 @@ impl Disk for Folder {
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        // A snapshot is the largest file there is.
-        higuma_files::read(&self.path(name), SNAPSHOT_BYTES_MAX)
+        // Snapshots are the largest files.
+        higuma_files::read(&self.path(name), MAX_SNAPSHOT_BYTES)
     }
 
-    fn create(&self, name: &str) -> io::Result<FolderFile> {
-        // What it will hold includes secrets, not encrypted in this version.
+    fn create(&self, name: &str) -> io::Result<OsFile> {
+        // The file may contain unencrypted secrets.
         let mut options = File::options();
         let file = options.read(true).write(true).create(true).truncate(true).mode(0o600);
-        Ok(FolderFile { file: file.open(self.path(name))?, syncs: self.syncs })
+        Ok(OsFile { file: file.open(self.path(name))?, sync_mode: self.sync_mode })
     }
 
-    fn open(&self, name: &str) -> io::Result<FolderFile> {
+    fn open(&self, name: &str) -> io::Result<OsFile> {
         let file = File::options().read(true).write(true).open(self.path(name))?;
-        Ok(FolderFile { file, syncs: self.syncs })
+        Ok(OsFile { file, sync_mode: self.sync_mode })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -111,12 +111,12 @@ impl Disk for Folder {
         fs::remove_file(self.path(name))
     }
 
-    fn sync_names(&self) -> io::Result<()> {
-        if self.syncs == Syncs::Skipped { Ok(()) } else { File::open(&self.path)?.sync_all() }
+    fn sync_dir(&self) -> io::Result<()> {
+        if self.sync_mode == SyncMode::Skip { Ok(()) } else { File::open(&self.path)?.sync_all() }
     }
 }
 
-impl DiskFile for FolderFile {
+impl DiskFile for OsFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.file.write_all_at(bytes, offset)
     }
@@ -129,20 +129,20 @@ impl DiskFile for FolderFile {
         Ok(self.file.metadata()?.len())
     }
 
-    fn forget_cached(&self) {
-        if self.syncs == Syncs::Skipped {
-            // The kernel would write what it is to forget.
+    fn drop_cache(&self) {
+        if self.sync_mode == SyncMode::Skip {
+            // Eviction would make the kernel write the dirty pages back.
             return;
         }
         let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
     }
 
     fn sync(&self) -> io::Result<()> {
-        // fdatasync: the length is part of what it must make durable, times are not.
-        match self.syncs {
-            Syncs::Done => self.file.sync_data(),
-            Syncs::Skipped => Ok(()),
-            Syncs::Unheeded => self.file.sync_data().or(Ok(())),
+        // fdatasync suffices: it persists the length, and timestamps do not matter.
+        match self.sync_mode {
+            SyncMode::Normal => self.file.sync_data(),
+            SyncMode::Skip => Ok(()),
+            SyncMode::IgnoreErrors => self.file.sync_data().or(Ok(())),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What can go wrong with the log, in words for whoever has to act on it.
+//! Log errors, with recovery instructions for operators.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,84 +8,85 @@ use super::extent::Gap;
 use super::frame::FORMAT;
 use crate::identity::Identity;
 
-/// How a damaged node comes back. Its data is evidence until it was replaced, and the entries it
-/// acknowledged may be needed for a majority.
+/// Recovery instructions for a corrupt node. Its data must be kept until it is replaced, both for
+/// diagnosis and because a quorum may need the entries it acknowledged.
 macro_rules! rejoin {
     () => {
-        "To rejoin: first replace this node in its cluster (add a node with a new id, wait until \
-         it has caught up, remove this one), and only after that remove this node's data folder"
+        "To rejoin: first replace this node in its cluster (add a node with a new ID, wait \
+         until it has caught up, remove this one), and only then delete this node's data \
+         directory"
     };
 }
 
 pub(crate) use rejoin;
 
-/// Why the log does not open. Nothing was changed on disk but what a crash had left unfinished.
+/// An error opening the log. The disk is unchanged, except for cleanup after a crash.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("cannot {doing} {}: {source}", path.display())]
-    Io { doing: &'static str, path: PathBuf, source: io::Error },
+    #[error("failed to {action} {}: {source}", path.display())]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error(
-        "the log is damaged: {} at byte {offset}: {why}. This is not a write that a crash cut \
-         short: entries that this node had acknowledged are lost or altered. {}",
+        "the log is corrupt: {} at byte {offset}: {reason}. This is not a torn write: \
+         entries that this node acknowledged are lost or altered. {}",
         path.display(),
         rejoin!()
     )]
-    Damaged { path: PathBuf, offset: u64, why: String },
+    Corrupt { path: PathBuf, offset: u64, reason: String },
     #[error(
-        "the log is incomplete: {} is missing. Crashes do not remove it: entries that this node \
-         had acknowledged are lost. Put the file back; {}",
+        "the log is incomplete: {} is missing. A crash cannot cause this: entries that this \
+         node acknowledged are lost. Restore the file if possible. {}",
         path.display(),
         rejoin!()
     )]
     Missing { path: PathBuf },
     #[error(
-        "{} belongs to {found}, but this is {expected}. Start this process with its own data \
-         folder, or put back the file that was there",
+        "{} belongs to {found}, but this is {expected}. Start this process with its own \
+         data directory, or restore the original file",
         path.display()
     )]
-    Foreign { path: PathBuf, found: Identity, expected: Identity },
+    WrongOwner { path: PathBuf, found: Identity, expected: Identity },
     #[error(
-        "{} has format {found}, this program knows format {FORMAT}: another version wrote it. \
-         Start that version again",
+        "{} has format {found}, but this binary supports format {FORMAT}. Run the version \
+         that wrote it",
         path.display()
     )]
     Format { path: PathBuf, found: u32 },
     #[error(
-        "{} at byte {offset} is intact but not understood ({why}): another version wrote it. \
-         Start that version again",
+        "{} at byte {offset} is intact but cannot be decoded ({reason}). Run the version \
+         that wrote it",
         path.display()
     )]
-    NotUnderstood { path: PathBuf, offset: u64, why: String },
+    UnknownRecord { path: PathBuf, offset: u64, reason: String },
 }
 
 impl OpenError {
-    pub(super) fn io(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
-        move |source| Self::Io { doing, path: path.to_owned(), source }
+    pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io { action, path: path.to_owned(), source }
     }
 }
 
-/// Why a batch was not made durable. After `Io` some of its records may be on disk, and the log
-/// takes no more; after the others but `Failed` nothing was written.
+/// An error committing a batch. After `Io`, some records may be on disk and the log is poisoned.
+/// After `TooLarge` or `Gap`, nothing was written.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommitError {
     #[error(
-        "cannot {doing} {}: {source}. What this node acknowledged is on its disk; of the writes \
-         under way nothing is known here, and it writes no more. Make room or mend the disk, then \
-         start it again: the other members make up for it. If the disk is lost, replace this node \
-         in its cluster",
+        "failed to {action} {}: {source}. Acknowledged writes are on disk, but the outcome \
+         of in-flight writes is unknown, and this node has stopped writing. Free disk space \
+         or repair the disk, then restart the node; it will catch up from its peers. If the \
+         disk is lost, replace this node in its cluster",
         path.display()
     )]
-    Io { doing: &'static str, path: PathBuf, source: io::Error },
+    Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error("the log failed earlier: {0}")]
-    Failed(Arc<str>),
-    #[error("a record of {bytes} bytes is larger than the {limit} that the log takes")]
+    Poisoned(Arc<str>),
+    #[error("a record of {bytes} bytes exceeds the log's limit of {limit} bytes")]
     TooLarge { bytes: usize, limit: usize },
-    #[error("the log must stay dense: {0}")]
+    #[error("log indexes must be contiguous: {0}")]
     Gap(#[from] Gap),
 }
 
 impl CommitError {
-    pub(super) fn io(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
-        move |source| Self::Io { doing, path: path.to_owned(), source }
+    pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io { action, path: path.to_owned(), source }
     }
 }

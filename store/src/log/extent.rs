@@ -1,35 +1,35 @@
-//! Which indexes the log holds: dense, from above the purged ones to the last.
+//! The contiguous range of indexes in the log, from the last purged entry to the last entry.
 
 use super::record::Record;
 
 /// An entry that does not follow its predecessor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("entry {found} where {expected} must follow")]
+#[error("expected entry {expected}, found {found}")]
 pub(crate) struct Gap {
     pub(crate) expected: u64,
     pub(crate) found: u64,
 }
 
-/// The indexes after the records seen so far.
+/// The index range implied by the records applied so far.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Extent {
-    /// The next entry's index; none while any may come first.
+    /// Index of the next entry, or `None` if the log may start at any index.
     next: Option<u64>,
     purged: Option<u64>,
-    /// Older segments are gone: the first entry seen may lie above those that a purge, recorded
-    /// later, has removed.
-    cut: bool,
-    /// The lowest index seen while `cut`.
+    /// Whether older segments were deleted. If so, the first entry may follow a gap that a later
+    /// purge record covers.
+    prefix_deleted: bool,
+    /// The lowest index seen, if `prefix_deleted` is set.
     front: Option<u64>,
 }
 
 impl Extent {
-    /// For a log whose first segments were deleted.
-    pub(super) fn cut() -> Self {
-        Self { cut: true, ..Self::default() }
+    /// Creates the extent of a log whose first segments were deleted.
+    pub(super) fn with_deleted_prefix() -> Self {
+        Self { prefix_deleted: true, ..Self::default() }
     }
 
-    /// The highest index held or purged.
+    /// Returns the highest stored or purged index.
     pub(super) fn last(&self) -> Option<u64> {
         self.next.and_then(|next| next.checked_sub(1))
     }
@@ -51,26 +51,28 @@ impl Extent {
         Ok(())
     }
 
-    /// Once everything is read: nothing may be missing between the purged entries and the first
-    /// one seen.
+    /// Checks, after replay, that there is no gap between the purged entries and the first stored
+    /// entry.
     pub(super) fn check_front(&self) -> Result<(), Gap> {
         let expected = self.purged.map_or(0, |index| index + 1);
         match self.front {
             Some(found) if found > expected => Err(Gap { expected, found }),
-            _ if self.cut && self.purged.is_none() => Err(Gap { expected, found: expected + 1 }),
+            _ if self.prefix_deleted && self.purged.is_none() => {
+                Err(Gap { expected, found: expected + 1 })
+            }
             _ => Ok(()),
         }
     }
 
     fn append(&mut self, index: u64) -> Result<(), Gap> {
-        let first_of_cut = self.cut && self.front.is_none();
+        let is_first_retained = self.prefix_deleted && self.front.is_none();
         match self.next {
-            Some(next) if index < next || (index > next && !first_of_cut) => {
+            Some(next) if index < next || (index > next && !is_first_retained) => {
                 return Err(Gap { expected: next, found: index });
             }
             _ => {}
         }
-        if first_of_cut {
+        if is_first_retained {
             self.front = Some(index);
         }
         self.next = Some(index + 1);

@@ -1,13 +1,13 @@
-//! The bytes of a segment: one header, then frames, then zeros.
+//! Segment layout: a header, then frames, then zeros.
 //!
 //! ```text
 //! header  magic 8 | format u32 | bytes u32 | seq u64 | first batch u64 | cluster 16 | node u64
 //!         | salt u32 | crc u32                                                       = 64 bytes
 //! frame   magic u32 | length u32 | batch u64 | crc u32 | records u32 | body, padded to 8 bytes
 //! ```
-//! Little-endian. A frame's CRC covers its segment's number and salt, its batch, length, number of
-//! records and body. The salt is random, so that no bytes inside an entry, and none of an older
-//! segment, pass for a frame of this one.
+//! Integers are little-endian. A frame's CRC covers the segment's sequence number and salt, and the
+//! frame's batch, length, record count and body. The random salt prevents bytes inside an entry or
+//! from an older segment from being mistaken for a frame.
 
 use std::ops::Range;
 
@@ -15,23 +15,22 @@ use higuma_model::ClusterId;
 
 use crate::identity::Identity;
 
-/// The version of the log's format that this program reads and writes.
+/// Format version of the log.
 pub(super) const FORMAT: u32 = 1;
 
 pub(super) const SEGMENT_HEADER_BYTES: usize = 64;
 pub(super) const FRAME_HEADER_BYTES: usize = 24;
-/// Frames start at multiples of this, so that a scan past a broken length finds the later ones.
+/// Frames are aligned so that recovery can find later frames after a corrupt length.
 pub(super) const ALIGNMENT: usize = 8;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"HIGUMAWL";
 const FRAME_MAGIC: [u8; 4] = *b"hgFR";
-/// Where the header's CRC stands, and how far it reaches; the same in every format.
-const HEADER_CRC_AT: usize = 60;
+/// Offset of the header CRC, which covers all preceding bytes. The same in every format version.
+const HEADER_CRC_OFFSET: usize = 60;
 
-/// What stands at the start of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
-    /// The whole file's size.
+    /// Size of the segment file.
     pub(super) bytes: u32,
     pub(super) seq: u64,
     /// The number of the first frame in this segment.
@@ -40,12 +39,12 @@ pub(super) struct SegmentHeader {
     pub(super) salt: u32,
 }
 
-/// Why a header is not one.
+/// An error decoding a segment header.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum BadHeader {
-    /// Not a segment's, or altered.
-    Damaged,
-    /// Another version's.
+pub(super) enum HeaderError {
+    /// The header is truncated, or its magic or checksum is wrong.
+    Corrupt,
+    /// The format version is unsupported.
     Format(u32),
 }
 
@@ -60,20 +59,20 @@ impl SegmentHeader {
         out[32..48].copy_from_slice(&self.owner.cluster.0.to_le_bytes());
         out[48..56].copy_from_slice(&self.owner.node.to_le_bytes());
         out[56..60].copy_from_slice(&self.salt.to_le_bytes());
-        let crc = crc32fast::hash(&out[..HEADER_CRC_AT]);
-        out[HEADER_CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+        let crc = crc32fast::hash(&out[..HEADER_CRC_OFFSET]);
+        out[HEADER_CRC_OFFSET..].copy_from_slice(&crc.to_le_bytes());
         out
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, BadHeader> {
-        let header = bytes.get(..SEGMENT_HEADER_BYTES).ok_or(BadHeader::Damaged)?;
-        let crc = crc32fast::hash(&header[..HEADER_CRC_AT]);
-        if header[..8] != SEGMENT_MAGIC || u32_at(header, HEADER_CRC_AT) != crc {
-            return Err(BadHeader::Damaged);
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
+        let header = bytes.get(..SEGMENT_HEADER_BYTES).ok_or(HeaderError::Corrupt)?;
+        let crc = crc32fast::hash(&header[..HEADER_CRC_OFFSET]);
+        if header[..8] != SEGMENT_MAGIC || u32_at(header, HEADER_CRC_OFFSET) != crc {
+            return Err(HeaderError::Corrupt);
         }
         let format = u32_at(header, 8);
         if format != FORMAT {
-            return Err(BadHeader::Format(format));
+            return Err(HeaderError::Format(format));
         }
         let cluster = header[32..48].try_into().expect("invariant: 16 bytes");
         let cluster = ClusterId(u128::from_le_bytes(cluster));
@@ -87,22 +86,22 @@ impl SegmentHeader {
     }
 }
 
-/// A frame whose checksum is right.
+/// A frame with a valid checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Frame {
     pub(super) batch: u64,
     pub(super) records: u32,
     pub(super) body: Range<usize>,
-    /// Where the next frame starts.
+    /// Offset of the next frame.
     pub(super) end: usize,
 }
 
-/// Bytes a frame takes in a segment.
+/// Returns the size of a frame, including its header and padding.
 pub(super) fn frame_bytes(body: usize) -> usize {
     (FRAME_HEADER_BYTES + body).next_multiple_of(ALIGNMENT)
 }
 
-/// Builds a frame in `out`, replacing what was there. The body is `state` and then `body`.
+/// Overwrites `out` with a frame whose body is `state` followed by `body`.
 pub(super) fn encode(
     out: &mut Vec<u8>,
     segment: &SegmentHeader,
@@ -125,9 +124,9 @@ pub(super) fn encode(
     out.resize(frame_bytes(length), 0);
 }
 
-/// The frame at `at`, if a valid one stands there.
-pub(super) fn decode(segment: &SegmentHeader, bytes: &[u8], at: usize) -> Option<Frame> {
-    let rest = bytes.get(at..)?;
+/// Decodes the frame at `offset`, if it is valid.
+pub(super) fn decode(segment: &SegmentHeader, bytes: &[u8], offset: usize) -> Option<Frame> {
+    let rest = bytes.get(offset..)?;
     if rest.len() < FRAME_HEADER_BYTES || rest[..4] != FRAME_MAGIC {
         return None;
     }
@@ -140,12 +139,12 @@ pub(super) fn decode(segment: &SegmentHeader, bytes: &[u8], at: usize) -> Option
     Some(Frame {
         batch: u64_at(rest, 8),
         records: u32_at(rest, 20),
-        body: at + FRAME_HEADER_BYTES..at + FRAME_HEADER_BYTES + length,
-        end: at + frame.len(),
+        body: offset + FRAME_HEADER_BYTES..offset + FRAME_HEADER_BYTES + length,
+        end: offset + frame.len(),
     })
 }
 
-/// Over a whole frame but its magic and the CRC itself.
+/// Computes the CRC of a frame, excluding the magic and the CRC field.
 fn crc(segment: &SegmentHeader, frame: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&segment.seq.to_le_bytes());
@@ -155,10 +154,10 @@ fn crc(segment: &SegmentHeader, frame: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("invariant: 4 bytes"))
+fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("invariant: 4 bytes"))
 }
 
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("invariant: 8 bytes"))
+fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("invariant: 8 bytes"))
 }

@@ -1,9 +1,9 @@
-//! The write-ahead log: what a node acknowledged survives a power cut.
+//! The write-ahead log. Acknowledged writes survive power loss.
 //!
-//! Segments of one size, preallocated with zeros; one frame with a checksum per group commit; one
-//! fdatasync per frame. Frame N+1 is written only after frame N was synced, hence the rule by which
-//! [`recovery`] tells a write that a crash cut short (wiped) from damage (refused). Any error while
-//! writing poisons the log: after a failed sync nobody knows what is on disk.
+//! The log consists of fixed-size segments preallocated with zeros. Each group commit writes one
+//! checksummed frame and calls fdatasync. Frame N+1 is written only after frame N is synced, which
+//! lets [`recovery`] distinguish a torn write (zeroed) from corruption (rejected). Any write error
+//! poisons the log, because the disk contents are unknown after a failed sync.
 //!
 //! ```text
 //! 0000000000000001.wal  [header][frame 0][frame 1]..[frame 7: seal]000
@@ -11,8 +11,8 @@
 //! next.tmp              00000000000000000000000000000
 //! ```
 //!
-//! It keeps no entries in memory and knows nothing of Raft: a purge deletes the segments below it,
-//! whoever asks for one.
+//! This module caches no entries and is independent of Raft. A purge unconditionally deletes the
+//! segments below it.
 
 pub(crate) mod disk;
 mod error;
@@ -33,7 +33,7 @@ use std::{io, thread};
 
 pub(crate) use self::error::{CommitError, OpenError, rejoin};
 pub(crate) use self::options::{
-    ENTRY_BYTES_MAX, FRAME_BODY_BYTES_MAX, Options, SEGMENT_BYTES, Wipes,
+    MAX_FRAME_BODY_BYTES, MAX_LOG_ENTRY_BYTES, Options, RepairMode, SEGMENT_BYTES,
 };
 pub(crate) use self::record::{Batch, Record};
 
@@ -41,15 +41,15 @@ use self::disk::{Disk, DiskFile};
 use self::extent::Extent;
 use self::frame::SegmentHeader;
 use self::options::seal_bytes;
-use self::state::{STATE_BYTES_MAX, State};
+use self::state::{HardState, MAX_STATE_BYTES};
 use crate::identity::Identity;
 
-/// What a commit cost.
+/// I/O statistics for one commit.
 #[derive(Debug, Default)]
-pub(crate) struct Written {
-    /// How long each fdatasync of a frame took.
+pub(crate) struct CommitStats {
+    /// Duration of each frame's fdatasync.
     pub(crate) syncs: Vec<Duration>,
-    /// Of frames, in bytes.
+    /// Total size of the written frames.
     pub(crate) bytes: u64,
 }
 
@@ -58,62 +58,62 @@ pub(crate) struct Log<D: Disk> {
     disk: D,
     owner: Identity,
     options: Options,
-    current: Current<D::File>,
+    current: ActiveSegment<D::File>,
     /// Sealed segments, oldest first.
-    sealed: VecDeque<Sealed>,
+    sealed: VecDeque<SealedSegment>,
     extent: Extent,
-    state: State,
-    /// Writes the spare file.
+    state: HardState,
+    /// The thread that preallocates the spare segment.
     spare: Option<JoinHandle<io::Result<()>>>,
-    /// The frame being written; kept for its allocation.
+    /// Reusable buffer for the frame being written.
     frame: Vec<u8>,
-    failed: Option<Arc<str>>,
+    poisoned: Option<Arc<str>>,
 }
 
-/// The segment that is written to.
-struct Current<F> {
+/// The segment being appended to.
+struct ActiveSegment<F> {
     file: F,
     header: SegmentHeader,
-    /// Where the next frame goes.
-    at: usize,
+    /// Offset of the next frame.
+    position: usize,
     /// The next frame's number.
     batch: u64,
     /// The highest index appended in this segment.
     last_index: Option<u64>,
 }
 
-struct Sealed {
+struct SealedSegment {
     seq: u64,
     last_index: Option<u64>,
 }
 
 /// One frame of a batch.
-struct Planned {
+struct PlannedFrame {
     records: Range<usize>,
-    /// In a new segment.
+    /// Whether the frame starts a new segment.
     rotate: bool,
 }
 
 impl<D: Disk> Log<D> {
-    /// Opens the log in `disk`, or creates it where there is none and `existing` is false. Passes
-    /// every record to `replay`, which says why it does not understand one. What it passed is
-    /// durable when this returns.
+    /// Opens the log on `disk`, creating it if it is missing and `must_exist` is false. Passes
+    /// every record to `replay`, which may reject it. All replayed records are durable when this
+    /// returns.
     pub(crate) fn open(
         disk: D,
         owner: Identity,
         options: Options,
-        existing: bool,
+        must_exist: bool,
         replay: &mut dyn FnMut(&Record<'_>) -> Result<(), String>,
     ) -> Result<Self, OpenError> {
-        options.check();
-        let recovered = match recovery::recover(&disk, owner, options.wipes, replay)? {
+        options.assert_valid();
+        let recovered = match recovery::recover(&disk, owner, options.repair, replay)? {
             Some(recovered) => recovered,
-            None if existing => {
+            None if must_exist => {
                 return Err(OpenError::Missing { path: disk.path(&segment::name(1)) });
             }
             None => recovery::create(&disk, owner, options)?,
         };
-        let recovery::Recovered { current, sealed, extent, state } = recovered;
+        let recovery::RecoveredLog { current, sealed, extent, state } = recovered;
         let frame = Vec::new();
         let mut log = Self {
             disk,
@@ -125,100 +125,105 @@ impl<D: Disk> Log<D> {
             state,
             spare: None,
             frame,
-            failed: None,
+            poisoned: None,
         };
-        log.prepare_ahead();
+        log.preallocate_next();
         Ok(log)
     }
 
-    /// Makes the records durable, in order; a crash may leave any number of the first ones. The
-    /// batch is cut into frames where it is long, each synced before the next. Any I/O error
-    /// poisons the log.
-    pub(crate) fn commit(&mut self, batch: &Batch) -> Result<Written, CommitError> {
-        if let Some(reason) = &self.failed {
-            return Err(CommitError::Failed(Arc::clone(reason)));
+    /// Makes the records durable in order; a crash may leave any prefix of them. A large batch is
+    /// split into frames, each synced before the next is written. Any I/O error poisons the log.
+    pub(crate) fn commit(&mut self, batch: &Batch) -> Result<CommitStats, CommitError> {
+        if let Some(reason) = &self.poisoned {
+            return Err(CommitError::Poisoned(Arc::clone(reason)));
         }
         let frames = self.plan(batch)?;
-        let written = self.write(batch, &frames);
-        if let Err(error) = &written {
-            self.failed = Some(error.to_string().into());
+        let result = self.write(batch, &frames);
+        if let Err(error) = &result {
+            self.poisoned = Some(error.to_string().into());
         }
-        written
+        result
     }
 
-    /// The highest index held or purged.
+    /// Returns the highest stored or purged index.
     pub(crate) fn last_index(&self) -> Option<u64> {
         self.extent.last()
     }
 
-    /// Refuses what cannot be written, before anything is.
-    fn plan(&self, batch: &Batch) -> Result<Vec<Planned>, CommitError> {
+    /// Validates a batch and lays out its frames before anything is written.
+    fn plan(&self, batch: &Batch) -> Result<Vec<PlannedFrame>, CommitError> {
         let mut extent = self.extent;
-        let limit = self.options.record_bytes_max();
+        let limit = self.options.max_record_bytes();
         for record in batch.records() {
             extent.apply(&record)?;
-            let (bytes, limit) = state::bound(&record).unwrap_or_else(|| (record.bytes(), limit));
+            let (bytes, limit) =
+                state::size_and_limit(&record).unwrap_or_else(|| (record.bytes(), limit));
             if bytes > limit {
                 return Err(CommitError::TooLarge { bytes, limit });
             }
         }
         let mut frames = Vec::new();
-        let (mut at, mut fresh) = (self.current.at, self.is_fresh());
+        let (mut position, mut fresh) = (self.current.position, self.is_fresh());
         let mut end = self.current.header.bytes as usize;
-        for records in self.cut(batch) {
+        for records in self.split(batch) {
             let body = batch.slice(&records).len();
-            let need = frame::frame_bytes(body + if fresh { STATE_BYTES_MAX } else { 0 });
-            let begins = batch.begins_segment == Some(records.start) && !fresh;
-            let rotate = begins || at + need + seal_bytes() > end;
+            let needed = frame::frame_bytes(body + if fresh { MAX_STATE_BYTES } else { 0 });
+            let starts_segment = batch.segment_start == Some(records.start) && !fresh;
+            let rotate = starts_segment || position + needed + seal_bytes() > end;
             if rotate {
-                (at, end) = (segment::FIRST_FRAME_AT, self.options.segment_bytes as usize);
-                at += frame::frame_bytes(body + STATE_BYTES_MAX);
+                (position, end) =
+                    (segment::FIRST_FRAME_OFFSET, self.options.segment_bytes as usize);
+                position += frame::frame_bytes(body + MAX_STATE_BYTES);
             } else {
-                at += need;
+                position += needed;
             }
             fresh = false;
-            frames.push(Planned { records, rotate });
+            frames.push(PlannedFrame { records, rotate });
         }
         Ok(frames)
     }
 
-    /// The batch in pieces that fit a frame.
-    fn cut(&self, batch: &Batch) -> Vec<Range<usize>> {
-        let limit = self.options.frame_body_bytes_max();
-        let mut pieces = Vec::new();
+    /// Splits a batch into record ranges that each fit in a frame.
+    fn split(&self, batch: &Batch) -> Vec<Range<usize>> {
+        let limit = self.options.max_frame_body_bytes();
+        let mut ranges = Vec::new();
         let mut start = 0;
         for end in 1..=batch.len() {
-            let begins = batch.begins_segment == Some(end - 1) && end - 1 > start;
-            if begins || batch.slice(&(start..end)).len() > limit {
-                pieces.push(start..end - 1);
+            let starts_segment = batch.segment_start == Some(end - 1) && end - 1 > start;
+            if starts_segment || batch.slice(&(start..end)).len() > limit {
+                ranges.push(start..end - 1);
                 start = end - 1;
             }
         }
         if start < batch.len() {
-            pieces.push(start..batch.len());
+            ranges.push(start..batch.len());
         }
-        pieces
+        ranges
     }
 
-    fn write(&mut self, batch: &Batch, frames: &[Planned]) -> Result<Written, CommitError> {
-        let mut written = Written::default();
+    fn write(
+        &mut self,
+        batch: &Batch,
+        frames: &[PlannedFrame],
+    ) -> Result<CommitStats, CommitError> {
+        let mut stats = CommitStats::default();
         for planned in frames {
             if planned.rotate {
-                self.rotate(&mut written)?;
+                self.rotate(&mut stats)?;
             }
-            self.write_frame(batch.slice(&planned.records), planned.records.len(), &mut written)?;
+            self.write_frame(batch.slice(&planned.records), planned.records.len(), &mut stats)?;
         }
-        // The purge is durable, and the state it needs from older segments stands in this one.
+        // The purge is now durable, and this segment repeats the hard state from older ones.
         self.delete_purged()?;
-        Ok(written)
+        Ok(stats)
     }
 
-    /// Writes a frame, syncs it, and only then counts its records as held.
+    /// Writes and syncs a frame, and only then applies its records to the in-memory state.
     fn write_frame(
         &mut self,
         body: &[u8],
         records: usize,
-        written: &mut Written,
+        stats: &mut CommitStats,
     ) -> Result<(), CommitError> {
         let (state, state_records) =
             if self.is_fresh() { self.state.encode() } else { (Vec::new(), 0) };
@@ -228,13 +233,13 @@ impl<D: Disk> Log<D> {
         let records = state_records + records;
         frame::encode(&mut self.frame, &current.header, current.batch, records, parts);
         let path = self.disk.path(&segment::name(current.header.seq));
-        let offset = current.at as u64;
+        let offset = current.position as u64;
         current.file.write_at(&self.frame, offset).map_err(CommitError::io("write to", &path))?;
         let started = Instant::now();
         current.file.sync().map_err(CommitError::io("sync", &path))?;
-        written.syncs.push(started.elapsed());
-        written.bytes += self.frame.len() as u64;
-        current.at += self.frame.len();
+        stats.syncs.push(started.elapsed());
+        stats.bytes += self.frame.len() as u64;
+        current.position += self.frame.len();
         current.batch += 1;
         for record in record::decode_all(body).flatten() {
             self.extent.apply(&record)?;
@@ -246,30 +251,30 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// The order matters. The successor is there, durably, before the seal is: a sealed segment
-    /// without one proves that a file is missing.
-    fn rotate(&mut self, written: &mut Written) -> Result<(), CommitError> {
+    /// Starts a new segment. The successor is made durable before the seal is written, so a sealed
+    /// segment without a successor proves that a file is missing.
+    fn rotate(&mut self, stats: &mut CommitStats) -> Result<(), CommitError> {
         let path = self.disk.path(segment::SPARE);
         self.finish_spare().map_err(CommitError::io("prepare", &path))?;
         let header = SegmentHeader {
             bytes: self.options.segment_bytes,
             seq: self.current.header.seq + 1,
-            // The seal is the frame between.
+            // The seal uses the frame number in between.
             first_batch: self.current.batch + 1,
             owner: self.owner,
-            salt: salt(),
+            salt: random_salt(),
         };
         let path = self.disk.path(&segment::name(header.seq));
         let file =
             segment::create(&self.disk, &header).map_err(CommitError::io("create", &path))?;
         let mut seal = Vec::new();
         Record::Seal.encode(&mut seal);
-        self.write_frame(&seal, 1, written)?;
-        let next = Current::new(file, header);
-        let last = std::mem::replace(&mut self.current, next);
-        let Current { header, last_index, .. } = last;
-        self.sealed.push_back(Sealed { seq: header.seq, last_index });
-        self.prepare_ahead();
+        self.write_frame(&seal, 1, stats)?;
+        let next = ActiveSegment::new(file, header);
+        let previous = std::mem::replace(&mut self.current, next);
+        let ActiveSegment { header, last_index, .. } = previous;
+        self.sealed.push_back(SealedSegment { seq: header.seq, last_index });
+        self.preallocate_next();
         Ok(())
     }
 
@@ -282,25 +287,25 @@ impl<D: Disk> Log<D> {
             let name = segment::name(oldest.seq);
             let path = self.disk.path(&name);
             self.disk.remove(&name).map_err(CommitError::io("remove", &path))?;
-            // One by one: of two removals in flight, a crash might keep the second only.
-            self.disk.sync_names().map_err(CommitError::io("sync", &path))?;
+            // Sync each removal, or a crash could persist a later one without an earlier one.
+            self.disk.sync_dir().map_err(CommitError::io("sync", &path))?;
             self.sealed.pop_front();
         }
         Ok(())
     }
 
-    /// Nothing stands in the current segment: its first frame repeats the state.
+    /// Returns whether the active segment is empty, so its next frame must repeat the hard state.
     fn is_fresh(&self) -> bool {
-        self.current.at == segment::FIRST_FRAME_AT
+        self.current.position == segment::FIRST_FRAME_OFFSET
     }
 
-    fn prepare_ahead(&mut self) {
-        if !self.options.prepare_ahead {
+    fn preallocate_next(&mut self) {
+        if !self.options.preallocate {
             return;
         }
         let (disk, bytes) = (self.disk.clone(), self.options.segment_bytes);
         let thread = thread::Builder::new().name("log-spare".into());
-        // Without a thread the segment is prepared when it is needed.
+        // If spawning fails, the segment is preallocated on demand.
         self.spare = thread.spawn(move || segment::prepare_spare(&disk, bytes)).ok();
     }
 
@@ -314,24 +319,24 @@ impl<D: Disk> Log<D> {
 
 impl<D: Disk> Drop for Log<D> {
     fn drop(&mut self) {
-        // Nothing of this log touches the folder any more once it is dropped. What became of the
-        // spare file does not matter: the next start makes a new one.
+        // Ensure that no thread touches the directory after the drop. The result is irrelevant,
+        // because the next start creates a new spare file.
         if let Some(thread) = self.spare.take() {
             drop(thread.join());
         }
     }
 }
 
-impl<F> Current<F> {
-    /// A segment without frames.
+impl<F> ActiveSegment<F> {
+    /// Wraps a segment that has no frames yet.
     fn new(file: F, header: SegmentHeader) -> Self {
         let batch = header.first_batch;
-        Self { file, header, at: segment::FIRST_FRAME_AT, batch, last_index: None }
+        Self { file, header, position: segment::FIRST_FRAME_OFFSET, batch, last_index: None }
     }
 }
 
-fn salt() -> u32 {
-    getrandom::u32().expect("invariant: the kernel's random source answers")
+fn random_salt() -> u32 {
+    getrandom::u32().expect("invariant: the OS random source is available")
 }
 
 #[cfg(test)]

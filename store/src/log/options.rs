@@ -1,75 +1,72 @@
-//! The sizes of the log, and the bounds that follow from them.
+//! Log options and the size limits derived from them.
 
-use super::disk::Syncs;
+use super::disk::SyncMode;
 use super::frame::{ALIGNMENT, frame_bytes};
 use super::record::Record;
 use super::segment;
-use super::state::STATE_BYTES_MAX;
+use super::state::MAX_STATE_BYTES;
 use crate::host;
 
-/// Large enough that rotations are rare, small enough that zero-filling two of them at the first
-/// start is not felt.
+/// Large enough that rotations are rare, and small enough that zero-filling two segments does not
+/// noticeably delay the first start.
 pub(crate) const SEGMENT_BYTES: u32 = 16 << 20;
-/// Room for the state, a seal and a frame of some use.
-const SEGMENT_BYTES_MIN: u32 = 1 << 10;
-/// A group is cut into frames of at most this: bounds the room left unused at a segment's end.
-pub(crate) const FRAME_BODY_BYTES_MAX: usize = 4 << 20;
-/// A proposal, and what surrounds it.
-pub(crate) const ENTRY_BYTES_MAX: usize = higuma_model::MAX_ENTRY_BYTES + (64 << 10);
+/// Enough for the hard state, a seal and a small frame.
+const MIN_SEGMENT_BYTES: u32 = 1 << 10;
+/// Batches are split into frames of at most this size, which bounds the unused tail of a segment.
+pub(crate) const MAX_FRAME_BODY_BYTES: usize = 4 << 20;
+/// The largest proposal plus its envelope.
+pub(crate) const MAX_LOG_ENTRY_BYTES: usize = higuma_model::MAX_ENTRY_BYTES + (64 << 10);
 
-/// Sizes, and when segments are prepared.
+/// Log configuration.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Options {
-    /// Of one segment; a multiple of 8. An existing segment keeps the size it was made with.
+    /// Size of new segments, a multiple of 8. Existing segments keep their size.
     pub(crate) segment_bytes: u32,
-    /// Prepares the next segment in a thread of its own, not when it is needed.
-    pub(crate) prepare_ahead: bool,
-    pub(crate) syncs: Syncs,
-    pub(crate) wipes: Wipes,
+    /// Whether to preallocate the next segment on a background thread instead of on demand.
+    pub(crate) preallocate: bool,
+    pub(crate) sync_mode: SyncMode,
+    pub(crate) repair: RepairMode,
 }
 
-/// What recovery wipes where a frame does not check out. All but the first are for mutants.
+/// The invalid frames that recovery zeroes. All modes except the default are for mutants.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Wipes {
-    /// A write that a crash cut short.
+pub(crate) enum RepairMode {
+    /// Only a write torn by a crash.
     #[default]
-    Torn,
-    /// Damage, too, with all that stands behind it.
-    Damaged,
-    /// Not even what a crash leaves.
-    Nothing,
+    TornWrites,
+    /// Any corrupt frame and everything after it.
+    AllCorruption,
+    /// None, not even torn writes.
+    Never,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        let (wipes, prepare_ahead) = (Wipes::default(), !host::is_simulated());
-        Self { segment_bytes: SEGMENT_BYTES, prepare_ahead, syncs: Syncs::Done, wipes }
+        let (repair, preallocate) = (RepairMode::default(), !host::is_simulated());
+        Self { segment_bytes: SEGMENT_BYTES, preallocate, sync_mode: SyncMode::Normal, repair }
     }
 }
 
 impl Options {
-    /// Panics where a segment has no room for frames, or ends where none can.
-    pub(super) fn check(&self) {
+    /// Panics if the segment size is too small or unaligned.
+    pub(super) fn assert_valid(&self) {
         let aligned = (self.segment_bytes as usize).is_multiple_of(ALIGNMENT);
-        assert!(
-            aligned && self.segment_bytes >= SEGMENT_BYTES_MIN,
-            "invariant: {self:?} is usable"
-        );
+        assert!(aligned && self.segment_bytes >= MIN_SEGMENT_BYTES, "invariant: {self:?} is valid");
     }
 
-    /// The longest body of a frame, without the state that a segment's first frame carries.
-    pub(super) fn frame_body_bytes_max(&self) -> usize {
-        let room = self.segment_bytes as usize - segment::FIRST_FRAME_AT - seal_bytes();
-        FRAME_BODY_BYTES_MAX.min(room - frame_bytes(STATE_BYTES_MAX))
+    /// Returns the maximum frame body size, excluding the hard state in a segment's first frame.
+    pub(super) fn max_frame_body_bytes(&self) -> usize {
+        let capacity = self.segment_bytes as usize - segment::FIRST_FRAME_OFFSET - seal_bytes();
+        MAX_FRAME_BODY_BYTES.min(capacity - frame_bytes(MAX_STATE_BYTES))
     }
 
-    /// The longest record, its head included.
-    pub(super) fn record_bytes_max(&self) -> usize {
-        ENTRY_BYTES_MAX.min(self.frame_body_bytes_max())
+    /// Returns the maximum record size, including the header.
+    pub(super) fn max_record_bytes(&self) -> usize {
+        MAX_LOG_ENTRY_BYTES.min(self.max_frame_body_bytes())
     }
 }
 
-/// Room kept free in every segment for the frame that seals it.
+/// Returns the space reserved in every segment for the seal frame.
 pub(super) fn seal_bytes() -> usize {
     frame_bytes(Record::Seal.bytes())
 }

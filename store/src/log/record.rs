@@ -1,10 +1,10 @@
-//! What the log records, and a batch of it. Bodies are opaque here: whoever writes them encodes
-//! them in a form that outlives a version.
+//! Log records and batches. Record bodies are opaque; the caller must use an encoding that is
+//! stable across releases.
 
 use std::ops::Range;
 
 /// kind u8, index u64, body length u32; little-endian.
-const HEAD_BYTES: usize = 13;
+const HEADER_BYTES: usize = 13;
 
 const APPEND: u8 = 1;
 const TRUNCATE_AFTER: u8 = 2;
@@ -15,31 +15,31 @@ const SEAL: u8 = 6;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Record<'a> {
-    /// One entry. Indexes are dense.
+    /// One entry. Indexes are contiguous.
     Append {
         index: u64,
         entry: &'a [u8],
     },
-    /// No entry above `index` is left; none at all without one.
+    /// Removes all entries above `index`, or all entries if it is `None`.
     TruncateAfter {
         index: Option<u64>,
     },
-    /// No entry up to `index` is left; `id` names the last of them.
+    /// Removes all entries up to and including `index`. `id` identifies the last of them.
     Purge {
         index: u64,
         id: &'a [u8],
     },
     Vote(&'a [u8]),
-    /// The last committed entry as far as this node knew.
+    /// The last entry that this node knew to be committed.
     Committed(&'a [u8]),
     /// The segment ends here and has a successor.
     Seal,
 }
 
 impl<'a> Record<'a> {
-    /// Bytes this record takes in a frame.
+    /// Returns the encoded size of the record.
     pub(super) fn bytes(&self) -> usize {
-        HEAD_BYTES + self.parts().2.len()
+        HEADER_BYTES + self.parts().2.len()
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -51,14 +51,14 @@ impl<'a> Record<'a> {
         out.extend_from_slice(body);
     }
 
-    /// The first record of `bytes` and what follows it. None if there is no whole record of a known
-    /// kind.
+    /// Decodes the first record and returns the remaining bytes. Returns `None` if the record is
+    /// truncated or of an unknown kind.
     pub(super) fn decode(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        let (head, rest) = bytes.split_at_checked(HEAD_BYTES)?;
-        let index = u64::from_le_bytes(head[1..9].try_into().ok()?);
-        let length = u32::from_le_bytes(head[9..].try_into().ok()?);
+        let (header, rest) = bytes.split_at_checked(HEADER_BYTES)?;
+        let index = u64::from_le_bytes(header[1..9].try_into().ok()?);
+        let length = u32::from_le_bytes(header[9..].try_into().ok()?);
         let (body, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
-        let record = match head[0] {
+        let record = match header[0] {
             APPEND => Record::Append { index, entry: body },
             TRUNCATE_AFTER => Record::TruncateAfter { index: index.checked_sub(1) },
             PURGE => Record::Purge { index, id: body },
@@ -73,7 +73,7 @@ impl<'a> Record<'a> {
     fn parts(&self) -> (u8, u64, &'a [u8]) {
         match *self {
             Record::Append { index, entry } => (APPEND, index, entry),
-            // One more than the last index kept, so that 0 says: none.
+            // Encode the last retained index plus one, so that 0 means `None`.
             Record::TruncateAfter { index } => (TRUNCATE_AFTER, index.map_or(0, |i| i + 1), &[]),
             Record::Purge { index, id } => (PURGE, index, id),
             Record::Vote(vote) => (VOTE, 0, vote),
@@ -87,11 +87,11 @@ impl<'a> Record<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     bytes: Vec<u8>,
-    /// Where each record ends in `bytes`.
+    /// End offset of each record in `bytes`.
     ends: Vec<usize>,
-    /// The record that begins a segment, so that what is before it can be deleted as soon as it is
-    /// purged.
-    pub(super) begins_segment: Option<usize>,
+    /// The record that must start a new segment, so that earlier records can be deleted as soon as
+    /// they are purged.
+    pub(super) segment_start: Option<usize>,
 }
 
 impl Batch {
@@ -100,19 +100,19 @@ impl Batch {
         self.ends.push(self.bytes.len());
     }
 
-    /// What is pushed next begins a segment.
+    /// Makes the next pushed record start a new segment.
     pub(crate) fn begin_segment(&mut self) {
-        self.begins_segment = Some(self.ends.len());
+        self.segment_start = Some(self.ends.len());
     }
 
-    /// Puts the records of `other` behind these.
-    pub(crate) fn absorb(&mut self, other: Self) {
+    /// Appends the records of `other`.
+    pub(crate) fn append(&mut self, other: Self) {
         if self.is_empty() {
             *self = other;
             return;
         }
-        let behind = other.begins_segment.map(|at| self.ends.len() + at);
-        self.begins_segment = behind.or(self.begins_segment);
+        let shifted = other.segment_start.map(|i| self.ends.len() + i);
+        self.segment_start = shifted.or(self.segment_start);
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&other.bytes);
         self.ends.extend(other.ends.iter().map(|end| start + end));
@@ -122,20 +122,20 @@ impl Batch {
         self.ends.is_empty()
     }
 
-    /// Bytes of all records.
+    /// Returns the total encoded size.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
     pub(crate) fn records(&self) -> impl Iterator<Item = Record<'_>> {
-        decode_all(&self.bytes).map(|r| r.expect("invariant: a batch holds what it encoded"))
+        decode_all(&self.bytes).map(|r| r.expect("invariant: a batch contains valid records"))
     }
 
     pub(super) fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// The bytes of records `range`.
+    /// Returns the encoded records in `range`.
     pub(super) fn slice(&self, range: &Range<usize>) -> &[u8] {
         let start = if range.start == 0 { 0 } else { self.ends[range.start - 1] };
         let end = if range.end == 0 { 0 } else { self.ends[range.end - 1] };
@@ -143,7 +143,7 @@ impl Batch {
     }
 }
 
-/// The records of a frame's body; ends with one `None` where the bytes make no record.
+/// Decodes the records in a frame body. Yields one final `None` on invalid data.
 pub(super) fn decode_all(mut bytes: &[u8]) -> impl Iterator<Item = Option<Record<'_>>> {
     std::iter::from_fn(move || {
         if bytes.is_empty() {

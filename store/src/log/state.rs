@@ -1,21 +1,21 @@
-//! The records that replace each other: vote, committed, purged. The first frame of every segment
-//! repeats the last of each, so that older segments can go.
+//! The hard state: the latest vote, committed and purge records. The first frame of every segment
+//! repeats them so that older segments can be deleted.
 
 use super::record::Record;
 
-/// Of each body: three numbers as prost, with room to spare.
-const BODY_BYTES_MAX: usize = 64;
-/// Of all three records, their heads included.
-pub(super) const STATE_BYTES_MAX: usize = 3 * (BODY_BYTES_MAX + 16);
+/// Maximum size of each body: three protobuf integers, with headroom.
+const MAX_BODY_BYTES: usize = 64;
+/// Maximum size of all three records, including their headers.
+pub(super) const MAX_STATE_BYTES: usize = 3 * (MAX_BODY_BYTES + 16);
 
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(super) struct HardState {
     vote: Option<Vec<u8>>,
     committed: Option<Vec<u8>>,
     purged: Option<(u64, Vec<u8>)>,
 }
 
-impl State {
+impl HardState {
     pub(super) fn apply(&mut self, record: &Record<'_>) {
         match *record {
             Record::Vote(vote) => self.vote = Some(vote.to_vec()),
@@ -25,7 +25,7 @@ impl State {
         }
     }
 
-    /// The records, and how many.
+    /// Returns the encoded records and their count.
     pub(super) fn encode(&self) -> (Vec<u8>, u32) {
         let vote = self.vote.as_deref().map(Record::Vote);
         let committed = self.committed.as_deref().map(Record::Committed);
@@ -40,11 +40,11 @@ impl State {
     }
 }
 
-/// The size of a state record's body and its limit; none for other records.
-pub(super) fn bound(record: &Record<'_>) -> Option<(usize, usize)> {
+/// Returns the body size and size limit of a hard state record, or `None` for other records.
+pub(super) fn size_and_limit(record: &Record<'_>) -> Option<(usize, usize)> {
     match record {
         Record::Vote(body) | Record::Committed(body) | Record::Purge { id: body, .. } => {
-            Some((body.len(), BODY_BYTES_MAX))
+            Some((body.len(), MAX_BODY_BYTES))
         }
         Record::Append { .. } | Record::TruncateAfter { .. } | Record::Seal => None,
     }

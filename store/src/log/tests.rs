@@ -1,11 +1,11 @@
-mod damage;
+mod corruption;
 mod limits;
 mod property;
 mod rotation;
 
 use std::collections::BTreeMap;
 
-use super::disk::Syncs;
+use super::disk::SyncMode;
 use super::disk::lossy::LossyDisk;
 pub(crate) use super::disk::lossy::Random;
 use super::frame::{self, Frame, SegmentHeader};
@@ -14,19 +14,23 @@ use higuma_model::ClusterId;
 
 const OWNER: Identity = Identity { cluster: ClusterId(0xc0ffee), node: 3 };
 
-/// Segments so small that a few batches rotate.
-const SMALL: Options =
-    Options { segment_bytes: 2048, prepare_ahead: false, syncs: Syncs::Done, wipes: Wipes::Torn };
+/// Segments small enough to rotate after a few batches.
+const SMALL: Options = Options {
+    segment_bytes: 2048,
+    preallocate: false,
+    sync_mode: SyncMode::Normal,
+    repair: RepairMode::TornWrites,
+};
 
-/// The seeds of a test that draws its cases from them: so many from 0, or what the variables of property
-/// tests say. `PROPTEST_RNG_SEED=41 PROPTEST_CASES=1` is the case that failed with seed 41.
-pub(crate) fn seeds(usual: u64) -> Range<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
-    let first = number("PROPTEST_RNG_SEED").unwrap_or_default();
-    first..first + number("PROPTEST_CASES").unwrap_or(usual)
+/// Returns the seeds for a randomized test: `0..default_cases`, unless overridden by the proptest
+/// variables. `PROPTEST_RNG_SEED=41 PROPTEST_CASES=1` reruns seed 41.
+pub(crate) fn seeds(default_cases: u64) -> Range<u64> {
+    let env_u64 = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
+    let first = env_u64("PROPTEST_RNG_SEED").unwrap_or_default();
+    first..first + env_u64("PROPTEST_CASES").unwrap_or(default_cases)
 }
 
-/// What the records seen so far amount to.
+/// A model of the log, built by applying records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Contents {
     entries: BTreeMap<u64, Vec<u8>>,
@@ -68,24 +72,24 @@ impl Contents {
 fn open(
     disk: &LossyDisk,
     options: Options,
-    existing: bool,
+    must_exist: bool,
 ) -> Result<(Log<LossyDisk>, Contents), OpenError> {
     let mut contents = Contents::default();
-    let log = Log::open(disk.clone(), OWNER, options, existing, &mut |record| {
+    let log = Log::open(disk.clone(), OWNER, options, must_exist, &mut |record| {
         contents.apply(record);
         Ok(())
     })?;
     Ok((log, contents))
 }
 
-/// Opens a log that must open.
+/// Opens an existing log and panics on failure.
 fn reopen(disk: &LossyDisk) -> (Log<LossyDisk>, Contents) {
     open(disk, SMALL, true).map_err(|e| e.to_string()).unwrap()
 }
 
-fn refusal(disk: &LossyDisk) -> OpenError {
+fn open_error(disk: &LossyDisk) -> OpenError {
     match open(disk, SMALL, true) {
-        Ok((_, contents)) => panic!("opened, with {:?}", contents.last()),
+        Ok((_, contents)) => panic!("unexpectedly opened with last index {:?}", contents.last()),
         Err(error) => error,
     }
 }
@@ -101,8 +105,8 @@ fn entry(index: u64, length: usize) -> Batch {
     batch(&[Record::Append { index, entry: &entry }])
 }
 
-/// A log of entries `0..count`, one a frame.
-fn log_of(count: u64, length: usize) -> (LossyDisk, Log<LossyDisk>) {
+/// Creates a log with entries `0..count`, one per frame.
+fn log_with_entries(count: u64, length: usize) -> (LossyDisk, Log<LossyDisk>) {
     let disk = LossyDisk::new(1);
     let (mut log, _) = open(&disk, SMALL, false).unwrap();
     for index in 0..count {
@@ -111,15 +115,15 @@ fn log_of(count: u64, length: usize) -> (LossyDisk, Log<LossyDisk>) {
     (disk, log)
 }
 
-/// The frames of a segment as they stand on the disk.
+/// Reads a segment's frames and their offsets from disk.
 fn frames(disk: &LossyDisk, name: &str) -> Vec<(usize, Frame)> {
     let bytes = disk.read(name).unwrap();
     let header = SegmentHeader::decode(&bytes).unwrap();
-    let mut at = segment::FIRST_FRAME_AT;
+    let mut offset = segment::FIRST_FRAME_OFFSET;
     let mut frames = Vec::new();
-    while let Some(frame) = frame::decode(&header, &bytes, at) {
-        frames.push((at, frame.clone()));
-        at = frame.end;
+    while let Some(frame) = frame::decode(&header, &bytes, offset) {
+        frames.push((offset, frame.clone()));
+        offset = frame.end;
     }
     frames
 }

@@ -1,42 +1,45 @@
-//! What a transaction goes by: it changes nothing where that no longer holds.
+//! Transaction preconditions. A transaction has no effect if any of them fails.
 
-use higuma_model::{Check, Key, Refusal, Snapshot, Transaction};
+use higuma_model::{ApplyRejection, Check, Key, Snapshot, Transaction};
 
-/// Whether all holds that the caller demanded and the server relied on.
-pub(super) fn relied_on(before: &Snapshot, transaction: &Transaction) -> Result<(), Refusal> {
-    for demand in &transaction.demands {
-        check(before, demand).map_err(|unmet| match unmet.key {
-            Some((key, have)) => Refusal::Demand { key, have },
-            None => Refusal::Stale { what: unmet.what },
+/// Verifies the caller's preconditions and the checks added by the server.
+pub(super) fn check_preconditions(
+    before: &Snapshot,
+    transaction: &Transaction,
+) -> Result<(), ApplyRejection> {
+    for precondition in &transaction.preconditions {
+        check(before, precondition).map_err(|failure| match failure.key {
+            Some((key, current)) => ApplyRejection::Precondition { key, current },
+            None => ApplyRejection::Stale { detail: failure.reason },
         })?;
     }
-    for relied_on in &transaction.checks {
-        check(before, relied_on).map_err(|unmet| Refusal::Stale { what: unmet.what })?;
+    for condition in &transaction.checks {
+        check(before, condition)
+            .map_err(|failure| ApplyRejection::Stale { detail: failure.reason })?;
     }
     Ok(())
 }
 
-/// A check that does not hold.
-struct Unmet {
-    /// What it is about, with the `modified_at` found.
+struct FailedCheck {
+    /// The affected key and its current `modified_at`.
     key: Option<(Key, Option<u64>)>,
-    /// What is wrong, in words.
-    what: String,
+    /// A description of the failure.
+    reason: String,
 }
 
-fn check(snapshot: &Snapshot, check: &Check) -> Result<(), Unmet> {
-    let have = |key: &Key| snapshot.get(key).map(|resource| resource.modified_at);
-    let (key, have, what) = match check {
-        Check::Unchanged { key, modified_at } => match have(key) {
+fn check(snapshot: &Snapshot, check: &Check) -> Result<(), FailedCheck> {
+    let current = |key: &Key| snapshot.get(key).map(|resource| resource.modified_at);
+    let (key, current, reason) = match check {
+        Check::Unchanged { key, modified_at } => match current(key) {
             Some(version) if version == *modified_at => return Ok(()),
             Some(version) => (key, Some(version), format!("{key} is at version {version}")),
             None => (key, None, format!("{key} does not exist")),
         },
-        Check::Absent(key) => match have(key) {
+        Check::Absent(key) => match current(key) {
             None => return Ok(()),
             version => (key, version, format!("{key} exists")),
         },
-        Check::Exists(key) => match have(key) {
+        Check::Exists(key) => match current(key) {
             Some(_) => return Ok(()),
             None => (key, None, format!("{key} does not exist")),
         },
@@ -46,8 +49,10 @@ fn check(snapshot: &Snapshot, check: &Check) -> Result<(), Unmet> {
         },
         Check::Epoch(epoch) => match snapshot.epochs().next_back() {
             Some(latest) if latest.nonce == *epoch => return Ok(()),
-            _ => return Err(Unmet { key: None, what: "another member leads by now".to_owned() }),
+            _ => {
+                return Err(FailedCheck { key: None, reason: "the leader has changed".to_owned() });
+            }
         },
     };
-    Err(Unmet { key: Some((key.clone(), have)), what })
+    Err(FailedCheck { key: Some((key.clone(), current)), reason })
 }

@@ -1,40 +1,44 @@
-//! What entries do about the encryption of secrets.
+//! Secret encryption in the state machine.
 
-use higuma_model::{Outcome, Refusal, Transaction};
+use higuma_model::{ApplyRejection, Outcome, Transaction};
 
 use super::Machine;
 use crate::codec::Encrypt;
-use crate::secrets::{self, Unopened};
+use crate::secrets::{self, DecryptError};
 
 impl Machine {
-    /// Has secrets stored under another key, in place of the one that the command names.
+    /// Activates a new secrets key if the current key is the one the command expects.
     ///
     /// # Errors
-    /// That key is not here.
-    pub(crate) fn encrypt(&mut self, index: u64, encrypt: &Encrypt) -> Result<Outcome, Unopened> {
+    /// Fails if this node does not have the new key.
+    pub(crate) fn encrypt(
+        &mut self,
+        index: u64,
+        encrypt: &Encrypt,
+    ) -> Result<Outcome, DecryptError> {
         let before = self.snapshot.encryption().map(|encryption| encryption.key);
         if before != encrypt.replaces {
-            let what = "secrets are encrypted with another key by now".to_owned();
-            return Ok(Outcome::Refused(Refusal::Stale { what }));
+            let reason = "the secrets encryption key has changed".to_owned();
+            return Ok(Outcome::Rejected(ApplyRejection::Stale { detail: reason }));
         }
         self.keys.check(encrypt.key)?;
         let version = self.base + index;
         self.snapshot.encrypt(encrypt.key, &encrypt.secrets, version);
-        Ok(Outcome::Done { version })
+        Ok(Outcome::Applied { version })
     }
 
-    /// Reads the secrets of a decoded transaction. One whose secrets are stored otherwise than the
-    /// state says is left as it is, for [`apply`](Self::apply) to refuse.
-    pub(crate) fn open(&self, transaction: &mut Transaction) -> Result<(), Unopened> {
-        if self.is_encrypted_otherwise(transaction) {
+    /// Decrypts the secrets in a decoded transaction. A transaction that does not use the active
+    /// key is left unchanged for [`apply`](Self::apply) to reject.
+    pub(crate) fn decrypt(&self, transaction: &mut Transaction) -> Result<(), DecryptError> {
+        if self.has_key_mismatch(transaction) {
             return Ok(());
         }
-        self.keys.open_all(transaction)
+        self.keys.decrypt_all(transaction)
     }
 
-    /// Whether a transaction's secrets are not under the key that the state says.
-    pub(super) fn is_encrypted_otherwise(&self, transaction: &Transaction) -> bool {
+    /// Returns whether any secret in the transaction does not use the active key.
+    pub(super) fn has_key_mismatch(&self, transaction: &Transaction) -> bool {
         let key = self.snapshot.encryption().map(|encryption| encryption.key);
-        secrets::keys_of(transaction).any(|one| one != key)
+        secrets::key_ids(transaction).any(|used| used != key)
     }
 }

@@ -1,30 +1,30 @@
-//! A zone as a whole: deleted with what it owns, or given to another store.
+//! Zone-level operations: deleting a zone and replacing its store.
 
 use std::sync::Arc;
 
-use higuma_model::{ClusterId, Key, Kind, Owner, Refusal, ReplacedStore, Snapshot};
+use higuma_model::{ApplyRejection, ClusterId, Key, Kind, Owner, ReplacedStore, Snapshot};
 
-use super::only_owner;
+use super::check_owner;
 
-/// Deletes what the zone owns, whatever that is by now, and then its Zone and what is said of it.
+/// Deletes every resource the zone currently owns, then its Zone, insight and status.
 pub(super) fn delete(
     next: &mut Snapshot,
     version: u64,
     writer: &Owner,
     zone: &Arc<str>,
-) -> Result<(), Refusal> {
-    let own = [Kind::Zone, Kind::ZoneInsight, Kind::ZoneStatus];
-    let own = own.map(|kind| Key::new(kind, "", zone));
-    for resource in own.iter().filter_map(|key| next.get(key)) {
-        only_owner(resource, writer)?;
+) -> Result<(), ApplyRejection> {
+    let zone_keys = [Kind::Zone, Kind::ZoneInsight, Kind::ZoneStatus];
+    let zone_keys = zone_keys.map(|kind| Key::new(kind, "", zone));
+    for resource in zone_keys.iter().filter_map(|key| next.get(key)) {
+        check_owner(resource, writer)?;
     }
     let owner = Owner::Zone(zone.clone());
     let owned = next.iter().filter(|resource| resource.owner == owner);
-    let all: Vec<Key> = owned.map(|resource| resource.key.clone()).chain(own).collect();
-    for key in &all {
+    let keys: Vec<Key> = owned.map(|resource| resource.key.clone()).chain(zone_keys).collect();
+    for key in &keys {
         next.remove(key, version);
     }
-    next.forget_stores(zone);
+    next.unbind_zone(zone);
     Ok(())
 }
 
@@ -32,21 +32,25 @@ pub(super) fn replace_store(
     next: &mut Snapshot,
     version: u64,
     replaced: &ReplacedStore,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyRejection> {
     let ReplacedStore { zone, store } = replaced;
     if next.cursor(zone).is_none_or(|cursor| cursor.cluster != *store) {
-        let what = format!("store {store} does not speak for zone {zone} any more");
-        return Err(Refusal::Stale { what });
+        let reason = format!("store {store} is no longer bound to zone {zone}");
+        return Err(ApplyRejection::Stale { detail: reason });
     }
     next.replace_store(zone, version);
     Ok(())
 }
 
-/// Refuses a store that was replaced, though nobody may have taken its place yet.
-pub(super) fn may_speak(state: &Snapshot, zone: &str, store: ClusterId) -> Result<(), Refusal> {
+/// Rejects a replaced store, even if no successor has connected yet.
+pub(super) fn check_not_replaced(
+    state: &Snapshot,
+    zone: &str,
+    store: ClusterId,
+) -> Result<(), ApplyRejection> {
     if state.is_replaced(zone, store) {
-        let what = format!("store {store} was replaced in zone {zone}");
-        return Err(Refusal::Stale { what });
+        let reason = format!("store {store} was replaced in zone {zone}");
+        return Err(ApplyRejection::Stale { detail: reason });
     }
     Ok(())
 }

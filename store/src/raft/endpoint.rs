@@ -1,4 +1,4 @@
-//! The port on which the other members call.
+//! The gRPC endpoint for Raft peers.
 
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -9,7 +9,7 @@ use tonic::transport::server::TcpIncoming;
 use super::network::{MAX_MESSAGE_BYTES, PING_INTERVAL, PING_TIMEOUT};
 use super::revocation::Revocations;
 use super::service::Service;
-use super::tls::Gate;
+use super::tls::PeerAuthn;
 use crate::options::{MemberNames, Tls};
 use crate::proto::raft_server::RaftServer;
 
@@ -26,28 +26,32 @@ pub(crate) fn serve(
         Some((tls, revocations)) => {
             drop(tasks.spawn((tls.serve)(listener, routes, revocations.check(), stop)))
         }
-        None => drop(tasks.spawn(serve_plain(listener, routes, stop))),
+        None => drop(tasks.spawn(serve_plaintext(listener, routes, stop))),
     }
 }
 
-/// What the members call.
+/// Returns the routes of the peer service.
 pub(crate) fn routes(service: Service, names: Option<MemberNames>) -> Routes {
-    let gate = Gate { node: service.node, names };
+    let authn = PeerAuthn { node: service.node, names };
     let service = RaftServer::new(service)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    Routes::new(InterceptedService::new(service, gate))
+    Routes::new(InterceptedService::new(service, authn))
 }
 
-/// For callers on this host.
-async fn serve_plain(listener: tokio::net::TcpListener, routes: Routes, stop: CancellationToken) {
-    // A caller whose host is gone holds streams open that nobody else ends.
+/// Serves without TLS, for peers on the same host.
+async fn serve_plaintext(
+    listener: tokio::net::TcpListener,
+    routes: Routes,
+    stop: CancellationToken,
+) {
+    // Keepalives close the streams of a peer whose host has failed.
     let router = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(PING_INTERVAL))
         .http2_keepalive_timeout(Some(PING_TIMEOUT))
         .add_routes(routes);
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     if let Err(error) = router.serve_with_incoming_shutdown(incoming, stop.cancelled()).await {
-        tracing::error!(%error, "the Raft endpoint ended");
+        tracing::error!(%error, "Raft endpoint failed");
     }
 }

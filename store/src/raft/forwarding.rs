@@ -1,5 +1,5 @@
-//! Hands this node's writes to the leader. Over one stream, what waits in one message: at a high
-//! load a message costs both ends more than the writes in it.
+//! Forwarding of writes to the leader. Queued writes are batched on one stream, because under high
+//! load the per-message overhead exceeds the cost of the writes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,209 +10,216 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
+use super::membership::Membership;
 use super::network::Client;
-use super::roster::Roster;
-use super::running::{Proposed, Raft};
+use super::node::{ProposalResult, Raft};
 use super::types::NodeId;
 use crate::proto;
 
-/// Writes that wait to be sent: as many as a leader takes at all.
-const WAITING_MAX: usize = 1024;
+/// Queue capacity, equal to the leader's in-flight limit.
+const MAX_QUEUED_WRITES: usize = 1024;
 
-/// Bytes of the writes in one message, at which no other is added.
-const MESSAGE_BYTES: usize = 1 << 20;
+/// Size at which a batch stops accepting more writes.
+const BATCH_BYTES: usize = 1 << 20;
 
-/// Messages under way. While the first is replicated the next gather what comes; more only make
-/// them smaller.
-const UNDER_WAY_MAX: usize = 8;
+/// Maximum batches in flight. Later batches fill while the first is replicated, so a higher limit
+/// would only make them smaller.
+const MAX_INFLIGHT_BATCHES: usize = 8;
 
-/// How long a leader has to take up a stream.
-const OPEN_LIMIT: Duration = Duration::from_secs(1);
+/// Timeout for opening a stream to the leader.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What became of a write that was handed over.
+/// The result of forwarding a write.
 #[derive(Debug, Clone)]
-pub(crate) enum Forwarded {
-    Answered(Proposed),
-    /// The leader takes single writes only: nothing was proposed.
-    OnlySingle,
+pub(crate) enum ForwardResult {
+    Completed(ProposalResult),
+    /// The leader does not support streaming. Nothing was proposed.
+    UnaryOnly,
 }
 
-impl From<Proposed> for Forwarded {
-    fn from(proposed: Proposed) -> Self {
-        Self::Answered(proposed)
+impl From<ProposalResult> for ForwardResult {
+    fn from(result: ProposalResult) -> Self {
+        Self::Completed(result)
     }
 }
 
 struct Write {
     command: Bytes,
-    answer: oneshot::Sender<Forwarded>,
+    reply_tx: oneshot::Sender<ForwardResult>,
 }
 
-/// The way to the leader. Cheap to clone.
+/// A handle for submitting writes to the forwarder. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Forwards(mpsc::Sender<Write>);
+pub(crate) struct ForwarderHandle(mpsc::Sender<Write>);
 
-impl Forwards {
-    /// Hands a write to whoever leads.
-    pub(crate) async fn propose(&self, command: Bytes, limit: Duration) -> Forwarded {
-        let (answer, answered) = oneshot::channel();
-        if self.0.try_send(Write { command, answer }).is_err() {
-            let why = format!("{WAITING_MAX} writes wait for the leader");
-            return Forwarded::Answered(Proposed::Busy(why));
+impl ForwarderHandle {
+    /// Forwards a write to the current leader.
+    pub(crate) async fn propose(&self, command: Bytes, timeout: Duration) -> ForwardResult {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        if self.0.try_send(Write { command, reply_tx }).is_err() {
+            let reason = format!("{MAX_QUEUED_WRITES} writes are queued for the leader");
+            return ForwardResult::Completed(ProposalResult::Busy(reason));
         }
-        Forwarded::Answered(Proposed::Unknown(match tokio::time::timeout(limit, answered).await {
-            Ok(Ok(forwarded)) => return forwarded,
-            Ok(Err(_)) => "this node stops".to_owned(),
-            Err(_) => "the leader did not answer".to_owned(),
-        }))
+        ForwardResult::Completed(ProposalResult::Unknown(
+            match tokio::time::timeout(timeout, reply_rx).await {
+                Ok(Ok(result)) => return result,
+                Ok(Err(_)) => "this node is shutting down".to_owned(),
+                Err(_) => "the leader did not respond".to_owned(),
+            },
+        ))
     }
 }
 
-/// Carries the writes.
+/// The task that forwards writes.
 pub(crate) struct Forwarder {
     raft: Raft,
-    roster: Roster,
+    membership: Membership,
     writes: mpsc::Receiver<Write>,
-    /// A leader that knows no streams, as long as it leads.
-    only_single: Option<NodeId>,
+    /// The current leader, if it does not support streaming.
+    unary_leader: Option<NodeId>,
 }
 
-/// Who waits for the answers of a message.
-type Waiting = Vec<oneshot::Sender<Forwarded>>;
+/// Reply channels for the writes in one batch.
+type Waiters = Vec<oneshot::Sender<ForwardResult>>;
 
 impl Forwarder {
-    pub(super) fn new(raft: Raft, roster: Roster) -> (Forwards, Self) {
-        let (sender, writes) = mpsc::channel(WAITING_MAX);
-        (Forwards(sender), Self { raft, roster, writes, only_single: None })
+    pub(super) fn new(raft: Raft, membership: Membership) -> (ForwarderHandle, Self) {
+        let (sender, writes) = mpsc::channel(MAX_QUEUED_WRITES);
+        (ForwarderHandle(sender), Self { raft, membership, writes, unary_leader: None })
     }
 
     pub(super) async fn run(mut self) {
         while let Some(first) = self.writes.recv().await {
-            self.carry(first).await;
+            self.forward(first).await;
         }
     }
 
-    /// Hands over writes for as long as the same node leads and the stream to it holds.
-    async fn carry(&mut self, first: Write) {
+    /// Forwards writes until the leader changes or the stream fails.
+    async fn forward(&mut self, first: Write) {
         let leader = self.raft.server_metrics().borrow_watched().current_leader;
-        let known = leader.and_then(|leader| Some((leader, self.roster.client(leader)?)));
-        let Some((leader, client)) = known else {
-            return tell([first.answer], &Proposed::NotLeader(None).into());
+        let target = leader.and_then(|leader| Some((leader, self.membership.client(leader)?)));
+        let Some((leader, client)) = target else {
+            return reply_all([first.reply_tx], &ProposalResult::NotLeader(None).into());
         };
-        if self.only_single == Some(leader) {
-            return tell([first.answer], &Forwarded::OnlySingle);
+        if self.unary_leader == Some(leader) {
+            return reply_all([first.reply_tx], &ForwardResult::UnaryOnly);
         }
-        let mut waiting = VecDeque::new();
+        let mut in_flight = VecDeque::new();
         let raft = self.raft.clone();
-        let streamed = self.stream(first, client, &mut waiting);
-        let ended = while_leading(&raft, leader, streamed).await;
-        let ended = ended.unwrap_or_else(|why| Proposed::Unknown(why).into());
-        self.only_single = Some(leader).filter(|_| matches!(ended, Forwarded::OnlySingle));
-        tell(waiting.into_iter().flatten(), &ended);
+        let session = self.stream(first, client, &mut in_flight);
+        let result = while_leading(&raft, leader, session).await;
+        let result = result.unwrap_or_else(|reason| ProposalResult::Unknown(reason).into());
+        self.unary_leader = Some(leader).filter(|_| matches!(result, ForwardResult::UnaryOnly));
+        reply_all(in_flight.into_iter().flatten(), &result);
     }
 
-    /// Sends what comes and answers it, until the stream ends; says what that means for the rest.
+    /// Relays writes and replies until the stream closes. Returns the result for pending writes.
     async fn stream(
         &mut self,
         first: Write,
         mut client: Client,
-        waiting: &mut VecDeque<Waiting>,
-    ) -> Forwarded {
-        let (messages, stream) = mpsc::channel(UNDER_WAY_MAX);
-        self.send(first, &messages, waiting);
-        let opened = client.propose_stream(ReceiverStream::new(stream));
-        let mut replies = match tokio::time::timeout(OPEN_LIMIT, opened).await {
+        in_flight: &mut VecDeque<Waiters>,
+    ) -> ForwardResult {
+        let (messages, stream) = mpsc::channel(MAX_INFLIGHT_BATCHES);
+        self.send_batch(first, &messages, in_flight);
+        let open = client.propose_stream(ReceiverStream::new(stream));
+        let mut replies = match tokio::time::timeout(OPEN_TIMEOUT, open).await {
             Ok(Ok(replies)) => replies.into_inner(),
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                return Forwarded::OnlySingle;
+                return ForwardResult::UnaryOnly;
             }
-            Ok(Err(status)) => return refused(&status).into(),
-            Err(_) => return Proposed::Unknown("the leader did not answer".to_owned()).into(),
+            Ok(Err(status)) => return status_to_result(&status).into(),
+            Err(_) => {
+                return ProposalResult::Unknown("the leader did not respond".to_owned()).into();
+            }
         };
         loop {
             tokio::select! {
                 reply = replies.message() => match reply {
                     Ok(Some(proto::ProposedMany { replies })) => {
-                        let answers = waiting.pop_front().unwrap_or_default();
-                        for (answer, reply) in answers.into_iter().zip(replies) {
-                            // Whoever asked may have gone.
-                            let _ = answer.send(Proposed::from(reply).into());
+                        let waiters = in_flight.pop_front().unwrap_or_default();
+                        for (reply_tx, reply) in waiters.into_iter().zip(replies) {
+                            // The caller may have been cancelled.
+                            let _ = reply_tx.send(ProposalResult::from(reply).into());
                         }
                     }
                     Ok(None) => {
-                        return Proposed::Unknown("the leader ended the stream".to_owned()).into();
+                        return ProposalResult::Unknown("the leader closed the stream".to_owned()).into();
                     }
-                    Err(status) => return Proposed::Unknown(status.message().to_owned()).into(),
+                    Err(status) => return ProposalResult::Unknown(status.message().to_owned()).into(),
                 },
-                Some(write) = self.writes.recv(), if waiting.len() < UNDER_WAY_MAX => {
-                    self.send(write, &messages, waiting);
+                Some(write) = self.writes.recv(), if in_flight.len() < MAX_INFLIGHT_BATCHES => {
+                    self.send_batch(write, &messages, in_flight);
                 }
             }
         }
     }
 
-    /// Sends a write, and what else waits.
-    fn send(
+    /// Sends a write together with any other queued writes.
+    fn send_batch(
         &mut self,
         first: Write,
         messages: &mpsc::Sender<proto::ProposeMany>,
-        waiting: &mut VecDeque<Waiting>,
+        in_flight: &mut VecDeque<Waiters>,
     ) {
         let mut bytes = first.command.len();
-        let (mut commands, mut answers) = (vec![first.command], vec![first.answer]);
-        while bytes < MESSAGE_BYTES {
-            let Ok(Write { command, answer }) = self.writes.try_recv() else { break };
+        let (mut commands, mut waiters) = (vec![first.command], vec![first.reply_tx]);
+        while bytes < BATCH_BYTES {
+            let Ok(Write { command, reply_tx }) = self.writes.try_recv() else { break };
             bytes += command.len();
             commands.push(command);
-            answers.push(answer);
+            waiters.push(reply_tx);
         }
-        // There is room: no more messages wait than are under way. If the stream is gone, its end
-        // is told to all of them.
+        // The channel cannot be full, because it holds only in-flight batches. If the stream is
+        // closed, all waiters receive its error.
         let _ = messages.try_send(proto::ProposeMany { commands });
-        waiting.push_back(answers);
+        in_flight.push_back(waiters);
     }
 }
 
-/// What `leader` answers, or why nobody need wait for it any longer: one that is paused or cut off
-/// says nothing, and the others elect another long before a limit of time is over.
+/// Awaits a response from `leader`, or fails as soon as it loses leadership. A paused or
+/// partitioned leader never responds, and a new one is elected long before the request times out.
 pub(crate) async fn while_leading<T>(
     raft: &Raft,
     leader: NodeId,
-    answer: impl Future<Output = T>,
+    response: impl Future<Output = T>,
 ) -> Result<T, String> {
     let mut metrics = raft.server_metrics();
-    let leaves = async {
+    let leader_changed = async {
         while metrics.borrow_watched().current_leader == Some(leader)
             && metrics.changed().await.is_ok()
         {}
     };
     tokio::select! {
-        answer = answer => Ok(answer),
-        () = leaves => Err(format!("node {leader} stopped leading before it answered")),
+        response = response => Ok(response),
+        () = leader_changed => Err(format!("node {leader} lost leadership before responding")),
     }
 }
 
-fn tell(answers: impl IntoIterator<Item = oneshot::Sender<Forwarded>>, what: &Forwarded) {
-    for answer in answers {
-        // Whoever asked may have gone.
-        let _ = answer.send(what.clone());
+fn reply_all(
+    waiters: impl IntoIterator<Item = oneshot::Sender<ForwardResult>>,
+    result: &ForwardResult,
+) {
+    for reply_tx in waiters {
+        // The caller may have been cancelled.
+        let _ = reply_tx.send(result.clone());
     }
 }
 
-/// What it means for a write that its leader did not take up the call.
-pub(crate) fn refused(status: &Status) -> Proposed {
-    let why = status.message().to_owned();
+/// Maps a failed RPC to the result of the forwarded write.
+pub(crate) fn status_to_result(status: &Status) -> ProposalResult {
+    let reason = status.message().to_owned();
     match status.code() {
-        // Refused before it was read: another cluster, or no member yet.
-        Code::FailedPrecondition => Proposed::Busy(why),
-        // Never sent: the leader that is still named is gone.
-        _ if is_unconnected(status) => Proposed::NotLeader(None),
-        _ => Proposed::Unknown(why),
+        // Rejected without being read: wrong cluster, or not a member yet.
+        Code::FailedPrecondition => ProposalResult::Busy(reason),
+        // Never sent: the last known leader is down.
+        _ if is_connect_error(status) => ProposalResult::NotLeader(None),
+        _ => ProposalResult::Unknown(reason),
     }
 }
 
-/// Whether a call failed before a connection was made, so that nothing was sent.
-pub(crate) fn is_unconnected(status: &Status) -> bool {
+/// Returns whether an RPC failed while connecting, which means that nothing was sent.
+pub(crate) fn is_connect_error(status: &Status) -> bool {
     let first = std::error::Error::source(status);
     std::iter::successors(first, |error| error.source())
         .any(|error| error.is::<tonic::ConnectError>())

@@ -1,26 +1,26 @@
-//! What the log did, for whoever exports metrics.
+//! Log counters for metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use crate::latency::{Latencies, LatencyCounts};
-use crate::log::Written;
+use crate::latency::{LatencyCounts, LatencyHistogram};
+use crate::log::CommitStats;
 
-/// Counted by the writer thread only, but for the payload; reads may be a little behind and not of
-/// one moment.
+/// Counters updated by the writer thread, except for `payload`. Reads may be slightly stale and are
+/// not atomic across counters.
 #[derive(Debug, Default)]
 pub(crate) struct LogCounters {
-    /// Of entries taken into memory, those found at the start included, in bytes.
+    /// Payload bytes of all entries added to memory, including those replayed at startup.
     payload: AtomicU64,
     entries: AtomicU64,
     bytes: AtomicU64,
-    syncs: Latencies,
+    syncs: LatencyHistogram,
 }
 
-/// The counters since the log was opened.
+/// Counter values accumulated since the log was opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogCounts {
     pub entries: u64,
-    /// Of frames written.
+    /// Total size of the written frames.
     pub bytes: u64,
     pub syncs: LatencyCounts,
 }
@@ -34,7 +34,7 @@ impl LogCounters {
         }
     }
 
-    pub(super) fn count_payload(&self, bytes: u64) {
+    pub(super) fn add_payload(&self, bytes: u64) {
         self.payload.fetch_add(bytes, Relaxed);
     }
 
@@ -42,11 +42,11 @@ impl LogCounters {
         self.payload.load(Relaxed)
     }
 
-    pub(super) fn count(&self, entries: u64, written: &Written) {
+    pub(super) fn record_commit(&self, entries: u64, stats: &CommitStats) {
         self.entries.fetch_add(entries, Relaxed);
-        self.bytes.fetch_add(written.bytes, Relaxed);
-        for sync in &written.syncs {
-            self.syncs.count(*sync);
+        self.bytes.fetch_add(stats.bytes, Relaxed);
+        for sync in &stats.syncs {
+            self.syncs.observe(*sync);
         }
     }
 }

@@ -1,11 +1,11 @@
-//! The log as openraft uses it: reads from memory, writes through the writer thread.
+//! openraft's log storage. Reads are served from memory and writes go through the writer thread.
 //!
 //! ```text
-//! openraft's core ── append, vote, truncate, purge ──► Memory, at once
-//!                 └─► Queue (bounded) ──► writer thread ──► Log ──► callbacks, in order
+//! openraft core ── append, vote, truncate, purge ──► LogCache, immediately
+//!               └─► Queue (bounded) ──► writer thread ──► Log ──► callbacks, in order
 //! ```
-//! Memory is ahead of the disk, as openraft asks for. When the disk fails this cannot be undone:
-//! the process must stop, which [`LogStorage::failure`] tells it.
+//! As openraft requires, the cache is ahead of the disk. It cannot be rolled back after a disk
+//! error, so [`LogStorage::failure`] signals that the process must exit.
 
 use std::fmt::Debug;
 use std::io;
@@ -17,117 +17,116 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{OptionalSend, entry::RaftEntry};
 use prost::Message as _;
 
+use super::log_cache::LogCache;
 use super::log_counters::LogCounters;
-use super::log_memory::Memory;
-use super::log_writer::{self, Failure, LogWriter, Queue, Raise};
+use super::log_writer::{self, Failure, FatalSignal, LogWriter, Queue};
 use super::types::{Entry, LogId, Payload, Types, Vote};
 use crate::codec;
-use crate::host::Folder;
-use crate::identity::{DataFolder, FolderError, Identity};
+use crate::host::Directory;
+use crate::identity::{DataDir, DataDirError, Identity};
 use crate::log::disk::Disk;
-use crate::log::{Batch, ENTRY_BYTES_MAX, Log, OpenError, Options, Record};
+use crate::log::{Batch, Log, MAX_LOG_ENTRY_BYTES, OpenError, Options, Record};
 use crate::proto;
 
-/// Why the log cannot be used.
+/// An error opening the log storage.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenLogError {
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    DataDir(#[from] DataDirError),
     #[error(transparent)]
     Log(#[from] OpenError),
-    #[error("cannot start the log's writer thread: {0}")]
+    #[error("failed to start the log writer thread: {0}")]
     Thread(io::Error),
 }
 
-/// The log of this node; its last clone's end is the writer's.
+/// This node's log. Dropping it stops the writer thread.
 pub(crate) struct LogStorage {
-    memory: Arc<Mutex<Memory>>,
+    cache: Arc<Mutex<LogCache>>,
     queue: Queue,
     counters: Arc<LogCounters>,
 }
 
-/// Reads the log.
+/// A read-only handle to the log.
 #[derive(Clone)]
 pub(crate) struct LogReader {
-    memory: Arc<Mutex<Memory>>,
+    cache: Arc<Mutex<LogCache>>,
 }
 
 impl LogStorage {
-    /// Opens the log in `folder`, claiming the folder first. Everything it reports is durable.
+    /// Claims `data_dir` and opens the log in it. All recovered entries are durable.
     pub(crate) fn open(
-        folder: &DataFolder,
+        data_dir: &DataDir,
         identity: Identity,
         options: Options,
     ) -> Result<(Self, LogWriter), OpenLogError> {
-        folder.claim(&identity)?;
-        let existing = folder.had_log()?;
-        let disk = Folder::new(folder.log_path()?, options.syncs);
-        let opened = Self::start(disk, identity, options, existing, folder.clone())?;
-        folder.note_log(&identity)?;
+        data_dir.claim(&identity)?;
+        let must_exist = data_dir.had_log()?;
+        let disk = Directory::new(data_dir.log_path()?, options.sync_mode);
+        let opened = Self::start(disk, identity, options, must_exist, data_dir.clone())?;
+        data_dir.mark_log_created(&identity)?;
         Ok(opened)
     }
 
-    /// Opens the log in `disk`; `held` is kept while it is written.
+    /// Opens the log on `disk`. `guard` is held until the writer exits.
     fn start<D: Disk, H: Send + 'static>(
         disk: D,
         identity: Identity,
         options: Options,
-        existing: bool,
-        held: H,
+        must_exist: bool,
+        guard: H,
     ) -> Result<(Self, LogWriter), OpenLogError> {
-        let mut memory = Memory::default();
-        let log = Log::open(disk, identity, options, existing, &mut |r| memory.replay(r))?;
+        let mut cache = LogCache::default();
+        let log = Log::open(disk, identity, options, must_exist, &mut |r| cache.replay(r))?;
         let counters = Arc::<LogCounters>::default();
-        counters.count_payload(memory.payload_bytes());
-        let memory = Arc::new(Mutex::new(memory));
-        let shared = (Arc::clone(&memory), Arc::clone(&counters));
-        let started = log_writer::start(log, shared.0, shared.1, held);
-        let (queue, writer) = started.map_err(OpenLogError::Thread)?;
-        Ok((Self { memory, queue, counters }, writer))
+        counters.add_payload(cache.payload_bytes());
+        let cache = Arc::new(Mutex::new(cache));
+        let shared = (Arc::clone(&cache), Arc::clone(&counters));
+        let result = log_writer::start(log, shared.0, shared.1, guard);
+        let (queue, writer) = result.map_err(OpenLogError::Thread)?;
+        Ok((Self { cache, queue, counters }, writer))
     }
 
-    /// A second way to read it, from any thread.
+    /// Returns a reader that can be used from any thread.
     pub(crate) fn reader(&self) -> LogReader {
-        LogReader { memory: Arc::clone(&self.memory) }
+        LogReader { cache: Arc::clone(&self.cache) }
     }
 
-    /// Set once, when the log failed.
+    /// Returns a channel that is set once, when the log fails.
     pub(crate) fn failure(&self) -> Failure {
         self.queue.failure()
     }
 
-    /// For others whose failure ends the process too.
-    pub(crate) fn raise(&self) -> Raise {
-        self.queue.raise()
+    /// Returns a handle with which other components can report a fatal error.
+    pub(crate) fn fatal_signal(&self) -> FatalSignal {
+        self.queue.fatal_signal()
     }
 
-    /// The last entry that is known to be committed, and the term of the last vote.
-    pub(crate) async fn known(&mut self) -> io::Result<(Option<LogId>, u64)> {
+    /// Returns the last entry known to be committed and the term of the last vote.
+    pub(crate) async fn committed_and_term(&mut self) -> io::Result<(Option<LogId>, u64)> {
         let committed = self.read_committed().await?;
-        let term = self.memory().vote.map_or(0, |vote| vote.leader_id.term);
+        let term = self.cache().vote.map_or(0, |vote| vote.leader_id.term);
         Ok((committed, term))
     }
 
-    /// The last entry that is no longer in the log.
+    /// Returns the last purged entry.
     pub(crate) fn purged(&self) -> Option<LogId> {
-        self.memory().state().last_purged_log_id
+        self.cache().state().last_purged_log_id
     }
 
-    /// Makes the log agree with the snapshot that the node starts from. A crash may have come
-    /// between the two steps of installing it: the file was there, the log not cut yet. What the
-    /// log then holds up to `last`, and what it holds after another entry in its place, is not part
-    /// of the history.
-    pub(crate) async fn follow_snapshot(&mut self, last: LogId) -> io::Result<()> {
-        let state = self.memory().state();
+    /// Reconciles the log with the snapshot that the node starts from. A crash during installation
+    /// can leave the snapshot file in place before the log is purged. In that case, entries up to
+    /// `last` are discarded, as are later entries if the log conflicts at `last`.
+    pub(crate) async fn reconcile_with_snapshot(&mut self, last: LogId) -> io::Result<()> {
+        let state = self.cache().state();
         let ends_before = state.last_log_id.is_none_or(|id| id.index < last.index);
-        let here = self.memory().read(last.index..=last.index).first().map(|entry| entry.log_id);
-        let differs = here.is_some_and(|id| id != last);
+        let local_id = self.cache().read(last.index..=last.index).first().map(|entry| entry.log_id);
+        let differs = local_id.is_some_and(|id| id != last);
         if !ends_before && !differs {
             return Ok(());
         }
-        tracing::warn!(index = last.index, "the log goes on from a snapshot that it did not reach");
+        tracing::warn!(index = last.index, "log is behind or conflicts with the snapshot; purging");
         if differs {
-            let before = self.memory().read(..last.index).last().map(|entry| entry.log_id);
+            let before = self.cache().read(..last.index).last().map(|entry| entry.log_id);
             self.truncate_after(before.or(state.last_purged_log_id)).await?;
         }
         self.purge(last).await
@@ -137,38 +136,38 @@ impl LogStorage {
         Arc::clone(&self.counters)
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().expect("invariant: nothing panics while holding this")
+    fn cache(&self) -> MutexGuard<'_, LogCache> {
+        self.cache.lock().expect("invariant: the lock is not poisoned")
     }
 
-    /// Puts the entries into memory, where they can be read from now on, and encodes them.
-    fn take(&self, entries: Vec<Entry>) -> io::Result<Batch> {
-        let refused = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
-        let mut memory = self.memory();
-        let mut next = memory.next_index();
+    /// Adds entries to the cache, which makes them readable, and encodes them as a batch.
+    fn stage_entries(&self, entries: Vec<Entry>) -> io::Result<Batch> {
+        let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidInput, reason);
+        let mut cache = self.cache();
+        let mut next = cache.next_index();
         let mut batch = Batch::default();
         for entry in &entries {
             let index = entry.index();
             if let Some(next) = next.filter(|next| *next != index) {
-                return Err(refused(format!("entry {index} where {next} must follow")));
+                return Err(invalid(format!("expected entry {next}, found {index}")));
             }
             next = Some(index + 1);
             let bytes = proto::Entry::from(entry).encode_to_vec();
-            if bytes.len() > ENTRY_BYTES_MAX {
+            if bytes.len() > MAX_LOG_ENTRY_BYTES {
                 let length = bytes.len();
-                return Err(refused(format!("entry {index} of {length} bytes is too large")));
+                return Err(invalid(format!("entry {index} of {length} bytes is too large")));
             }
             if let Payload::Command(command) = &entry.payload
-                && codec::encryption_in(&command.0).is_some()
+                && codec::peek_encrypt(&command.0).is_some()
             {
-                // What was written before holds secrets in plain, or under a key that shall go.
+                // Earlier entries contain secrets in plaintext or under a key being retired.
                 batch.begin_segment();
             }
             batch.push(Record::Append { index, entry: &bytes });
         }
-        let before = memory.payload_bytes();
-        memory.append(entries);
-        self.counters.count_payload(memory.payload_bytes() - before);
+        let before = cache.payload_bytes();
+        cache.append(entries);
+        self.counters.add_payload(cache.payload_bytes() - before);
         Ok(batch)
     }
 
@@ -183,11 +182,11 @@ impl RaftLogStorage<Types> for LogStorage {
     type LogReader = LogReader;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        Ok(self.memory().state())
+        Ok(self.cache().state())
     }
 
     async fn get_log_reader(&mut self) -> LogReader {
-        LogReader { memory: Arc::clone(&self.memory) }
+        LogReader { cache: Arc::clone(&self.cache) }
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
@@ -195,19 +194,19 @@ impl RaftLogStorage<Types> for LogStorage {
         let (sender, synced) = Types::oneshot();
         self.submit_one(Record::Vote(&bytes), IOFlushed::signal(sender)).await?;
         synced.await.map_err(io::Error::other)??;
-        self.memory().vote = Some(*vote);
+        self.cache().vote = Some(*vote);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.memory().committed = committed;
+        self.cache().committed = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        let memory = self.memory();
-        // What rotted at the end of the log is not there to be applied.
-        Ok(memory.committed.filter(|id| Some(id.index + 1) <= memory.next_index()))
+        let cache = self.cache();
+        // Entries lost from a corrupt log tail cannot be applied.
+        Ok(cache.committed.filter(|id| Some(id.index + 1) <= cache.next_index()))
     }
 
     async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
@@ -215,24 +214,24 @@ impl RaftLogStorage<Types> for LogStorage {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        match self.take(entries.into_iter().collect()) {
+        match self.stage_entries(entries.into_iter().collect()) {
             Ok(batch) => self.queue.submit(batch, flushed).await,
-            Err(refused) => {
-                let told = io::Error::new(refused.kind(), refused.to_string());
-                flushed.io_completed(Err(told));
-                Err(refused)
+            Err(error) => {
+                let copy = io::Error::new(error.kind(), error.to_string());
+                flushed.io_completed(Err(copy));
+                Err(error)
             }
         }
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let index = last.map(|id| id.index);
-        self.memory().truncate_after(index);
+        self.cache().truncate_after(index);
         self.submit_one(Record::TruncateAfter { index }, IOFlushed::noop()).await
     }
 
     async fn purge(&mut self, id: LogId) -> io::Result<()> {
-        self.memory().purge(id);
+        self.cache().purge(id);
         let bytes = proto::LogId::from(id).encode_to_vec();
         let record = Record::Purge { index: id.index, id: &bytes };
         self.submit_one(record, IOFlushed::noop()).await
@@ -240,28 +239,28 @@ impl RaftLogStorage<Types> for LogStorage {
 }
 
 impl LogReader {
-    /// Some of the entries held in `start..end`, from the first on.
-    pub(crate) fn some(&self, start: u64, end: u64) -> Vec<Entry> {
-        self.memory().read_some(start, end)
+    /// Returns a size-limited prefix of the entries in `start..end`.
+    pub(crate) fn read_limited(&self, start: u64, end: u64) -> Vec<Entry> {
+        self.cache().read_limited(start, end)
     }
 
-    /// Payload of the entries up to `index`, as the counters count it.
+    /// Returns the cumulative payload bytes up to `index`, comparable with the log counters.
     pub(super) fn payload_up_to(&self, index: u64) -> u64 {
-        self.memory().payload_up_to(index)
+        self.cache().payload_up_to(index)
     }
 
-    /// Payload of the entries held in `range`, in bytes.
+    /// Returns the payload bytes of the entries in `range`.
     pub(super) fn payload_in(&self, range: RangeInclusive<u64>) -> u64 {
-        self.memory().payload_in(range)
+        self.cache().payload_in(range)
     }
 
-    /// The last entry before as many as there may be up to `last`, with that much payload.
-    pub(super) fn before(&self, last: u64, entries: u64, bytes: u64) -> u64 {
-        self.memory().before(last, entries, bytes)
+    /// Returns the index just before the longest run ending at `last` that fits both limits.
+    pub(super) fn tail_start(&self, last: u64, entries: u64, bytes: u64) -> u64 {
+        self.cache().tail_start(last, entries, bytes)
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().expect("invariant: nothing panics while holding this")
+    fn cache(&self) -> MutexGuard<'_, LogCache> {
+        self.cache.lock().expect("invariant: the lock is not poisoned")
     }
 }
 
@@ -270,15 +269,15 @@ impl RaftLogReader<Types> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        Ok(self.memory().read(range))
+        Ok(self.cache().read(range))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.memory().vote)
+        Ok(self.cache().vote)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        Ok(self.memory().read_some(start, end))
+        Ok(self.cache().read_limited(start, end))
     }
 }
 

@@ -1,6 +1,6 @@
-//! The thread that writes the log. It takes what waits, writes it as one group with one sync, and
-//! then says so to all of it, in order. After a failure it writes nothing more: every request is
-//! told, and the failure is raised for the process to stop.
+//! The log writer thread. It commits all queued requests as one group with a single sync, then
+//! completes them in order. After an error it stops writing, fails every request, and signals the
+//! process to exit.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -10,80 +10,81 @@ use openraft::storage::IOFlushed;
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
+use super::log_cache::LogCache;
 use super::log_counters::LogCounters;
-use super::log_memory::Memory;
 use super::types::{LogId, Types};
 #[cfg(feature = "simulation")]
 use crate::host;
 use crate::log::disk::Disk;
-use crate::log::{Batch, CommitError, FRAME_BODY_BYTES_MAX, Log, Record};
+use crate::log::{Batch, CommitError, Log, MAX_FRAME_BODY_BYTES, Record};
 use crate::proto;
 
-/// Requests that wait for the writer. openraft's core waits when it is full, which slows proposals
-/// down to the disk's pace; twice the groups seen at 256 clients.
-const QUEUE_REQUESTS_MAX: usize = 512;
-/// Bytes that wait for the writer or are being written: several of the largest groups, so that the
-/// disk is never idle, and no more memory than that.
-const QUEUE_BYTES_MAX: usize = 4 * FRAME_BODY_BYTES_MAX;
+/// Queue capacity, twice the group size observed with 256 clients. When the queue is full the
+/// openraft core blocks, which applies backpressure to proposals.
+const MAX_QUEUED_REQUESTS: usize = 512;
+/// Limit on queued and in-flight bytes. A few maximum-size groups keep the disk busy while bounding
+/// memory.
+const MAX_QUEUED_BYTES: usize = 4 * MAX_FRAME_BODY_BYTES;
 
 /// Set once, when the log fails; the process must then exit with this message.
 pub(crate) type Failure = watch::Receiver<Option<Arc<str>>>;
 
-/// Says why the process must stop. The first reason stays: what follows is mostly its consequence.
+/// A handle for reporting a fatal error. The first error wins, since later ones usually follow from
+/// it.
 #[derive(Debug, Clone)]
-pub(crate) struct Raise(Arc<watch::Sender<Option<Arc<str>>>>);
+pub(crate) struct FatalSignal(Arc<watch::Sender<Option<Arc<str>>>>);
 
-impl Raise {
+impl FatalSignal {
     fn new() -> (Self, Failure) {
         let (sender, failure) = watch::channel(None);
         (Self(Arc::new(sender)), failure)
     }
 
     pub(crate) fn raise(&self, reason: &str) {
-        self.0.send_if_modified(|raised| {
-            let first = raised.is_none();
-            raised.get_or_insert_with(|| reason.into());
+        self.0.send_if_modified(|current| {
+            let first = current.is_none();
+            current.get_or_insert_with(|| reason.into());
             first
         });
     }
 }
 
-/// The end of the writer thread.
+/// A join handle for the writer thread.
 #[derive(Debug)]
 pub(crate) struct LogWriter {
-    /// None in a simulation: a task of the runtime writes.
+    /// `None` in a simulation, where the writer is an async task.
     thread: Option<JoinHandle<()>>,
 }
 
 impl LogWriter {
-    /// Blocks until everything is written and the data folder is free. The storage must have been
-    /// dropped, by openraft too.
+    /// Blocks until all writes are done and the data directory is unlocked. The storage must
+    /// already have been dropped, including by openraft.
     pub(crate) fn join(self) {
-        // A panic was raised as a failure already.
+        // A panic has already been reported as a fatal error.
         drop(self.thread.map(JoinHandle::join));
     }
 }
 
-/// Where requests go.
+/// The sending side of the writer's queue.
 #[derive(Debug)]
 pub(super) struct Queue {
     requests: mpsc::Sender<Request>,
     bytes: Arc<Semaphore>,
     failure: Failure,
-    raise: Raise,
+    fatal: FatalSignal,
 }
 
-/// Told, exactly once, when its records are durable or never will be known to be.
-struct Done(Option<IOFlushed<Types>>);
+/// A callback invoked exactly once, when its records are durable or the write has failed.
+struct Completion(Option<IOFlushed<Types>>);
 
 struct Request {
     batch: Batch,
-    done: Done,
+    completion: Completion,
     _bytes: OwnedSemaphorePermit,
 }
 
-/// Who is told once a group is durable, and the room that it took.
-type Waiting = Vec<(Done, OwnedSemaphorePermit)>;
+/// The callbacks and queue permits of one group.
+type Waiters = Vec<(Completion, OwnedSemaphorePermit)>;
 
 impl std::fmt::Debug for Request {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -92,21 +93,21 @@ impl std::fmt::Debug for Request {
 }
 
 impl Queue {
-    /// Waits for room, not for the disk: `flushed` is called once the batch is durable. It is
-    /// called, with an error, where this returns one.
+    /// Queues a batch, waiting only for queue capacity. `flushed` is called once the batch is
+    /// durable, or with an error if this method fails.
     pub(super) async fn submit(&self, batch: Batch, flushed: IOFlushed<Types>) -> io::Result<()> {
-        let done = Done(Some(flushed));
-        let stopped = || io::Error::other("the log's writer has stopped");
-        let permits = u32::try_from(batch.bytes().min(QUEUE_BYTES_MAX))
-            .expect("invariant: the bound fits 32 bits");
+        let completion = Completion(Some(flushed));
+        let stopped = || io::Error::other("the log writer has stopped");
+        let permits = u32::try_from(batch.bytes().min(MAX_QUEUED_BYTES))
+            .expect("invariant: the limit fits in 32 bits");
         let bytes = Arc::clone(&self.bytes).acquire_many_owned(permits);
         let bytes = bytes.await.map_err(|_| stopped())?;
         let failure = self.failure.borrow().clone();
         if let Some(reason) = failure {
-            done.tell(Err(&reason));
+            completion.complete(Err(&reason));
             return Err(io::Error::other(reason.to_string()));
         }
-        let request = Request { batch, done, _bytes: bytes };
+        let request = Request { batch, completion, _bytes: bytes };
         self.requests.send(request).await.map_err(|_| stopped())
     }
 
@@ -114,113 +115,114 @@ impl Queue {
         self.failure.clone()
     }
 
-    pub(super) fn raise(&self) -> Raise {
-        self.raise.clone()
+    pub(super) fn fatal_signal(&self) -> FatalSignal {
+        self.fatal.clone()
     }
 }
 
-impl Done {
-    fn tell(mut self, result: Result<(), &Arc<str>>) {
+impl Completion {
+    fn complete(mut self, result: Result<(), &Arc<str>>) {
         if let Some(flushed) = self.0.take() {
             flushed.io_completed(result.map_err(|reason| io::Error::other(reason.to_string())));
         }
     }
 }
 
-impl Drop for Done {
+impl Drop for Completion {
     fn drop(&mut self) {
         if let Some(flushed) = self.0.take() {
-            let lost = "the log's writer stopped before this was known to be durable";
-            flushed.io_completed(Err(io::Error::other(lost)));
+            let message = "the log writer stopped before the write was known to be durable";
+            flushed.io_completed(Err(io::Error::other(message)));
         }
     }
 }
 
-/// Starts the thread. `held` is kept until it ends: the lock of the data folder.
+/// Starts the thread. `guard`, the data directory lock, is held until it exits.
 pub(super) fn start<D: Disk, H: Send + 'static>(
     log: Log<D>,
-    memory: Arc<Mutex<Memory>>,
+    cache: Arc<Mutex<LogCache>>,
     counters: Arc<LogCounters>,
-    held: H,
+    guard: H,
 ) -> io::Result<(Queue, LogWriter)> {
-    let (requests, receiver) = mpsc::channel(QUEUE_REQUESTS_MAX);
-    let (raise, failure) = Raise::new();
+    let (requests, receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
+    let (fatal, failure) = FatalSignal::new();
     let mut writer =
-        Writer { log, memory, counters, raise: raise.clone(), failed: None, committed: None };
-    let bytes = Arc::new(Semaphore::new(QUEUE_BYTES_MAX));
-    let queue = Queue { requests, bytes, failure, raise };
+        Writer { log, cache, counters, fatal: fatal.clone(), failed: None, committed: None };
+    let bytes = Arc::new(Semaphore::new(MAX_QUEUED_BYTES));
+    let queue = Queue { requests, bytes, failure, fatal };
     #[cfg(feature = "simulation")]
     if host::is_simulated() {
         tokio::runtime::Handle::current().spawn(async move {
             writer.run_simulated(receiver).await;
-            drop(held);
+            drop(guard);
         });
         return Ok((queue, LogWriter { thread: None }));
     }
     let thread = thread::Builder::new().name("log-writer".into()).spawn(move || {
         writer.run(receiver);
         drop(writer);
-        drop(held);
+        drop(guard);
     })?;
     Ok((queue, LogWriter { thread: Some(thread) }))
 }
 
 struct Writer<D: Disk> {
     log: Log<D>,
-    memory: Arc<Mutex<Memory>>,
+    cache: Arc<Mutex<LogCache>>,
     counters: Arc<LogCounters>,
-    raise: Raise,
+    fatal: FatalSignal,
     failed: Option<Arc<str>>,
-    /// The last committed id on disk.
+    /// The last committed log ID written to disk.
     committed: Option<LogId>,
 }
 
 impl<D: Disk> Writer<D> {
     fn run(&mut self, mut requests: mpsc::Receiver<Request>) {
         while let Some(first) = requests.blocking_recv() {
-            let waiting = self.write(first, &mut requests);
-            self.tell(waiting);
+            let waiters = self.write(first, &mut requests);
+            self.complete(waiters);
         }
-        self.end();
+        self.finish();
     }
 
-    /// The same, where the disk's time is simulated: a crash may come before the write, and between
-    /// the write and its answer.
+    /// Runs the writer with simulated disk latency, so a crash can occur before a write or between
+    /// the write and its callback.
     #[cfg(feature = "simulation")]
     async fn run_simulated(&mut self, mut requests: mpsc::Receiver<Request>) {
         while let Some(first) = requests.recv().await {
-            host::simulated::disk_works().await;
-            let waiting = self.write(first, &mut requests);
-            host::simulated::disk_works().await;
-            self.tell(waiting);
+            host::simulated::disk_latency().await;
+            let waiters = self.write(first, &mut requests);
+            host::simulated::disk_latency().await;
+            self.complete(waiters);
         }
-        self.end();
+        self.finish();
     }
 
-    /// Writes what waits as one group, and says who is to be told.
-    fn write(&mut self, first: Request, requests: &mut mpsc::Receiver<Request>) -> Waiting {
-        let (mut batch, mut waiting) = (first.batch, vec![(first.done, first._bytes)]);
-        while batch.bytes() < FRAME_BODY_BYTES_MAX {
+    /// Writes the queued requests as one group and returns their callbacks.
+    fn write(&mut self, first: Request, requests: &mut mpsc::Receiver<Request>) -> Waiters {
+        let (mut batch, mut waiters) = (first.batch, vec![(first.completion, first._bytes)]);
+        while batch.bytes() < MAX_FRAME_BODY_BYTES {
             let Ok(next) = requests.try_recv() else { break };
-            batch.absorb(next.batch);
-            waiting.push((next.done, next._bytes));
+            batch.append(next.batch);
+            waiters.push((next.completion, next._bytes));
         }
-        self.note_committed(&mut batch);
+        self.append_commit_index(&mut batch);
         self.commit(&batch);
-        waiting
+        waiters
     }
 
-    fn tell(&self, waiting: Waiting) {
+    fn complete(&self, waiters: Waiters) {
         let result = self.failed.as_ref().map_or(Ok(()), Err);
-        for (done, _) in waiting {
-            done.tell(result);
+        for (completion, _) in waiters {
+            completion.complete(result);
         }
     }
 
-    /// A clean stop: the next start need not ask the others what was committed.
-    fn end(&mut self) {
+    /// Persists the commit index on a clean shutdown, so the next start does not need it from
+    /// peers.
+    fn finish(&mut self) {
         let mut batch = Batch::default();
-        self.note_committed(&mut batch);
+        self.append_commit_index(&mut batch);
         self.commit(&batch);
     }
 
@@ -229,28 +231,28 @@ impl<D: Disk> Writer<D> {
             return;
         }
         match self.log.commit(batch) {
-            Ok(written) => {
+            Ok(stats) => {
                 let entries = batch.records().filter(|r| matches!(r, Record::Append { .. }));
-                self.counters.count(entries.count() as u64, &written);
+                self.counters.record_commit(entries.count() as u64, &stats);
             }
             Err(error) => self.fail(&error),
         }
     }
 
     fn fail(&mut self, error: &CommitError) {
-        tracing::error!(%error, "the log failed, this node must stop");
+        tracing::error!(%error, "log write failed; this node must stop");
         let reason: Arc<str> = error.to_string().into();
         self.failed = Some(Arc::clone(&reason));
-        self.raise.raise(&reason);
+        self.fatal.raise(&reason);
     }
 
-    /// What is committed needs no sync of its own: it rides along, once the entries it speaks of
-    /// are durable. (Alone and without a sync it would break the rule that a frame is written only
-    /// after its predecessor is durable.)
-    fn note_committed(&mut self, batch: &mut Batch) {
-        let memory = self.memory.lock().expect("invariant: nothing panics while holding this");
-        let committed = memory.committed;
-        drop(memory);
+    /// Piggybacks the commit index on a batch once its entries are durable. Writing it separately
+    /// without a sync would break the rule that a frame is written only after its predecessor is
+    /// durable.
+    fn append_commit_index(&mut self, batch: &mut Batch) {
+        let cache = self.cache.lock().expect("invariant: the lock is not poisoned");
+        let committed = cache.committed;
+        drop(cache);
         let Some(id) = committed.filter(|id| Some(id.index) <= self.log.last_index()) else {
             return;
         };
@@ -264,7 +266,7 @@ impl<D: Disk> Writer<D> {
 impl<D: Disk> Drop for Writer<D> {
     fn drop(&mut self) {
         if thread::panicking() {
-            self.raise.raise("the log's writer panicked");
+            self.fatal.raise("the log writer panicked");
         }
     }
 }

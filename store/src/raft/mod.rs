@@ -1,30 +1,30 @@
-//! The only place that names openraft: nothing of it leaves this crate.
+//! The openraft integration. No openraft type is exposed outside this crate.
 
-mod appending;
-mod changes;
+pub(crate) mod admin;
+pub(crate) mod disk_monitor;
 pub(crate) mod endpoint;
 pub(crate) mod forwarding;
 pub(crate) mod history_source;
-mod intake;
+mod inflight;
+mod log_cache;
 pub(crate) mod log_counters;
-mod log_memory;
 pub(crate) mod log_storage;
 pub(crate) mod log_writer;
+pub(crate) mod membership;
 pub(crate) mod network;
-pub(crate) mod orders;
-mod receiving;
+pub(crate) mod node;
+pub(crate) mod read_index;
+mod reconfig;
 pub(crate) mod removed;
+mod replication;
 pub(crate) mod retention;
 pub(crate) mod revocation;
-pub(crate) mod roster;
-pub(crate) mod rounds;
-pub(crate) mod running;
-mod sending;
 pub(crate) mod service;
+mod snapshot_receiver;
+mod snapshot_sender;
 pub(crate) mod state_machine;
 pub(crate) mod thread;
 pub(crate) mod tls;
 pub(crate) mod types;
 pub(crate) mod upgrade;
-pub(crate) mod warden;
 pub(crate) mod wire;

@@ -1,4 +1,4 @@
-//! Calls to the other members: openraft's network over tonic, and the calls of this store.
+//! Client side of peer RPCs: openraft's network layer over tonic, and the store's own RPCs.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -27,85 +27,85 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
 
-use super::appending::{self, Answer};
+use super::replication::{self, AppendResult};
 use super::revocation::Revocations;
 use super::state_machine::SnapshotData;
-use super::tls::Dial;
+use super::tls::PeerConnector;
 use super::types::{NodeId, Peer, Types};
 use crate::host;
 use crate::options::{MemberNames, Tls};
 use crate::proto;
 use crate::proto::raft_client::RaftClient;
 
-/// Bytes of one message between members. An append is cut where it is read from the log, at some
-/// 2 MiB or one entry; this leaves ample room and still bounds memory.
+/// Maximum peer message size. Appends are limited to about 2 MiB or one entry when read from the
+/// log, so this leaves ample headroom while bounding memory.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 72 << 20;
 
-/// A connection attempt that takes longer than this counts as unreachable: well under the
-/// election time, so that a dead member never delays the living ones.
+/// Connection timeout, well below the election timeout so that a failed member does not delay the
+/// others.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A connection whose peer does not answer a ping is given up and made anew. After a partition the
-/// kernel alone would wait up to two minutes before it sends on the old one again.
+/// Keepalive interval. A connection that misses a ping is reestablished. After a partition, TCP
+/// alone could wait up to two minutes before retransmitting.
 pub const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// Above what a busy member takes to answer a ping: its connections' tasks wait for no disk.
+/// Keepalive timeout. Even a busy member responds sooner, since connection tasks do no disk I/O.
 pub const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Between attempts at a member that can't be reached; short, so that it catches up at once.
+/// Retry delay for an unreachable member, kept short so that it catches up promptly.
 const BACKOFF: Duration = Duration::from_millis(100);
 
-/// Heartbeats: a busy machine misses one or two.
-const SILENT_AFTER: u32 = 5;
+/// Consecutive missed heartbeats before logging a warning. A busy machine misses one or two.
+const MISSED_HEARTBEAT_THRESHOLD: u32 = 5;
 
 pub(crate) const CLUSTER_KEY: &str = "higuma-cluster";
 pub(crate) const FROM_KEY: &str = "higuma-from";
 pub(crate) const TO_KEY: &str = "higuma-to";
-/// In a refusal: the caller is no member any more.
+/// Metadata key on a rejection, indicating that the caller was removed from the cluster.
 pub(crate) const REMOVED_KEY: &str = "higuma-removed";
 
-pub(crate) type Client = RaftClient<InterceptedService<Channel, Stamp>>;
+pub(crate) type Client = RaftClient<InterceptedService<Channel, PeerMetadata>>;
 
-/// Writes who calls whom, in which cluster, on every call.
+/// An interceptor that adds the sender, recipient and cluster ID to every request.
 #[derive(Debug, Clone)]
-pub(crate) struct Stamp {
+pub(crate) struct PeerMetadata {
     cluster: Option<ClusterId>,
     from: NodeId,
     to: NodeId,
 }
 
-impl Interceptor for Stamp {
+impl Interceptor for PeerMetadata {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let metadata = request.metadata_mut();
         metadata.insert(FROM_KEY, MetadataValue::from(self.from));
         metadata.insert(TO_KEY, MetadataValue::from(self.to));
         if let Some(cluster) = self.cluster {
             let text = cluster.to_string();
-            let value = text.parse().map_err(|_| Status::internal("cluster id is not ASCII"))?;
+            let value = text.parse().map_err(|_| Status::internal("cluster ID is not ASCII"))?;
             metadata.insert(CLUSTER_KEY, value);
         }
         Ok(request)
     }
 }
 
-/// How to reach the members.
+/// Addresses and TLS settings for connecting to peers.
 #[derive(Debug, Clone)]
-pub(crate) struct Links {
+pub(crate) struct Transport {
     pub(crate) node: NodeId,
     pub(crate) members: BTreeMap<NodeId, String>,
-    /// Whether others can reach this member.
-    pub(crate) listens: bool,
-    pub(crate) tls: Option<LinksTls>,
+    /// Whether this node accepts peer connections.
+    pub(crate) has_listener: bool,
+    pub(crate) tls: Option<TransportTls>,
 }
 
-/// TLS to the members.
+/// Client TLS settings for peer connections.
 #[derive(Debug, Clone)]
-pub(crate) struct LinksTls {
+pub(crate) struct TransportTls {
     pub(crate) config: Arc<rustls::ClientConfig>,
     pub(crate) names: Option<MemberNames>,
     revocations: Revocations,
 }
 
-impl LinksTls {
+impl TransportTls {
     pub(crate) fn new(tls: &Tls) -> Self {
         Self {
             config: tls.client.clone(),
@@ -115,20 +115,20 @@ impl LinksTls {
     }
 }
 
-impl Links {
-    /// The revocations that apply to all of this member's connections.
+impl Transport {
+    /// Returns the revocations that apply to all of this member's connections.
     pub(crate) fn revocations(&self) -> Revocations {
         self.tls.as_ref().map(|tls| tls.revocations.clone()).unwrap_or_default()
     }
 
-    /// A client of one member; connects when it is first used, and again after each failure.
+    /// Returns a client for one member. It connects on first use and reconnects after a failure.
     pub(crate) fn client(
         &self,
         to: NodeId,
         address: &str,
         cluster: Option<ClusterId>,
     ) -> Result<Client, tonic::transport::Error> {
-        // tonic refuses `https` where somebody else encrypts, so it is only the origin.
+        // tonic rejects `https` with a custom TLS connector, so only the origin uses that scheme.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(PING_INTERVAL)
@@ -137,11 +137,11 @@ impl Links {
             .tcp_nodelay(true);
         let channel = match self.tls.clone() {
             None => host::connect_lazily(&endpoint),
-            Some(LinksTls { config, names, revocations }) => {
-                let dial = Dial { config, to, revocations, names };
-                let connect = tower::service_fn(move |uri| dial.clone().connect(uri));
+            Some(TransportTls { config, names, revocations }) => {
+                let connector = PeerConnector { config, to, revocations, names };
+                let connect = tower::service_fn(move |uri| connector.clone().connect(uri));
                 let origin: Result<Uri, _> = format!("https://{address}").parse();
-                // An address that `from_shared` took is one here too.
+                // An address that `from_shared` accepted also parses here.
                 let endpoint = match origin {
                     Ok(origin) => endpoint.origin(origin),
                     Err(_) => endpoint,
@@ -149,53 +149,59 @@ impl Links {
                 endpoint.connect_with_connector_lazy(connect)
             }
         };
-        let stamp = Stamp { cluster, from: self.node, to };
-        let channel = InterceptedService::new(channel, stamp);
+        let metadata = PeerMetadata { cluster, from: self.node, to };
+        let channel = InterceptedService::new(channel, metadata);
         Ok(RaftClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
 }
 
-/// Makes the connections of a formed cluster.
+/// The connection factory for a bootstrapped cluster.
 pub(crate) struct Network {
-    pub(crate) links: Links,
+    pub(crate) transport: Transport,
     pub(crate) cluster: ClusterId,
 }
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Link;
+    type Network = PeerConnection;
 
-    async fn new_client(&mut self, target: NodeId, peer: &Peer) -> Link {
-        // The member list's address: the log keeps the one that the cluster formed with, and a
-        // member may have moved since.
-        let address = self.links.members.get(&target).unwrap_or(&peer.address);
-        let client = self.links.client(target, address, Some(self.cluster));
+    async fn new_client(&mut self, target: NodeId, peer: &Peer) -> PeerConnection {
+        // Prefer the configured address. The log has the address from bootstrap, and the member may
+        // have moved since.
+        let address = self.transport.members.get(&target).unwrap_or(&peer.address);
+        let client = self.transport.client(target, address, Some(self.cluster));
         let client = client.map_err(|error| format!("{address}: {error}"));
-        Link { from: self.links.node, to: target, client, streams: true, unanswered: 0 }
+        PeerConnection {
+            from: self.transport.node,
+            to: target,
+            client,
+            use_streaming: true,
+            missed_heartbeats: 0,
+        }
     }
 
-    /// Single calls, on a connection of their own: each heartbeat has an end, and waits for no
-    /// entries.
-    async fn new_heartbeat_client(&mut self, target: NodeId, peer: &Peer) -> Link {
-        Link { streams: false, ..self.new_client(target, peer).await }
+    /// Creates a separate connection with unary RPCs, so each heartbeat has a deadline and never
+    /// queues behind entries.
+    async fn new_heartbeat_client(&mut self, target: NodeId, peer: &Peer) -> PeerConnection {
+        PeerConnection { use_streaming: false, ..self.new_client(target, peer).await }
     }
 }
 
-/// A connection to one member. openraft asks for another one to send snapshots, so that heartbeats
-/// never wait behind a file.
-pub(crate) struct Link {
+/// A connection to one member. openraft opens a separate one for snapshots, so heartbeats never
+/// queue behind a file transfer.
+pub(crate) struct PeerConnection {
     pub(super) from: NodeId,
     pub(super) to: NodeId,
     pub(super) client: Result<Client, String>,
-    /// Whether appends go over a stream: not if the member does not know that yet.
-    streams: bool,
-    /// Single appends without an answer since the last that had one.
-    unanswered: u32,
+    /// Whether appends use a stream. False if the member does not support streaming.
+    use_streaming: bool,
+    /// Consecutive unary appends that received no response.
+    missed_heartbeats: u32,
 }
 
-impl Link {
-    /// One call, bounded by the time that openraft gives it.
+impl PeerConnection {
+    /// Makes one RPC with the timeout that openraft specifies.
     pub(super) async fn call<T, F>(
         &self,
         action: RPCTypes,
@@ -206,34 +212,32 @@ impl Link {
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
         let client = self.client.clone().map_err(Unreachable::from_string)?;
-        let limit = option.soft_ttl();
-        match tokio::time::timeout(limit, call(client)).await {
+        let timeout = option.soft_ttl();
+        match tokio::time::timeout(timeout, call(client)).await {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
-            Ok(Err(status)) => Err(failed(&status)),
-            Err(_) => {
-                Err(Timeout { action, id: self.from, target: self.to, timeout: limit }.into())
-            }
+            Ok(Err(status)) => Err(rpc_error(&status)),
+            Err(_) => Err(Timeout { action, id: self.from, target: self.to, timeout }.into()),
         }
     }
 
-    /// Says once that a member does not answer heartbeats, and once that it does again.
-    fn notice(&mut self, error: Option<&RPCError<Types>>) {
+    /// Logs once when a member stops responding to heartbeats and once when it recovers.
+    fn record_heartbeat(&mut self, error: Option<&RPCError<Types>>) {
         match error {
             Some(error) => {
-                self.unanswered = self.unanswered.saturating_add(1);
-                if self.unanswered == SILENT_AFTER {
-                    tracing::warn!(node = self.to, %error, "a member does not answer heartbeats");
+                self.missed_heartbeats = self.missed_heartbeats.saturating_add(1);
+                if self.missed_heartbeats == MISSED_HEARTBEAT_THRESHOLD {
+                    tracing::warn!(node = self.to, %error, "member is not responding to heartbeats");
                 }
             }
             None => {
-                if mem::take(&mut self.unanswered) >= SILENT_AFTER {
-                    tracing::info!(node = self.to, "a member answers heartbeats again");
+                if mem::take(&mut self.missed_heartbeats) >= MISSED_HEARTBEAT_THRESHOLD {
+                    tracing::info!(node = self.to, "member is responding to heartbeats again");
                 }
             }
         }
     }
 
-    async fn ask_vote(
+    async fn request_vote(
         &self,
         rpc: VoteRequest<Types>,
         pre_vote: bool,
@@ -257,18 +261,18 @@ impl Link {
     }
 }
 
-pub(super) fn failed(status: &Status) -> RPCError<Types> {
+pub(super) fn rpc_error(status: &Status) -> RPCError<Types> {
     match status.code() {
         tonic::Code::Unavailable => Unreachable::from_string(status.message()).into(),
         _ => NetworkError::from_string(status.message()).into(),
     }
 }
 
-pub(super) fn malformed(what: &str) -> RPCError<Types> {
-    NetworkError::from_string(format!("malformed {what}")).into()
+pub(super) fn malformed(field: &str) -> RPCError<Types> {
+    NetworkError::from_string(format!("malformed {field}")).into()
 }
 
-impl RaftNetworkV2<Types> for Link {
+impl RaftNetworkV2<Types> for PeerConnection {
     type SnapshotData = SnapshotData;
 
     async fn append_entries(
@@ -277,13 +281,13 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         use proto::append_reply::Result as Wire;
-        let request = appending::request(rpc);
+        let request = replication::encode_request(rpc);
         let reply = self
             .call(RPCTypes::AppendEntries, &option, |mut client| async move {
                 client.append(request).await
             })
             .await;
-        self.notice(reply.as_ref().err());
+        self.record_heartbeat(reply.as_ref().err());
         let reply = reply?;
         Ok(match reply.result.ok_or_else(|| malformed("append reply"))? {
             Wire::Success(_) => AppendEntriesResponse::Success,
@@ -299,27 +303,27 @@ impl RaftNetworkV2<Types> for Link {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Answer>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
-        if !self.streams {
+        if !self.use_streaming {
             return stream_append_sequential(self, input, option);
         }
-        // openraft holds the first append back where others failed: until then nobody is called.
-        let answers = stream::once(async move {
+        // After a failure openraft delays the first append, so do not connect until it arrives.
+        let responses = stream::once(async move {
             let mut input = input.peekable();
             if Pin::new(&mut input).peek().await.is_none() {
                 return stream::empty().boxed();
             }
             let opened = self.open_append_stream(input).await.and_then(|opened| {
-                self.streams = opened.is_some();
-                let why = || format!("node {} takes single appends only", self.to);
-                opened.ok_or_else(|| NetworkError::from_string(why()).into())
+                self.use_streaming = opened.is_some();
+                let reason = || format!("node {} does not support append streams", self.to);
+                opened.ok_or_else(|| NetworkError::from_string(reason()).into())
             });
             opened.unwrap_or_else(|error| stream::once(future::ready(Err(error))).boxed())
         });
-        Box::pin(future::ready(Ok(answers.flatten().boxed())))
+        Box::pin(future::ready(Ok(responses.flatten().boxed())))
     }
 
     async fn vote(
@@ -327,7 +331,7 @@ impl RaftNetworkV2<Types> for Link {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_vote(rpc, false, &option).await
+        self.request_vote(rpc, false, &option).await
     }
 
     async fn pre_vote(
@@ -335,7 +339,7 @@ impl RaftNetworkV2<Types> for Link {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_vote(rpc, true, &option).await
+        self.request_vote(rpc, true, &option).await
     }
 
     async fn full_snapshot(

@@ -1,12 +1,11 @@
-//! Which numbers of nodes are taken, by what is applied: a number is never used twice.
+//! Tracking of used node IDs, which are never reused.
 
 use std::collections::BTreeSet;
 
-use super::types::{Membership, NodeId};
+use super::types::{MembershipConfig, NodeId};
 
-/// The members, and the highest number that one ever had. The same at every node that applied the
-/// same entries. Only higher numbers are given out, so whoever has a lower one and is no member
-/// was one.
+/// The current members and the highest ID ever assigned, derived from the applied entries. New
+/// members always get a higher ID, so any other non-member is considered removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RemovedMembers {
     highest: NodeId,
@@ -14,15 +13,15 @@ pub(crate) struct RemovedMembers {
 }
 
 impl RemovedMembers {
-    /// As a snapshot says it.
-    pub(crate) fn new(highest: NodeId, membership: &Membership) -> Self {
+    /// Restores the state recorded in a snapshot.
+    pub(crate) fn new(highest: NodeId, membership: &MembershipConfig) -> Self {
         let mut this = Self { highest, members: BTreeSet::new() };
-        this.take(membership);
+        this.update(membership);
         this
     }
 
-    /// Another set of members, learners included.
-    pub(crate) fn take(&mut self, membership: &Membership) {
+    /// Applies a new membership, including learners.
+    pub(crate) fn update(&mut self, membership: &MembershipConfig) {
         self.members = membership.nodes().map(|(id, _)| *id).collect();
         self.highest = self.highest.max(self.members.last().copied().unwrap_or_default());
     }
@@ -42,19 +41,19 @@ mod tests {
     use crate::raft::types::Peer;
 
     #[test]
-    fn a_lower_number_without_a_member_is_that_of_one_that_was_removed() {
+    fn used_id_without_member_is_removed() {
         let membership = |ids: &[NodeId]| {
             let ids: BTreeSet<NodeId> = ids.iter().copied().collect();
             let peers = ids.iter().map(|id| (*id, Peer::default())).collect::<Vec<_>>();
             let peers: std::collections::BTreeMap<_, _> = peers.into_iter().collect();
-            Membership::new(vec![ids], peers).unwrap()
+            MembershipConfig::new(vec![ids], peers).unwrap()
         };
         let mut removed = RemovedMembers::default();
         assert!(!removed.contains(1), "nothing is applied yet");
-        removed.take(&membership(&[1, 2, 3]));
-        assert!(!removed.contains(3) && !removed.contains(4), "4 may be added by what comes next");
-        removed.take(&membership(&[1, 2, 3, 4]));
-        removed.take(&membership(&[1, 2]));
+        removed.update(&membership(&[1, 2, 3]));
+        assert!(!removed.contains(3) && !removed.contains(4), "node 4 may still be added");
+        removed.update(&membership(&[1, 2, 3, 4]));
+        removed.update(&membership(&[1, 2]));
         assert!(removed.contains(4) && removed.contains(3) && !removed.contains(5));
         assert_eq!(removed.highest(), 4);
         assert_eq!(RemovedMembers::new(4, &membership(&[1, 2])), removed);

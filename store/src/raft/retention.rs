@@ -1,4 +1,4 @@
-//! When a snapshot is built, and how far the log is purged after it.
+//! Policy for building snapshots and purging the log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,55 +9,65 @@ use tokio_util::sync::CancellationToken;
 
 use super::log_counters::LogCounters;
 use super::log_storage::LogReader;
-use super::running::Raft;
-use super::state_machine::{Applied, Files};
+use super::node::Raft;
+use super::state_machine::{AppliedState, SnapshotFiles};
 use super::types::LogId;
+use crate::disk_space::MIN_FREE_BYTES;
 use crate::log::SEGMENT_BYTES;
-use crate::room::ROOM_BYTES;
 
-/// How much log is written between two snapshots, how much is kept behind the newest, and how much
-/// room there must be for it all.
+/// Snapshot frequency, log retention and disk space limits.
 #[derive(Debug, Clone, Copy)]
 pub struct Retention {
-    /// Entries between two snapshots. At a thousand writes a second a snapshot each minute: 29 MB of
-    /// it at 100,000 resources are then well below what the log itself writes.
+    /// Entries between snapshots. At 1,000 writes per second the default is about one snapshot per
+    /// minute, whose 29 MB for 100,000 resources is well below the log's own write volume.
     pub entries: u64,
-    /// Bytes of payload between two snapshots, where entries are large. With `entries` it bounds
-    /// what is in memory of the log, and what is replayed at a start: up to twice this.
+    /// Payload bytes between snapshots, for large entries. The in-memory log and the replay at
+    /// startup are bounded by twice this value and twice `entries`.
     pub bytes: u64,
-    /// Entries kept behind the newest snapshot, or fewer that take a quarter of `bytes`: a member that
-    /// was away for a short time gets them and not a whole snapshot.
+    /// Entries retained before the newest snapshot, capped at a quarter of `bytes`. A member that
+    /// was briefly down catches up from them instead of from a snapshot.
     pub keep: u64,
-    /// Bytes that must be free on the disk, beside room for two snapshots; with less the node counts
+    /// Required free disk space, in addition to space for two snapshots. Below this the disk counts
     /// as nearly full.
-    pub room: u64,
-    /// Bytes of one file of the log, a multiple of 8; no entry is longer. One that is there keeps the
-    /// size that it was made with.
-    pub file: u32,
+    pub min_free_bytes: u64,
+    /// Size of a new log segment, a multiple of 8. It also limits the entry size. Existing segments
+    /// keep their size.
+    pub segment_bytes: u32,
 }
 
 impl Retention {
-    /// So little that some seconds of writes cross snapshots, purges and files of the log: for tests
-    /// under faults. A file holds what zones send at once in such a test.
-    pub const LITTLE: Self =
-        Self { entries: 100, bytes: 1 << 20, keep: 20, room: ROOM_BYTES, file: 256 << 10 };
+    /// Small limits for fault tests, so that a few seconds of writes trigger snapshots, purges and
+    /// rotations. A segment still fits the largest batch that zones send in those tests.
+    pub const SMALL: Self = Self {
+        entries: 100,
+        bytes: 1 << 20,
+        keep: 20,
+        min_free_bytes: MIN_FREE_BYTES,
+        segment_bytes: 256 << 10,
+    };
 }
 
 impl Default for Retention {
     fn default() -> Self {
         let (entries, bytes) = (50_000, 128 << 20);
-        Self { entries, bytes, keep: 10_000, room: ROOM_BYTES, file: SEGMENT_BYTES }
+        Self {
+            entries,
+            bytes,
+            keep: 10_000,
+            min_free_bytes: MIN_FREE_BYTES,
+            segment_bytes: SEGMENT_BYTES,
+        }
     }
 }
 
-/// A purge is worth it for this part of what is kept: a watermark may move with every entry.
+/// Purges advance by at least this fraction of the retention, as a watermark may move every entry.
 const PURGE_STEPS: u64 = 10;
 
-/// Entries after which a snapshot that did not come is asked for again, at least.
-const ASK_AGAIN_MIN: u64 = 1000;
+/// Minimum number of entries before an ignored snapshot request is repeated.
+const MIN_RETRY_ENTRIES: u64 = 1000;
 
-/// Who else still needs the log, and from where on. Whoever derives something from it that a
-/// snapshot does not hold says here how far that is durable.
+/// Progress of other log consumers. A consumer that derives data not contained in snapshots reports
+/// how far that data is durable.
 #[derive(Debug, Clone)]
 pub(crate) struct Watermarks(Arc<watch::Sender<BTreeMap<&'static str, u64>>>);
 
@@ -68,9 +78,9 @@ impl Default for Watermarks {
 }
 
 impl Watermarks {
-    /// Entries above `index` are needed by `who`; those up to it no longer are.
-    pub(crate) fn set(&self, who: &'static str, index: u64) {
-        self.0.send_if_modified(|marks| marks.insert(who, index) != Some(index));
+    /// Records that `consumer` needs only the entries above `index`.
+    pub(crate) fn set(&self, consumer: &'static str, index: u64) {
+        self.0.send_if_modified(|marks| marks.insert(consumer, index) != Some(index));
     }
 
     fn lowest(&self) -> Option<u64> {
@@ -78,67 +88,79 @@ impl Watermarks {
     }
 }
 
-/// The last entry that may be purged: the one place where this is decided. All of it must be in the
-/// snapshot before the newest, so that the newest can rot; what comes after entry `behind` stays; and
-/// nobody else needs it.
-fn purge_bound(older: Option<u64>, behind: u64, watermark: Option<u64>) -> Option<u64> {
-    let bound = older?.min(behind).min(watermark.unwrap_or(u64::MAX));
+/// Returns the last entry that may be purged. Purged entries must be covered by the older snapshot,
+/// in case the newest is corrupted, and must not be above `tail_start` or any watermark.
+fn purge_bound(older: Option<u64>, tail_start: u64, watermark: Option<u64>) -> Option<u64> {
+    let bound = older?.min(tail_start).min(watermark.unwrap_or(u64::MAX));
     Some(bound).filter(|bound| *bound > 0)
 }
 
-/// Builds snapshots and purges the log while a store runs.
-pub(crate) struct Keeper {
+/// A task that triggers snapshots and purges the log.
+pub(crate) struct LogCompactor {
     raft: Raft,
-    files: Arc<Files>,
+    files: Arc<SnapshotFiles>,
     log: LogReader,
     counters: Arc<LogCounters>,
     retention: Retention,
     watermarks: Watermarks,
-    /// Payload of the log up to the newest snapshot, as `counters` count it.
-    payload: u64,
-    /// The newest snapshot's last entry, and the one after which the log is kept for it.
-    behind: (u64, u64),
-    state: watch::Receiver<Applied>,
+    /// Cumulative log payload at the newest snapshot, comparable with `counters`.
+    snapshot_payload: u64,
+    /// The newest snapshot's last index, and the cached index after which entries are retained.
+    tail_start: (u64, u64),
+    state: watch::Receiver<AppliedState>,
 }
 
-impl Keeper {
+impl LogCompactor {
     pub(crate) fn new(
         raft: Raft,
-        files: Arc<Files>,
+        files: Arc<SnapshotFiles>,
         (log, counters): (LogReader, Arc<LogCounters>),
         retention: Retention,
-        (watermarks, state): (Watermarks, watch::Receiver<Applied>),
+        (watermarks, state): (Watermarks, watch::Receiver<AppliedState>),
     ) -> Self {
-        let payload = log.payload_up_to(files.newest().map_or(0, |kept| kept.place.last.index));
-        let behind = (0, 0);
-        Self { raft, files, log, counters, retention, watermarks, payload, behind, state }
+        let snapshot_payload =
+            log.payload_up_to(files.newest().map_or(0, |file| file.position.last.index));
+        let tail_start = (0, 0);
+        Self {
+            raft,
+            files,
+            log,
+            counters,
+            retention,
+            watermarks,
+            snapshot_payload,
+            tail_start,
+            state,
+        }
     }
 
-    /// Ends with the store, or with Raft.
+    /// Runs until the store or Raft stops.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut metrics = self.raft.data_metrics();
         let mut marks = self.watermarks.0.subscribe();
-        // What was applied and the newest snapshot when one was last asked for; and up to where a
-        // purge was.
-        let (mut asked, mut scheduled) = (None, 0);
+        // The applied and snapshot indexes at the last snapshot request, and the last requested
+        // purge index.
+        let (mut requested, mut scheduled) = (None, 0);
         loop {
             let (applied, newest, purged) = {
-                let now = metrics.borrow_watched();
+                let current = metrics.borrow_watched();
                 let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-                (index(now.last_applied), index(now.snapshot), index(now.purged))
+                (index(current.last_applied), index(current.snapshot), index(current.purged))
             };
-            let encrypted = self.encrypted_index().filter(|encrypted| *encrypted <= applied);
-            // Both snapshots are to be of the time since: then the log can begin there.
-            let former = encrypted.filter(|encrypted| Some(*encrypted) > self.files.older_index());
-            let unsettled = former.is_some() && applied > newest;
-            if self.is_due((applied, newest), asked, unsettled) {
-                asked = Some((applied, newest));
-                self.payload = self.counters.payload();
+            let encrypted_at =
+                self.encrypted_index().filter(|encrypted_at| *encrypted_at <= applied);
+            // Both snapshots must postdate re-encryption before the log can be purged up to it.
+            let predates_key =
+                encrypted_at.filter(|encrypted_at| Some(*encrypted_at) > self.files.older_index());
+            let has_stale_secrets = predates_key.is_some() && applied > newest;
+            if self.is_snapshot_due((applied, newest), requested, has_stale_secrets) {
+                requested = Some((applied, newest));
+                self.snapshot_payload = self.counters.payload();
                 if self.raft.trigger().snapshot().await.is_err() {
                     return;
                 }
             }
-            if let Some(bound) = self.purgeable(newest, purged.max(scheduled), encrypted) {
+            if let Some(bound) = self.purge_target(newest, purged.max(scheduled), encrypted_at) {
                 scheduled = bound;
                 if self.raft.trigger().purge_log(bound).await.is_err() {
                     return;
@@ -147,53 +169,54 @@ impl Keeper {
             tokio::select! {
                 () = stop.cancelled() => return,
                 changed = metrics.changed() => if changed.is_err() { return },
-                // Never closed: this keeper holds the other end too.
+                // Never closed, because `self` also holds the sender.
                 _ = marks.changed() => {}
             }
         }
     }
 
-    /// Whether enough was applied since the newest snapshot. While one is built none is asked for:
-    /// openraft would ignore it. It also ignores one whose build was overtaken by an installed
-    /// snapshot, so after as many entries again it is asked for once more.
-    fn is_due(
+    /// Returns whether to request a snapshot. No request is made while one is pending, because
+    /// openraft would ignore it. openraft also drops a build that an installed snapshot overtakes,
+    /// so the request is repeated after another interval.
+    fn is_snapshot_due(
         &self,
         (applied, newest): (u64, u64),
-        asked: Option<(u64, u64)>,
-        unsettled: bool,
+        requested: Option<(u64, u64)>,
+        has_stale_secrets: bool,
     ) -> bool {
         let entries = applied.saturating_sub(newest);
-        let bytes = self.counters.payload().saturating_sub(self.payload);
+        let bytes = self.counters.payload().saturating_sub(self.snapshot_payload);
         let due = entries >= self.retention.entries
             || (entries > 0 && bytes >= self.retention.bytes)
-            || unsettled;
-        let pending = asked.is_some_and(|(at, before)| {
-            before == newest && applied < at + self.retention.entries.max(ASK_AGAIN_MIN)
+            || has_stale_secrets;
+        let pending = requested.is_some_and(|(requested_at, snapshot_then)| {
+            snapshot_then == newest
+                && applied < requested_at + self.retention.entries.max(MIN_RETRY_ENTRIES)
         });
         due && !pending
     }
 
-    /// The entry from which on no secret is stored otherwise than now, if one ever was. What is before it
-    /// goes soon: it holds secrets in plain, or is the only reason to keep an old key.
+    /// Returns the index from which all secrets use the active key, if some once did not. Earlier
+    /// entries are purged promptly, because they contain plaintext or need an old key.
     fn encrypted_index(&self) -> Option<u64> {
         let state = self.state.borrow();
         let since = state.snapshot.encryption()?.since?;
         since.checked_sub(state.base).filter(|index| *index > 0)
     }
 
-    /// Where the log may begin, if that is a step worth a record in it.
-    fn purgeable(&mut self, newest: u64, purged: u64, encrypted: Option<u64>) -> Option<u64> {
+    /// Returns the index to purge up to, if the step is large enough to justify a purge record.
+    fn purge_target(&mut self, newest: u64, purged: u64, encrypted_at: Option<u64>) -> Option<u64> {
         let Retention { keep, bytes, .. } = self.retention;
-        if self.behind.0 != newest {
-            self.behind = (newest, self.log.before(newest, keep, bytes / 4));
+        if self.tail_start.0 != newest {
+            self.tail_start = (newest, self.log.tail_start(newest, keep, bytes / 4));
         }
-        let unsettled = encrypted.is_some_and(|encrypted| purged + 1 < encrypted);
-        let behind = if unsettled { newest } else { self.behind.1 };
-        let bound = purge_bound(self.files.older_index(), behind, self.watermarks.lowest())?;
-        let step = if unsettled { 1 } else { (keep / PURGE_STEPS).max(1) };
-        let is_worth_it = bound >= purged + step
+        let has_stale_secrets = encrypted_at.is_some_and(|encrypted_at| purged + 1 < encrypted_at);
+        let tail_start = if has_stale_secrets { newest } else { self.tail_start.1 };
+        let bound = purge_bound(self.files.older_index(), tail_start, self.watermarks.lowest())?;
+        let step = if has_stale_secrets { 1 } else { (keep / PURGE_STEPS).max(1) };
+        let is_large_enough = bound >= purged + step
             || self.log.payload_in(purged + 1..=bound) >= bytes / PURGE_STEPS;
-        (bound > purged && is_worth_it).then_some(bound)
+        (bound > purged && is_large_enough).then_some(bound)
     }
 }
 
@@ -202,8 +225,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_is_purged_to_the_lowest_of_all_that_need_it() {
-        assert_eq!(purge_bound(None, 90, None), None, "one snapshot alone may rot");
+    fn purge_bound_is_minimum_of_all_constraints() {
+        assert_eq!(purge_bound(None, 90, None), None, "a single snapshot has no fallback");
         assert_eq!(purge_bound(Some(50), 90, None), Some(50));
         assert_eq!(purge_bound(Some(95), 90, None), Some(90));
         assert_eq!(purge_bound(Some(95), 90, Some(7)), Some(7));

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
-use higuma_model::{Key, Snapshot, ZoneRevocations, zone_of_uri};
+use higuma_model::{Key, Snapshot, ZoneRevocations, zone_from_uri};
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
@@ -25,12 +25,12 @@ impl Revocations {
         self.0.get_or_init(|| snapshots);
     }
 
-    /// The check for inbound connections.
+    /// Returns the check for inbound connections.
     pub(crate) fn check(self) -> RevocationCheck {
         Arc::new(move |certificate| self.watch(certificate))
     }
 
-    /// Returns a function that tells whether `certificate` is revoked now.
+    /// Returns a function that reports whether `certificate` is currently revoked.
     pub(super) fn watch(
         &self,
         certificate: &CertificateDer<'_>,
@@ -44,7 +44,7 @@ impl Revocations {
         let uris = uris(certificate);
         // For each zone: the version of its revocations that the certificate last passed.
         let mut zones: Vec<(String, Key, Option<u64>)> =
-            (uris.iter().filter_map(|uri| zone_of_uri(uri)))
+            (uris.iter().filter_map(|uri| zone_from_uri(uri)))
                 .map(|zone| (zone.to_owned(), ZoneRevocations::key(zone), None))
                 .collect();
         let source = self.0.clone();
@@ -54,7 +54,7 @@ impl Revocations {
                 let state = snapshots.borrow();
                 let version = state.get(key).map(|stored| stored.modified_at);
                 if version != *passed
-                    && ZoneRevocations::of(&state, zone).covers(&serial, not_before)
+                    && ZoneRevocations::load(&state, zone).covers(&serial, not_before)
                 {
                     return true;
                 }

@@ -1,4 +1,4 @@
-//! The Raft endpoint: answers the other members.
+//! Server side of peer RPCs.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -12,56 +12,56 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::network::{CLUSTER_KEY, FROM_KEY, REMOVED_KEY, TO_KEY};
-use super::rounds::Unread;
-use super::running::Running;
+use super::node::RaftNode;
+use super::read_index::ReadIndexError;
 use super::types::NodeId;
-use super::{appending, receiving};
+use super::{replication, snapshot_receiver};
+use crate::bootstrap::BootstrapState;
 use crate::codec::{cluster_bytes, cluster_id};
-use crate::forming::Founding;
-use crate::history::PAST_AT_ONCE;
+use crate::history::MAX_BACKFILL_CHANGES;
 use crate::options::Mutant;
 use crate::proto;
 use crate::proto::raft_server;
-use crate::upgrade::Supported;
+use crate::upgrade::SupportedVersions;
 
-/// How long a leader works on what a follower forwarded; the follower waits a little longer.
-pub(crate) const FORWARD_LIMIT: Duration = Duration::from_secs(4);
+/// Leader-side timeout for a forwarded request. The follower waits slightly longer.
+pub(crate) const FORWARD_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Messages of one stream of proposals that are worked on; the sender has no more under way.
-const PROPOSALS_UNDER_WAY_MAX: usize = 64;
+/// Batches processed concurrently per proposal stream. Senders never have more in flight.
+const MAX_CONCURRENT_BATCHES: usize = 64;
 
-/// Answers for one member; before it belongs to a cluster, only the calls of forming.
+/// The peer service of one node. Until the node joins a cluster, it serves only bootstrap RPCs.
 pub(crate) struct Service {
     pub(crate) node: NodeId,
-    pub(crate) founding: Arc<Founding>,
-    /// Belongs to no cluster yet, and waits for one that adds it.
-    pub(crate) joins: bool,
-    pub(crate) supports: Supported,
-    pub(crate) running: Arc<OnceLock<Running>>,
-    /// Ends the streams, which else last as long as their leader.
+    pub(crate) bootstrap_state: Arc<BootstrapState>,
+    /// Whether the node was started to wait for a running cluster to add it.
+    pub(crate) joining: bool,
+    pub(crate) supported_versions: SupportedVersions,
+    pub(crate) raft_node: Arc<OnceLock<RaftNode>>,
+    /// Closes open streams, which otherwise last until the leader changes.
     pub(crate) stop: CancellationToken,
 }
 
 impl Service {
-    /// As a program that is emulated would answer.
-    fn takes_streams(&self) -> Result<(), Status> {
-        let unknown = || Status::unimplemented("a program of that version knows no streams");
-        self.supports.knows_streams().then_some(()).ok_or_else(unknown)
+    /// Rejects streams when emulating a release that does not support them.
+    fn check_streams_supported(&self) -> Result<(), Status> {
+        let unimplemented = || Status::unimplemented("this version does not support streams");
+        self.supported_versions.supports_streams().then_some(()).ok_or_else(unimplemented)
     }
 
-    /// The running member, if the call is meant for it: same cluster, this node.
-    fn member<T>(&self, request: &Request<T>) -> Result<&Running, Status> {
+    /// Returns the Raft node if the request is addressed to this node and cluster.
+    fn validate_request<T>(&self, request: &Request<T>) -> Result<&RaftNode, Status> {
         let metadata = request.metadata();
         let text = |key| metadata.get(key).and_then(|value| value.to_str().ok()).unwrap_or("");
         let from = text(FROM_KEY).parse::<NodeId>().unwrap_or_default();
-        let running = self.running.get().ok_or_else(|| {
-            // Who calls another may mean the one whose address this node has now.
+        let raft_node = self.raft_node.get().ok_or_else(|| {
+            // A request for another ID may be meant for the previous owner of this address.
             if text(TO_KEY) == self.node.to_string() {
-                self.founding.is_called(from, text(CLUSTER_KEY));
+                self.bootstrap_state.record_contact(from, text(CLUSTER_KEY));
             }
-            Status::unavailable(format!("node {} belongs to no cluster yet", self.node))
+            Status::unavailable(format!("node {} has not joined a cluster yet", self.node))
         })?;
-        let cluster = running.cluster.to_string();
+        let cluster = raft_node.cluster.to_string();
         if text(CLUSTER_KEY) != cluster {
             return Err(Status::failed_precondition(format!(
                 "node {} belongs to cluster {cluster}, the caller (node {from}) to {}: check the \
@@ -77,27 +77,26 @@ impl Service {
                 text(TO_KEY)
             )));
         }
-        let tells = Mutant::in_force(running.mutant) != Some(Mutant::KeepRemoved);
-        if tells && running.applied.borrow().removed.contains(from) {
-            return Err(removed(from, &cluster));
+        let notify_removed = Mutant::active(raft_node.mutant) != Some(Mutant::KeepRemoved);
+        if notify_removed && raft_node.applied.borrow().removed.contains(from) {
+            return Err(removed_status(from, &cluster));
         }
-        Ok(running)
+        Ok(raft_node)
     }
 }
 
-/// What a node is told that was a member once.
-fn removed(node: NodeId, cluster: &str) -> Status {
+/// Returns the error sent to a removed member.
+fn removed_status(node: NodeId, cluster: &str) -> Status {
     let mut status = Status::failed_precondition(format!(
-        "node {node} was removed from cluster {cluster}. What its data folder holds is of no more \
-         use to it: delete it. This host can be a node again, under a new number: start it with \
-         `--join`, then run `higuma cluster add`"
+        "node {node} was removed from cluster {cluster}. Delete its data directory. To \
+         rejoin, start it with a new node ID and `--join`, then run `higuma cluster add`"
     ));
     status.metadata_mut().insert(REMOVED_KEY, MetadataValue::from_static("true"));
     status
 }
 
-fn malformed(what: &str) -> Status {
-    Status::invalid_argument(format!("malformed {what}"))
+fn malformed(field: &str) -> Status {
+    Status::invalid_argument(format!("malformed {field}"))
 }
 
 #[tonic::async_trait]
@@ -106,9 +105,9 @@ impl raft_server::Raft for Service {
         &self,
         _: Request<proto::HelloRequest>,
     ) -> Result<Response<proto::HelloReply>, Status> {
-        let cluster = self.founding.cluster().await;
-        let formed = match self.running.get() {
-            Some(running) => running.is_formed().await,
+        let cluster = self.bootstrap_state.cluster().await;
+        let formed = match self.raft_node.get() {
+            Some(raft_node) => raft_node.is_initialized().await,
             None => Ok(false),
         };
         let formed = formed.map_err(|error| Status::internal(error.to_string()))?;
@@ -116,9 +115,9 @@ impl raft_server::Raft for Service {
             node: self.node,
             cluster: cluster.map_or_else(Bytes::new, cluster_bytes),
             formed,
-            joins: self.joins && cluster.is_none(),
-            newest_supported: self.supports.newest_told(),
-            oldest_supported: self.supports.oldest_told(),
+            joins: self.joining && cluster.is_none(),
+            newest_supported: self.supported_versions.newest_wire(),
+            oldest_supported: self.supported_versions.oldest_wire(),
         }))
     }
 
@@ -128,8 +127,8 @@ impl raft_server::Raft for Service {
     ) -> Result<Response<proto::FormReply>, Status> {
         let request = request.into_inner();
         let cluster = cluster_id(&request.cluster).map_err(|_| malformed("cluster id"))?;
-        self.founding
-            .adopt(cluster, self.joins)
+        self.bootstrap_state
+            .adopt(cluster, self.joining)
             .await
             .map_err(|error| Status::failed_precondition(format!("node {}: {error}", self.node)))?;
         Ok(Response::new(proto::FormReply {}))
@@ -140,9 +139,9 @@ impl raft_server::Raft for Service {
         request: Request<proto::AppendRequest>,
     ) -> Result<Response<proto::AppendReply>, Status> {
         use proto::append_reply::{Partial, Result as Wire};
-        let running = self.member(&request)?;
-        let append = appending::append(request.into_inner())?;
-        let reply = running.raft.append_entries(append).await;
+        let raft_node = self.validate_request(&request)?;
+        let append = replication::decode_request(request.into_inner())?;
+        let reply = raft_node.raft.append_entries(append).await;
         let result = match reply.map_err(|error| Status::internal(error.to_string()))? {
             AppendEntriesResponse::Success => Wire::Success(true),
             AppendEntriesResponse::PartialSuccess(last) => {
@@ -160,25 +159,25 @@ impl raft_server::Raft for Service {
         &self,
         request: Request<Streaming<proto::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
-        self.takes_streams()?;
-        let running = self.member(&request)?;
+        self.check_streams_supported()?;
+        let raft_node = self.validate_request(&request)?;
         let appends = request.into_inner().take_until(self.stop.clone().cancelled_owned());
-        Ok(Response::new(appending::follow(&running.raft, appends).boxed()))
+        Ok(Response::new(replication::serve_append_stream(&raft_node.raft, appends).boxed()))
     }
 
     async fn vote(
         &self,
         request: Request<proto::VoteRequest>,
     ) -> Result<Response<proto::VoteReply>, Status> {
-        let running = self.member(&request)?;
+        let raft_node = self.validate_request(&request)?;
         let request = request.into_inner();
         let vote = request.vote.ok_or_else(|| malformed("vote"))?.into();
         let mut rpc = VoteRequest::new(vote, request.last.map(Into::into));
         rpc.leadership_transfer = request.leadership_transfer;
         let reply = if request.pre_vote {
-            running.raft.pre_vote(rpc).await
+            raft_node.raft.pre_vote(rpc).await
         } else {
-            running.raft.vote(rpc).await
+            raft_node.raft.vote(rpc).await
         };
         let reply = reply.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(proto::VoteReply {
@@ -192,15 +191,17 @@ impl raft_server::Raft for Service {
         &self,
         request: Request<proto::TransferLeaderRequest>,
     ) -> Result<Response<proto::TransferLeaderReply>, Status> {
-        let running = self.member(&request)?;
+        let raft_node = self.validate_request(&request)?;
         let request = request.into_inner();
         let from = request.from.ok_or_else(|| malformed("vote"))?.into();
         let rpc = TransferLeaderRequest::new(from, request.to, request.last.map(Into::into));
-        let reply = running.raft.handle_transfer_leader(rpc).await;
+        let reply = raft_node.raft.handle_transfer_leader(rpc).await;
         let reply = reply.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(match reply {
             Ok(()) => proto::TransferLeaderReply { accepted: true, why_not: String::new() },
-            Err(why) => proto::TransferLeaderReply { accepted: false, why_not: why.to_string() },
+            Err(error) => {
+                proto::TransferLeaderReply { accepted: false, why_not: error.to_string() }
+            }
         }))
     }
 
@@ -208,25 +209,25 @@ impl raft_server::Raft for Service {
         &self,
         request: Request<proto::SnapshotOffer>,
     ) -> Result<Response<proto::SnapshotWanted>, Status> {
-        let running = self.member(&request)?;
-        receiving::wanted(running, request.into_inner()).await.map(Response::new)
+        let raft_node = self.validate_request(&request)?;
+        snapshot_receiver::resume_offset(raft_node, request.into_inner()).await.map(Response::new)
     }
 
     async fn send_snapshot(
         &self,
         request: Request<Streaming<proto::SnapshotChunk>>,
     ) -> Result<Response<proto::SnapshotReply>, Status> {
-        let running = self.member(&request)?;
-        receiving::receive(running, request.into_inner()).await.map(Response::new)
+        let raft_node = self.validate_request(&request)?;
+        snapshot_receiver::receive(raft_node, request.into_inner()).await.map(Response::new)
     }
 
     async fn propose(
         &self,
         request: Request<proto::ProposeRequest>,
     ) -> Result<Response<proto::ProposeReply>, Status> {
-        let running = self.member(&request)?;
+        let raft_node = self.validate_request(&request)?;
         let command = request.into_inner().command;
-        Ok(Response::new(running.propose(command, FORWARD_LIMIT).await.into()))
+        Ok(Response::new(raft_node.propose(command, FORWARD_TIMEOUT).await.into()))
     }
 
     type ProposeStreamStream = BoxStream<'static, Result<proto::ProposedMany, Status>>;
@@ -235,22 +236,23 @@ impl raft_server::Raft for Service {
         &self,
         request: Request<Streaming<proto::ProposeMany>>,
     ) -> Result<Response<Self::ProposeStreamStream>, Status> {
-        self.takes_streams()?;
-        self.member(&request)?;
-        let running = self.running.clone();
-        let answers = move |many: Result<proto::ProposeMany, Status>| {
-            let running = running.clone();
+        self.check_streams_supported()?;
+        self.validate_request(&request)?;
+        let raft_node = self.raft_node.clone();
+        let handle_batch = move |batch: Result<proto::ProposeMany, Status>| {
+            let raft_node = raft_node.clone();
             async move {
-                let commands = many?.commands;
-                let running = running.get().ok_or_else(|| Status::unavailable("not running"))?;
-                let proposed = running.propose_many(commands, FORWARD_LIMIT).await;
-                let replies = proposed.into_iter().map(Into::into).collect();
+                let commands = batch?.commands;
+                let raft_node =
+                    raft_node.get().ok_or_else(|| Status::unavailable("not running"))?;
+                let results = raft_node.propose_many(commands, FORWARD_TIMEOUT).await;
+                let replies = results.into_iter().map(Into::into).collect();
                 Ok(proto::ProposedMany { replies })
             }
         };
-        // What was taken is answered before the stream ends.
-        let many = request.into_inner().take_until(self.stop.clone().cancelled_owned());
-        Ok(Response::new(many.map(answers).buffered(PROPOSALS_UNDER_WAY_MAX).boxed()))
+        // Accepted batches are completed before the stream closes.
+        let batch = request.into_inner().take_until(self.stop.clone().cancelled_owned());
+        Ok(Response::new(batch.map(handle_batch).buffered(MAX_CONCURRENT_BATCHES).boxed()))
     }
 
     async fn read_index(
@@ -258,11 +260,11 @@ impl raft_server::Raft for Service {
         request: Request<proto::ReadIndexRequest>,
     ) -> Result<Response<proto::ReadIndexReply>, Status> {
         use proto::read_index_reply::Result as Wire;
-        let running = self.member(&request)?;
-        let result = match running.confirm(FORWARD_LIMIT).await {
+        let raft_node = self.validate_request(&request)?;
+        let result = match raft_node.confirm_leadership(FORWARD_TIMEOUT).await {
             Ok(index) => Wire::Index(index),
-            Err(Unread::NotLeader(leader)) => Wire::Leader(leader.unwrap_or_default()),
-            Err(Unread::Unavailable(why)) => Wire::Unavailable(why),
+            Err(ReadIndexError::NotLeader(leader)) => Wire::Leader(leader.unwrap_or_default()),
+            Err(ReadIndexError::Unavailable(error)) => Wire::Unavailable(error),
         };
         Ok(Response::new(proto::ReadIndexReply { result: Some(result) }))
     }
@@ -271,34 +273,36 @@ impl raft_server::Raft for Service {
         &self,
         request: Request<proto::AdministerRequest>,
     ) -> Result<Response<proto::AdministerReply>, Status> {
-        let running = self.member(&request)?;
-        let order = request.into_inner().order.ok_or_else(|| malformed("order"))?;
-        Ok(Response::new(running.obey(order).await.into()))
+        let raft_node = self.validate_request(&request)?;
+        let operation = request.into_inner().order.ok_or_else(|| malformed("admin operation"))?;
+        Ok(Response::new(raft_node.execute_admin(operation).await.into()))
     }
 
     async fn tell_past(
         &self,
         request: Request<proto::PastRequest>,
     ) -> Result<Response<proto::HistoryPast>, Status> {
-        let running = self.member(&request)?;
-        let past = running.history.past(request.into_inner().until, PAST_AT_ONCE).await;
-        let past = past.map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(Response::new((&past).into()))
+        let raft_node = self.validate_request(&request)?;
+        let backfill =
+            raft_node.history.read_backfill(request.into_inner().until, MAX_BACKFILL_CHANGES).await;
+        let backfill = backfill.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new((&backfill).into()))
     }
 
     async fn status(
         &self,
         request: Request<proto::StatusRequest>,
     ) -> Result<Response<proto::StatusReply>, Status> {
-        Ok(Response::new(self.member(&request)?.status()))
+        Ok(Response::new(self.validate_request(&request)?.status()))
     }
 
     async fn ask(
         &self,
         request: Request<proto::AskRequest>,
     ) -> Result<Response<proto::AskReply>, Status> {
-        let tells = self.member(&request)?.tells.get();
-        let known = tells.map(|tells| tells(&request.get_ref().question)).unwrap_or_default();
-        Ok(Response::new(proto::AskReply { known }))
+        let handler = self.validate_request(&request)?.query_handler.get();
+        let response =
+            handler.map(|handler| handler(&request.get_ref().question)).unwrap_or_default();
+        Ok(Response::new(proto::AskReply { known: response }))
     }
 }

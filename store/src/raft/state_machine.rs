@@ -1,4 +1,4 @@
-//! openraft's view of the state machine: feeds it entries and publishes each new snapshot.
+//! openraft's state machine adapter, which applies entries and publishes each new snapshot.
 
 use std::io;
 use std::sync::Arc;
@@ -10,46 +10,46 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 
-use super::log_writer::Raise;
+use super::log_writer::FatalSignal;
 use super::removed::RemovedMembers;
 use super::types::{Entry, LogId, Payload, Reply, Types};
-use super::wire::{self, Malformed};
+use super::wire::{self, MalformedMessage};
 use crate::history::{Change, History, Mark, apply_command};
-use crate::host::{self, Folder};
+use crate::host::{self, Directory};
 use crate::machine::Machine;
-use crate::snapshot::{Kept, Received, SnapshotError, Snapshots, State};
-use crate::upgrade::Supported;
+use crate::snapshot::{ReceivedSnapshot, SnapshotError, SnapshotFile, SnapshotStore, State};
+use crate::upgrade::SupportedVersions;
 
-/// Entries applied before their snapshot is published and their writers are answered. Bounds how
-/// long the first of a batch waits for the last: some 100 µs.
-const PUBLISH_EVERY: usize = 64;
+/// Maximum entries applied before the snapshot is published and the writers get their replies.
+/// Bounds the added latency to a few hundred microseconds.
+const PUBLISH_BATCH_ENTRIES: usize = 64;
 
-/// What readers wait on: the state, and the log index up to which it is applied.
+/// The published state and the log index up to which it is applied.
 #[derive(Debug, Clone)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedState {
     pub(crate) index: u64,
-    /// What makes versions of indexes.
+    /// Offset in `version = base + index`.
     pub(crate) base: u64,
     pub(crate) removed: Arc<RemovedMembers>,
     pub(crate) snapshot: Arc<Snapshot>,
 }
 
-impl Applied {
-    pub(crate) fn nothing(empty: Arc<Snapshot>) -> Self {
+impl AppliedState {
+    pub(crate) fn initial(empty: Arc<Snapshot>) -> Self {
         Self { index: 0, base: 0, removed: Arc::default(), snapshot: empty }
     }
 }
 
 /// The snapshot files of this node.
-pub(crate) type Files = Snapshots<Folder>;
+pub(crate) type SnapshotFiles = SnapshotStore<Directory>;
 
-/// A snapshot as openraft passes it on.
+/// The snapshot handle passed through openraft.
 #[derive(Debug)]
 pub(crate) enum SnapshotData {
-    /// A file of this node, to be sent.
-    Kept(Arc<Kept<<Folder as crate::log::disk::Disk>::File>>),
-    /// One that arrived whole.
-    Received(Box<Received<Folder>>),
+    /// A local snapshot file, ready to be sent.
+    Stored(Arc<SnapshotFile<<Directory as crate::log::disk::Disk>::File>>),
+    /// A fully received and verified snapshot.
+    Received(Box<ReceivedSnapshot<Directory>>),
 }
 
 pub(crate) struct StateMachine {
@@ -57,31 +57,31 @@ pub(crate) struct StateMachine {
     last: Option<LogId>,
     membership: StoredMembershipOf<Types>,
     removed: Arc<RemovedMembers>,
-    applied: watch::Sender<Applied>,
+    applied: watch::Sender<AppliedState>,
     snapshots: watch::Sender<Arc<Snapshot>>,
-    files: Arc<Files>,
-    raise: Raise,
+    files: Arc<SnapshotFiles>,
+    fatal: FatalSignal,
     history: History,
-    /// What the history gets with the next publication.
+    /// Changes to pass to the history at the next publish.
     changes: Vec<(LogId, Change)>,
-    supports: Supported,
-    /// The defect of a mutant: this node leaves out every fiftieth entry.
-    skips: bool,
+    supported_versions: SupportedVersions,
+    /// Whether to skip every 50th entry. Set only by a mutant.
+    skip_entries: bool,
 }
 
 impl StateMachine {
-    /// The machine at `state`, or before the first entry.
+    /// Creates a state machine from `state`, or an empty one.
     pub(crate) fn new(
         (cluster, state): (ClusterId, Option<State>),
-        (applied, snapshots): (watch::Sender<Applied>, watch::Sender<Arc<Snapshot>>),
-        files: Arc<Files>,
-        raise: Raise,
-        (history, supports): (History, Supported),
-    ) -> Result<Self, Malformed> {
+        (applied, snapshots): (watch::Sender<AppliedState>, watch::Sender<Arc<Snapshot>>),
+        files: Arc<SnapshotFiles>,
+        fatal: FatalSignal,
+        (history, supported_versions): (History, SupportedVersions),
+    ) -> Result<Self, MalformedMessage> {
         let (machine, last, membership, highest) = match state {
-            Some(State { place, machine }) => {
-                let highest = place.membership.highest;
-                let meta = wire::meta(place)?;
+            Some(State { position, machine }) => {
+                let highest = position.membership.highest;
+                let meta = wire::snapshot_meta(position)?;
                 (machine, meta.last_log_id, meta.last_membership, highest)
             }
             None => {
@@ -97,26 +97,26 @@ impl StateMachine {
             applied,
             snapshots,
             files,
-            raise,
+            fatal,
             history,
             changes: Vec::new(),
-            supports,
-            skips: false,
+            supported_versions,
+            skip_entries: false,
         };
-        this.begin();
+        this.publish_installed();
         Ok(this)
     }
 
-    pub(crate) fn skipping(self, skips: bool) -> Self {
-        Self { skips, ..self }
+    pub(crate) fn with_skip_entries(self, skip_entries: bool) -> Self {
+        Self { skip_entries, ..self }
     }
 
-    /// Publishes a state that no entries led to.
-    fn begin(&mut self) {
+    /// Publishes a state that was loaded from a snapshot rather than built from entries.
+    fn publish_installed(&mut self) {
         self.changes.clear();
         if let Some(last) = self.last {
-            let at = Mark { last, version: self.machine.snapshot().version() };
-            self.history.begins(at, self.machine.compacted());
+            let mark = Mark { last, version: self.machine.snapshot().version() };
+            self.history.reset_to(mark, self.machine.compacted());
         }
         self.publish();
     }
@@ -129,20 +129,22 @@ impl StateMachine {
                 Reply(None)
             }
             Payload::Membership(membership) => {
-                Arc::make_mut(&mut self.removed).take(&membership);
+                Arc::make_mut(&mut self.removed).update(&membership);
                 self.membership = StoredMembershipOf::<Types>::new(Some(id), membership);
                 Reply(None)
             }
-            Payload::Command(_) if self.skips && id.index.is_multiple_of(50) => {
-                Reply(Some(Outcome::Done { version: self.machine.base() + id.index }))
+            Payload::Command(_) if self.skip_entries && id.index.is_multiple_of(50) => {
+                Reply(Some(Outcome::Applied { version: self.machine.base() + id.index }))
             }
             Payload::Command(command) => {
-                let applied = apply_command(&mut self.machine, id.index, &command.0);
-                let (outcome, change) = applied.map_err(|error| {
-                    let why = format!("entry {} can't be applied: {error}", id.index);
-                    io::Error::new(io::ErrorKind::InvalidData, why)
+                let result = apply_command(&mut self.machine, id.index, &command.0);
+                let (outcome, change) = result.map_err(|error| {
+                    let message = format!("failed to apply entry {}: {error}", id.index);
+                    io::Error::new(io::ErrorKind::InvalidData, message)
                 })?;
-                let supported = self.supports.follow(self.machine.snapshot().cluster_version());
+                let supported = self
+                    .supported_versions
+                    .check_not_newer(self.machine.snapshot().cluster_version());
                 supported.map_err(io::Error::other)?;
                 self.changes.extend(change.map(|change| (id, change)));
                 Reply(Some(outcome))
@@ -152,49 +154,49 @@ impl StateMachine {
         Ok(reply)
     }
 
-    /// Publishes before the writers are answered, so that they read their own writes here.
+    /// Publishes the state. Called before replying to writers, so they can read their own writes.
     fn publish(&mut self) {
         let snapshot = Arc::new(self.machine.snapshot().clone());
         let index = self.last.map_or(0, |id| id.index);
-        let shown = |state: &Snapshot| (state.version(), state.cluster_version());
-        let changed = shown(&self.snapshots.borrow()) != shown(&snapshot);
+        let versions = |state: &Snapshot| (state.version(), state.cluster_version());
+        let changed = versions(&self.snapshots.borrow()) != versions(&snapshot);
         if changed {
             self.snapshots.send_replace(snapshot.clone());
         }
         if let Some(last) = self.last {
-            // After the snapshot: whoever is told of a change finds it in the state.
+            // After the snapshot, so a watcher notified of a change also finds it in the state.
             let head = Mark { last, version: snapshot.version() };
-            self.history.applied(self.changes.drain(..), head, self.machine.compacted());
+            self.history.record_applied(self.changes.drain(..), head, self.machine.compacted());
         }
-        // Last: whoever waits for this index then looks at the snapshots.
+        // Last, because tasks waiting for this index read the snapshot next.
         let base = self.machine.base();
         let removed = self.removed.clone();
-        self.applied.send_replace(Applied { index, base, removed, snapshot });
+        self.applied.send_replace(AppliedState { index, base, removed, snapshot });
     }
 
-    /// The state as it is now; what comes after does not change it.
+    /// Returns a point-in-time copy of the state.
     fn state(&self) -> io::Result<State> {
         let last = self.last.ok_or_else(|| io::Error::other("nothing is applied yet"))?;
-        let place = wire::place(last, &self.membership, self.removed.highest());
-        Ok(State { place, machine: self.machine.clone() })
+        let position = wire::snapshot_position(last, &self.membership, self.removed.highest());
+        Ok(State { position, machine: self.machine.clone() })
     }
 
-    /// Has the process stop, with the reason.
+    /// Reports a fatal error, which stops the process.
     fn fail(&self, error: impl ToString) -> io::Error {
-        failed(&self.raise, error)
+        fatal_error(&self.fatal, error)
     }
 }
 
-fn failed(raise: &Raise, error: impl ToString) -> io::Error {
+fn fatal_error(fatal: &FatalSignal, error: impl ToString) -> io::Error {
     let reason = error.to_string();
-    tracing::error!(error = %reason, "this node can't go on and must stop");
-    raise.raise(&reason);
+    tracing::error!(error = %reason, "fatal error; this node must stop");
+    fatal.raise(&reason);
     io::Error::other(reason)
 }
 
 impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(
         &mut self,
@@ -206,31 +208,35 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut answers = Vec::with_capacity(PUBLISH_EVERY);
+        let mut replies = Vec::with_capacity(PUBLISH_BATCH_ENTRIES);
         loop {
             let next = entries.next().await;
-            let ended = next.is_none();
+            let done = next.is_none();
             if let Some(next) = next {
                 let (entry, responder) = next?;
                 let reply = self.apply_entry(entry).map_err(|error| self.fail(error))?;
-                answers.push((responder, reply));
+                replies.push((responder, reply));
             }
-            if ended || answers.len() == PUBLISH_EVERY {
+            if done || replies.len() == PUBLISH_BATCH_ENTRIES {
                 self.publish();
-                for (responder, reply) in answers.drain(..) {
+                for (responder, reply) in replies.drain(..) {
                     if let Some(responder) = responder {
                         responder.send(reply);
                     }
                 }
             }
-            if ended {
+            if done {
                 return Ok(());
             }
         }
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder { state: self.state().ok(), files: self.files.clone(), raise: self.raise.clone() }
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder {
+            state: self.state().ok(),
+            files: self.files.clone(),
+            fatal: self.fatal.clone(),
+        }
     }
 
     async fn install_snapshot(
@@ -239,65 +245,69 @@ impl RaftStateMachine<Types> for StateMachine {
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
         let files = self.files.clone();
-        let installed = host::blocking(move || match snapshot {
-            SnapshotData::Received(received) => files.adopt(*received),
-            SnapshotData::Kept(kept) => files.state(&kept),
+        let task = host::spawn_blocking(move || match snapshot {
+            SnapshotData::Received(received) => files.install(*received),
+            SnapshotData::Stored(stored) => files.state(&stored),
         });
-        let State { machine, place } = blocking(installed).await.map_err(|e| self.fail(e))?;
-        let supported = self.supports.follow(machine.snapshot().cluster_version());
+        let State { machine, position } = join_blocking(task).await.map_err(|e| self.fail(e))?;
+        let supported =
+            self.supported_versions.check_not_newer(machine.snapshot().cluster_version());
         supported.map_err(|e| self.fail(e))?;
         self.machine = machine;
         let members = meta.last_membership.membership();
-        // A version before this one knows of no number but those of its members.
-        let highest = place.membership.highest.max(self.removed.highest());
+        // A snapshot from an older release records only the IDs of current members.
+        let highest = position.membership.highest.max(self.removed.highest());
         self.removed = Arc::new(RemovedMembers::new(highest, members));
         self.last = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        self.begin();
-        tracing::info!(index = ?self.last.map(|id| id.index), "installed a snapshot");
+        self.publish_installed();
+        tracing::info!(index = ?self.last.map(|id| id.index), "snapshot installed");
         Ok(())
     }
 
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<SnapshotOf<Types, SnapshotData>>, io::Error> {
-        let Some(kept) = self.files.newest() else { return Ok(None) };
-        let meta = wire::meta(kept.place.clone()).map_err(io::Error::other)?;
-        Ok(Some(SnapshotOf::<Types, SnapshotData> { meta, snapshot: SnapshotData::Kept(kept) }))
+        let Some(stored) = self.files.newest() else { return Ok(None) };
+        let meta = wire::snapshot_meta(stored.position.clone()).map_err(io::Error::other)?;
+        Ok(Some(SnapshotOf::<Types, SnapshotData> { meta, snapshot: SnapshotData::Stored(stored) }))
     }
 }
 
-/// Writes a snapshot from a state that no longer changes.
-pub(crate) struct Builder {
-    /// None before the first entry: nothing to write down.
+/// A builder that writes a point-in-time state to a snapshot file.
+pub(crate) struct SnapshotBuilder {
+    /// `None` if no entry has been applied.
     state: Option<State>,
-    files: Arc<Files>,
-    raise: Raise,
+    files: Arc<SnapshotFiles>,
+    fatal: FatalSignal,
 }
 
-impl RaftSnapshotBuilder<Types> for Builder {
+impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, SnapshotData>, io::Error> {
         let Some(state) = self.state.take() else {
-            return Err(failed(&self.raise, "a snapshot was asked for before the first entry"));
+            return Err(fatal_error(
+                &self.fatal,
+                "snapshot requested before any entry was applied",
+            ));
         };
         let files = self.files.clone();
-        let built = host::blocking(move || files.write(&state));
-        let kept = match blocking(built).await {
-            Ok(kept) => kept,
-            // Stopping: nothing is lost that the log does not have.
+        let task = host::spawn_blocking(move || files.write(&state));
+        let stored = match join_blocking(task).await {
+            Ok(stored) => stored,
+            // Not fatal: the store is shutting down, and the log has all the data.
             Err(closed @ SnapshotError::Closed) => return Err(io::Error::other(closed)),
-            Err(error) => return Err(failed(&self.raise, error)),
+            Err(error) => return Err(fatal_error(&self.fatal, error)),
         };
-        tracing::info!(index = kept.place.last.index, bytes = kept.bytes, "built a snapshot");
-        let meta = wire::meta(kept.place.clone()).map_err(io::Error::other)?;
-        Ok(SnapshotOf::<Types, SnapshotData> { meta, snapshot: SnapshotData::Kept(kept) })
+        tracing::info!(index = stored.position.last.index, bytes = stored.bytes, "snapshot built");
+        let meta = wire::snapshot_meta(stored.position.clone()).map_err(io::Error::other)?;
+        Ok(SnapshotOf::<Types, SnapshotData> { meta, snapshot: SnapshotData::Stored(stored) })
     }
 }
 
-/// What a task on a thread of its own answered.
-pub(crate) async fn blocking<T>(
+/// Awaits a blocking task and converts a join failure into an error.
+pub(crate) async fn join_blocking<T>(
     task: tokio::task::JoinHandle<Result<T, SnapshotError>>,
 ) -> Result<T, SnapshotError> {
     task.await.unwrap_or_else(|error| Err(SnapshotError::Thread(error.to_string())))

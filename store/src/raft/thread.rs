@@ -1,7 +1,7 @@
-//! The thread of a member's Raft: what the rest of the process does cannot hold up its heartbeats,
-//! and a message that passes through several tasks wakes no other thread on its way.
+//! A dedicated thread for Raft. Other work in the process cannot delay heartbeats, and messages
+//! pass between Raft's tasks without cross-thread wakeups.
 //!
-//! Nothing on it may block: what reads or writes files goes to `spawn_blocking`.
+//! Tasks on this thread must not block; file I/O goes through `spawn_blocking`.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -14,33 +14,33 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::host;
 
-/// Ends the thread, and all that runs on it, when it is dropped.
+/// A guard that stops the thread and all its tasks when dropped.
 pub(crate) struct RaftThread {
-    _running: oneshot::Sender<Infallible>,
+    _shutdown: oneshot::Sender<Infallible>,
 }
 
-/// Begins a thread and does `work` on it. What `work` spawns stays there for as long as the
-/// [`RaftThread`] that it is given is kept. Where the caller gives up, it ends.
-pub(crate) async fn on_thread<W, T>(work: impl FnOnce(RaftThread) -> W) -> io::Result<T>
+/// Spawns the thread and runs `work` on it. Tasks spawned by `work` keep running until the
+/// [`RaftThread`] is dropped. Cancelling this future aborts `work`.
+pub(crate) async fn run_on_raft_thread<W, T>(work: impl FnOnce(RaftThread) -> W) -> io::Result<T>
 where
     W: Future<Output = T> + Send + 'static,
     T: Send + 'static,
 {
-    let (running, ended) = oneshot::channel();
-    let handle = begin(ended)?;
-    let work = work(RaftThread { _running: running });
+    let (shutdown_tx, shutdown_rx) = oneshot::channel();
+    let handle = spawn_runtime(shutdown_rx)?;
+    let work = work(RaftThread { _shutdown: shutdown_tx });
     match AbortOnDropHandle::new(handle.spawn(work)).await {
-        Ok(done) => Ok(done),
-        Err(panicked) => resume_unwind(panicked.into_panic()),
+        Ok(output) => Ok(output),
+        Err(error) => resume_unwind(error.into_panic()),
     }
 }
 
-fn begin(ended: oneshot::Receiver<Infallible>) -> io::Result<Handle> {
+fn spawn_runtime(shutdown_rx: oneshot::Receiver<Infallible>) -> io::Result<Handle> {
     if host::is_simulated() {
         return Ok(Handle::current());
     }
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
-    thread::Builder::new().name("raft".into()).spawn(move || runtime.block_on(ended))?;
+    thread::Builder::new().name("raft".into()).spawn(move || runtime.block_on(shutdown_rx))?;
     Ok(handle)
 }

@@ -1,13 +1,13 @@
-//! Who is at the other end of a connection between members, by its certificate.
+//! Certificate-based authentication between members.
 //!
-//! Where members have names, a member's certificate carries its URI. The called member compares that
-//! with who the caller says it is, on each call ([`Gate`]); the calling one with whom it dialled, on each
-//! connection ([`Dial`]).
+//! If member names are configured, each certificate contains its member's URI. The server checks it
+//! against the caller's claimed ID on every request ([`PeerAuthn`]). The client checks it against
+//! the dialed node on every connection ([`PeerConnector`]).
 
 use std::sync::Arc;
 use std::{fmt, io};
 
-use higuma_model::PROXY_URI;
+use higuma_model::PROXY_URI_PREFIX;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -24,25 +24,24 @@ use super::revocation::{Revocable, Revocations};
 use super::types::NodeId;
 use crate::options::MemberNames;
 
-/// Where an address names no port.
-const HTTPS: u16 = 443;
+const DEFAULT_PORT: u16 = 443;
 
-/// The URIs that the verified certificate of a connection's other end carries.
+/// The URI SANs of a peer's verified certificate.
 #[derive(Debug, Default)]
-struct Holder(Arc<[String]>);
+struct PeerIdentity(Arc<[String]>);
 
-impl Holder {
-    /// Of the first certificate of a chain. One that names nobody, or is not readable, is nobody's.
-    fn of(chain: Option<&[CertificateDer<'_>]>) -> Self {
+impl PeerIdentity {
+    /// Reads the leaf certificate. The identity is empty if the leaf is missing or invalid.
+    fn from_chain(chain: Option<&[CertificateDer<'_>]>) -> Self {
         chain.and_then(<[_]>::first).map_or_else(Self::default, |leaf| Self(uris(leaf).into()))
     }
 
-    fn is(&self, uri: &str) -> bool {
-        self.0.iter().any(|has| has == uri)
+    fn has_uri(&self, uri: &str) -> bool {
+        self.0.iter().any(|candidate| candidate == uri)
     }
 
-    /// For messages.
-    fn carries(&self) -> String {
+    /// Formats the URIs for error messages.
+    fn describe(&self) -> String {
         if self.0.is_empty() { "no URI".to_owned() } else { self.0.join(", ") }
     }
 }
@@ -60,61 +59,61 @@ pub(super) fn uris(certificate: &CertificateDer<'_>) -> Vec<String> {
     uris.collect()
 }
 
-/// Lets in only callers whose certificate names the node that they say they are.
+/// An interceptor that requires the caller's certificate to match its claimed node ID.
 #[derive(Debug, Clone)]
-pub(crate) struct Gate {
+pub(crate) struct PeerAuthn {
     pub(crate) node: NodeId,
-    /// None: whoever has a certificate of the CA.
+    /// `None` accepts any certificate signed by the CA, except a proxy's.
     pub(crate) names: Option<MemberNames>,
 }
 
-impl Interceptor for Gate {
+impl Interceptor for PeerAuthn {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        let shown = request.extensions().get::<CertificateDer<'static>>();
-        let holder = Holder::of(shown.map(std::slice::from_ref));
-        if holder.0.iter().any(|uri| uri.starts_with(PROXY_URI)) {
+        let certificate = request.extensions().get::<CertificateDer<'static>>();
+        let identity = PeerIdentity::from_chain(certificate.map(std::slice::from_ref));
+        if identity.0.iter().any(|uri| uri.starts_with(PROXY_URI_PREFIX)) {
             return Err(Status::failed_precondition(
-                "the caller's certificate is a proxy's, not a node's",
+                "the caller presented a proxy certificate, not a node certificate",
             ));
         }
         let Some(names) = &self.names else { return Ok(request) };
         let from = request.metadata().get(FROM_KEY).and_then(|from| from.to_str().ok());
-        self.admit(names, from, &holder)?;
+        self.verify(names, from, &identity)?;
         Ok(request)
     }
 }
 
-impl Gate {
-    fn admit(
+impl PeerAuthn {
+    fn verify(
         &self,
         names: &MemberNames,
         from: Option<&str>,
-        holder: &Holder,
+        identity: &PeerIdentity,
     ) -> Result<(), Status> {
         let Some(from) = from.and_then(|from| from.parse::<NodeId>().ok()) else {
-            return Err(Status::failed_precondition("the caller does not say which node it is"));
+            return Err(Status::failed_precondition("the request has no valid sender node ID"));
         };
         let uri = names.uri(from);
-        if holder.is(&uri) {
+        if identity.has_uri(&uri) {
             return Ok(());
         }
-        // Nothing was done, which this code says to those who forward writes.
+        // This status code tells a forwarding follower that nothing was proposed.
         Err(Status::failed_precondition(format!(
-            "node {} lets in {names} only: the caller says that it is node {from}, so its certificate \
-             must carry {uri}, and it carries {}. {}",
+            "node {} only accepts {names}: the caller claims to be node {from}, so its \
+             certificate must contain {uri}, but it contains {}. {}",
             self.node,
-            holder.carries(),
-            to_do(names, from)
+            identity.describe(),
+            fix_hint(names, from)
         )))
     }
 }
 
-fn to_do(names: &MemberNames, node: NodeId) -> String {
+fn fix_hint(names: &MemberNames, node: NodeId) -> String {
     match names {
         MemberNames::Nodes(name) => format!(
             "Give node {node} a certificate from `higuma generate cluster-tls --cluster-name {name}`"
         ),
-        MemberNames::Shared(_) => format!("Give node {node} the certificate that the others have"),
+        MemberNames::Shared(_) => format!("Give node {node} the same certificate as its peers"),
     }
 }
 
@@ -122,44 +121,46 @@ impl fmt::Display for MemberNames {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nodes(name) => write!(f, "nodes of cluster {name}"),
-            Self::Shared(uri) => write!(f, "who carries {uri}"),
+            Self::Shared(uri) => write!(f, "certificates with {uri}"),
         }
     }
 }
 
-/// How a connection to one member is made.
+/// A TLS connector for one member.
 #[derive(Debug, Clone)]
-pub(crate) struct Dial {
+pub(crate) struct PeerConnector {
     pub(crate) config: Arc<ClientConfig>,
     pub(crate) to: NodeId,
     pub(crate) revocations: Revocations,
-    /// None: whoever has a certificate of the CA for the address.
+    /// `None` accepts any certificate for the address that is signed by the CA.
     pub(crate) names: Option<MemberNames>,
 }
 
-impl Dial {
+impl PeerConnector {
     pub(crate) async fn connect(
         self,
         uri: Uri,
     ) -> io::Result<TokioIo<Revocable<ClientStream<TcpStream>>>> {
-        let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
+        let invalid = |error: String| io::Error::new(io::ErrorKind::InvalidInput, error);
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        let server = ServerName::try_from(host.clone()).map_err(|why| invalid(why.to_string()))?;
-        let port = uri.port_u16().unwrap_or(HTTPS);
+        let server =
+            ServerName::try_from(host.clone()).map_err(|error| invalid(error.to_string()))?;
+        let port = uri.port_u16().unwrap_or(DEFAULT_PORT);
         let stream = TcpStream::connect((host.as_str(), port)).await?;
         stream.set_nodelay(true)?;
         let stream = TlsConnector::from(self.config).connect(server, stream).await?;
         if let Some(names) = &self.names {
-            let (holder, to) = (Holder::of(stream.get_ref().1.peer_certificates()), self.to);
-            let wanted = names.uri(to);
-            if !holder.is(&wanted) {
-                let carries = holder.carries();
+            let (identity, to) =
+                (PeerIdentity::from_chain(stream.get_ref().1.peer_certificates()), self.to);
+            let expected = names.uri(to);
+            if !identity.has_uri(&expected) {
+                let actual = identity.describe();
                 return Err(io::Error::new(
                     io::ErrorKind::PermissionDenied,
                     format!(
-                        "the certificate at {host}:{port} must carry {wanted}, and it carries \
-                         {carries}. Check the members' addresses. {}",
-                        to_do(names, to)
+                        "the certificate at {host}:{port} must contain {expected}, but it \
+                         contains {actual}. Check the members' addresses. {}",
+                        fix_hint(names, to)
                     ),
                 ));
             }
@@ -179,43 +180,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_caller_is_the_node_that_its_certificate_names() {
+    fn caller_id_must_match_certificate() {
         let name: ClusterName = "prod".parse().unwrap();
         let other: ClusterName = "stage".parse().unwrap();
         let names = MemberNames::Nodes(name.clone());
-        let mut gate = Gate { node: 1, names: Some(names.clone()) };
+        let mut authn = PeerAuthn { node: 1, names: Some(names.clone()) };
         let call = |from: Option<&str>, uris: &[String]| {
-            let admitted = gate.admit(&names, from, &Holder(uris.into()));
-            admitted.map_err(|status| status.message().to_owned())
+            let result = authn.verify(&names, from, &PeerIdentity(uris.into()));
+            result.map_err(|status| status.message().to_owned())
         };
         assert_eq!(call(Some("2"), &[name.node_uri(2)]), Ok(()));
         assert_eq!(call(Some("2"), &["spiffe://a/b".into(), name.node_uri(2)]), Ok(()));
-        for (from, uris, want) in [
-            (None, vec![name.node_uri(2)], "does not say which node"),
-            (Some("two"), vec![name.node_uri(2)], "does not say which node"),
-            (Some("3"), vec![name.node_uri(2)], "it carries higuma://cluster/prod/node/2"),
-            (Some("2"), vec![other.node_uri(2)], "must carry higuma://cluster/prod/node/2"),
-            (Some("2"), vec![name.zone_uri("2")], "node 1 lets in nodes of cluster prod only"),
-            (Some("2"), vec![format!("{}1", name.node_uri(2))], "must carry"),
-            (Some("2"), vec![], "it carries no URI. Give node 2 a certificate from `higuma"),
+        for (from, uris, expected) in [
+            (None, vec![name.node_uri(2)], "no valid sender node ID"),
+            (Some("two"), vec![name.node_uri(2)], "no valid sender node ID"),
+            (Some("3"), vec![name.node_uri(2)], "it contains higuma://cluster/prod/node/2"),
+            (Some("2"), vec![other.node_uri(2)], "must contain higuma://cluster/prod/node/2"),
+            (Some("2"), vec![name.zone_uri("2")], "node 1 only accepts nodes of cluster prod"),
+            (Some("2"), vec![format!("{}1", name.node_uri(2))], "must contain"),
+            (Some("2"), vec![], "it contains no URI. Give node 2 a certificate from `higuma"),
         ] {
-            let why = call(from, &uris).unwrap_err();
-            assert!(why.contains(want), "{why}");
+            let error = call(from, &uris).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
         let zone = MemberNames::Shared(name.zone_uri("east").into());
-        let admit = |uri: String| gate.admit(&zone, Some("2"), &Holder([uri].into()));
-        assert!(admit(name.zone_uri("east")).is_ok());
-        let why = admit(name.zone_uri("west")).unwrap_err();
-        assert!(why.message().contains("must carry higuma://cluster/prod/zone/east"), "{why}");
-        let mut open = Gate { node: 1, names: None };
-        assert!(open.call(Request::new(())).is_ok(), "any certificate of the CA");
-        assert!(gate.call(Request::new(())).is_err(), "plaintext with a name lets nobody in");
+        let verify = |uri: String| authn.verify(&zone, Some("2"), &PeerIdentity([uri].into()));
+        assert!(verify(name.zone_uri("east")).is_ok());
+        let error = verify(name.zone_uri("west")).unwrap_err();
+        assert!(
+            error.message().contains("must contain higuma://cluster/prod/zone/east"),
+            "{error}"
+        );
+        let mut unnamed = PeerAuthn { node: 1, names: None };
+        assert!(unnamed.call(Request::new(())).is_ok(), "no URI is required without names");
+        assert!(authn.call(Request::new(())).is_err(), "names require a certificate");
     }
 
     #[test]
-    fn what_is_no_certificate_names_nobody() {
+    fn invalid_certificate_has_no_identity() {
         let garbage = CertificateDer::from(vec![0x30, 0x03, 1, 2, 3]);
-        assert!(Holder::of(Some(&[garbage])).0.is_empty());
-        assert!(Holder::of(None).0.is_empty());
+        assert!(PeerIdentity::from_chain(Some(&[garbage])).0.is_empty());
+        assert!(PeerIdentity::from_chain(None).0.is_empty());
     }
 }

@@ -1,5 +1,5 @@
-//! openraft's types as this store uses them.
-#![expect(unreachable_pub, reason = "openraft's traits and From are public and name these types")]
+//! The store's openraft type configuration.
+#![expect(unreachable_pub, reason = "these types appear in impls of public traits")]
 
 use std::fmt;
 
@@ -13,10 +13,10 @@ pub type NodeId = u64;
 pub type LogId = LogIdOf<Types>;
 pub type Vote = VoteOf<Types>;
 pub type Entry = EntryOf<Types>;
-pub type Membership = openraft::Membership<NodeId, Peer>;
+pub type MembershipConfig = openraft::Membership<NodeId, Peer>;
 
 openraft::declare_raft_types!(
-    /// The type configuration of this store: one leader a term, commands as framed bytes.
+    /// The openraft type configuration: one leader per term, and commands as framed bytes.
     pub Types:
         D = Command,
         R = Reply,
@@ -28,7 +28,7 @@ openraft::declare_raft_types!(
         Entry = openraft::impls::Entry<<LeaderId<u64, u64> as RaftLeaderId>::Committed, Payload>,
 );
 
-/// Where a member's Raft endpoint listens, `host:port`.
+/// The address of a member's Raft endpoint, as `host:port`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Peer {
     pub address: String,
@@ -40,7 +40,7 @@ impl fmt::Display for Peer {
     }
 }
 
-/// A framed command: encoded once by the proposer, decoded where it is applied.
+/// A framed command, encoded once by the proposer and decoded when it is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command(pub Bytes);
 
@@ -50,18 +50,17 @@ impl fmt::Display for Command {
     }
 }
 
-/// What applying an entry answers to whoever proposed it; blank and membership entries answer
-/// nothing.
+/// The result of applying an entry. `None` for blank and membership entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply(pub Option<higuma_model::Outcome>);
 
-/// What an entry holds. A blank one carries a nonce: the first blank of a term starts an epoch,
-/// so that two histories with equal numbers are told apart.
+/// The payload of an entry. The first blank entry of a term starts an epoch, and its nonce
+/// distinguishes divergent histories that have the same version numbers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Payload {
     Blank { nonce: u64 },
     Command(Command),
-    Membership(Membership),
+    Membership(MembershipConfig),
 }
 
 impl fmt::Display for Payload {
@@ -80,7 +79,7 @@ impl RaftPayload for Payload {
     type Node = Peer;
 
     fn blank() -> Self {
-        let nonce = getrandom::u64().expect("invariant: the kernel's random source answers");
+        let nonce = getrandom::u64().expect("invariant: the OS random source is available");
         Self::Blank { nonce }
     }
 
@@ -88,11 +87,11 @@ impl RaftPayload for Payload {
         Self::Command(data)
     }
 
-    fn with_membership(self, membership: Membership) -> Self {
+    fn with_membership(self, membership: MembershipConfig) -> Self {
         Self::Membership(membership)
     }
 
-    fn get_membership(&self) -> Option<Membership> {
+    fn get_membership(&self) -> Option<MembershipConfig> {
         match self {
             Self::Membership(membership) => Some(membership.clone()),
             _ => None,
@@ -103,7 +102,7 @@ impl RaftPayload for Payload {
         Self::Command(data)
     }
 
-    fn membership(membership: Membership) -> Self {
+    fn membership(membership: MembershipConfig) -> Self {
         Self::Membership(membership)
     }
 }

@@ -1,4 +1,4 @@
-//! The leader raises the cluster's version once every member supports the next one.
+//! Cluster version upgrades. The leader raises the version once every member supports the next one.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -8,132 +8,133 @@ use higuma_model::ClusterVersion;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio_util::sync::CancellationToken;
 
+use super::admin::AdminOutcome;
 use super::log_storage::LogReader;
-use super::orders::Obeyed;
-use super::running::{Proposed, Running};
+use super::node::{ProposalResult, RaftNode};
 use super::types::{NodeId, Payload};
 use crate::snapshot::State;
-use crate::upgrade::Supported;
+use crate::upgrade::SupportedVersions;
 use crate::{codec, proto};
 
-/// Between two looks at the members while the cluster can still rise: what needs the next version waits
-/// for it, and an answer costs next to nothing.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Polling interval while an upgrade is pending. It is short because requests may be waiting for
+/// the next version, and a status RPC is cheap.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long an upgrade may take until it is committed: one entry on a majority.
-const UPGRADE_LIMIT: Duration = Duration::from_secs(3);
+/// Timeout for committing the upgrade entry.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The cluster's version by what a node has on its disk; none: it has nothing yet. An upgrade in the
-/// log counts, known to be committed or not.
-pub(crate) fn found(state: Option<&State>, log: &LogReader) -> Option<ClusterVersion> {
-    let mut found = state.map(|state| state.machine.snapshot().cluster_version());
+/// Returns the cluster version in the snapshot and log, or `None` if both are empty. Uncommitted
+/// upgrade entries count too.
+pub(crate) fn stored_version(state: Option<&State>, log: &LogReader) -> Option<ClusterVersion> {
+    let mut version = state.map(|state| state.machine.snapshot().cluster_version());
     let mut next = 0;
     loop {
-        let entries = log.some(next, u64::MAX);
-        let Some(last) = entries.last() else { return found };
+        let entries = log.read_limited(next, u64::MAX);
+        let Some(last) = entries.last() else { return version };
         next = last.log_id.index + 1;
         let upgrades = entries.iter().filter_map(|entry| match &entry.payload {
-            Payload::Command(command) => codec::upgrade_in(&command.0),
+            Payload::Command(command) => codec::peek_upgrade(&command.0),
             _ => None,
         });
-        found = found.max(upgrades.max()).max(Some(ClusterVersion::FIRST));
+        version = version.max(upgrades.max()).max(Some(ClusterVersion::FIRST));
     }
 }
 
-/// Looks after the cluster's version until it is the newest that this program supports: more can't
-/// become of it while this process lives.
-pub(crate) async fn rise(running: Arc<OnceLock<Running>>, stop: CancellationToken) {
-    let Some(running) = running.get() else { return };
-    let mut applied = running.applied.clone();
-    let done = applied.wait_for(|a| a.snapshot.cluster_version() >= running.supports.newest);
-    let looking = async {
+/// Drives upgrades until the cluster is at the newest version that this binary supports.
+pub(crate) async fn run(raft_node: Arc<OnceLock<RaftNode>>, stop: CancellationToken) {
+    let Some(raft_node) = raft_node.get() else { return };
+    let mut applied = raft_node.applied.clone();
+    let done =
+        applied.wait_for(|a| a.snapshot.cluster_version() >= raft_node.supported_versions.newest);
+    let upgrade_loop = async {
         loop {
-            running.leads().await;
-            if let Err(why) = running.upgrade().await {
-                tracing::debug!(why, "the cluster's version does not rise yet");
-                tokio::time::sleep(LOOK_EVERY).await;
+            raft_node.wait_until_leader().await;
+            if let Err(reason) = raft_node.upgrade().await {
+                tracing::debug!(reason, "cluster version upgrade is blocked");
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     };
     tokio::select! {
         () = stop.cancelled() => {}
         _ = done => {}
-        () = looking => {}
+        () = upgrade_loop => {}
     }
 }
 
-/// A member that keeps the cluster from a version.
+/// A member that blocks an upgrade.
 #[derive(Debug)]
-pub(crate) struct HoldsBack {
+pub(crate) struct UpgradeBlocker {
     pub(crate) node: NodeId,
-    /// What its program supports at most, or why it does not say so.
+    /// The newest version that the member supports, or the error from querying it.
     pub(crate) newest: Result<ClusterVersion, String>,
 }
 
-impl fmt::Display for HoldsBack {
+impl fmt::Display for UpgradeBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.newest {
-            Ok(newest) => write!(f, "node {} (its program supports up to {newest})", self.node),
-            Err(why) => write!(f, "node {} (it does not answer: {why})", self.node),
+            Ok(newest) => write!(f, "node {} (its binary supports up to {newest})", self.node),
+            Err(reason) => write!(f, "node {} (unreachable: {reason})", self.node),
         }
     }
 }
 
-impl Running {
+impl RaftNode {
     pub(crate) fn cluster_version(&self) -> ClusterVersion {
         self.applied.borrow().snapshot.cluster_version()
     }
 
-    /// The members whose programs do not support a version, or do not say so.
-    pub(crate) async fn holding_back(&self, version: ClusterVersion) -> Vec<HoldsBack> {
-        let asked = self.roster.ask().await.into_iter().map(|(node, status)| {
+    /// Returns the members that do not support `version` or are unreachable.
+    pub(crate) async fn upgrade_blockers(&self, version: ClusterVersion) -> Vec<UpgradeBlocker> {
+        let peers = self.membership.peer_statuses().await.into_iter().map(|(node, status)| {
             let newest = |s: proto::StatusReply| {
-                Supported::told(s.oldest_supported, s.newest_supported).newest
+                SupportedVersions::from_wire(s.oldest_supported, s.newest_supported).newest
             };
             let newest = status.map(newest).map_err(|status| status.message().to_owned());
-            HoldsBack { node, newest }
+            UpgradeBlocker { node, newest }
         });
-        let own = HoldsBack { node: self.node(), newest: Ok(self.supports.newest) };
-        let is_old = |member: &HoldsBack| member.newest.as_ref().map_or(true, |n| *n < version);
-        asked.chain([own]).filter(is_old).collect()
+        let local =
+            UpgradeBlocker { node: self.node(), newest: Ok(self.supported_versions.newest) };
+        let is_old =
+            |member: &UpgradeBlocker| member.newest.as_ref().map_or(true, |n| *n < version);
+        peers.chain([local]).filter(is_old).collect()
     }
 
-    /// Resolves once this node leads.
-    async fn leads(&self) {
+    async fn wait_until_leader(&self) {
         let mut metrics = self.raft.server_metrics();
         while metrics.borrow_watched().current_leader != Some(self.node()) {
             if metrics.changed().await.is_err() {
-                // Raft has stopped, and with it soon this task.
+                // Raft has stopped, so this task is about to be cancelled.
                 std::future::pending::<()>().await;
             }
         }
     }
 
-    /// Raises the cluster's version by one, if every member supports that.
+    /// Raises the cluster version by one if every member supports it.
     async fn upgrade(&self) -> Result<(), String> {
-        self.all_support(self.cluster_version().next()).await?;
-        // No member is added from here on whose program is too old.
-        let _changing = self.changing.lock().await;
-        let membership = self.settled().await.map_err(Obeyed::into_why)?;
-        let asked = self.roster.members();
-        if !membership.nodes().all(|(id, _)| asked.contains_key(id)) {
-            return Err("the members changed just now".to_owned());
+        self.check_all_support(self.cluster_version().next()).await?;
+        // Prevent a member with an older binary from being added concurrently.
+        let _guard = self.reconfig_lock.lock().await;
+        let membership = self.confirmed_membership().await.map_err(AdminOutcome::into_message)?;
+        let peers = self.membership.members();
+        if !membership.nodes().all(|(id, _)| peers.contains_key(id)) {
+            return Err("the membership just changed".to_owned());
         }
         let next = self.cluster_version().next();
-        self.all_support(next).await?;
+        self.check_all_support(next).await?;
         let command = codec::encode_upgrade(next).map_err(|error| error.to_string())?;
-        match self.propose(command, UPGRADE_LIMIT).await {
-            Proposed::Applied { .. } => {
-                tracing::info!(cluster_version = %next, "all nodes were upgraded: the cluster too");
+        match self.propose(command, UPGRADE_TIMEOUT).await {
+            ProposalResult::Applied { .. } => {
+                tracing::info!(cluster_version = %next, "cluster version upgraded");
                 Ok(())
             }
-            Proposed::NotLeader(_) => Err("this node no longer leads".to_owned()),
-            Proposed::Busy(why) | Proposed::Unknown(why) => Err(why),
+            ProposalResult::NotLeader(_) => Err("this node is no longer the leader".to_owned()),
+            ProposalResult::Busy(reason) | ProposalResult::Unknown(reason) => Err(reason),
         }
     }
 
-    async fn all_support(&self, version: ClusterVersion) -> Result<(), String> {
-        match self.holding_back(version).await.first() {
+    async fn check_all_support(&self, version: ClusterVersion) -> Result<(), String> {
+        match self.upgrade_blockers(version).await.first() {
             None => Ok(()),
             Some(member) => Err(member.to_string()),
         }

@@ -1,4 +1,4 @@
-//! The prost forms of what openraft keeps and sends.
+//! Protobuf conversions for the openraft types that are stored or sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,18 +8,18 @@ use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::vote::RaftLeaderId;
 
-use super::running::Proposed;
-use super::types::{Command, Entry, LogId, Membership, NodeId, Payload, Peer, Types, Vote};
+use super::node::ProposalResult;
+use super::types::{Command, Entry, LogId, MembershipConfig, NodeId, Payload, Peer, Types, Vote};
 use crate::proto;
-use crate::snapshot::Place;
+use crate::snapshot::SnapshotPosition;
 
-/// A message that does not say what its type must say.
+/// A message with a missing or invalid field.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed {0}")]
-pub struct Malformed(pub(crate) &'static str);
+pub struct MalformedMessage(pub(crate) &'static str);
 
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
-    // A committed leader id is the term alone: the node given here is not kept.
+    // A committed leader ID consists of the term only, so the node ID is discarded.
     LogId::new(LeaderId::<u64, NodeId>::new(term, 0).to_committed(), index)
 }
 
@@ -52,8 +52,8 @@ impl From<proto::Vote> for Vote {
     }
 }
 
-impl From<&Membership> for proto::Membership {
-    fn from(membership: &Membership) -> Self {
+impl From<&MembershipConfig> for proto::Membership {
+    fn from(membership: &MembershipConfig) -> Self {
         let configs = membership.get_joint_config().iter();
         let configs =
             configs.map(|ids| proto::membership::Voters { id: ids.iter().copied().collect() });
@@ -64,15 +64,15 @@ impl From<&Membership> for proto::Membership {
     }
 }
 
-impl TryFrom<proto::Membership> for Membership {
-    type Error = Malformed;
+impl TryFrom<proto::Membership> for MembershipConfig {
+    type Error = MalformedMessage;
 
-    fn try_from(membership: proto::Membership) -> Result<Self, Malformed> {
+    fn try_from(membership: proto::Membership) -> Result<Self, MalformedMessage> {
         let configs: Vec<BTreeSet<NodeId>> =
             membership.configs.into_iter().map(|voters| voters.id.into_iter().collect()).collect();
         let members: BTreeMap<NodeId, Peer> =
             membership.members.into_iter().map(|m| (m.id, Peer { address: m.address })).collect();
-        Self::new(configs, members).map_err(|_| Malformed("membership"))
+        Self::new(configs, members).map_err(|_| MalformedMessage("membership"))
     }
 }
 
@@ -88,62 +88,68 @@ impl From<&Entry> for proto::Entry {
     }
 }
 
-/// An entry as it came from disk or a peer. (A function: openraft's entry is generic, and a
-/// `TryFrom` for it would overlap with the standard library's.)
-pub(crate) fn entry(entry: proto::Entry) -> Result<Entry, Malformed> {
+/// Converts an entry read from disk or a peer. A `TryFrom` impl for openraft's generic entry would
+/// overlap with the standard library's blanket impl.
+pub(crate) fn decode_entry(entry: proto::Entry) -> Result<Entry, MalformedMessage> {
     use proto::entry::Payload as Wire;
-    let payload = match entry.payload.ok_or(Malformed("entry without payload"))? {
+    let payload = match entry.payload.ok_or(MalformedMessage("entry without payload"))? {
         Wire::Blank(blank) => Payload::Blank { nonce: blank.nonce },
         Wire::Command(bytes) => Payload::Command(Command(bytes)),
         Wire::Membership(membership) => Payload::Membership(membership.try_into()?),
     };
-    Ok(Entry::new(entry.id.ok_or(Malformed("entry without id"))?.into(), payload))
+    Ok(Entry::new(entry.id.ok_or(MalformedMessage("entry without id"))?.into(), payload))
 }
 
-/// Where a snapshot stands, as its file says it.
-pub(crate) fn place(last: LogId, membership: &StoredMembershipOf<Types>, highest: NodeId) -> Place {
+/// Returns the log position and membership to store in a snapshot file.
+pub(crate) fn snapshot_position(
+    last: LogId,
+    membership: &StoredMembershipOf<Types>,
+    highest: NodeId,
+) -> SnapshotPosition {
     let membership_at = (*membership.log_id()).map(Into::into);
     let membership = proto::Membership { highest, ..membership.membership().into() };
-    Place { last: last.into(), membership_at, membership }
+    SnapshotPosition { last: last.into(), membership_at, membership }
 }
 
-pub(crate) fn meta(place: Place) -> Result<SnapshotMetaOf<Types>, Malformed> {
-    let Place { last, membership_at, membership } = place;
+pub(crate) fn snapshot_meta(
+    position: SnapshotPosition,
+) -> Result<SnapshotMetaOf<Types>, MalformedMessage> {
+    let SnapshotPosition { last, membership_at, membership } = position;
     let membership = membership.try_into()?;
-    let at = membership_at.map(LogId::from);
+    let membership_id = membership_at.map(LogId::from);
     Ok(SnapshotMetaOf::<Types> {
         last_log_id: Some(last.into()),
-        last_membership: StoredMembershipOf::<Types>::new(at, membership),
+        last_membership: StoredMembershipOf::<Types>::new(membership_id, membership),
     })
 }
 
-impl From<Proposed> for proto::ProposeReply {
-    fn from(proposed: Proposed) -> Self {
+impl From<ProposalResult> for proto::ProposeReply {
+    fn from(proposal: ProposalResult) -> Self {
         use proto::propose_reply::{Applied, Result as Wire};
-        let result = match proposed {
-            Proposed::Applied { index, outcome } => {
+        let result = match proposal {
+            ProposalResult::Applied { index, outcome } => {
                 Wire::Applied(Applied { outcome: Some((&outcome).into()), index })
             }
-            Proposed::NotLeader(leader) => Wire::Leader(leader.unwrap_or_default()),
-            Proposed::Busy(why) => Wire::Busy(why),
-            Proposed::Unknown(why) => Wire::Unknown(why),
+            ProposalResult::NotLeader(leader) => Wire::Leader(leader.unwrap_or_default()),
+            ProposalResult::Busy(reason) => Wire::Busy(reason),
+            ProposalResult::Unknown(reason) => Wire::Unknown(reason),
         };
         Self { result: Some(result) }
     }
 }
 
-impl From<proto::ProposeReply> for Proposed {
+impl From<proto::ProposeReply> for ProposalResult {
     fn from(reply: proto::ProposeReply) -> Self {
         use proto::propose_reply::Result as Wire;
         match reply.result {
             Some(Wire::Applied(applied)) => match applied.outcome.map(Outcome::try_from) {
                 Some(Ok(outcome)) => Self::Applied { index: applied.index, outcome },
-                _ => Self::Unknown("the leader answered in an unknown form".to_owned()),
+                _ => Self::Unknown("unrecognized response from the leader".to_owned()),
             },
             Some(Wire::Leader(leader)) => Self::NotLeader(Some(leader).filter(|id| *id != 0)),
-            Some(Wire::Busy(why)) => Self::Busy(why),
-            Some(Wire::Unknown(why)) => Self::Unknown(why),
-            None => Self::Unknown("the leader answered in an unknown form".to_owned()),
+            Some(Wire::Busy(reason)) => Self::Busy(reason),
+            Some(Wire::Unknown(reason)) => Self::Unknown(reason),
+            None => Self::Unknown("unrecognized response from the leader".to_owned()),
         }
     }
 }

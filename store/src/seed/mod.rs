@@ -1,8 +1,8 @@
-//! Data folders that a new cluster begins with: made from a backup, or from what the survivor of a
-//! lost majority has. Offline, and under the folder's lock.
+//! Seeding of a new cluster's data directory, from a backup or from a node that survived quorum
+//! loss. Runs offline while holding the directory lock.
 //!
-//! A folder gets one snapshot, at the last entry of a log that is purged up to there, under a new
-//! cluster id. Whoever followed the old cluster finds in the state that this one goes on from it
+//! The directory gets a new cluster ID, one snapshot, and a log purged up to that snapshot. The
+//! state records the old cluster as a predecessor, for clients that synced from it
 //! ([`Snapshot::predecessors`](higuma_model::Snapshot::predecessors)).
 
 mod restore;
@@ -13,67 +13,67 @@ use std::collections::BTreeMap;
 use higuma_model::{ClusterId, Snapshot};
 use prost::Message as _;
 
-use crate::host::Folder;
-use crate::identity::{DataFolder, FolderError, Identity};
-use crate::log::disk::Syncs;
+use crate::host::Directory;
+use crate::identity::{DataDir, DataDirError, Identity};
+use crate::log::disk::SyncMode;
 use crate::log::{self, Batch, Log, Record};
 use crate::machine::Machine;
 use crate::options::NodeId;
 use crate::proto;
 use crate::secrets::SecretsKeys;
-use crate::snapshot::{Found, Place, SnapshotError, State};
+use crate::snapshot::{SnapshotError, SnapshotPosition, SnapshotScan, State};
 
 pub use restore::{RestoreError, restore};
-pub use survivor::{Remains, Survivor, SurvivorError};
+pub use survivor::{Survivor, SurvivorError, SurvivorSummary};
 
-/// Versions that a new cluster leaves out. What the old one acknowledged after the state that this one
-/// begins with had higher versions; none of them, kept as an `ETag` by some caller, shall be taken
-/// for one of this cluster. (A thousand writes a second for eleven days.)
-pub(crate) const VERSIONS_LEFT_OUT: u64 = 1_000_000_000;
+/// Number of versions that a seeded cluster skips. The old cluster may have acknowledged later
+/// versions, and a client's stale `ETag` must not match a version of the new cluster. Covers eleven
+/// days at 1,000 writes per second.
+pub(crate) const VERSION_GAP: u64 = 1_000_000_000;
 
-/// Why a folder was not made a new cluster's. What was begun is removed.
+/// An error seeding a data directory. Staged files are removed.
 #[derive(Debug, thiserror::Error)]
 pub enum SeedError {
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    DataDir(#[from] DataDirError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     #[error(transparent)]
     Log(#[from] log::OpenError),
-    #[error("the new log can't be written: {0}")]
+    #[error("failed to write the new log: {0}")]
     Commit(String),
-    #[error("the members of the new cluster must name node {node}, which has its state: {named:?}")]
-    NotAMember { node: NodeId, named: Vec<NodeId> },
+    #[error("the new cluster's members must include node {node}, which has the state: {members:?}")]
+    NotAMember { node: NodeId, members: Vec<NodeId> },
     #[error(
-        "the state must be given to the node with the lowest number, {first}, not to node {node}: \
-         that is the one which tells the others of their cluster. Number the others higher"
+        "the state must be on the node with the lowest ID, {first}, not on node {node}, \
+         because that node bootstraps the cluster. Give the other nodes higher IDs"
     )]
     NotFirst { node: NodeId, first: NodeId },
 }
 
-/// A new cluster: who has its state, and who else takes part.
-struct Seat<'a> {
-    folder: &'a DataFolder,
+/// The node that holds a new cluster's initial state, and that cluster's members.
+struct SeedNode<'a> {
+    data_dir: &'a DataDir,
     node: NodeId,
     members: &'a BTreeMap<NodeId, String>,
 }
 
-/// The log that a new cluster goes on from.
-struct End {
+/// The log position from which a new cluster continues.
+struct LogEnd {
     last: proto::LogId,
-    /// No vote of an earlier life is forgotten.
+    /// The highest known term, so that no earlier vote is forgotten.
     term: u64,
-    /// Added to an index it is a version.
+    /// Offset in `version = base + index`.
     base: u64,
     epoch_term: u64,
 }
 
-impl Seat<'_> {
-    fn check(&self) -> Result<(), SeedError> {
+impl SeedNode<'_> {
+    fn validate(&self) -> Result<(), SeedError> {
         let node = self.node;
         if !self.members.contains_key(&node) {
-            let named = self.members.keys().copied().collect();
-            return Err(SeedError::NotAMember { node, named });
+            let members = self.members.keys().copied().collect();
+            return Err(SeedError::NotAMember { node, members });
         }
         match self.members.keys().next() {
             Some(&first) if first != node => Err(SeedError::NotFirst { node, first }),
@@ -81,34 +81,34 @@ impl Seat<'_> {
         }
     }
 
-    /// Makes the folder the beginning of a cluster that succeeds the one of `state`. What is in it goes to
-    /// the folder `aside` within it.
-    fn take(&self, state: &Snapshot, end: &End, aside: &str) -> Result<ClusterId, SeedError> {
-        self.check()?;
-        let cluster = crate::forming::draw();
-        let snapshot = state.succeeded_by(cluster);
+    /// Seeds the directory with a successor of the cluster in `state`. Existing contents move to
+    /// the subdirectory `archive`.
+    fn seed(&self, state: &Snapshot, end: &LogEnd, archive: &str) -> Result<ClusterId, SeedError> {
+        self.validate()?;
+        let cluster = crate::bootstrap::generate_cluster_id();
+        let snapshot = state.to_successor(cluster);
         let compacted = snapshot.version();
-        let machine = Machine::restored(snapshot, end.base + VERSIONS_LEFT_OUT, end.epoch_term);
-        let machine = machine.compacted_to(compacted);
-        let state = State { place: self.place(end), machine };
-        match self.lay_out(&state, end.term, aside) {
+        let machine = Machine::from_snapshot(snapshot, end.base + VERSION_GAP, end.epoch_term);
+        let machine = machine.with_compacted(compacted);
+        let state = State { position: self.position(end), machine };
+        match self.write_data_dir(&state, end.term, archive) {
             Ok(()) => Ok(cluster),
             Err(error) => {
-                if let Err(error) = self.folder.abandon() {
-                    tracing::error!(%error, "what was begun can't be removed");
+                if let Err(error) = self.data_dir.discard_staging() {
+                    tracing::error!(%error, "failed to remove staged files");
                 }
                 Err(error)
             }
         }
     }
 
-    fn place(&self, end: &End) -> Place {
+    fn position(&self, end: &LogEnd) -> SnapshotPosition {
         let member = |(id, address): (&NodeId, &String)| proto::membership::Member {
             id: *id,
             address: address.clone(),
         };
         let voters = proto::membership::Voters { id: self.members.keys().copied().collect() };
-        Place {
+        SnapshotPosition {
             last: end.last,
             membership_at: Some(end.last),
             membership: proto::Membership {
@@ -119,28 +119,29 @@ impl Seat<'_> {
         }
     }
 
-    fn lay_out(&self, state: &State, term: u64, aside: &str) -> Result<(), SeedError> {
+    fn write_data_dir(&self, state: &State, term: u64, archive: &str) -> Result<(), SeedError> {
         let identity = Identity { cluster: state.machine.snapshot().cluster(), node: self.node };
-        let incoming = self.folder.incoming()?;
-        let snapshots = Folder::new(incoming.snapshots_path()?, Syncs::Done);
-        // Nothing is there to be read yet.
+        let staging = self.data_dir.create_staging()?;
+        let snapshots = Directory::new(staging.snapshots_path()?, SyncMode::Normal);
+        // The directory is empty, so there is nothing to decrypt.
         let no_keys = SecretsKeys::default();
-        let (snapshots, _) = Found::read(snapshots, identity.cluster, &no_keys)?.serve(None)?;
+        let (snapshots, _) =
+            SnapshotScan::read(snapshots, identity.cluster, &no_keys)?.recover(None)?;
         snapshots.write(state)?;
-        let options = log::Options { prepare_ahead: false, ..log::Options::default() };
-        let disk = Folder::new(incoming.log_path()?, Syncs::Done);
+        let options = log::Options { preallocate: false, ..log::Options::default() };
+        let disk = Directory::new(staging.log_path()?, SyncMode::Normal);
         let mut log = Log::open(disk, identity, options, false, &mut |_| Ok(()))?;
         let vote = proto::Vote { term, candidate: self.node, committed: false }.encode_to_vec();
-        let last = state.place.last;
+        let last = state.position.last;
         let id = last.encode_to_vec();
         let mut batch = Batch::default();
         batch.push(Record::Vote(&vote));
         batch.push(Record::Purge { index: last.index, id: &id });
         log.commit(&batch).map_err(|error| SeedError::Commit(error.to_string()))?;
         drop(log);
-        incoming.complete(identity, self.members.len() > 1, aside)?;
-        drop(incoming);
-        self.folder.take_in()?;
+        staging.finish_staging(identity, self.members.len() > 1, archive)?;
+        drop(staging);
+        self.data_dir.install_staged()?;
         Ok(())
     }
 }

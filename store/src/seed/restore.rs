@@ -1,72 +1,72 @@
-//! A backup becomes the beginning of a new cluster.
+//! Creation of a new cluster from a backup.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use higuma_model::ClusterId;
 
-use super::{End, Seat, SeedError};
-use crate::identity::{DataFolder, FolderError, occupant};
+use super::{LogEnd, SeedError, SeedNode};
+use crate::identity::{DataDir, DataDirError, find_existing_entry};
 use crate::options::NodeId;
 use crate::proto;
-use crate::secrets::Unopened;
+use crate::secrets::DecryptError;
 use crate::snapshot::Backup;
 
-/// The entry that a restored state stands at: the first that a log may have after the one that would
-/// have formed the cluster.
-const RESTORED: proto::LogId = proto::LogId { term: 1, index: 1 };
+/// The log position of a restored state: the first entry after the one that would have initialized
+/// the cluster.
+const RESTORED_LOG_ID: proto::LogId = proto::LogId { term: 1, index: 1 };
 
-/// Why a backup was not restored. The folder is as it was, or empty.
+/// An error restoring a backup. The directory is left unchanged or empty.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error(
-        "the data folder {} is not empty: `{found}` is in it. Restore into an empty or a new \
-         folder; nothing was changed",
+        "the data directory {} is not empty: it contains `{found}`. Restore into an empty \
+         or new directory; nothing was changed",
         path.display()
     )]
     NotEmpty { path: PathBuf, found: String },
-    #[error("its secrets can't be read: {0}. Nothing was changed")]
-    Secret(Unopened),
+    #[error("failed to decrypt the backup's secrets: {0}. Nothing was changed")]
+    Secret(DecryptError),
     #[error(transparent)]
     Seed(#[from] SeedError),
 }
 
-impl From<FolderError> for RestoreError {
-    fn from(error: FolderError) -> Self {
+impl From<DataDirError> for RestoreError {
+    fn from(error: DataDirError) -> Self {
         Self::Seed(error.into())
     }
 }
 
-/// Makes `folder`, which must be empty, that of the first node of a new cluster. Started with the
-/// same members, it tells the others, whose folders are empty, and they get the state from it.
+/// Restores a backup into the empty directory of a new cluster's first node. When started with the
+/// same members, that node bootstraps its empty peers and sends them the state.
 ///
 /// # Errors
-/// The backup's secrets were not read; the folder is in use or not empty, or can't be written; or `node` is
-/// not the first of `members`.
+/// Fails if the backup's secrets were not decrypted, if the directory is locked, not empty or not
+/// writable, or if `node` does not have the lowest ID in `members`.
 pub fn restore(
     backup: &Backup,
-    folder: &Path,
+    dir: &Path,
     node: NodeId,
     members: &BTreeMap<NodeId, String>,
 ) -> Result<ClusterId, RestoreError> {
-    if let Some(why) = &backup.unopened {
-        return Err(RestoreError::Secret(why.clone()));
+    if let Some(error) = &backup.decrypt_error {
+        return Err(RestoreError::Secret(error.clone()));
     }
-    let not_empty = |found| RestoreError::NotEmpty { path: folder.to_owned(), found };
-    // Before it is locked, too: no lock is to be left in somebody else's folder.
-    if let Some(found) = occupant(folder)? {
+    let not_empty = |found| RestoreError::NotEmpty { path: dir.to_owned(), found };
+    // Also check before locking, to avoid leaving a lock file in an unrelated directory.
+    if let Some(found) = find_existing_entry(dir)? {
         return Err(not_empty(found));
     }
-    let locked = DataFolder::lock(folder)?;
-    if let Some(found) = occupant(folder)? {
+    let data_dir = DataDir::lock(dir)?;
+    if let Some(found) = find_existing_entry(dir)? {
         return Err(not_empty(found));
     }
-    let end = End {
-        last: RESTORED,
-        term: RESTORED.term,
+    let end = LogEnd {
+        last: RESTORED_LOG_ID,
+        term: RESTORED_LOG_ID.term,
         base: backup.state.version(),
-        epoch_term: RESTORED.term,
+        epoch_term: RESTORED_LOG_ID.term,
     };
-    let seat = Seat { folder: &locked, node, members };
-    Ok(seat.take(&backup.state, &end, ".")?)
+    let seed_node = SeedNode { data_dir: &data_dir, node, members };
+    Ok(seed_node.seed(&backup.state, &end, ".")?)
 }

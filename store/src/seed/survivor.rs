@@ -1,142 +1,141 @@
-//! What is left of a cluster that lost its majority for good becomes a new cluster.
+//! Creation of a new cluster from a node that survived a permanent loss of quorum.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use higuma_model::{ClusterId, Timestamp};
 
-use super::{End, Seat, SeedError};
+use super::{LogEnd, SeedError, SeedNode};
 use crate::history::apply_command;
-use crate::identity::{DataFolder, FolderError, Identity};
+use crate::identity::{DataDir, DataDirError, Identity};
 use crate::machine::Machine;
-use crate::open::{Durable, OpenError, durable};
+use crate::open::{OpenError, Storage, open_storage};
 use crate::options::NodeId;
 use crate::proto;
 use crate::raft::types::{LogId, Payload};
 use crate::raft::upgrade;
 use crate::secrets::SecretsKeys;
-use crate::upgrade::Supported;
+use crate::upgrade::SupportedVersions;
 
-/// Why a node's data can't become a new cluster's. Nothing was changed.
+/// An error opening a surviving node's data. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum SurvivorError {
-    #[error("{} holds no data of a node: give the data folder of the one that is left", path.display())]
+    #[error("{} contains no node data: specify the data directory of the surviving node", path.display())]
     NoData { path: PathBuf },
     #[error(
-        "{} is the data of a zone, which follows a global: only a global's nodes are a cluster that \
-         can lose its majority. Start the zone as it is",
+        "{} belongs to a zone that syncs from a global control plane, and only a global \
+         cluster can be recovered this way. Start the zone normally",
         path.display()
     )]
     Zone { path: PathBuf },
     #[error(
-        "node {node} is the only member of cluster {cluster}: there is no majority to lose. Start it \
-         as it is"
+        "node {node} is the only member of cluster {cluster}, so it cannot lose quorum. \
+         Start it normally"
     )]
-    Alone { node: NodeId, cluster: ClusterId },
+    SingleNode { node: NodeId, cluster: ClusterId },
     #[error(
-        "an earlier `force-new` was cut short here and is done now: node {node} begins cluster \
-         {cluster}. Start it"
+        "an interrupted `force-new` has now been completed: node {node} is the first node \
+         of cluster {cluster}. Start it"
     )]
-    Ended { node: NodeId, cluster: ClusterId },
-    #[error("node {0} holds no entry and no snapshot: it never took part in its cluster")]
+    Resumed { node: NodeId, cluster: ClusterId },
+    #[error("node {0} has no log entries and no snapshot: it never participated in its cluster")]
     Empty(NodeId),
     #[error(transparent)]
     Open(#[from] OpenError),
-    #[error("entry {index} can't be applied: {why}")]
-    Entry { index: u64, why: String },
-    #[error("reading the log: {0}")]
+    #[error("failed to apply entry {index}: {reason}")]
+    Entry { index: u64, reason: String },
+    #[error("failed to read the log: {0}")]
     Read(#[from] std::io::Error),
     #[error(transparent)]
     Seed(#[from] SeedError),
 }
 
-impl From<FolderError> for SurvivorError {
-    fn from(error: FolderError) -> Self {
+impl From<DataDirError> for SurvivorError {
+    fn from(error: DataDirError) -> Self {
         Self::Open(error.into())
     }
 }
 
-/// What a survivor has, for whoever decides whether that is enough.
+/// A summary of a surviving node's data, for the operator to review.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Remains {
+pub struct SurvivorSummary {
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// Of the old cluster, by number.
+    /// Addresses of the old cluster's members.
     pub members: BTreeMap<NodeId, String>,
-    /// Whether its vote counted.
+    /// Whether the node was a voter.
     pub is_voter: bool,
-    /// The last entry of its log.
+    /// Index of the last log entry.
     pub last_index: u64,
     pub last_term: u64,
-    /// The last entry that it knew to be committed: acknowledged, or about to be.
+    /// Index of the last entry that the node knew to be committed.
     pub committed_index: u64,
-    /// The state with all of its entries.
+    /// The version after applying the entire log.
     pub version: u64,
     pub resources: usize,
-    /// When the last request was taken, by the clock of the node that took it; none in a day.
-    pub newest: Option<Timestamp>,
+    /// Time of the latest retained request, according to the node that accepted it.
+    pub last_request_at: Option<Timestamp>,
 }
 
-/// A survivor's folder, locked, and all that is in it.
+/// A surviving node's locked data directory and recovered state.
 #[derive(Debug)]
 pub struct Survivor {
-    folder: DataFolder,
+    data_dir: DataDir,
     machine: Machine,
     last: proto::LogId,
     term: u64,
-    remains: Remains,
+    summary: SurvivorSummary,
 }
 
 impl Survivor {
-    /// Reads the folder of a node that does not run: its snapshot and its whole log, what was not
-    /// known to be committed included.
+    /// Reads a stopped node's snapshot and entire log, including entries not known to be committed.
     ///
     /// # Errors
-    /// The node runs, the folder is another's or damaged, or nothing in it needs this.
+    /// Fails if the node is running, the directory is invalid, or recovery does not apply to it.
     pub async fn open(path: &Path, keys: &SecretsKeys) -> Result<Self, SurvivorError> {
         let no_data = || SurvivorError::NoData { path: path.to_owned() };
         if !path.join("identity").exists() && !path.join("incoming").exists() {
             return Err(no_data());
         }
-        let folder = DataFolder::lock(path)?;
-        let ended = folder.take_in()?;
-        folder.abandon()?;
-        let identity = folder.owner()?.ok_or_else(no_data)?;
-        if ended {
+        let data_dir = DataDir::lock(path)?;
+        let resumed = data_dir.install_staged()?;
+        data_dir.discard_staging()?;
+        let identity = data_dir.owner()?.ok_or_else(no_data)?;
+        if resumed {
             let Identity { cluster, node } = identity;
-            return Err(SurvivorError::Ended { node, cluster });
+            return Err(SurvivorError::Resumed { node, cluster });
         }
-        let survivor = Self::read(folder, identity, keys).await?;
+        let survivor = Self::read(data_dir, identity, keys).await?;
         if survivor.machine.snapshot().upstream().is_some() {
             return Err(SurvivorError::Zone { path: path.to_owned() });
         }
-        let Remains { cluster, node, members, .. } = &survivor.remains;
+        let SurvivorSummary { cluster, node, members, .. } = &survivor.summary;
         if members.len() == 1 && members.contains_key(node) {
-            return Err(SurvivorError::Alone { node: *node, cluster: *cluster });
+            return Err(SurvivorError::SingleNode { node: *node, cluster: *cluster });
         }
         Ok(survivor)
     }
 
     async fn read(
-        folder: DataFolder,
+        data_dir: DataDir,
         identity: Identity,
         keys: &SecretsKeys,
     ) -> Result<Self, SurvivorError> {
         let Identity { cluster, node } = identity;
-        let Durable { mut log, writer, state, .. } = durable(
-            &folder,
+        let Storage { mut log, writer, state, .. } = open_storage(
+            &data_dir,
             identity,
             crate::log::Options::default(),
-            crate::log::disk::Syncs::Done,
+            crate::log::disk::SyncMode::Normal,
             keys,
         )
         .await?;
-        if let Some(found) = upgrade::found(state.as_ref(), &log.reader()) {
-            Supported::OWN.check(found).map_err(OpenError::from)?;
+        if let Some(version) = upgrade::stored_version(state.as_ref(), &log.reader()) {
+            SupportedVersions::CURRENT.check(version).map_err(OpenError::from)?;
         }
         let (mut machine, mut last, mut membership) = match state {
             Some(state) => {
-                (state.machine, Some(LogId::from(state.place.last)), state.place.membership)
+                (state.machine, Some(LogId::from(state.position.last)), state.position.membership)
             }
             None => {
                 (Machine::new(cluster).with_keys(keys.clone()), None, proto::Membership::default())
@@ -145,7 +144,7 @@ impl Survivor {
         let mut committed = last;
         let reader = log.reader();
         loop {
-            let entries = reader.some(last.map_or(0, |id| id.index + 1), u64::MAX);
+            let entries = reader.read_limited(last.map_or(0, |id| id.index + 1), u64::MAX);
             if entries.is_empty() {
                 break;
             }
@@ -158,23 +157,23 @@ impl Survivor {
                     }
                     Payload::Membership(next) => membership = (&next).into(),
                     Payload::Command(command) => {
-                        let applied = apply_command(&mut machine, index, &command.0);
-                        let why = |e: crate::codec::Undecodable| e.to_string();
-                        applied.map_err(|e| SurvivorError::Entry { index, why: why(e) })?;
+                        let result = apply_command(&mut machine, index, &command.0);
+                        let reason = |e: crate::codec::DecodeError| e.to_string();
+                        result.map_err(|e| SurvivorError::Entry { index, reason: reason(e) })?;
                     }
                 }
             }
         }
-        let (known, vote) = log.known().await?;
-        committed = committed.max(known);
+        let (log_committed, vote_term) = log.committed_and_term().await?;
+        committed = committed.max(log_committed);
         drop((log, reader));
-        let ended = tokio::task::spawn_blocking(move || writer.join()).await;
-        ended.map_err(std::io::Error::other)?;
+        let joined = tokio::task::spawn_blocking(move || writer.join()).await;
+        joined.map_err(std::io::Error::other)?;
         let last = proto::LogId::from(last.ok_or(SurvivorError::Empty(node))?);
         let voters = membership.configs.iter().any(|voters| voters.id.contains(&node));
         let members = membership.members.into_iter().map(|m| (m.id, m.address)).collect();
         let snapshot = machine.snapshot();
-        let remains = Remains {
+        let summary = SurvivorSummary {
             cluster,
             node,
             members,
@@ -184,33 +183,33 @@ impl Survivor {
             committed_index: committed.map_or(0, |id| id.index),
             version: snapshot.version(),
             resources: snapshot.len(),
-            newest: snapshot.results().map(|(id, _)| id.at).max(),
+            last_request_at: snapshot.results().map(|(id, _)| id.at).max(),
         };
-        Ok(Self { folder, machine, last, term: vote.max(last.term), remains })
+        Ok(Self { data_dir, machine, last, term: vote_term.max(last.term), summary })
     }
 
-    pub fn remains(&self) -> &Remains {
-        &self.remains
+    pub fn summary(&self) -> &SurvivorSummary {
+        &self.summary
     }
 
-    /// Where the old contents of the folder are kept once it is another cluster's.
-    pub fn aside(&self) -> String {
-        format!("before-{}", self.remains.cluster)
+    /// Returns the name of the subdirectory that the old contents are moved to.
+    pub fn archive_name(&self) -> String {
+        format!("before-{}", self.summary.cluster)
     }
 
-    /// Makes the folder the beginning of a new cluster of `members`, this node first.
+    /// Seeds the directory with a new cluster of `members`, in which this node has the lowest ID.
     ///
     /// # Errors
-    /// It can't be written. The folder is as it was then, unless a rename failed midway: then the node does
-    /// not start, and the same command goes on.
+    /// Fails on a write error. The directory is then unchanged, unless a rename failed midway. In
+    /// that case the node refuses to start until the command is run again.
     pub fn force_new(&self, members: &BTreeMap<NodeId, String>) -> Result<ClusterId, SeedError> {
-        let end = End {
+        let end = LogEnd {
             last: self.last,
             term: self.term,
             base: self.machine.base(),
             epoch_term: self.machine.epoch_term(),
         };
-        let seat = Seat { folder: &self.folder, node: self.remains.node, members };
-        seat.take(self.machine.snapshot(), &end, &self.aside())
+        let seed_node = SeedNode { data_dir: &self.data_dir, node: self.summary.node, members };
+        seed_node.seed(self.machine.snapshot(), &end, &self.archive_name())
     }
 }

@@ -1,4 +1,4 @@
-//! A backup: a state in a file that belongs to no node, from which a new cluster begins.
+//! Backups: node-independent state files from which a new cluster can be created.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -7,100 +7,105 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use higuma_model::{ClusterId, Kind, SecretsKeyId, Snapshot, Timestamp};
 
-use super::error::Broken;
+use super::error::FormatError;
 use super::frame::{BACKUP_FORMAT, Header, Reader, Sink, Writer};
-use super::part::SNAPSHOT_BYTES_MAX;
+use super::partial::MAX_SNAPSHOT_BYTES;
 use super::state;
 use crate::codec::{cluster_bytes, digest, digest_bytes};
 use crate::options::NodeId;
 use crate::proto::SnapshotBackup;
-use crate::secrets::{SecretsKeys, Unopened};
-use crate::upgrade::Supported;
+use crate::secrets::{DecryptError, SecretsKeys};
+use crate::upgrade::SupportedVersions;
 
-/// Who makes a backup, and when.
+/// The origin and creation time of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stamp {
-    /// By the clock of the node that wrote it.
-    pub made: Timestamp,
+pub struct BackupMetadata {
+    /// Creation time, according to the node that wrote the backup.
+    pub created_at: Timestamp,
     pub node: NodeId,
-    /// The version of its program.
-    pub program: String,
+    /// Version of the binary that wrote the backup.
+    pub binary_version: String,
 }
 
-/// What a backup holds, checked as a whole.
+/// A decoded and verified backup.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Backup {
-    pub stamp: Stamp,
-    /// Of its file.
+    pub metadata: BackupMetadata,
+    /// Size of the file.
     pub bytes: u64,
-    /// The keys that its secrets are encrypted with; none: they are in plain.
+    /// The keys that encrypt its secrets. Empty if they are in plaintext.
     pub secrets_keys: BTreeSet<SecretsKeyId>,
-    /// Why they can't be read: then they are empty in `state`.
-    pub unopened: Option<Unopened>,
+    /// Set if the secrets could not be decrypted, in which case they are empty in `state`.
+    pub decrypt_error: Option<DecryptError>,
     pub state: Snapshot,
 }
 
-/// Why a file is no backup that can be used.
+/// An error reading a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    #[error("cannot read {}: {source}", path.display())]
+    #[error("failed to read {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
-    #[error("{} is no backup of Higuma: it does not begin like one", path.display())]
+    #[error("{} is not a Higuma backup: invalid file header", path.display())]
     NotABackup { path: PathBuf },
     #[error(
-        "the backup {} is damaged at byte {offset}: {why}. Nothing of it is used; take another one",
+        "the backup {} is corrupt at byte {offset}: {reason}. Use another backup",
         path.display()
     )]
-    Damaged { path: PathBuf, offset: usize, why: String },
+    Corrupt { path: PathBuf, offset: usize, reason: String },
     #[error(
-        "the backup {} has format {found}, this program knows format {BACKUP_FORMAT}: a newer \
-         version of Higuma wrote it. Use that version",
+        "the backup {} has format {found}, but this binary supports format {BACKUP_FORMAT}. \
+         Use the newer version of Higuma that wrote it",
         path.display()
     )]
     Format { path: PathBuf, found: u32 },
     #[error(
-        "the backup {} is intact but not understood ({why}): a newer version of Higuma wrote it. \
-         Use that version",
+        "the backup {} is intact but cannot be decoded ({reason}). Use the newer version of \
+         Higuma that wrote it",
         path.display()
     )]
-    NotUnderstood { path: PathBuf, why: String },
+    Unsupported { path: PathBuf, reason: String },
     #[error(
-        "the resources in the backup {} have not the hash that was written with them: the node \
-         that wrote it, or this program, has a defect. Take another one, at another node",
+        "the resources in the backup {} do not match their recorded hash, which indicates a \
+         bug in the node that wrote it or in this binary. Take a new backup from another \
+         node",
         path.display()
     )]
-    Content { path: PathBuf },
-    #[error("the backup {} is whole, but for this: {why}. Take another one", path.display())]
-    Secret { path: PathBuf, why: Unopened },
+    HashMismatch { path: PathBuf },
+    #[error("the backup {} has a valid checksum, but {reason}. Use another backup", path.display())]
+    Secret { path: PathBuf, reason: DecryptError },
 }
 
-/// Writes a backup of a state, in pieces of at most some 256 KiB. The same state and stamp have the same bytes.
+/// Writes a backup in chunks of up to about 256 KiB. The output is deterministic.
 ///
 /// # Errors
-/// The sink's.
-pub fn write_backup<'a>(state: &Snapshot, stamp: &Stamp, sink: &'a mut Sink<'a>) -> io::Result<()> {
+/// Returns any error from `sink`.
+pub fn write_backup<'a>(
+    state: &Snapshot,
+    metadata: &BackupMetadata,
+    sink: &'a mut Sink<'a>,
+) -> io::Result<()> {
     let header = SnapshotBackup {
         cluster: cluster_bytes(state.cluster()),
         version: state.version(),
-        made_ms: stamp.made.0,
-        node: stamp.node,
-        program: stamp.program.clone(),
-        content: digest_bytes(state.content()),
+        made_ms: metadata.created_at.0,
+        node: metadata.node,
+        program: metadata.binary_version.clone(),
+        content: digest_bytes(state.content_hash()),
         sections: state::sections(state),
     };
-    let mut out = Writer::begin(sink, &header)?;
+    let mut out = Writer::new(sink, &header)?;
     state::write(state, &mut out)?;
-    out.end().map(drop)
+    out.finish().map(drop)
 }
 
 impl Backup {
-    /// Reads a file and checks all of it; what its secrets say, only with their keys.
+    /// Reads and verifies a backup. Encrypted secrets are verified only if their keys are given.
     ///
     /// # Errors
-    /// It can't be read, is damaged, or is of another kind or version.
+    /// Fails if the file is unreadable, corrupt, not a backup, or from an unsupported version.
     pub fn read(path: &Path, keys: &SecretsKeys) -> Result<Self, BackupError> {
         let io = |source| BackupError::Io { path: path.to_owned(), source };
-        let bytes = higuma_files::read(path, SNAPSHOT_BYTES_MAX).map_err(io)?;
+        let bytes = higuma_files::read(path, MAX_SNAPSHOT_BYTES).map_err(io)?;
         Self::decode(bytes.into(), path, keys)
     }
 
@@ -109,58 +114,60 @@ impl Backup {
             return Err(BackupError::NotABackup { path: path.to_owned() });
         }
         let length = bytes.len() as u64;
-        let at = |broken: Broken| BackupError::of(broken, path);
-        let reader = Reader::<SnapshotBackup>::open(bytes).map_err(at)?;
+        let to_error = |error: FormatError| BackupError::from_decode_error(error, path);
+        let reader = Reader::<SnapshotBackup>::open(bytes).map_err(to_error)?;
         let header = reader.header.clone();
-        let cluster = state::cluster_of(&header.cluster).map_err(at)?;
-        let (mut contents, _) = state::read(reader, cluster).map_err(at)?;
+        let cluster = state::decode_cluster_id(&header.cluster).map_err(to_error)?;
+        let (mut contents, _) = state::read(reader, cluster).map_err(to_error)?;
         let secrets = contents.resources.iter().filter_map(|resource| resource.secret()?.key());
         let secrets_keys =
             secrets.chain(contents.encryption.map(|encryption| encryption.key)).collect();
-        let unopened = match keys.open_contents(&mut contents) {
+        let decrypt_error = match keys.decrypt_contents(&mut contents) {
             Ok(()) => None,
-            Err(why @ Unopened::NoKey { .. }) => Some(why),
-            Err(why) => return Err(at(Broken::Secret(why))),
+            Err(reason @ DecryptError::MissingKey { .. }) => Some(reason),
+            Err(reason) => return Err(to_error(FormatError::Secret(reason))),
         };
         let state = Snapshot::from(contents);
-        let differs = digest(&header.content).ok() != Some(state.content());
-        if (differs && unopened.is_none()) || header.version != state.version() {
-            return Err(BackupError::Content { path: path.to_owned() });
+        let differs = digest(&header.content).ok() != Some(state.content_hash());
+        if (differs && decrypt_error.is_none()) || header.version != state.version() {
+            return Err(BackupError::HashMismatch { path: path.to_owned() });
         }
-        if Supported::OWN.follow(state.cluster_version()).is_err() {
-            let why = format!("cluster version {}", state.cluster_version());
-            return Err(BackupError::NotUnderstood { path: path.to_owned(), why });
+        if SupportedVersions::CURRENT.check_not_newer(state.cluster_version()).is_err() {
+            let reason = format!("cluster version {}", state.cluster_version());
+            return Err(BackupError::Unsupported { path: path.to_owned(), reason });
         }
-        let (made, program) = (Timestamp(header.made_ms), header.program);
-        let stamp = Stamp { made, node: header.node, program };
-        Ok(Self { stamp, bytes: length, secrets_keys, unopened, state })
+        let (created_at, binary_version) = (Timestamp(header.made_ms), header.program);
+        let metadata = BackupMetadata { created_at, node: header.node, binary_version };
+        Ok(Self { metadata, bytes: length, secrets_keys, decrypt_error, state })
     }
 
     pub fn cluster(&self) -> ClusterId {
         self.state.cluster()
     }
 
-    /// How many resources of each kind it holds.
-    pub fn kinds(&self) -> BTreeMap<Kind, usize> {
-        let mut kinds = BTreeMap::new();
+    /// Returns the number of resources of each kind.
+    pub fn counts_by_kind(&self) -> BTreeMap<Kind, usize> {
+        let mut counts = BTreeMap::new();
         for resource in self.state.iter() {
-            *kinds.entry(resource.key.kind()).or_default() += 1;
+            *counts.entry(resource.key.kind()).or_default() += 1;
         }
-        kinds
+        counts
     }
 }
 
 impl BackupError {
-    fn of(broken: Broken, path: &Path) -> Self {
+    fn from_decode_error(error: FormatError, path: &Path) -> Self {
         let path = path.to_owned();
-        match broken {
-            Broken::Damaged { offset, why } => Self::Damaged { path, offset, why },
-            Broken::Format(found) => Self::Format { path, found },
-            Broken::Section(kind) => Self::NotUnderstood { path, why: format!("section {kind}") },
-            Broken::NotUnderstood(why) => Self::NotUnderstood { path, why },
-            Broken::Secret(why) => Self::Secret { path, why },
-            // A backup is asked for no cluster.
-            Broken::Foreign { .. } => Self::NotABackup { path },
+        match error {
+            FormatError::Corrupt { offset, reason } => Self::Corrupt { path, offset, reason },
+            FormatError::Format(found) => Self::Format { path, found },
+            FormatError::Section(kind) => {
+                Self::Unsupported { path, reason: format!("section {kind}") }
+            }
+            FormatError::Unsupported(reason) => Self::Unsupported { path, reason },
+            FormatError::Secret(reason) => Self::Secret { path, reason },
+            // Unreachable: a backup is not checked against an expected cluster.
+            FormatError::WrongCluster { .. } => Self::NotABackup { path },
         }
     }
 }

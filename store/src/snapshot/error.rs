@@ -1,4 +1,4 @@
-//! What can be wrong with a snapshot file, in words for whoever has to act on it.
+//! Snapshot errors, with recovery instructions for operators.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,111 +7,112 @@ use higuma_model::ClusterId;
 
 use super::frame::FORMAT;
 use crate::log::rejoin;
-use crate::secrets::Unopened;
+use crate::secrets::DecryptError;
 
-/// Why there is no state to start from, or why a snapshot could not be kept.
+/// An error loading or storing a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    #[error("cannot {doing} {}: {source}", path.display())]
-    Io { doing: &'static str, path: PathBuf, source: io::Error },
+    #[error("failed to {action} {}: {source}", path.display())]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error(
-        "the snapshot {} is damaged at byte {offset}: {why}. It held the state of this node; the \
-         log no longer reaches back to its beginning, nor to an older snapshot. {}",
+        "the snapshot {} is corrupt at byte {offset}: {reason}. This node's state cannot be \
+         rebuilt from the remaining log or an older snapshot. {}",
         path.display(),
         rejoin!()
     )]
-    Damaged { path: PathBuf, offset: usize, why: String },
+    Corrupt { path: PathBuf, offset: usize, reason: String },
     #[error(
-        "no snapshot is left in {}, and the log begins after entry {purged}: the state up to there \
-         is lost. Put the file back; {}",
+        "no snapshot found in {}, but the log starts after entry {purged}: the earlier \
+         state is lost. Restore the file if possible. {}",
         path.display(),
         rejoin!()
     )]
     Missing { path: PathBuf, purged: u64 },
     #[error(
-        "the snapshot {} ends at entry {last}, and the log begins only after entry {purged}: a \
-         newer snapshot is missing. Put the file back; {}",
+        "the snapshot {} ends at entry {last}, but the log starts after entry {purged}: a \
+         newer snapshot is missing. Restore the file if possible. {}",
         path.display(),
         rejoin!()
     )]
     Gap { path: PathBuf, last: u64, purged: u64 },
     #[error(
-        "{} is a snapshot of cluster {found}, but this node belongs to cluster {expected}. Put back \
-         the files of this node",
+        "{} is a snapshot of cluster {found}, but this node belongs to cluster {expected}. \
+         Restore this node's own files",
         path.display()
     )]
-    Foreign { path: PathBuf, found: ClusterId, expected: ClusterId },
+    WrongCluster { path: PathBuf, found: ClusterId, expected: ClusterId },
     #[error(
-        "{} has format {found}, this program knows format {FORMAT}: another version wrote it. \
-         Start that version again",
+        "{} has format {found}, but this binary supports format {FORMAT}. Run the version \
+         that wrote it",
         path.display()
     )]
     Format { path: PathBuf, found: u32 },
     #[error(
-        "{} holds section {kind}, which this program does not know: a newer version wrote it. \
-         Start that version again",
+        "{} contains section {kind}, which this binary does not support. Run the newer \
+         version that wrote it",
         path.display()
     )]
     Section { path: PathBuf, kind: u32 },
     #[error(
-        "{} is intact but not understood ({why}): another version wrote it. Start that version \
-         again",
+        "{} is intact but cannot be decoded ({reason}). Run the version that wrote it",
         path.display()
     )]
-    NotUnderstood { path: PathBuf, why: String },
+    Unsupported { path: PathBuf, reason: String },
     #[error(
-        "the snapshot {} was written and synced, and reads back differently: this disk can't be \
-         trusted. The log still holds everything. {}",
+        "the snapshot {} failed read-back verification after it was synced: this disk is \
+         unreliable. The log still contains all data. {}",
         path.display(),
         rejoin!()
     )]
     ReadBack { path: PathBuf },
-    #[error("the snapshot {} is whole and can't be read: {why}", path.display())]
-    Secret { path: PathBuf, why: Unopened },
+    #[error("the snapshot {} is intact but cannot be decrypted: {reason}", path.display())]
+    Secret { path: PathBuf, reason: DecryptError },
     #[error("the store is closed")]
     Closed,
-    #[error("the thread that worked on a snapshot ended: {0}")]
+    #[error("snapshot task failed: {0}")]
     Thread(String),
 }
 
-/// What is wrong with the bytes of one, wherever they are.
+/// An error decoding a snapshot or backup, without the file path.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Broken {
-    Damaged { offset: usize, why: String },
+pub(super) enum FormatError {
+    Corrupt { offset: usize, reason: String },
     Format(u32),
     Section(u32),
-    NotUnderstood(String),
-    Foreign { found: ClusterId, expected: ClusterId },
-    Secret(Unopened),
+    Unsupported(String),
+    WrongCluster { found: ClusterId, expected: ClusterId },
+    Secret(DecryptError),
 }
 
-impl Broken {
-    pub(super) fn damaged(offset: usize, why: String) -> Self {
-        Self::Damaged { offset, why }
+impl FormatError {
+    pub(super) fn corrupt(offset: usize, reason: String) -> Self {
+        Self::Corrupt { offset, reason }
     }
 
-    pub(super) fn at(self, path: PathBuf) -> SnapshotError {
+    pub(super) fn with_path(self, path: PathBuf) -> SnapshotError {
         match self {
-            Self::Damaged { offset, why } => SnapshotError::Damaged { path, offset, why },
+            Self::Corrupt { offset, reason } => SnapshotError::Corrupt { path, offset, reason },
             Self::Format(found) => SnapshotError::Format { path, found },
             Self::Section(kind) => SnapshotError::Section { path, kind },
-            Self::NotUnderstood(why) => SnapshotError::NotUnderstood { path, why },
-            Self::Foreign { found, expected } => SnapshotError::Foreign { path, found, expected },
-            Self::Secret(why) => SnapshotError::Secret { path, why },
+            Self::Unsupported(reason) => SnapshotError::Unsupported { path, reason },
+            Self::WrongCluster { found, expected } => {
+                SnapshotError::WrongCluster { path, found, expected }
+            }
+            Self::Secret(reason) => SnapshotError::Secret { path, reason },
         }
     }
 }
 
 impl SnapshotError {
-    /// What is wrong, without what to do: for a file that is not needed.
+    /// Returns the error without recovery instructions, for a file that is not needed.
     pub(super) fn detail(&self) -> String {
         match self {
-            Self::Damaged { offset, why, .. } => format!("byte {offset}: {why}"),
+            Self::Corrupt { offset, reason, .. } => format!("byte {offset}: {reason}"),
             other => other.to_string(),
         }
     }
 
-    pub(super) fn io(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
-        move |source| Self::Io { doing, path: path.to_owned(), source }
+    pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io { action, path: path.to_owned(), source }
     }
 }

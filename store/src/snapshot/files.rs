@@ -1,4 +1,4 @@
-//! The folder of snapshots: which are kept, which one a node starts from.
+//! The snapshot directory: retention, and selection of the snapshot to start from.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -10,31 +10,31 @@ use higuma_model::ClusterId;
 
 use super::error::SnapshotError;
 use super::frame::Digest;
-use super::part;
-use super::state::{Place, State, check};
+use super::partial;
+use super::state::{SnapshotPosition, State, verify};
 use crate::log::disk::{Disk, DiskFile};
 use crate::proto::LogId;
 use crate::secrets::SecretsKeys;
 
-const ASIDE: &str = "building.tmp";
+const TMP_NAME: &str = "building.tmp";
 const SUFFIX: &str = ".snap";
-const DAMAGED: &str = ".damaged";
-/// The newest, and the one before: if the newest rots the other is there.
-const KEPT: usize = 2;
+const QUARANTINE_SUFFIX: &str = ".damaged";
+/// The newest snapshot, and the previous one as a fallback in case of corruption.
+const RETAINED_SNAPSHOTS: usize = 2;
 
-const NO_PANIC: &str = "invariant: nothing panics while holding this";
+const NOT_POISONED: &str = "invariant: the lock is not poisoned";
 
-/// A file that was read back whole since it was written, or that this node started from.
+/// A snapshot file that was verified after writing or at startup.
 #[derive(Debug)]
-pub(crate) struct Kept<F> {
-    pub(crate) place: Place,
+pub(crate) struct SnapshotFile<F> {
+    pub(crate) position: SnapshotPosition,
     pub(crate) bytes: u64,
     pub(crate) digest: Digest,
-    /// Still readable when the name is gone.
+    /// An open handle, which stays readable after the file is unlinked.
     pub(crate) file: F,
 }
 
-/// What building cost.
+/// Counters for snapshot metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     built: AtomicU64,
@@ -42,44 +42,45 @@ pub(crate) struct Counters {
     installed: AtomicU64,
 }
 
-/// What became of snapshots since the store was opened.
+/// Snapshot statistics since the store was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     pub built: u64,
-    /// How long the last build took, read back included, in microseconds.
+    /// Duration of the last build in microseconds, including verification.
     pub last_build_us: u64,
     pub installed: u64,
-    /// The newest one's size in bytes and last entry; 0: none.
+    /// Size and last index of the newest snapshot, or 0 if there is none.
     pub bytes: u64,
     pub last_index: u64,
 }
 
 /// The snapshots of one node.
-pub(crate) struct Snapshots<D: Disk> {
+pub(crate) struct SnapshotStore<D: Disk> {
     pub(super) disk: D,
     pub(super) cluster: ClusterId,
     pub(super) keys: SecretsKeys,
-    /// At most [`KEPT`], oldest first. Held while names change.
-    kept: Mutex<Vec<Arc<Kept<D::File>>>>,
-    /// Held while one is written or named; true: closed, nothing is any more.
+    /// At most [`RETAINED_SNAPSHOTS`], oldest first. Locked during renames and removals.
+    retained: Mutex<Vec<Arc<SnapshotFile<D::File>>>>,
+    /// Locked while a snapshot is written or renamed. Once true, no more writes are allowed.
     closed: Mutex<bool>,
-    /// Held while a file is received.
-    pub(crate) receiving: Arc<tokio::sync::Mutex<()>>,
+    /// Locked while a snapshot is being received.
+    pub(crate) receive_lock: Arc<tokio::sync::Mutex<()>>,
     counters: Counters,
 }
 
-/// What is in the folder, before the log is known. Nothing was changed.
-pub(crate) struct Found<D: Disk> {
-    snapshots: Snapshots<D>,
-    newest: Option<(Kept<D::File>, State)>,
-    /// Older than that one, oldest first.
+/// The result of a read-only scan of the directory, made before the log is opened.
+pub(crate) struct SnapshotScan<D: Disk> {
+    snapshots: SnapshotStore<D>,
+    newest: Option<(SnapshotFile<D::File>, State)>,
+    /// Snapshots older than `newest`, oldest first.
     older: Vec<(LogId, String)>,
-    /// Newer than that one, newest first, and what is wrong with them.
-    damaged: Vec<(String, SnapshotError)>,
+    /// Corrupt snapshots newer than `newest`, with their errors, newest first.
+    corrupt: Vec<(String, SnapshotError)>,
 }
 
-impl<D: Disk> Found<D> {
-    /// The newest snapshot that checks out. Refuses what another version or cluster wrote.
+impl<D: Disk> SnapshotScan<D> {
+    /// Finds the newest valid snapshot. Fails on one from another cluster or an unsupported
+    /// version.
     pub(crate) fn read(
         disk: D,
         cluster: ClusterId,
@@ -87,136 +88,137 @@ impl<D: Disk> Found<D> {
     ) -> Result<Self, SnapshotError> {
         let names = disk.list().map_err(SnapshotError::io("list", &disk.path("")))?;
         let mut older: Vec<(LogId, String)> =
-            names.into_iter().filter_map(|name| Some((parse(&name)?, name))).collect();
+            names.into_iter().filter_map(|name| Some((parse_name(&name)?, name))).collect();
         older.sort_unstable_by_key(|(id, _)| (id.index, id.term));
-        let snapshots = Snapshots {
+        let snapshots = SnapshotStore {
             disk,
             cluster,
             keys: keys.clone(),
-            kept: Mutex::default(),
+            retained: Mutex::default(),
             closed: Mutex::default(),
-            receiving: Arc::default(),
+            receive_lock: Arc::default(),
             counters: Counters::default(),
         };
-        let mut damaged = Vec::new();
+        let mut corrupt = Vec::new();
         while let Some((_, name)) = older.pop() {
             match snapshots.load(&name) {
                 Ok(newest) => {
-                    return Ok(Self { snapshots, newest: Some(newest), older, damaged });
+                    return Ok(Self { snapshots, newest: Some(newest), older, corrupt });
                 }
-                Err(found @ SnapshotError::Damaged { .. }) => damaged.push((name, found)),
+                Err(error @ SnapshotError::Corrupt { .. }) => corrupt.push((name, error)),
                 Err(error) => return Err(error),
             }
         }
-        Ok(Self { snapshots, newest: None, older, damaged })
+        Ok(Self { snapshots, newest: None, older, corrupt })
     }
 
-    /// The state to start from with a log that begins after entry `purged`. None: the whole log is
-    /// there, and nothing else is needed. A damaged file that is not needed is put aside.
-    pub(crate) fn serve(
+    /// Returns the starting state for a log purged up to `purged`, or `None` if the complete log
+    /// suffices. Quarantines corrupt snapshots that are not needed.
+    pub(crate) fn recover(
         mut self,
         purged: Option<u64>,
-    ) -> Result<(Snapshots<D>, Option<State>), SnapshotError> {
-        let newest = self.newest.as_ref().map(|(kept, _)| kept.place.last);
+    ) -> Result<(SnapshotStore<D>, Option<State>), SnapshotError> {
+        let newest = self.newest.as_ref().map(|(snapshot, _)| snapshot.position.last);
         match (newest, purged) {
             (Some(last), Some(purged)) if last.index < purged => {
                 let path = self.snapshots.disk.path(&name(&last));
                 let gap = || SnapshotError::Gap { path, last: last.index, purged };
-                return Err(first(self.damaged).unwrap_or_else(gap));
+                return Err(first_error(self.corrupt).unwrap_or_else(gap));
             }
             (None, Some(purged)) => {
                 let path = self.snapshots.disk.path("");
                 let missing = SnapshotError::Missing { path, purged };
-                return Err(first(self.damaged).unwrap_or(missing));
+                return Err(first_error(self.corrupt).unwrap_or(missing));
             }
-            _ => self.snapshots.put_aside(&self.damaged)?,
+            _ => self.snapshots.quarantine(&self.corrupt)?,
         }
         let Some((newest, state)) = self.newest else { return Ok((self.snapshots, None)) };
-        let older = self.older.pop().and_then(|(id, name)| self.snapshots.noted(id, &name));
-        self.snapshots.kept().extend(older.into_iter().chain([newest]).map(Arc::new));
+        let older = self.older.pop().and_then(|(id, name)| self.snapshots.load_older(id, &name));
+        self.snapshots.retained().extend(older.into_iter().chain([newest]).map(Arc::new));
         Ok((self.snapshots, Some(state)))
     }
 }
 
-/// What is wrong with the newest.
-fn first(damaged: Vec<(String, SnapshotError)>) -> Option<SnapshotError> {
-    damaged.into_iter().next().map(|(_, error)| error)
+/// Returns the error of the newest corrupt snapshot.
+fn first_error(corrupt: Vec<(String, SnapshotError)>) -> Option<SnapshotError> {
+    corrupt.into_iter().next().map(|(_, error)| error)
 }
 
-impl<D: Disk> Snapshots<D> {
-    /// Writes a state down, reads it back, and keeps it. Blocks on the disk.
-    pub(crate) fn write(&self, state: &State) -> Result<Arc<Kept<D::File>>, SnapshotError> {
-        let _open = self.while_open()?;
+impl<D: Disk> SnapshotStore<D> {
+    /// Writes, verifies and commits a snapshot. Blocks on disk I/O.
+    pub(crate) fn write(&self, state: &State) -> Result<Arc<SnapshotFile<D::File>>, SnapshotError> {
+        let _open = self.lock_open()?;
         let started = Instant::now();
-        let path = self.disk.path(ASIDE);
-        let written = self.write_aside(state);
-        let (file, bytes, digest) = written.map_err(SnapshotError::io("write", &path))?;
-        let read = self.disk.read(ASIDE).map_err(SnapshotError::io("read back", &path))?;
-        let back = check(Bytes::from(read), self.cluster);
-        if !back.is_ok_and(|back| back == (state.place.clone(), digest)) {
+        let path = self.disk.path(TMP_NAME);
+        let result = self.write_tmp(state);
+        let (file, bytes, digest) = result.map_err(SnapshotError::io("write", &path))?;
+        let read = self.disk.read(TMP_NAME).map_err(SnapshotError::io("read back", &path))?;
+        let verified = verify(Bytes::from(read), self.cluster);
+        if !verified.is_ok_and(|verified| verified == (state.position.clone(), digest)) {
             return Err(SnapshotError::ReadBack { path });
         }
-        let kept = Kept { place: state.place.clone(), bytes, digest, file };
-        let kept = self.keep(ASIDE, kept)?;
-        let took = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
-        self.counters.last_build_us.store(took, Relaxed);
+        let snapshot = SnapshotFile { position: state.position.clone(), bytes, digest, file };
+        let snapshot = self.commit(TMP_NAME, snapshot)?;
+        let elapsed_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.counters.last_build_us.store(elapsed_us, Relaxed);
         self.counters.built.fetch_add(1, Relaxed);
-        Ok(kept)
+        Ok(snapshot)
     }
 
-    /// Waits for what is being written; after this nothing touches the folder.
+    /// Waits for any write in progress and prevents further ones.
     pub(crate) fn close(&self) {
-        *self.closed.lock().expect(NO_PANIC) = true;
+        *self.closed.lock().expect(NOT_POISONED) = true;
     }
 
-    pub(super) fn while_open(&self) -> Result<MutexGuard<'_, bool>, SnapshotError> {
-        let closed = self.closed.lock().expect(NO_PANIC);
+    pub(super) fn lock_open(&self) -> Result<MutexGuard<'_, bool>, SnapshotError> {
+        let closed = self.closed.lock().expect(NOT_POISONED);
         if *closed { Err(SnapshotError::Closed) } else { Ok(closed) }
     }
 
-    /// Gives a file that is whole and synced its name, durably, and lets the oldest go.
-    pub(super) fn keep(
+    /// Durably renames a complete, synced file to its final name and deletes the oldest snapshot.
+    pub(super) fn commit(
         &self,
         name: &str,
-        kept: Kept<D::File>,
-    ) -> Result<Arc<Kept<D::File>>, SnapshotError> {
-        let kept = Arc::new(kept);
-        let to = self::name(&kept.place.last);
+        snapshot: SnapshotFile<D::File>,
+    ) -> Result<Arc<SnapshotFile<D::File>>, SnapshotError> {
+        let snapshot = Arc::new(snapshot);
+        let to = self::name(&snapshot.position.last);
         let path = self.disk.path(&to);
-        let mut all = self.kept();
+        let mut retained = self.retained();
         self.disk.rename(name, &to).map_err(SnapshotError::io("rename to", &path))?;
-        self.disk.sync_names().map_err(SnapshotError::io("sync the folder of", &path))?;
-        all.retain(|other| other.place.last != kept.place.last);
-        all.push(Arc::clone(&kept));
-        all.sort_by_key(|kept| (kept.place.last.index, kept.place.last.term));
-        while all.len() > KEPT {
-            let oldest = self::name(&all.remove(0).place.last);
+        self.disk.sync_dir().map_err(SnapshotError::io("sync the directory of", &path))?;
+        retained.retain(|other| other.position.last != snapshot.position.last);
+        retained.push(Arc::clone(&snapshot));
+        retained
+            .sort_by_key(|snapshot| (snapshot.position.last.index, snapshot.position.last.term));
+        while retained.len() > RETAINED_SNAPSHOTS {
+            let oldest = self::name(&retained.remove(0).position.last);
             let path = self.disk.path(&oldest);
             self.disk.remove(&oldest).map_err(SnapshotError::io("remove", &path))?;
         }
-        self.remove_strangers(&all)?;
-        Ok(kept)
+        self.remove_leftovers(&retained)?;
+        Ok(snapshot)
     }
 
-    pub(crate) fn newest(&self) -> Option<Arc<Kept<D::File>>> {
-        self.kept().last().cloned()
+    pub(crate) fn newest(&self) -> Option<Arc<SnapshotFile<D::File>>> {
+        self.retained().last().cloned()
     }
 
-    /// The one before the newest.
-    pub(crate) fn older(&self) -> Option<Arc<Kept<D::File>>> {
-        let kept = self.kept();
-        (kept.len() == KEPT).then(|| Arc::clone(&kept[0]))
+    /// Returns the second-newest snapshot.
+    pub(crate) fn older(&self) -> Option<Arc<SnapshotFile<D::File>>> {
+        let retained = self.retained();
+        (retained.len() == RETAINED_SNAPSHOTS).then(|| Arc::clone(&retained[0]))
     }
 
-    /// The last entry of the snapshot before the newest; none where there is only one.
+    /// Returns the last index of the second-newest snapshot, if there is one.
     pub(crate) fn older_index(&self) -> Option<u64> {
-        let kept = self.kept();
-        (kept.len() == KEPT).then(|| kept[0].place.last.index)
+        let retained = self.retained();
+        (retained.len() == RETAINED_SNAPSHOTS).then(|| retained[0].position.last.index)
     }
 
-    /// The last entry of the oldest snapshot that is kept.
+    /// Returns the last index of the oldest retained snapshot.
     pub(crate) fn oldest_index(&self) -> Option<u64> {
-        self.kept().first().map(|kept| kept.place.last.index)
+        self.retained().first().map(|snapshot| snapshot.position.last.index)
     }
 
     pub(crate) fn counts(&self) -> Counts {
@@ -225,8 +227,8 @@ impl<D: Disk> Snapshots<D> {
             built: self.counters.built.load(Relaxed),
             last_build_us: self.counters.last_build_us.load(Relaxed),
             installed: self.counters.installed.load(Relaxed),
-            bytes: newest.as_ref().map_or(0, |kept| kept.bytes),
-            last_index: newest.map_or(0, |kept| kept.place.last.index),
+            bytes: newest.as_ref().map_or(0, |snapshot| snapshot.bytes),
+            last_index: newest.map_or(0, |snapshot| snapshot.position.last.index),
         }
     }
 
@@ -238,89 +240,88 @@ impl<D: Disk> Snapshots<D> {
         &self.keys
     }
 
-    /// The state in a kept file.
-    pub(crate) fn state(&self, kept: &Kept<D::File>) -> Result<State, SnapshotError> {
-        self.load(&name(&kept.place.last)).map(|(_, state)| state)
+    /// Loads the state from a retained snapshot.
+    pub(crate) fn state(&self, snapshot: &SnapshotFile<D::File>) -> Result<State, SnapshotError> {
+        self.load(&name(&snapshot.position.last)).map(|(_, state)| state)
     }
 
-    fn kept(&self) -> MutexGuard<'_, Vec<Arc<Kept<D::File>>>> {
-        self.kept.lock().expect(NO_PANIC)
+    fn retained(&self) -> MutexGuard<'_, Vec<Arc<SnapshotFile<D::File>>>> {
+        self.retained.lock().expect(NOT_POISONED)
     }
 
-    fn write_aside(&self, state: &State) -> io::Result<(D::File, u64, Digest)> {
-        let file = self.disk.create(ASIDE)?;
-        let mut at = 0;
+    fn write_tmp(&self, state: &State) -> io::Result<(D::File, u64, Digest)> {
+        let file = self.disk.create(TMP_NAME)?;
+        let mut offset = 0;
         let digest = state.encode(&mut |bytes| {
-            file.write_at(bytes, at)?;
-            at += bytes.len() as u64;
+            file.write_at(bytes, offset)?;
+            offset += bytes.len() as u64;
             Ok(())
         })?;
         file.sync()?;
-        file.forget_cached();
-        Ok((file, at, digest))
+        file.drop_cache();
+        Ok((file, offset, digest))
     }
 
-    fn load(&self, name: &str) -> Result<(Kept<D::File>, State), SnapshotError> {
+    fn load(&self, name: &str) -> Result<(SnapshotFile<D::File>, State), SnapshotError> {
         let path = self.disk.path(name);
         let file = self.disk.open(name).map_err(SnapshotError::io("open", &path))?;
         let bytes = self.disk.read(name).map_err(SnapshotError::io("read", &path))?;
         let length = bytes.len() as u64;
         let decoded = State::decode(Bytes::from(bytes), self.cluster, &self.keys);
-        let (state, digest) = decoded.map_err(|broken| broken.at(path.clone()))?;
-        if Some(state.place.last) != parse(name) {
-            let why = "another snapshot's name".to_owned();
-            return Err(SnapshotError::Damaged { path, offset: 0, why });
+        let (state, digest) = decoded.map_err(|error| error.with_path(path.clone()))?;
+        if Some(state.position.last) != parse_name(name) {
+            let reason = "the file name does not match its contents".to_owned();
+            return Err(SnapshotError::Corrupt { path, offset: 0, reason });
         }
-        Ok((Kept { place: state.place.clone(), bytes: length, digest, file }, state))
+        Ok((SnapshotFile { position: state.position.clone(), bytes: length, digest, file }, state))
     }
 
-    /// The snapshot before the one that this node starts from: it bounds what may be purged, so it
-    /// must check out too.
-    fn noted(&self, id: LogId, name: &str) -> Option<Kept<D::File>> {
+    /// Loads the snapshot preceding the one that the node starts from. It bounds purging, so it
+    /// must be verified too.
+    fn load_older(&self, id: LogId, name: &str) -> Option<SnapshotFile<D::File>> {
         match self.load(name) {
-            Ok((kept, _)) => Some(kept),
+            Ok((snapshot, _)) => Some(snapshot),
             Err(error) => {
-                let why = error.detail();
-                tracing::error!(
-                    why,
-                    index = id.index,
-                    "an older snapshot, not needed now, is of no use"
-                );
+                let reason = error.detail();
+                tracing::error!(reason, index = id.index, "ignoring unusable older snapshot");
                 None
             }
         }
     }
 
-    /// Keeps damaged files as evidence, out of the way.
-    fn put_aside(&self, damaged: &[(String, SnapshotError)]) -> Result<(), SnapshotError> {
-        for (name, error) in damaged {
-            let aside = format!("{}{DAMAGED}", name.trim_end_matches(SUFFIX));
-            let path = self.disk.path(&aside);
-            self.disk.rename(name, &aside).map_err(SnapshotError::io("rename to", &path))?;
+    /// Renames corrupt files so that they are ignored but remain available for diagnosis.
+    fn quarantine(&self, corrupt: &[(String, SnapshotError)]) -> Result<(), SnapshotError> {
+        for (name, error) in corrupt {
+            let new_name = format!("{}{QUARANTINE_SUFFIX}", name.trim_end_matches(SUFFIX));
+            let path = self.disk.path(&new_name);
+            self.disk.rename(name, &new_name).map_err(SnapshotError::io("rename to", &path))?;
             tracing::error!(
                 path = %path.display(),
-                why = error.detail(),
-                "kept a damaged snapshot aside: this node starts from what is older, and nothing is lost"
+                reason = error.detail(),
+                "quarantined corrupt snapshot; starting from older state without data loss"
             );
         }
-        if damaged.is_empty() {
+        if corrupt.is_empty() {
             return Ok(());
         }
-        self.disk.sync_names().map_err(SnapshotError::io("sync", &self.disk.path("")))
+        self.disk.sync_dir().map_err(SnapshotError::io("sync", &self.disk.path("")))
     }
 
-    /// Removes snapshots that are not counted (a crash between two removals leaves them) and files
-    /// of which a part was received and that nobody will finish.
-    fn remove_strangers(&self, all: &[Arc<Kept<D::File>>]) -> Result<(), SnapshotError> {
+    /// Removes old snapshots left by a crash during cleanup, and partial files from abandoned
+    /// transfers.
+    fn remove_leftovers(
+        &self,
+        retained: &[Arc<SnapshotFile<D::File>>],
+    ) -> Result<(), SnapshotError> {
         let names = self.disk.list().map_err(SnapshotError::io("list", &self.disk.path("")))?;
-        // Kept until the end: nobody begins to go on with a part that is removed here.
-        let idle = self.receiving.try_lock().ok();
+        // Hold the lock throughout, so no transfer resumes a file that is being removed.
+        let idle = self.receive_lock.try_lock().ok();
         for name in names {
-            let is_old = parse(&name).is_some_and(|id| {
-                all.iter().all(|kept| kept.place.last != id)
-                    && all.first().is_some_and(|oldest| id.index < oldest.place.last.index)
+            let is_old = parse_name(&name).is_some_and(|id| {
+                retained.iter().all(|snapshot| snapshot.position.last != id)
+                    && retained.first().is_some_and(|oldest| id.index < oldest.position.last.index)
             });
-            if is_old || (part::is_part(&name) && idle.is_some()) {
+            if is_old || (partial::is_partial(&name) && idle.is_some()) {
                 let path = self.disk.path(&name);
                 self.disk.remove(&name).map_err(SnapshotError::io("remove", &path))?;
             }
@@ -333,8 +334,8 @@ fn name(last: &LogId) -> String {
     format!("{:016x}-{:016x}{SUFFIX}", last.index, last.term)
 }
 
-/// The entry in a snapshot's name; none for any other name.
-fn parse(name: &str) -> Option<LogId> {
+/// Returns the log ID in a snapshot file name, or `None` for any other name.
+fn parse_name(name: &str) -> Option<LogId> {
     let (index, term) = name.strip_suffix(SUFFIX)?.split_once('-')?;
     let number = |digits| u64::from_str_radix(digits, 16).ok();
     let id = LogId { term: number(term)?, index: number(index)? };

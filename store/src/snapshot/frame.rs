@@ -1,13 +1,13 @@
-//! The bytes of a snapshot file, and of a backup: a header, blocks, an end.
+//! File format of snapshots and backups: a header, data blocks and an end block.
 //!
 //! ```text
-//! header  magic 8 | format u32 | length u32 | message | crc u32 of all before
+//! header  magic 8 | format u32 | length u32 | message | crc u32 of the preceding bytes
 //! block   length u32 | section u32 | crc u32 | body, at most 256 KiB
-//! end     a block of section 0: number of blocks before it u64 | SHA-256 of all before this block
+//! end     a block of section 0: count of preceding blocks u64 | SHA-256 of the preceding bytes
 //! ```
-//! Little-endian. A section is the bytes of its blocks, one after the other: prost records, each
-//! behind its length. A block's CRC covers its number in the file, its section and its body. Nothing
-//! in it names the node: the same state has the same bytes everywhere.
+//! Integers are little-endian. A section is the concatenation of its blocks and contains
+//! length-delimited protobuf records. A block's CRC covers its sequence number, section and body. A
+//! snapshot does not identify the node, so the same state encodes identically everywhere.
 
 use std::io;
 
@@ -15,14 +15,14 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
-use super::error::Broken;
+use super::error::FormatError;
 use crate::proto::{SnapshotBackup, SnapshotHeader, SnapshotSection};
 
-/// The versions of the formats that this program reads and writes.
+/// Format versions of snapshots and backups.
 pub(super) const FORMAT: u32 = 1;
 pub(super) const BACKUP_FORMAT: u32 = 1;
 
-/// What a kind of file begins with.
+/// The header of a file type.
 pub(super) trait Header: Message + Default {
     const MAGIC: [u8; 8];
     const FORMAT: u32;
@@ -54,23 +54,24 @@ impl Header for SnapshotBackup {
 const FIXED_HEADER_BYTES: usize = 16;
 const CRC_BYTES: usize = 4;
 const BLOCK_HEADER_BYTES: usize = 12;
-/// A block's body: small enough to name the place of damage, large enough to cost nothing.
-pub(super) const BLOCK_BYTES_MAX: usize = 256 << 10;
-/// The header grows with the members only.
-const HEADER_BYTES_MAX: usize = 1 << 20;
-/// A resource has at most 1 MiB; the rest is for what surrounds it.
-const RECORD_BYTES_MAX: usize = 4 << 20;
+/// Maximum block body size: small enough to locate corruption, large enough for negligible
+/// overhead.
+pub(super) const MAX_BLOCK_BYTES: usize = 256 << 10;
+/// The header grows only with the number of members.
+const MAX_HEADER_BYTES: usize = 1 << 20;
+/// A resource is at most 1 MiB; the rest is headroom for its envelope.
+const MAX_RECORD_BYTES: usize = 4 << 20;
 
 const END: u32 = 0;
 const END_BYTES: usize = 8 + 32;
 
-/// Names the contents of a file.
+/// The SHA-256 that identifies a file's contents.
 pub(crate) type Digest = [u8; 32];
 
-/// Where the bytes go as they come to be.
+/// A consumer of encoded bytes.
 pub(super) type Sink<'a> = dyn FnMut(&[u8]) -> io::Result<()> + 'a;
 
-/// Writes a file from start to end.
+/// A streaming encoder.
 pub(super) struct Writer<'a> {
     sink: &'a mut Sink<'a>,
     hash: Sha256,
@@ -80,7 +81,7 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn begin<H: Header>(sink: &'a mut Sink<'a>, header: &H) -> io::Result<Self> {
+    pub(super) fn new<H: Header>(sink: &'a mut Sink<'a>, header: &H) -> io::Result<Self> {
         let body = header.encode_to_vec();
         let mut out = Vec::with_capacity(FIXED_HEADER_BYTES + body.len() + CRC_BYTES);
         out.extend_from_slice(&H::MAGIC);
@@ -94,23 +95,23 @@ impl<'a> Writer<'a> {
         Ok(writer)
     }
 
-    /// One record of a section; sections in the order that the header names them in.
+    /// Writes one record. Sections must be written in the order listed in the header.
     pub(super) fn record(&mut self, section: u32, record: &impl Message) -> io::Result<()> {
         if section != self.section {
             self.flush()?;
             self.section = section;
         }
         record.encode_length_delimited(&mut self.body).map_err(io::Error::other)?;
-        while self.body.len() >= BLOCK_BYTES_MAX {
-            let rest = self.body.split_off(BLOCK_BYTES_MAX);
+        while self.body.len() >= MAX_BLOCK_BYTES {
+            let rest = self.body.split_off(MAX_BLOCK_BYTES);
             self.flush()?;
             self.body = rest;
         }
         Ok(())
     }
 
-    /// Ends the file.
-    pub(super) fn end(mut self) -> io::Result<Digest> {
+    /// Writes the end block and returns the digest.
+    pub(super) fn finish(mut self) -> io::Result<Digest> {
         self.flush()?;
         let digest: Digest = self.hash.clone().finalize().into();
         let mut body = Vec::with_capacity(END_BYTES);
@@ -145,38 +146,36 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Follows a backup's bytes as they go by, and says at their end whether they were whole: for who
-/// passes them on and can't read them again.
+/// A streaming check of a backup's digest, for callers that relay the bytes and cannot reread them.
 #[derive(Debug, Default)]
-pub struct Passing {
+pub struct BackupVerifier {
     hash: Sha256,
-    /// The last bytes seen: the end, if nothing follows.
+    /// The most recent bytes, which are the end block if the stream stops here.
     tail: Vec<u8>,
 }
 
-impl Passing {
-    pub fn take(&mut self, bytes: &[u8]) {
+impl BackupVerifier {
+    pub fn update(&mut self, bytes: &[u8]) {
         self.tail.extend_from_slice(bytes);
-        let sure = self.tail.len().saturating_sub(BLOCK_HEADER_BYTES + END_BYTES);
-        self.hash.update(&self.tail[..sure]);
-        self.tail.drain(..sure);
+        let hashable = self.tail.len().saturating_sub(BLOCK_HEADER_BYTES + END_BYTES);
+        self.hash.update(&self.tail[..hashable]);
+        self.tail.drain(..hashable);
     }
 
-    pub fn is_whole(self) -> bool {
+    pub fn is_valid(self) -> bool {
         let digest: Digest = self.hash.finalize().into();
         self.tail.len() == BLOCK_HEADER_BYTES + END_BYTES && self.tail.ends_with(&digest)
     }
 }
 
-/// A file whose header is whole, read block by block.
+/// A block-by-block decoder for a file with a valid header.
 pub(super) struct Reader<H> {
     pub(super) header: H,
     bytes: Bytes,
-    at: usize,
+    position: usize,
     blocks: u64,
 }
 
-/// One block.
 struct Block {
     section: u32,
     body: Bytes,
@@ -184,113 +183,117 @@ struct Block {
 }
 
 impl<H: Header> Reader<H> {
-    pub(super) fn open(bytes: Bytes) -> Result<Self, Broken> {
-        let damaged = |why: &str| Broken::Damaged { offset: 0, why: why.to_owned() };
+    pub(super) fn open(bytes: Bytes) -> Result<Self, FormatError> {
+        let corrupt = |reason: &str| FormatError::Corrupt { offset: 0, reason: reason.to_owned() };
         if bytes.len() < FIXED_HEADER_BYTES || bytes[..8] != H::MAGIC {
-            return Err(damaged(&format!("it does not begin like a {}", H::NAME)));
+            return Err(corrupt(&format!("not a {} file", H::NAME)));
         }
         let (format, length) = (u32_at(&bytes, 8), u32_at(&bytes, 12) as usize);
         let end = FIXED_HEADER_BYTES + length;
-        if length > HEADER_BYTES_MAX || bytes.len() < end + CRC_BYTES {
-            return Err(damaged("it ends within its header"));
+        if length > MAX_HEADER_BYTES || bytes.len() < end + CRC_BYTES {
+            return Err(corrupt("truncated header"));
         }
         if crc32fast::hash(&bytes[..end]) != u32_at(&bytes, end) {
-            return Err(damaged("the checksum of its header is wrong"));
+            return Err(corrupt("header checksum mismatch"));
         }
         if format != H::FORMAT {
-            return Err(Broken::Format(format));
+            return Err(FormatError::Format(format));
         }
         let header = H::decode(bytes.slice(FIXED_HEADER_BYTES..end))
-            .map_err(|_| Broken::NotUnderstood("its header".to_owned()))?;
-        Ok(Self { header, bytes, at: end + CRC_BYTES, blocks: 0 })
+            .map_err(|_| FormatError::Unsupported("invalid header".to_owned()))?;
+        Ok(Self { header, bytes, position: end + CRC_BYTES, blocks: 0 })
     }
 
-    /// Passes every record with its section to `take`, which says what it does not understand.
-    /// Checks all checksums, the numbers of records and the digest, which it returns.
+    /// Passes each record and its section to `visit`, which may reject it. Verifies all checksums
+    /// and record counts, and returns the verified digest.
     pub(super) fn read(
         mut self,
-        take: &mut dyn FnMut(u32, Bytes) -> Result<(), String>,
-    ) -> Result<Digest, Broken> {
+        visit: &mut dyn FnMut(u32, Bytes) -> Result<(), String>,
+    ) -> Result<Digest, FormatError> {
         for section in self.header.sections().to_vec() {
-            let mut waiting = BytesMut::new();
-            let mut left = section.records;
-            while left > 0 {
-                let offset = self.at;
+            let mut buffer = BytesMut::new();
+            let mut remaining = section.records;
+            while remaining > 0 {
+                let offset = self.position;
                 let block = self.block()?;
                 if block.section != section.kind {
-                    let why = format!("a block of section {} is missing here", section.kind);
-                    return Err(Broken::damaged(offset, why));
+                    let reason = format!("expected a block of section {}", section.kind);
+                    return Err(FormatError::corrupt(offset, reason));
                 }
-                self.at = block.end;
+                self.position = block.end;
                 self.blocks += 1;
-                waiting.extend_from_slice(&block.body);
-                while left > 0 {
-                    let next = next_record(&mut waiting);
-                    let next = next.map_err(|why| Broken::damaged(offset, why.to_owned()))?;
+                buffer.extend_from_slice(&block.body);
+                while remaining > 0 {
+                    let next = next_record(&mut buffer);
+                    let next =
+                        next.map_err(|reason| FormatError::corrupt(offset, reason.to_owned()))?;
                     let Some(record) = next else { break };
-                    take(section.kind, record).map_err(Broken::NotUnderstood)?;
-                    left -= 1;
+                    visit(section.kind, record).map_err(FormatError::Unsupported)?;
+                    remaining -= 1;
                 }
             }
-            if !waiting.is_empty() {
-                let why = format!("section {} is longer than its records", section.kind);
-                return Err(Broken::damaged(self.at, why));
+            if !buffer.is_empty() {
+                let reason = format!("trailing data in section {}", section.kind);
+                return Err(FormatError::corrupt(self.position, reason));
             }
         }
-        self.end()
+        self.finish()
     }
 
-    fn end(&self) -> Result<Digest, Broken> {
+    fn finish(&self) -> Result<Digest, FormatError> {
         let end = self.block()?;
-        let digest: Digest = Sha256::digest(&self.bytes[..self.at]).into();
+        let digest: Digest = Sha256::digest(&self.bytes[..self.position]).into();
         let expected = [&self.blocks.to_le_bytes()[..], &digest].concat();
         if end.section != END || end.body != expected {
-            return Err(Broken::damaged(self.at, "its digest is wrong".to_owned()));
+            return Err(FormatError::corrupt(self.position, "digest mismatch".to_owned()));
         }
         if end.end != self.bytes.len() {
-            return Err(Broken::damaged(end.end, "bytes follow its end".to_owned()));
+            return Err(FormatError::corrupt(
+                end.end,
+                "trailing data after the end block".to_owned(),
+            ));
         }
         Ok(digest)
     }
 
-    fn block(&self) -> Result<Block, Broken> {
-        let damaged = |why: &str| Broken::damaged(self.at, why.to_owned());
-        let body_at = self.at + BLOCK_HEADER_BYTES;
-        if self.bytes.len() < body_at {
-            return Err(damaged("it ends here, in the middle"));
+    fn block(&self) -> Result<Block, FormatError> {
+        let corrupt = |reason: &str| FormatError::corrupt(self.position, reason.to_owned());
+        let body_start = self.position + BLOCK_HEADER_BYTES;
+        if self.bytes.len() < body_start {
+            return Err(corrupt("unexpected end of file"));
         }
         let (length, section) =
-            (u32_at(&self.bytes, self.at) as usize, u32_at(&self.bytes, self.at + 4));
-        let end = body_at + length;
-        if length > BLOCK_BYTES_MAX || self.bytes.len() < end {
-            return Err(damaged("it ends here, in the middle"));
+            (u32_at(&self.bytes, self.position) as usize, u32_at(&self.bytes, self.position + 4));
+        let end = body_start + length;
+        if length > MAX_BLOCK_BYTES || self.bytes.len() < end {
+            return Err(corrupt("unexpected end of file"));
         }
-        let body = self.bytes.slice(body_at..end);
-        if block_crc(self.blocks, section, &body) != u32_at(&self.bytes, self.at + 8) {
-            return Err(damaged("the checksum of this block is wrong"));
+        let body = self.bytes.slice(body_start..end);
+        if block_crc(self.blocks, section, &body) != u32_at(&self.bytes, self.position + 8) {
+            return Err(corrupt("block checksum mismatch"));
         }
         Ok(Block { section, body, end })
     }
 }
 
-/// Takes the first record off `waiting`, if it is there whole.
-fn next_record(waiting: &mut BytesMut) -> Result<Option<Bytes>, &'static str> {
-    let mut rest = &waiting[..];
+/// Removes and returns the first record in `buffer`, if it is complete.
+fn next_record(buffer: &mut BytesMut) -> Result<Option<Bytes>, &'static str> {
+    let mut rest = &buffer[..];
     let length = match prost::decode_length_delimiter(&mut rest) {
         Ok(length) => length,
-        // Its bytes go on in the next block.
-        Err(_) if waiting.len() < 10 => return Ok(None),
-        Err(_) => return Err("the length of a record is none"),
+        // The length prefix continues in the next block.
+        Err(_) if buffer.len() < 10 => return Ok(None),
+        Err(_) => return Err("invalid record length"),
     };
-    if length > RECORD_BYTES_MAX {
-        return Err("a record is too long");
+    if length > MAX_RECORD_BYTES {
+        return Err("record too large");
     }
-    let prefix = waiting.len() - rest.len();
+    let prefix = buffer.len() - rest.len();
     if rest.len() < length {
         return Ok(None);
     }
-    waiting.advance(prefix);
-    Ok(Some(waiting.split_to(length).freeze()))
+    buffer.advance(prefix);
+    Ok(Some(buffer.split_to(length).freeze()))
 }
 
 fn block_crc(number: u64, section: u32, body: &[u8]) -> u32 {
@@ -305,6 +308,6 @@ fn length(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).expect("invariant: headers and blocks are below 4 GiB")
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("invariant: 4 bytes"))
+fn u32_at(bytes: &[u8], position: usize) -> u32 {
+    u32::from_le_bytes(bytes[position..position + 4].try_into().expect("invariant: 4 bytes"))
 }

@@ -1,24 +1,24 @@
-//! A machine's state as the sections of a snapshot file, and back.
+//! Conversion between the state machine and the sections of a snapshot file.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use higuma_model::{
-    ClusterId, ClusterVersion, Contents, Encryption, Epoch, Key, Keyed, Outcome, RequestId,
+    ClusterId, ClusterVersion, Contents, Encryption, Epoch, Key, KeyedRequest, Outcome, RequestId,
     Resource, SecretsKeyId, Snapshot, Timestamp, Tombstone, Upstream,
 };
 use prost::Message;
 
-use super::error::Broken;
+use super::error::FormatError;
 use super::frame::{Digest, Header, Reader, Sink, Writer};
 use crate::codec::{
-    all, cluster_bytes, cluster_id, digest, digest_bytes, request_id, some_position,
+    cluster_bytes, cluster_id, decode_all, digest, digest_bytes, request_id, required_position,
 };
 use crate::machine::Machine;
 use crate::proto;
 use crate::secrets::SecretsKeys;
 
-/// The kinds of sections that this version knows. Numbers are never reused.
+/// Known section kinds. Numbers are never reused.
 mod section {
     pub(super) const STATE: u32 = 1;
     pub(super) const EPOCHS: u32 = 2;
@@ -47,36 +47,36 @@ mod section {
     ];
 }
 
-/// Where in the log a state stands, and who the members were.
+/// A snapshot's log position and the membership at that position.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Place {
+pub(crate) struct SnapshotPosition {
     pub(crate) last: proto::LogId,
     pub(crate) membership_at: Option<proto::LogId>,
     pub(crate) membership: proto::Membership,
 }
 
-/// All that a node needs to go on from an entry of the log.
+/// Everything a node needs to resume from a log entry.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct State {
-    pub(crate) place: Place,
+    pub(crate) position: SnapshotPosition,
     pub(crate) machine: Machine,
 }
 
 impl State {
-    /// The bytes of its file, in pieces. The same state has the same bytes.
+    /// Streams the snapshot file to `sink`. The encoding is deterministic.
     pub(super) fn encode<'a>(&self, sink: &'a mut Sink<'a>) -> std::io::Result<Digest> {
-        let mut out = Writer::begin(sink, &self.header())?;
+        let mut out = Writer::new(sink, &self.header())?;
         write(self.machine.snapshot(), &mut out)?;
-        out.end()
+        out.finish()
     }
 
     fn header(&self) -> proto::SnapshotHeader {
         let snapshot = self.machine.snapshot();
         proto::SnapshotHeader {
             cluster: cluster_bytes(snapshot.cluster()),
-            last: Some(self.place.last),
-            membership_at: self.place.membership_at,
-            membership: Some(self.place.membership.clone()),
+            last: Some(self.position.last),
+            membership_at: self.position.membership_at,
+            membership: Some(self.position.membership.clone()),
             base: self.machine.base(),
             epoch_term: self.machine.epoch_term(),
             compacted: self.machine.compacted(),
@@ -84,66 +84,70 @@ impl State {
         }
     }
 
-    /// The state in the bytes of a file of `cluster`, checked as a whole, and their digest.
+    /// Decodes and verifies a snapshot of `cluster`, and returns it with its digest.
     pub(super) fn decode(
         bytes: Bytes,
         cluster: ClusterId,
         keys: &SecretsKeys,
-    ) -> Result<(Self, Digest), Broken> {
-        let Parts { header, place, mut contents, digest } = Parts::decode(bytes, cluster)?;
-        keys.open_contents(&mut contents).map_err(Broken::Secret)?;
-        let machine = Machine::restored(contents.into(), header.base, header.epoch_term)
-            .compacted_to(header.compacted)
+    ) -> Result<(Self, Digest), FormatError> {
+        let DecodedSnapshot { header, position, mut contents, digest } =
+            DecodedSnapshot::decode(bytes, cluster)?;
+        keys.decrypt_contents(&mut contents).map_err(FormatError::Secret)?;
+        let machine = Machine::from_snapshot(contents.into(), header.base, header.epoch_term)
+            .with_compacted(header.compacted)
             .with_keys(keys.clone());
-        Ok((Self { place, machine }, digest))
+        Ok((Self { position, machine }, digest))
     }
 }
 
-/// What is in a file, checked as a whole; secrets that are encrypted are not read yet.
-pub(super) struct Parts {
+/// A decoded and verified snapshot whose secrets have not been decrypted yet.
+pub(super) struct DecodedSnapshot {
     header: proto::SnapshotHeader,
-    pub(super) place: Place,
+    pub(super) position: SnapshotPosition,
     contents: Contents,
     pub(super) digest: Digest,
 }
 
-impl Parts {
-    pub(super) fn decode(bytes: Bytes, cluster: ClusterId) -> Result<Self, Broken> {
-        let (reader, place) = open(bytes, cluster)?;
+impl DecodedSnapshot {
+    pub(super) fn decode(bytes: Bytes, cluster: ClusterId) -> Result<Self, FormatError> {
+        let (reader, position) = open(bytes, cluster)?;
         let header = reader.header.clone();
         let (contents, digest) = read(reader, cluster)?;
-        Ok(Self { header, place, contents, digest })
+        Ok(Self { header, position, contents, digest })
     }
 }
 
-/// Checks a file as [`Parts::decode`] does, record by record: it takes no memory for what is in it.
-pub(super) fn check(bytes: Bytes, cluster: ClusterId) -> Result<(Place, Digest), Broken> {
-    let (reader, place) = open(bytes, cluster)?;
+/// Verifies a file like [`DecodedSnapshot::decode`], without keeping the records in memory.
+pub(super) fn verify(
+    bytes: Bytes,
+    cluster: ClusterId,
+) -> Result<(SnapshotPosition, Digest), FormatError> {
+    let (reader, position) = open(bytes, cluster)?;
     let digest =
-        reader.read(&mut |kind, record| take(&mut Contents::new(cluster), kind, record))?;
-    Ok((place, digest))
+        reader.read(&mut |kind, record| read_record(&mut Contents::new(cluster), kind, record))?;
+    Ok((position, digest))
 }
 
 fn open(
     bytes: Bytes,
     cluster: ClusterId,
-) -> Result<(Reader<proto::SnapshotHeader>, Place), Broken> {
+) -> Result<(Reader<proto::SnapshotHeader>, SnapshotPosition), FormatError> {
     let reader = Reader::<proto::SnapshotHeader>::open(bytes)?;
     let header = &reader.header;
-    let found = cluster_of(&header.cluster)?;
+    let found = decode_cluster_id(&header.cluster)?;
     if found != cluster {
-        return Err(Broken::Foreign { found, expected: cluster });
+        return Err(FormatError::WrongCluster { found, expected: cluster });
     }
-    let last = || Broken::NotUnderstood("no last entry in its header".to_owned());
-    let place = Place {
-        last: header.last.ok_or_else(last)?,
+    let missing_last = || FormatError::Unsupported("missing last entry in header".to_owned());
+    let position = SnapshotPosition {
+        last: header.last.ok_or_else(missing_last)?,
         membership_at: header.membership_at,
         membership: header.membership.clone().unwrap_or_default(),
     };
-    Ok((reader, place))
+    Ok((reader, position))
 }
 
-/// What a snapshot consists of, as records; in the order in which [`sections`] counts them.
+/// Writes a snapshot's records in the order listed by [`sections`].
 pub(super) fn write(snapshot: &Snapshot, out: &mut Writer<'_>) -> std::io::Result<()> {
     let state = proto::SnapshotState {
         version: snapshot.version(),
@@ -208,7 +212,7 @@ pub(super) fn sections(snapshot: &Snapshot) -> Vec<proto::SnapshotSection> {
         (section::RESULTS, snapshot.results().len()),
         (section::KEYED, snapshot.keyed_requests().len()),
     ];
-    // Only where there are any: a version that does not know them reads all other states.
+    // Omit these sections when empty, so that older releases can still read the file.
     let predecessors = snapshot.predecessors().len();
     counts.extend((predecessors > 0).then_some((section::PREDECESSORS, predecessors)));
     let is_upgraded = snapshot.cluster_version() > ClusterVersion::FIRST;
@@ -220,101 +224,103 @@ pub(super) fn sections(snapshot: &Snapshot) -> Vec<proto::SnapshotSection> {
     counts.into_iter().map(section).collect()
 }
 
-/// What is in the sections of a file of `cluster`, and the file's digest. Secrets that are encrypted are
-/// not read yet.
+/// Reads all sections and returns the contents and the file's digest. Does not decrypt secrets.
 pub(super) fn read<H: Header>(
     reader: Reader<H>,
     cluster: ClusterId,
-) -> Result<(Contents, Digest), Broken> {
+) -> Result<(Contents, Digest), FormatError> {
     let unknown = reader.header.sections().iter().find(|s| !section::ALL.contains(&s.kind));
     if let Some(unknown) = unknown {
-        return Err(Broken::Section(unknown.kind));
+        return Err(FormatError::Section(unknown.kind));
     }
     let mut contents = Contents::new(cluster);
     let digest = reader.read(&mut |kind, record| {
-        take(&mut contents, kind, record).map_err(|what| format!("{what} in section {kind}"))
+        read_record(&mut contents, kind, record)
+            .map_err(|reason| format!("{reason} in section {kind}"))
     })?;
     Ok((contents, digest))
 }
 
-pub(super) fn cluster_of(bytes: &Bytes) -> Result<ClusterId, Broken> {
-    cluster_id(bytes).map_err(|_| Broken::NotUnderstood("cluster id in its header".to_owned()))
+pub(super) fn decode_cluster_id(bytes: &Bytes) -> Result<ClusterId, FormatError> {
+    cluster_id(bytes)
+        .map_err(|_| FormatError::Unsupported("invalid cluster ID in header".to_owned()))
 }
 
-/// Adds one record to what was read; says what is not understood.
-fn take(contents: &mut Contents, kind: u32, record: Bytes) -> Result<(), String> {
+/// Decodes one record into `contents`.
+fn read_record(contents: &mut Contents, kind: u32, record: Bytes) -> Result<(), String> {
     match kind {
         section::STATE => {
-            let state: proto::SnapshotState = decoded(record)?;
+            let state: proto::SnapshotState = decode_message(record)?;
             contents.version = state.version;
             contents.horizon = state.horizon;
-            contents.upstream = state.upstream.map(|at| position(Some(at))).transpose()?;
+            contents.upstream =
+                state.upstream.map(|upstream| decode_position(Some(upstream))).transpose()?;
             contents.results_horizon = Timestamp(state.results_horizon_ms);
         }
         section::EPOCHS => {
-            let proto::SnapshotEpoch { nonce, since } = decoded(record)?;
+            let proto::SnapshotEpoch { nonce, since } = decode_message(record)?;
             contents.epochs.push(Epoch { nonce, since });
         }
         section::CURSORS => {
-            let cursor: proto::SnapshotCursor = decoded(record)?;
-            contents.cursors.push((cursor.zone.into(), position(cursor.position)?));
+            let cursor: proto::SnapshotCursor = decode_message(record)?;
+            contents.cursors.push((cursor.zone.into(), decode_position(cursor.position)?));
         }
         section::RESOURCES => {
-            let resource: proto::Resource = decoded(record)?;
+            let resource: proto::Resource = decode_message(record)?;
             let resource = Resource::try_from(resource).map_err(|e| e.to_string())?;
             contents.resources.push(Arc::new(resource));
         }
         section::TOMBSTONES => {
-            let tombstone: proto::SnapshotTombstone = decoded(record)?;
-            let key: Key = tombstone.key.ok_or("no key")?.try_into().map_err(describe)?;
-            let owner = tombstone.owner.ok_or("no owner")?.into();
+            let tombstone: proto::SnapshotTombstone = decode_message(record)?;
+            let key: Key = tombstone.key.ok_or("missing key")?.try_into().map_err(describe)?;
+            let owner = tombstone.owner.ok_or("missing owner")?.into();
             contents.tombstones.push((key, Tombstone { owner, version: tombstone.version }));
         }
         section::RESULTS => {
-            let result: proto::SnapshotResult = decoded(record)?;
+            let result: proto::SnapshotResult = decode_message(record)?;
             let id: RequestId = request_id(result.id).map_err(describe)?;
             let outcome: Outcome =
-                result.outcome.ok_or("no outcome")?.try_into().map_err(describe)?;
+                result.outcome.ok_or("missing outcome")?.try_into().map_err(describe)?;
             contents.results.push((id, outcome));
         }
         section::KEYED => {
-            let keyed: proto::SnapshotKeyed = decoded(record)?;
-            let first = Keyed {
+            let keyed: proto::SnapshotKeyed = decode_message(record)?;
+            let first = KeyedRequest {
                 id: request_id(keyed.id).map_err(describe)?,
                 request: digest(&keyed.request).map_err(describe)?,
                 version: keyed.version,
-                effects: all(keyed.effects).map_err(describe)?.into(),
+                effects: decode_all(keyed.effects).map_err(describe)?.into(),
             };
             contents.keyed.push((digest(&keyed.key).map_err(describe)?, first));
         }
         section::PREDECESSORS => {
-            let predecessor: proto::Position = decoded(record)?;
-            contents.predecessors.push(position(Some(predecessor))?);
+            let predecessor: proto::Position = decode_message(record)?;
+            contents.predecessors.push(decode_position(Some(predecessor))?);
         }
         section::ENCRYPTION => {
-            let proto::SnapshotEncryption { key, since } = decoded(record)?;
+            let proto::SnapshotEncryption { key, since } = decode_message(record)?;
             contents.encryption = Some(Encryption { key: SecretsKeyId(key), since });
         }
         section::REPLACED => {
-            let proto::SnapshotReplaced { zone, stores } = decoded(record)?;
+            let proto::SnapshotReplaced { zone, stores } = decode_message(record)?;
             let stores: Result<_, _> = stores.iter().map(cluster_id).collect();
             contents.replaced.push((zone.into(), stores.map_err(describe)?));
         }
         section::UPGRADED => {
-            let upgraded: proto::SnapshotUpgraded = decoded(record)?;
+            let upgraded: proto::SnapshotUpgraded = decode_message(record)?;
             contents.cluster_version = ClusterVersion(upgraded.cluster_version);
         }
-        unknown => return Err(format!("records of kind {unknown}")),
+        unknown => return Err(format!("unknown record kind {unknown}")),
     }
     Ok(())
 }
 
-fn decoded<M: Message + Default>(record: Bytes) -> Result<M, String> {
+fn decode_message<M: Message + Default>(record: Bytes) -> Result<M, String> {
     M::decode(record).map_err(|error| error.to_string())
 }
 
-fn position(wire: Option<proto::Position>) -> Result<Upstream, String> {
-    some_position(wire).map_err(describe)
+fn decode_position(wire: Option<proto::Position>) -> Result<Upstream, String> {
+    required_position(wire).map_err(describe)
 }
 
 fn describe(error: impl std::fmt::Display) -> String {

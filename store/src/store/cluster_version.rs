@@ -1,40 +1,45 @@
-//! What the members have in common decides what may be written.
+//! Gating of writes on the cluster version.
 
 use std::time::Duration;
 
 use higuma_model::ClusterVersion;
 use tokio::time::Instant;
 
-use super::{LEADER_LIMIT, Store, WriteError};
+use super::{LEADER_TIMEOUT, Store, WriteError};
 
-/// Between two questions to the members why the cluster does not rise.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+/// Interval for polling the members while waiting for an upgrade.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Store {
-    /// What every member understands. It only rises, and [`watch`](Self::watch) tells when.
+    /// Returns the cluster version. It only increases, and changes notify [`watch`](Self::watch).
     pub fn cluster_version(&self) -> ClusterVersion {
         self.inner.snapshots.borrow().cluster_version()
     }
 
-    /// Resolves once the cluster is at a version. That takes a moment in a new cluster, whose members
-    /// are about to rise; where one is known to be too old it fails at once, and names it.
-    pub(super) async fn understands(&self, needed: ClusterVersion) -> Result<(), WriteError> {
+    /// Waits until the cluster reaches a version, which takes a moment in a new cluster. Fails
+    /// immediately, naming the member, if one is known to be too old.
+    pub(super) async fn require_cluster_version(
+        &self,
+        required: ClusterVersion,
+    ) -> Result<(), WriteError> {
         let mut states = self.watch();
         let started = Instant::now();
-        while states.borrow_and_update().cluster_version() < needed {
-            let old = self.running().holding_back(needed).await;
-            let is_late = started.elapsed() >= LEADER_LIMIT;
-            if old.iter().any(|member| member.newest.is_ok()) || (is_late && !old.is_empty()) {
-                let who: Vec<String> = old.iter().map(ToString::to_string).collect();
-                let (have, who) = (self.cluster_version(), who.join(", "));
-                return Err(WriteError::TooNew { needed, have, who });
+        while states.borrow_and_update().cluster_version() < required {
+            let outdated = self.raft_node().upgrade_blockers(required).await;
+            let timed_out = started.elapsed() >= LEADER_TIMEOUT;
+            if outdated.iter().any(|member| member.newest.is_ok())
+                || (timed_out && !outdated.is_empty())
+            {
+                let blockers: Vec<String> = outdated.iter().map(ToString::to_string).collect();
+                let (current, blockers) = (self.cluster_version(), blockers.join(", "));
+                return Err(WriteError::UpgradeRequired { required, current, blockers });
             }
-            if is_late {
-                return Err(WriteError::NoLeader(self.missing().await));
+            if timed_out {
+                return Err(WriteError::NoLeader(self.describe_unreachable().await));
             }
-            let risen = states.wait_for(|state| state.cluster_version() >= needed);
-            // Running out is no error here: the members are asked again.
-            let _ = tokio::time::timeout(ASK_AGAIN, risen).await;
+            let upgraded = states.wait_for(|state| state.cluster_version() >= required);
+            // On timeout, poll the members again.
+            let _ = tokio::time::timeout(POLL_INTERVAL, upgraded).await;
         }
         Ok(())
     }

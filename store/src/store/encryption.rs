@@ -1,278 +1,293 @@
-//! Secrets leave their proposer encrypted; and which key they are encrypted with changes while the
-//! cluster is written to.
+//! Encryption of secrets by the proposer, and online key rotation.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use higuma_model::{
-    Origin, Outcome, Reencrypted, Refusal, Resource, SecretsKeyId, Snapshot, Transaction,
+    ApplyRejection, Origin, Outcome, ReencryptedSecret, Resource, SecretsKeyId, Snapshot,
+    Transaction,
 };
 use tokio::time::Instant;
 
-use super::{Consistency, OrderError, ReadError, Store, WRITE_LIMIT, WriteError};
+use super::{AdminError, Consistency, ReadError, Store, WRITE_TIMEOUT, WriteError};
 use crate::cluster::MemberState;
 use crate::codec::{self, Encrypt};
 use crate::options::NodeId;
-use crate::raft::running::Proposed;
-use crate::secrets::{self, SecretsKeys, Unopened};
+use crate::raft::node::ProposalResult;
+use crate::secrets::{self, DecryptError, SecretsKeys};
 use crate::upgrade::ENCRYPTED_SECRETS;
 
-/// Bytes of secrets in one entry. One of 1 MiB may come on top, and still fits.
-const ENCRYPTED_BYTES: usize = 768 << 10;
+/// Target size of the secrets in one entry. An overshoot by one 1 MiB secret still fits.
+const REENCRYPT_BATCH_BYTES: usize = 768 << 10;
 
-/// How long a change of keys waits until the members no longer hold what was stored otherwise: a
-/// snapshot of 100,000 resources takes a second on a busy disk.
-const SETTLE_LIMIT: Duration = Duration::from_secs(10);
-const SETTLE_LOOK: Duration = Duration::from_millis(100);
+/// Time that a rotation waits for members to purge secrets stored under the old key. A snapshot of
+/// 100,000 resources takes one second on a busy disk.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long members that do not answer are asked again: a slow one that lacks the new key would stop.
-/// Twice this is below the time that callers give a request.
-const ASK_LIMIT: Duration = Duration::from_secs(3);
+/// Time to retry unreachable members, because a slow member without the new key would stop. Twice
+/// this value is below the clients' request timeout.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A transaction as it goes into the log.
-pub(super) struct Written {
+/// A transaction encoded for the log.
+pub(super) struct EncodedWrite {
     pub(super) command: Bytes,
     has_secrets: bool,
-    /// The key that they are encrypted with; none: they are in plain.
+    /// The key that encrypts its secrets, or `None` for plaintext.
     key: Option<SecretsKeyId>,
 }
 
-/// What a change of the secrets' key did.
+/// The result of rotating the secrets key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rotated {
+pub struct KeyRotation {
     pub key: SecretsKeyId,
-    /// The key before; none: secrets were in plain.
-    pub before: Option<SecretsKeyId>,
-    /// Secrets that were encrypted anew.
+    /// The previous key, or `None` if secrets were in plaintext.
+    pub previous_key: Option<SecretsKeyId>,
+    /// Number of re-encrypted secrets.
     pub secrets: usize,
-    /// Members that still hold what was stored before: in their log or an older snapshot.
-    pub unsettled: Vec<NodeId>,
-    /// Members that did not answer. Without the key they do not start.
-    pub silent: Vec<NodeId>,
+    /// Members whose log or older snapshot still contains secrets from before the rotation.
+    pub pending: Vec<NodeId>,
+    /// Members that did not respond. They cannot start without the new key.
+    pub unreachable: Vec<NodeId>,
 }
 
 impl Store {
-    /// The transaction as its bytes, its secrets encrypted where this cluster does that.
-    pub(super) async fn encrypted(
+    /// Encodes a transaction, encrypting its secrets if the cluster uses encryption.
+    pub(super) async fn encode_write(
         &self,
         transaction: &Transaction,
         origin: &Origin,
-    ) -> Result<Written, WriteError> {
-        let has_secrets = secrets::keys_of(transaction).next().is_some();
+    ) -> Result<EncodedWrite, WriteError> {
+        let has_secrets = secrets::key_ids(transaction).next().is_some();
         let key = if has_secrets { self.secrets_key().await? } else { None };
         let Some(key) = key else {
-            let command = codec::encode_from(transaction, origin)?;
-            return Ok(Written { command, has_secrets, key });
+            let command = codec::encode_with_origin(transaction, origin)?;
+            return Ok(EncodedWrite { command, has_secrets, key });
         };
         let mut encrypted = transaction.clone();
         self.secrets_keys().encrypt_all(&mut encrypted, key).map_err(|error| match error {
-            Unopened::NoKey { .. } => no_secrets_key(error.to_string()),
-            // The bytes changed in this program's memory.
-            Unopened::Damaged { .. } => WriteError::Busy(error.to_string()),
+            DecryptError::MissingKey { .. } => no_secrets_key(error.to_string()),
+            // The data was corrupted in this process's memory.
+            DecryptError::Corrupt { .. } => WriteError::Busy(error.to_string()),
         })?;
-        let command = codec::encode_from(&encrypted, origin)?;
-        Ok(Written { command, has_secrets, key: Some(key) })
+        let command = codec::encode_with_origin(&encrypted, origin)?;
+        Ok(EncodedWrite { command, has_secrets, key: Some(key) })
     }
 
-    /// Whether a transaction was refused for the key of its secrets, which changed on its way.
-    pub(super) fn is_outdated(&self, written: &Written, outcome: &Outcome) -> bool {
-        let now = self.encryption_state().encryption().map(|encryption| encryption.key);
-        let refused = matches!(outcome, Outcome::Refused(Refusal::Stale { .. }));
-        refused && written.has_secrets && written.key != now
+    /// Returns whether a transaction was rejected because the secrets key changed in flight.
+    pub(super) fn used_stale_key(&self, encoded: &EncodedWrite, outcome: &Outcome) -> bool {
+        let current = self.applied_state().encryption().map(|encryption| encryption.key);
+        let rejected = matches!(outcome, Outcome::Rejected(ApplyRejection::Stale { .. }));
+        rejected && encoded.has_secrets && encoded.key != current
     }
 
-    /// The key that secrets are stored under. A cluster that has keys and no secret yet begins with
-    /// its first one to encrypt them.
+    /// Returns the active secrets key. If keys are configured and the cluster has no secrets yet,
+    /// activates the first key.
     async fn secrets_key(&self) -> Result<Option<SecretsKeyId>, WriteError> {
         let Some(first) = self.secrets_keys().first() else {
-            return Ok(self.encryption_state().encryption().map(|encryption| encryption.key));
+            return Ok(self.applied_state().encryption().map(|encryption| encryption.key));
         };
-        if let Some(encryption) = self.encryption_state().encryption() {
+        if let Some(encryption) = self.applied_state().encryption() {
             return Ok(Some(encryption.key));
         }
-        let unread = |error: ReadError| WriteError::NoLeader(error.to_string());
-        let state = self.read(Consistency::Linearizable).await.map_err(unread)?;
-        // A cluster that has secrets in plain goes on so until its operator changes that.
+        let read_error = |error: ReadError| WriteError::NoLeader(error.to_string());
+        let state = self.read(Consistency::Linearizable).await.map_err(read_error)?;
+        // Existing plaintext secrets stay unencrypted until an operator rotates the key.
         if state.encryption().is_some() || state.secrets().next().is_some() {
             return Ok(state.encryption().map(|encryption| encryption.key));
         }
-        self.understands(ENCRYPTED_SECRETS).await?;
+        self.require_cluster_version(ENCRYPTED_SECRETS).await?;
         match self.encrypt_with(first).await {
             Ok(_) => Ok(Some(first)),
-            Err(OrderError::NoSecretsKey(why)) => Err(no_secrets_key(why)),
-            Err(OrderError::NoLeader(why)) => Err(WriteError::NoLeader(why)),
-            // Another write may have begun to encrypt, or this one did: the next look shows it.
-            Err(OrderError::Refused(why) | OrderError::Unknown(why)) => Err(WriteError::Busy(why)),
+            Err(AdminError::NoSecretsKey(reason)) => Err(no_secrets_key(reason)),
+            Err(AdminError::NoLeader(reason)) => Err(WriteError::NoLeader(reason)),
+            // This or another write may have activated the key; a retry will find out.
+            Err(AdminError::Rejected(reason) | AdminError::Unknown(reason)) => {
+                Err(WriteError::Busy(reason))
+            }
         }
     }
 
-    /// Has all secrets stored under this node's first key, those that are there included; returns once
-    /// they are, and no member holds them otherwise or some time has passed.
+    /// Re-encrypts all secrets with this node's first key and makes it the active key. Then waits,
+    /// up to a timeout, until no member stores the old copies.
     ///
     /// # Errors
-    /// There is no key, a member lacks it, or no majority answers. Repeated, it goes on.
-    pub async fn rotate_secrets_key(&self) -> Result<Rotated, OrderError> {
+    /// Fails if no key is configured, a member lacks it, or there is no quorum. A retry resumes.
+    pub async fn rotate_secrets_key(&self) -> Result<KeyRotation, AdminError> {
         let Some(key) = self.secrets_keys().first() else {
-            let why = "this node was given no secrets key: make one with `higuma generate \
-                       secrets-key`, and start all nodes with it (--secrets-key-file)";
-            return Err(OrderError::NoSecretsKey(why.to_owned()));
+            let reason = "this node has no secrets key: create one with `higuma generate \
+                 secrets-key`, and start all nodes with it (--secrets-key-file)";
+            return Err(AdminError::NoSecretsKey(reason.to_owned()));
         };
-        let understood = self.understands(ENCRYPTED_SECRETS).await;
-        understood.map_err(|error| OrderError::Refused(error.to_string()))?;
-        let (before, secrets) = self.encrypt_with(key).await?;
+        let supported = self.require_cluster_version(ENCRYPTED_SECRETS).await;
+        supported.map_err(|error| AdminError::Rejected(error.to_string()))?;
+        let (previous_key, secrets) = self.encrypt_with(key).await?;
         let started = Instant::now();
-        let mut noted = (None, false);
+        let mut progress = (None, false);
         loop {
             let members = self.cluster().await.members;
-            let answered = |holds: &dyn Fn(&MemberState) -> bool| {
-                let ids = members.iter().filter(|m| m.state.as_ref().is_ok_and(holds));
+            let members_where = |predicate: &dyn Fn(&MemberState) -> bool| {
+                let ids = members.iter().filter(|m| m.state.as_ref().is_ok_and(predicate));
                 ids.map(|member| member.id).collect::<Vec<_>>()
             };
-            let unsettled = answered(&MemberState::holds_former_secrets);
-            let silent: Vec<_> =
+            let pending = members_where(&MemberState::has_stale_secrets);
+            let unreachable: Vec<_> =
                 members.iter().filter(|m| m.state.is_err()).map(|m| m.id).collect();
-            let limit = if unsettled.is_empty() { ASK_LIMIT } else { SETTLE_LIMIT };
-            let settled = unsettled.is_empty() && silent.is_empty();
-            if settled || started.elapsed() > limit {
-                return Ok(Rotated { key, before, secrets, unsettled, silent });
+            let timeout = if pending.is_empty() { STATUS_TIMEOUT } else { PURGE_TIMEOUT };
+            let done = pending.is_empty() && unreachable.is_empty();
+            if done || started.elapsed() > timeout {
+                return Ok(KeyRotation { key, previous_key, secrets, pending, unreachable });
             }
-            // Each member keeps two snapshots, and both are to be of the time after this: two entries
-            // see to them. `since` moves where a write was refused for its key meanwhile.
-            let since = self.encryption_state().encryption().and_then(|now| now.since);
-            let has_none = |state: &MemberState| Some(state.snapshot_version) < since;
-            let next = match noted {
-                (known, _) if known != since => Some((since, false)),
-                (_, false) if answered(&has_none).is_empty() => Some((since, true)),
+            // Both of each member's snapshots must postdate the rotation, so propose two entries to
+            // trigger them. `since` advances if a write is rejected for using the old key.
+            let since = self.applied_state().encryption().and_then(|current| current.since);
+            let lacks_snapshot = |state: &MemberState| Some(state.snapshot_version) < since;
+            let next = match progress {
+                (last_since, _) if last_since != since => Some((since, false)),
+                (_, false) if members_where(&lacks_snapshot).is_empty() => Some((since, true)),
                 _ => None,
             };
             if let Some(next) = next {
                 let encrypt = Encrypt { key, replaces: Some(key), secrets: vec![] };
                 if self.propose_encrypt(&encrypt).await? {
-                    noted = next;
+                    progress = next;
                 }
             }
-            tokio::time::sleep(SETTLE_LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Stores all secrets under a key; returns the one before, and how many there were.
+    /// Re-encrypts all secrets with `key`. Returns the previous key and the number of secrets.
     async fn encrypt_with(
         &self,
         key: SecretsKeyId,
-    ) -> Result<(Option<SecretsKeyId>, usize), OrderError> {
-        self.members_have(key).await?;
+    ) -> Result<(Option<SecretsKeyId>, usize), AdminError> {
+        self.check_members_have_key(key).await?;
         let (mut first, mut secrets) = (None, 0);
         loop {
-            let unread = |error: ReadError| OrderError::NoLeader(error.to_string());
-            let state = self.read(Consistency::Linearizable).await.map_err(unread)?;
+            let read_error = |error: ReadError| AdminError::NoLeader(error.to_string());
+            let state = self.read(Consistency::Linearizable).await.map_err(read_error)?;
             let encryption = state.encryption();
-            let before = encryption.map(|encryption| encryption.key);
-            let started_from = *first.get_or_insert(before);
-            if before != started_from && before != Some(key) {
-                let why =
-                    "somebody else changes the secrets' key to another one: look, and repeat it";
-                return Err(OrderError::Refused(why.to_owned()));
+            let previous_key = encryption.map(|encryption| encryption.key);
+            let initial_key = *first.get_or_insert(previous_key);
+            if previous_key != initial_key && previous_key != Some(key) {
+                let reason = "a concurrent rotation is switching to a different secrets key: check \
+                     the cluster status and retry";
+                return Err(AdminError::Rejected(reason.to_owned()));
             }
             if encryption
                 .is_some_and(|encryption| encryption.key == key && encryption.since.is_some())
             {
-                return Ok((started_from, secrets));
+                return Ok((initial_key, secrets));
             }
-            let some = reencrypted(&state, key, self.secrets_keys())
-                .map_err(|error| OrderError::Refused(error.to_string()))?;
-            let encrypt = Encrypt { key, replaces: before, secrets: some };
-            // Where somebody else was faster, the state says how it goes on.
+            let batch = reencrypt_batch(&state, key, self.secrets_keys())
+                .map_err(|error| AdminError::Rejected(error.to_string()))?;
+            let encrypt = Encrypt { key, replaces: previous_key, secrets: batch };
+            // If a concurrent command won, the next iteration continues from the new state.
             if self.propose_encrypt(&encrypt).await? {
                 secrets += encrypt.secrets.len();
             }
         }
     }
 
-    /// Whether it was done: not where secrets are stored under another key by now than it replaces.
-    async fn propose_encrypt(&self, encrypt: &Encrypt) -> Result<bool, OrderError> {
+    /// Proposes an encryption command. Returns false if the active key is not the expected one.
+    async fn propose_encrypt(&self, encrypt: &Encrypt) -> Result<bool, AdminError> {
         let command = codec::encode_encrypt(encrypt);
-        let command = command.map_err(|error| OrderError::Refused(error.to_string()))?;
-        match self.propose(command, WRITE_LIMIT).await {
-            Proposed::Applied { outcome: Outcome::Done { .. }, .. } => Ok(true),
-            Proposed::Applied { outcome: Outcome::Refused(Refusal::Stale { .. }), .. } => Ok(false),
-            Proposed::Applied { outcome: Outcome::Refused(why), .. } => {
-                Err(OrderError::Refused(why.to_string()))
+        let command = command.map_err(|error| AdminError::Rejected(error.to_string()))?;
+        match self.propose(command, WRITE_TIMEOUT).await {
+            ProposalResult::Applied { outcome: Outcome::Applied { .. }, .. } => Ok(true),
+            ProposalResult::Applied {
+                outcome: Outcome::Rejected(ApplyRejection::Stale { .. }),
+                ..
+            } => Ok(false),
+            ProposalResult::Applied { outcome: Outcome::Rejected(reason), .. } => {
+                Err(AdminError::Rejected(reason.to_string()))
             }
-            Proposed::NotLeader(_) => Err(OrderError::NoLeader(self.missing().await)),
-            Proposed::Busy(why) => Err(OrderError::Refused(format!("{why}; try again"))),
-            Proposed::Unknown(why) => Err(OrderError::Unknown(why)),
+            ProposalResult::NotLeader(_) => {
+                Err(AdminError::NoLeader(self.describe_unreachable().await))
+            }
+            ProposalResult::Busy(reason) => {
+                Err(AdminError::Rejected(format!("{reason}; try again")))
+            }
+            ProposalResult::Unknown(reason) => Err(AdminError::Unknown(reason)),
         }
     }
 
-    /// Looks whether a majority has the key, and nobody who answers lacks it: a member stops at what it
-    /// can't read.
-    async fn members_have(&self, key: SecretsKeyId) -> Result<(), OrderError> {
+    /// Checks that a majority has the key and that no reachable member lacks it, because a member
+    /// stops on an entry that it cannot decrypt.
+    async fn check_members_have_key(&self, key: SecretsKeyId) -> Result<(), AdminError> {
         let started = Instant::now();
         let members = loop {
             let members = self.cluster().await.members;
-            if members.iter().all(|m| m.state.is_ok()) || started.elapsed() > ASK_LIMIT {
+            if members.iter().all(|m| m.state.is_ok()) || started.elapsed() > STATUS_TIMEOUT {
                 break members;
             }
-            tokio::time::sleep(SETTLE_LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
-        let (mut have, mut lack) = (0, Vec::new());
+        let (mut voters_with_key, mut missing) = (0, Vec::new());
         for member in &members {
             match &member.state {
-                Ok(state) if state.secrets_keys.contains(&key) => have += usize::from(member.votes),
-                Ok(_) => lack.push(format!("node {}", member.id)),
+                Ok(state) if state.secrets_keys.contains(&key) => {
+                    voters_with_key += usize::from(member.is_voter)
+                }
+                Ok(_) => missing.push(format!("node {}", member.id)),
                 Err(_) => {}
             }
         }
-        if !lack.is_empty() {
-            let verb = if lack.len() == 1 { "lacks" } else { "lack" };
-            return Err(OrderError::NoSecretsKey(format!(
-                "{} {verb} secrets key {key}. Put its line into the file of --secrets-key-file there, \
-                 and restart one after the other",
-                lack.join(", ")
+        if !missing.is_empty() {
+            let verb = if missing.len() == 1 { "lacks" } else { "lack" };
+            return Err(AdminError::NoSecretsKey(format!(
+                "{} {verb} secrets key {key}. Add it to the --secrets-key-file there, and \
+                 restart one node at a time",
+                missing.join(", ")
             )));
         }
-        let voters = members.iter().filter(|member| member.votes).count();
-        if have <= voters / 2 {
-            return Err(OrderError::NoLeader(self.missing().await));
+        let voters = members.iter().filter(|member| member.is_voter).count();
+        if voters_with_key <= voters / 2 {
+            return Err(AdminError::NoLeader(self.describe_unreachable().await));
         }
         Ok(())
     }
 
     fn secrets_keys(&self) -> &SecretsKeys {
-        self.running().files.keys()
+        self.raft_node().files.keys()
     }
 
-    /// What is applied here, and perhaps not published yet.
-    fn encryption_state(&self) -> std::sync::Arc<Snapshot> {
-        self.running().applied.borrow().snapshot.clone()
+    /// Returns the latest applied state, which may not have been published to watchers.
+    fn applied_state(&self) -> std::sync::Arc<Snapshot> {
+        self.raft_node().applied.borrow().snapshot.clone()
     }
 }
 
-/// Said in the log too: whoever wrote may not be who can mend it.
-fn no_secrets_key(why: String) -> WriteError {
-    tracing::error!(why, "a secret was not written: its key is missing");
-    WriteError::NoSecretsKey(why)
+/// Builds the error and also logs it, because the client may not be the one who can fix it.
+fn no_secrets_key(reason: String) -> WriteError {
+    tracing::error!(reason, "failed to write secret: missing secrets key");
+    WriteError::NoSecretsKey(reason)
 }
 
-/// Some secrets of a state that are not stored under `key`, under it.
-fn reencrypted(
+/// Re-encrypts the next batch of secrets that do not use `key`.
+fn reencrypt_batch(
     state: &Snapshot,
     key: SecretsKeyId,
     keys: &SecretsKeys,
-) -> Result<Vec<Reencrypted>, Unopened> {
-    let (mut some, mut bytes) = (Vec::new(), 0);
-    let others = state.secrets().filter_map(|resource| {
+) -> Result<Vec<ReencryptedSecret>, DecryptError> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let stale = state.secrets().filter_map(|resource| {
         let secret = resource.secret().filter(|secret| secret.key() != Some(key))?;
         Some((resource, secret))
     });
-    for (resource, secret) in others {
-        let Resource { key: of, modified_at, .. } = &**resource;
-        let encrypted = keys.encrypt(of, key, &secret.bytes)?;
+    for (resource, secret) in stale {
+        let Resource { key: resource_key, modified_at, .. } = &**resource;
+        let encrypted = keys.encrypt(resource_key, key, &secret.bytes)?;
         bytes += resource.size();
-        some.push(Reencrypted { key: of.clone(), modified_at: *modified_at, encrypted });
-        if bytes > ENCRYPTED_BYTES {
+        batch.push(ReencryptedSecret {
+            key: resource_key.clone(),
+            modified_at: *modified_at,
+            encrypted,
+        });
+        if bytes > REENCRYPT_BATCH_BYTES {
             break;
         }
     }
-    Ok(some)
+    Ok(batch)
 }

@@ -1,20 +1,20 @@
-//! Why the store did not do what it was asked.
+//! Errors returned by store operations.
 
-use higuma_model::{ClusterVersion, Refusal};
+use higuma_model::{ApplyRejection, ClusterVersion};
 
-use crate::codec::TooLarge;
+use crate::codec::EntryTooLarge;
 
-/// Why a write was not acknowledged.
+/// The reason a write was not acknowledged.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     #[error(transparent)]
-    TooLarge(#[from] TooLarge),
+    TooLarge(#[from] EntryTooLarge),
     #[error(transparent)]
-    Refused(Refusal),
+    Rejected(ApplyRejection),
     /// Nothing was proposed.
     #[error("no leader: {0}. Nothing was changed; try again when a majority of the members is up")]
     NoLeader(String),
-    /// Nothing was proposed: a node lacks the key that secrets are to be encrypted with.
+    /// A node lacks the secrets encryption key. Nothing was proposed.
     #[error("{0}. Nothing was changed")]
     NoSecretsKey(String),
     /// Nothing was proposed.
@@ -22,42 +22,42 @@ pub enum WriteError {
     Busy(String),
     /// Nothing was proposed.
     #[error(
-        "not every node understands this yet: it needs cluster version {needed}, and the cluster is \
-         at {have} because of {who}. Nothing was changed; upgrade every node, then try again"
+        "this change requires cluster version {required}, but the cluster is at {current} \
+         because of {blockers}. Nothing was changed; upgrade every node, then try again"
     )]
-    TooNew { needed: ClusterVersion, have: ClusterVersion, who: String },
-    /// It may be applied, now or later.
-    #[error("the write's fate is not known ({0}): look before you repeat it")]
+    UpgradeRequired { required: ClusterVersion, current: ClusterVersion, blockers: String },
+    /// The write may have been applied, or may be applied later.
+    #[error("the outcome of the write is unknown ({0}): check before retrying")]
     Unknown(String),
 }
 
-/// Why a read was not answered.
+/// An error reading the state.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    #[error("no leader confirms this read: {0}. `stale` reads are still answered")]
+    #[error("no leader confirmed this read: {0}. `stale` reads are still available")]
     Unavailable(String),
-    #[error("this node is at version {have}, version {want} did not arrive in time")]
-    Behind { have: u64, want: u64 },
+    #[error("timed out waiting for version {requested}: this node is at version {current}")]
+    Behind { current: u64, requested: u64 },
 }
 
-/// The node no longer takes part in its cluster.
+/// An error indicating that Raft has stopped on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this node no longer takes part in its cluster")]
+#[error("this node no longer participates in its cluster")]
 pub struct Stopped;
 
-/// Why what an operator ordered was not done.
+/// An error from an admin operation.
 #[derive(Debug, thiserror::Error)]
-pub enum OrderError {
-    /// Nothing was done.
-    #[error("no leader: {0}. Nothing was done; try again when a majority of the members is up")]
+pub enum AdminError {
+    /// Nothing was changed.
+    #[error("no leader: {0}. Nothing was changed; try again when a majority of the members is up")]
     NoLeader(String),
-    /// Nothing was done.
+    /// Nothing was changed.
     #[error("{0}")]
-    Refused(String),
-    /// Nothing was done: a node lacks the key that secrets are to be encrypted with.
+    Rejected(String),
+    /// A node lacks the secrets encryption key. Nothing was changed.
     #[error("{0}")]
     NoSecretsKey(String),
-    /// It may be done, now or later.
-    #[error("it is not known whether it was done ({0}): look at `higuma cluster status`")]
+    /// The operation may have taken effect, or may take effect later.
+    #[error("the outcome of the operation is unknown ({0}): check `higuma cluster status`")]
     Unknown(String),
 }

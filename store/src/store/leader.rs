@@ -1,4 +1,4 @@
-//! What only the leader can do, asked of it by whichever member is called.
+//! Routing of proposals and linearizable reads to the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,78 +7,86 @@ use bytes::Bytes;
 use higuma_model::Snapshot;
 use tokio::time::Instant;
 
-use super::{LEADER_LIMIT, ReadError, STATUS_LIMIT, Store};
+use super::{LEADER_TIMEOUT, ROUND_TRIP_MARGIN, ReadError, Store};
 use crate::options::NodeId;
 use crate::proto;
-use crate::raft::forwarding::{Forwarded, refused, while_leading};
-use crate::raft::rounds::Unread;
-use crate::raft::running::Proposed;
-use crate::raft::service::FORWARD_LIMIT;
+use crate::raft::forwarding::{ForwardResult, status_to_result, while_leading};
+use crate::raft::node::ProposalResult;
+use crate::raft::read_index::ReadIndexError;
+use crate::raft::service::FORWARD_TIMEOUT;
 
 impl Store {
-    pub(super) async fn propose(&self, command: Bytes, limit: Duration) -> Proposed {
-        match self.running().propose(command.clone(), limit).await {
-            Proposed::NotLeader(Some(leader)) => self.forward(leader, command, limit).await,
-            proposed => proposed,
+    pub(super) async fn propose(&self, command: Bytes, timeout: Duration) -> ProposalResult {
+        match self.raft_node().propose(command.clone(), timeout).await {
+            ProposalResult::NotLeader(Some(leader)) => self.forward(leader, command, timeout).await,
+            result => result,
         }
     }
 
-    /// Hands a proposal to the leader, once.
-    async fn forward(&self, leader: NodeId, command: Bytes, limit: Duration) -> Proposed {
-        let limit = limit.min(FORWARD_LIMIT + STATUS_LIMIT);
-        match self.running().forwards.propose(command.clone(), limit).await {
-            Forwarded::Answered(proposed) => proposed,
-            Forwarded::OnlySingle => self.forward_single(leader, command, limit).await,
+    /// Forwards a proposal to the leader, without retrying.
+    async fn forward(&self, leader: NodeId, command: Bytes, timeout: Duration) -> ProposalResult {
+        let timeout = timeout.min(FORWARD_TIMEOUT + ROUND_TRIP_MARGIN);
+        match self.raft_node().forwarder.propose(command.clone(), timeout).await {
+            ForwardResult::Completed(result) => result,
+            ForwardResult::UnaryOnly => self.forward_unary(leader, command, timeout).await,
         }
     }
 
-    async fn forward_single(&self, leader: NodeId, command: Bytes, limit: Duration) -> Proposed {
-        let Some(mut client) = self.running().roster.client(leader) else {
-            return Proposed::NotLeader(None);
+    async fn forward_unary(
+        &self,
+        leader: NodeId,
+        command: Bytes,
+        timeout: Duration,
+    ) -> ProposalResult {
+        let Some(mut client) = self.raft_node().membership.client(leader) else {
+            return ProposalResult::NotLeader(None);
         };
-        let proposed = client.propose(proto::ProposeRequest { command });
-        let proposed = while_leading(&self.running().raft, leader, proposed);
-        match tokio::time::timeout(limit, proposed).await {
+        let request = client.propose(proto::ProposeRequest { command });
+        let request = while_leading(&self.raft_node().raft, leader, request);
+        match tokio::time::timeout(timeout, request).await {
             Ok(Ok(Ok(reply))) => reply.into_inner().into(),
-            Ok(Ok(Err(status))) => refused(&status),
-            Ok(Err(why)) => Proposed::Unknown(why),
-            Err(_) => Proposed::Unknown(format!("node {leader} did not answer")),
+            Ok(Ok(Err(status))) => status_to_result(&status),
+            Ok(Err(reason)) => ProposalResult::Unknown(reason),
+            Err(_) => ProposalResult::Unknown(format!("node {leader} did not respond")),
         }
     }
 
-    pub(super) async fn linearizable(&self) -> Result<Arc<Snapshot>, ReadError> {
+    pub(super) async fn read_linearizable(&self) -> Result<Arc<Snapshot>, ReadError> {
         let started = Instant::now();
         loop {
-            let left = LEADER_LIMIT.saturating_sub(started.elapsed());
-            let why = match self.running().read_index(left).await {
+            let remaining = LEADER_TIMEOUT.saturating_sub(started.elapsed());
+            let reason = match self.raft_node().read_index(remaining).await {
                 Ok(index) => {
-                    if self.running().wait_applied(index, left).await {
-                        return Ok(self.running().applied.borrow().snapshot.clone());
+                    if self.raft_node().wait_applied(index, remaining).await {
+                        return Ok(self.raft_node().applied.borrow().snapshot.clone());
                     }
-                    format!("entry {index} is not applied here yet")
+                    format!("entry {index} has not been applied on this node yet")
                 }
-                Err(Unread::NotLeader(None)) => "no leader is known".to_owned(),
-                Err(Unread::NotLeader(Some(leader))) => format!("node {leader} leads only now"),
-                Err(Unread::Unavailable(why)) => why,
+                Err(ReadIndexError::NotLeader(None)) => "no leader is known".to_owned(),
+                Err(ReadIndexError::NotLeader(Some(leader))) => {
+                    format!("node {leader} just became leader")
+                }
+                Err(ReadIndexError::Unavailable(reason)) => reason,
             };
-            self.leader_changes(LEADER_LIMIT.saturating_sub(started.elapsed())).await;
-            if started.elapsed() >= LEADER_LIMIT {
-                let missing = self.missing().await;
-                return Err(ReadError::Unavailable(format!("{why}; {missing}")));
+            self.wait_before_retry(LEADER_TIMEOUT.saturating_sub(started.elapsed())).await;
+            if started.elapsed() >= LEADER_TIMEOUT {
+                let unreachable = self.describe_unreachable().await;
+                return Err(ReadError::Unavailable(format!("{reason}; {unreachable}")));
             }
         }
     }
 
-    /// Waits until another leader is known, or for a moment: a leader may also come back.
-    pub(super) async fn leader_changes(&self, limit: Duration) {
-        let moment = limit.min(Duration::from_millis(50));
-        let changes = async {
-            if self.leader_is_not(self.leader()).await.is_err() {
-                // Raft has stopped, and says so at once: whoever asked again at once would never rest.
+    /// Waits until the leader changes or a short delay passes, since the same leader may recover.
+    pub(super) async fn wait_before_retry(&self, timeout: Duration) {
+        let delay = timeout.min(Duration::from_millis(50));
+        let changed = async {
+            if self.leader_changed(self.leader()).await.is_err() {
+                // This fails immediately once Raft has stopped; wait out the delay to avoid a busy
+                // loop.
                 std::future::pending::<()>().await;
             }
         };
-        // Running out is no error here: the caller tries again and counts the time.
-        let _ = tokio::time::timeout(moment, changes).await;
+        // A timeout is expected: the caller retries and enforces its own deadline.
+        let _ = tokio::time::timeout(delay, changed).await;
     }
 }

@@ -1,24 +1,24 @@
 use super::*;
 
 #[test]
-fn a_write_whose_outcome_is_not_known_is_reported_as_unknown() {
-    let expired = || Outcome::Refused(Refusal::Expired);
-    let first = decided(expired(), None);
-    assert!(matches!(first, Err(WriteError::Refused(Refusal::Expired))), "{first:?}");
-    let repeated = decided(expired(), Some("node 2 did not answer".to_owned()));
-    assert!(matches!(repeated, Err(WriteError::Unknown(_))), "{repeated:?}");
-    let stale = Outcome::Refused(Refusal::Stale { what: "it changed".to_owned() });
-    let repeated = decided(stale, Some("node 2 did not answer".to_owned()));
-    assert!(matches!(repeated, Err(WriteError::Refused(_))), "the kept result: {repeated:?}");
-    let done = decided(Outcome::Done { version: 7 }, Some("node 2".to_owned()));
+fn expired_retry_is_reported_as_unknown() {
+    let expired = || Outcome::Rejected(ApplyRejection::Expired);
+    let first = write_result(expired(), None);
+    assert!(matches!(first, Err(WriteError::Rejected(ApplyRejection::Expired))), "{first:?}");
+    let retried = write_result(expired(), Some("node 2 did not respond".to_owned()));
+    assert!(matches!(retried, Err(WriteError::Unknown(_))), "{retried:?}");
+    let stale = Outcome::Rejected(ApplyRejection::Stale { detail: "it changed".to_owned() });
+    let retried = write_result(stale, Some("node 2 did not respond".to_owned()));
+    assert!(matches!(retried, Err(WriteError::Rejected(_))), "the cached result: {retried:?}");
+    let done = write_result(Outcome::Applied { version: 7 }, Some("node 2".to_owned()));
     assert_eq!(done.unwrap(), 7);
 }
 
 #[tokio::test]
-async fn a_panic_of_raft_ends_the_store() {
-    let folder = tempfile::tempdir().unwrap();
+async fn raft_panic_is_fatal() {
+    let dir = tempfile::tempdir().unwrap();
     let store = Store::open(crate::Options {
-        folder: folder.path().to_owned(),
+        data_dir: dir.path().to_owned(),
         node: 1,
         members: [(1, "127.0.0.1:1".to_owned())].into(),
         listener: None,
@@ -28,8 +28,8 @@ async fn a_panic_of_raft_ends_the_store() {
         mutant: None,
     });
     let store = store.await.unwrap();
-    let panics = store.running().raft.with_raft_state(|_| panic!("on purpose"));
+    let panics = store.raft_node().raft.with_raft_state(|_| panic!("injected panic"));
     assert!(panics.await.is_err());
-    let why = tokio::time::timeout(Duration::from_secs(30), store.failed()).await;
-    assert!(why.expect("the store says that it can't go on").contains("Raft has ended"));
+    let reason = tokio::time::timeout(Duration::from_secs(30), store.failed()).await;
+    assert!(reason.expect("the store should report a fatal error").contains("Raft has stopped"));
 }

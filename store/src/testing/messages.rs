@@ -1,23 +1,22 @@
-//! One of each message that members send each other, as a program sends it in a cluster that was never
-//! upgraded.
+//! Samples of each peer message, as sent in a cluster that was never upgraded.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use higuma_model::{
-    Adopted, Audience, Check, ClusterId, Draft, Effect, Idempotency, Key, Kind, Labels, Operation,
-    Origin, Outcome, Owner, Received, Refusal, RequestId, Resource, SecretBytes, Spec, Terms,
-    Timestamp, Transaction, Upstream,
+    Adoption, ApplyRejection, Audience, Check, ClusterId, Draft, Effect, Idempotency, Key, Kind,
+    Labels, Operation, Origin, Outcome, Owner, RequestId, Resource, SecretBytes, Spec, SyncBatch,
+    Timestamp, Transaction, Upstream, WriteOptions,
 };
 use openraft::impls::leader_id_std::LeaderId;
 use prost::Message;
 
-use crate::codec::{cluster_bytes, encode_compact, encode_from};
+use crate::codec::{cluster_bytes, encode_compact, encode_with_origin};
 use crate::proto;
-use crate::raft::types::{Command, Entry, Membership, Payload, Peer, Vote};
+use crate::raft::types::{Command, Entry, MembershipConfig, Payload, Peer, Vote};
 use crate::raft::wire::log_id;
 
-/// Each by its name and bytes.
+/// Returns the name and encoding of every sample.
 pub(super) fn all() -> Vec<(&'static str, Vec<u8>)> {
     let mut all = entries();
     all.extend(raft());
@@ -25,33 +24,33 @@ pub(super) fn all() -> Vec<(&'static str, Vec<u8>)> {
     all
 }
 
-/// Whether today's program understands all of a message: what it does not would be missing from the
-/// bytes that it makes of it.
-pub(super) fn is_understood(name: &str, bytes: &[u8]) -> bool {
-    fn same<M: Message + Default>(bytes: &[u8]) -> bool {
+/// Returns whether a message re-encodes to the same bytes, which fails if it has fields that this
+/// binary does not know.
+pub(super) fn round_trips(name: &str, bytes: &[u8]) -> bool {
+    fn reencodes<M: Message + Default>(bytes: &[u8]) -> bool {
         M::decode(bytes).is_ok_and(|message| message.encode_to_vec() == bytes)
     }
     let message = name.split(' ').next().unwrap_or_default();
     match message {
-        "HelloRequest" => same::<proto::HelloRequest>(bytes),
-        "HelloReply" => same::<proto::HelloReply>(bytes),
-        "FormRequest" => same::<proto::FormRequest>(bytes),
-        "AppendRequest" => same::<proto::AppendRequest>(bytes),
-        "AppendReply" => same::<proto::AppendReply>(bytes),
-        "VoteRequest" => same::<proto::VoteRequest>(bytes),
-        "VoteReply" => same::<proto::VoteReply>(bytes),
-        "TransferLeaderRequest" => same::<proto::TransferLeaderRequest>(bytes),
-        "TransferLeaderReply" => same::<proto::TransferLeaderReply>(bytes),
-        "SnapshotOffer" => same::<proto::SnapshotOffer>(bytes),
-        "SnapshotWanted" => same::<proto::SnapshotWanted>(bytes),
-        "SnapshotChunk" => same::<proto::SnapshotChunk>(bytes),
-        "SnapshotReply" => same::<proto::SnapshotReply>(bytes),
-        "ProposeRequest" => same::<proto::ProposeRequest>(bytes),
-        "ProposeReply" => same::<proto::ProposeReply>(bytes),
-        "ReadIndexReply" => same::<proto::ReadIndexReply>(bytes),
-        "StatusReply" => same::<proto::StatusReply>(bytes),
-        "AdministerRequest" => same::<proto::AdministerRequest>(bytes),
-        "AdministerReply" => same::<proto::AdministerReply>(bytes),
+        "HelloRequest" => reencodes::<proto::HelloRequest>(bytes),
+        "HelloReply" => reencodes::<proto::HelloReply>(bytes),
+        "FormRequest" => reencodes::<proto::FormRequest>(bytes),
+        "AppendRequest" => reencodes::<proto::AppendRequest>(bytes),
+        "AppendReply" => reencodes::<proto::AppendReply>(bytes),
+        "VoteRequest" => reencodes::<proto::VoteRequest>(bytes),
+        "VoteReply" => reencodes::<proto::VoteReply>(bytes),
+        "TransferLeaderRequest" => reencodes::<proto::TransferLeaderRequest>(bytes),
+        "TransferLeaderReply" => reencodes::<proto::TransferLeaderReply>(bytes),
+        "SnapshotOffer" => reencodes::<proto::SnapshotOffer>(bytes),
+        "SnapshotWanted" => reencodes::<proto::SnapshotWanted>(bytes),
+        "SnapshotChunk" => reencodes::<proto::SnapshotChunk>(bytes),
+        "SnapshotReply" => reencodes::<proto::SnapshotReply>(bytes),
+        "ProposeRequest" => reencodes::<proto::ProposeRequest>(bytes),
+        "ProposeReply" => reencodes::<proto::ProposeReply>(bytes),
+        "ReadIndexReply" => reencodes::<proto::ReadIndexReply>(bytes),
+        "StatusReply" => reencodes::<proto::StatusReply>(bytes),
+        "AdministerRequest" => reencodes::<proto::AdministerRequest>(bytes),
+        "AdministerReply" => reencodes::<proto::AdministerReply>(bytes),
         _ => false,
     }
 }
@@ -67,21 +66,21 @@ fn vote(committed: bool) -> Vote {
     Vote { leader_id, committed }
 }
 
-fn at(version: u64) -> Upstream {
+fn upstream(version: u64) -> Upstream {
     Upstream { cluster: ClusterId(9), epoch: 5, version }
 }
 
 fn draft(kind: Kind, name: &str, spec: Spec) -> Draft {
     Draft {
         key: Key::new(kind, "default", name),
-        audience: Audience::AllBut(Owner::zone("east")),
+        audience: Audience::AllExcept(Owner::zone("east")),
         labels: Labels::from([("team".to_owned(), "web".to_owned())]),
         spec,
         status: Some("{\"ok\":true}".into()),
     }
 }
 
-fn received(zone: Option<&str>) -> Received {
+fn received(zone: Option<&str>) -> SyncBatch {
     let Draft { key, audience, labels, spec, status } =
         draft(Kind::Dataplane, "web-1", Spec::Json("{}".into()));
     let upsert = Resource {
@@ -96,25 +95,25 @@ fn received(zone: Option<&str>) -> Received {
         spec,
         status,
     };
-    Received {
+    SyncBatch {
         zone: zone.map(Into::into),
-        position: at(17),
-        builds_on: Some(16),
+        position: upstream(17),
+        base_version: Some(16),
         upserts: vec![upsert],
         removed: vec![Key::new(Kind::Dataplane, "default", "web-2")],
     }
 }
 
-/// Every check and every operation, and who asked for them.
+/// Returns a sample command with checks, operations and an origin.
 fn command() -> Bytes {
     let key = Key::new(Kind::TrafficPermission, "default", "web-to-api");
     let id = RequestId { at: Timestamp(1_000), random: 11 };
-    let adopted = Adopted { replaces: at(16), received: received(None) };
+    let adopted = Adoption { replaces: upstream(16), batch: received(None) };
     let transaction = Transaction {
         id,
         at: Timestamp(1_001),
         writer: Owner::Global,
-        demands: vec![Check::Unchanged { key: key.clone(), modified_at: 12 }],
+        preconditions: vec![Check::Unchanged { key: key.clone(), modified_at: 12 }],
         checks: vec![
             Check::Absent(key.clone()),
             Check::Exists(Key::mesh_resource("default")),
@@ -128,7 +127,7 @@ fn command() -> Bytes {
             Operation::Receive(received(Some("east"))),
             Operation::Adopt(adopted),
         ],
-        terms: Terms {
+        options: WriteOptions {
             idempotency: Some(Idempotency {
                 key: 77,
                 request: 78,
@@ -139,15 +138,16 @@ fn command() -> Bytes {
     };
     let text = |text: &str| Some(text.into());
     let origin =
-        Origin { who: text("ann"), from: text("10.0.0.9"), node: 2, reason: text("a split") };
-    encode_from(&transaction, &origin).expect("invariant: a small transaction")
+        Origin { actor: text("ann"), address: text("10.0.0.9"), node: 2, reason: text("a split") };
+    encode_with_origin(&transaction, &origin).expect("invariant: the transaction fits in an entry")
 }
 
 fn entries() -> Vec<(&'static str, Vec<u8>)> {
-    let compact = encode_compact(41).expect("invariant: a number");
+    let compact = encode_compact(41).expect("invariant: the command fits in an entry");
     let members = [1, 2, 3, 4].map(|id| (id, Peer { address: format!("10.0.0.{id}:5684") }));
     let voters = [[1, 2, 3].into(), [2, 3, 4].into()];
-    let membership = Membership::new(voters.into(), std::collections::BTreeMap::from(members));
+    let membership =
+        MembershipConfig::new(voters.into(), std::collections::BTreeMap::from(members));
     let payloads = [
         Payload::Blank { nonce: 12 },
         Payload::Command(Command(command())),
@@ -169,10 +169,11 @@ fn raft() -> Vec<(&'static str, Vec<u8>)> {
     use proto::append_reply::{Partial, Result as Append};
     let last = Some(log_id(4, 43).into());
     let append = |result| proto::AppendReply { result: Some(result) };
-    let own = Some(vote(false).into());
+    let local_vote = Some(vote(false).into());
     let offer =
-        proto::SnapshotOffer { vote: own, last, digest: vec![8; 32].into(), bytes: 1 << 20 };
-    let asked = proto::VoteRequest { vote: own, last, leadership_transfer: true, pre_vote: true };
+        proto::SnapshotOffer { vote: local_vote, last, digest: vec![8; 32].into(), bytes: 1 << 20 };
+    let vote_request =
+        proto::VoteRequest { vote: local_vote, last, leadership_transfer: true, pre_vote: true };
     let chunk = proto::SnapshotChunk {
         offer: Some(offer.clone()),
         offset: 256 << 10,
@@ -184,9 +185,12 @@ fn raft() -> Vec<(&'static str, Vec<u8>)> {
         message("AppendReply partial", &append(Append::Partial(Partial { last }))),
         message("AppendReply conflict", &append(Append::Conflict(true))),
         message("AppendReply higher", &append(Append::HigherVote(vote(true).into()))),
-        message("VoteRequest", &asked),
-        message("VoteReply", &proto::VoteReply { vote: own, granted: true, last }),
-        message("TransferLeaderRequest", &proto::TransferLeaderRequest { from: own, to: 3, last }),
+        message("VoteRequest", &vote_request),
+        message("VoteReply", &proto::VoteReply { vote: local_vote, granted: true, last }),
+        message(
+            "TransferLeaderRequest",
+            &proto::TransferLeaderRequest { from: local_vote, to: 3, last },
+        ),
         message(
             "TransferLeaderReply",
             &proto::TransferLeaderReply { accepted: false, why_not: "behind".to_owned() },
@@ -194,7 +198,7 @@ fn raft() -> Vec<(&'static str, Vec<u8>)> {
         message("SnapshotOffer", &offer),
         message("SnapshotWanted", &proto::SnapshotWanted { offset: 256 << 10 }),
         message("SnapshotChunk", &chunk),
-        message("SnapshotReply", &proto::SnapshotReply { vote: own }),
+        message("SnapshotReply", &proto::SnapshotReply { vote: local_vote }),
     ]
 }
 
@@ -210,14 +214,14 @@ fn store() -> Vec<(&'static str, Vec<u8>)> {
         joins: true,
         ..Default::default()
     };
-    let proposed = |result| proto::ProposeReply { result: Some(result) };
+    let propose_reply = |result| proto::ProposeReply { result: Some(result) };
     let outcome = |outcome: Outcome| {
-        proposed(Proposed::Applied(Applied { outcome: Some((&outcome).into()), index: 43 }))
+        propose_reply(Proposed::Applied(Applied { outcome: Some((&outcome).into()), index: 43 }))
     };
     let key = Key::mesh_resource("default");
-    let refused = |refusal| outcome(Outcome::Refused(refusal));
-    let order = |order| proto::AdministerRequest { order: Some(order) };
-    let done = |result| proto::AdministerReply { result: Some(result) };
+    let rejected = |rejection| outcome(Outcome::Rejected(rejection));
+    let admin = |admin| proto::AdministerRequest { order: Some(admin) };
+    let admin_reply = |result| proto::AdministerReply { result: Some(result) };
     let address = "10.0.0.4:5684".to_owned();
     let index = proto::read_index_reply::Result::Index(43);
     vec![
@@ -225,24 +229,30 @@ fn store() -> Vec<(&'static str, Vec<u8>)> {
         message("HelloReply", &hello),
         message("FormRequest", &proto::FormRequest { from: 1, cluster }),
         message("ProposeRequest", &proto::ProposeRequest { command: command() }),
-        message("ProposeReply done", &outcome(Outcome::Done { version: 43 })),
-        message("ProposeReply demand", &refused(Refusal::Demand { key, have: Some(3) })),
-        message("ProposeReply full", &refused(Refusal::Full { bytes: 9, quota: 8 })),
-        message("ProposeReply busy", &proposed(Proposed::Busy("full".to_owned()))),
+        message("ProposeReply done", &outcome(Outcome::Applied { version: 43 })),
+        message(
+            "ProposeReply demand",
+            &rejected(ApplyRejection::Precondition { key, current: Some(3) }),
+        ),
+        message(
+            "ProposeReply full",
+            &rejected(ApplyRejection::QuotaExceeded { bytes: 9, quota: 8 }),
+        ),
+        message("ProposeReply busy", &propose_reply(Proposed::Busy("full".to_owned()))),
         message("ReadIndexReply", &proto::ReadIndexReply { result: Some(index) }),
         message("StatusReply", &status()),
-        message("AdministerRequest transfer", &order(Order::TransferLeader(3))),
+        message("AdministerRequest transfer", &admin(Order::TransferLeader(3))),
         message(
             "AdministerRequest add",
-            &order(Order::AddLearner(Learner { id: 4, address, replaces: 3 })),
+            &admin(Order::AddLearner(Learner { id: 4, address, replaces: 3 })),
         ),
         message(
             "AdministerRequest promote",
-            &order(Order::Promote(Promotion { id: 4, replaces: 3 })),
+            &admin(Order::Promote(Promotion { id: 4, replaces: 3 })),
         ),
-        message("AdministerRequest remove", &order(Order::Remove(3))),
-        message("AdministerReply done", &done(Done::Done(3))),
-        message("AdministerReply refused", &done(Done::Refused("no".to_owned()))),
+        message("AdministerRequest remove", &admin(Order::Remove(3))),
+        message("AdministerReply done", &admin_reply(Done::Done(3))),
+        message("AdministerReply refused", &admin_reply(Done::Refused("no".to_owned()))),
     ]
 }
 
@@ -265,7 +275,7 @@ fn status() -> proto::StatusReply {
         oldest_supported: 0,
         snapshot_version: 29,
         snapshot_bytes: 812,
-        // Of a cluster that encrypts no secrets.
+        // Defaults for a cluster without secrets encryption.
         ..proto::StatusReply::default()
     }
 }

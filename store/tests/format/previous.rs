@@ -1,13 +1,13 @@
-//! What the previous release left on its disk and says to its members. Its program made the files in
-//! `golden/`, which are never to be written anew: `folder-2` and `messages-2.txt` are of a cluster
-//! that was never upgraded.
+//! Compatibility with the disk and wire formats of the previous release. Its binary wrote the files
+//! in `golden/`, which must never be regenerated. `folder-2` and `messages-2.txt` come from a
+//! cluster that was never upgraded.
 
 use higuma_model::{ClusterVersion, Kind, SecretBytes};
-use higuma_store::{Backup, Consistency, Supported};
+use higuma_store::{Backup, Consistency, SupportedVersions};
 
 use super::*;
 
-/// Segments are this long; in `golden/` the zeros at their end are left out.
+/// The full segment size. The golden files omit trailing zeros.
 const SEGMENT_BYTES: u64 = 16 << 20;
 
 fn unpack(from: &Path, to: &Path) {
@@ -31,34 +31,35 @@ fn golden(name: &str) -> PathBuf {
 }
 
 #[tokio::test]
-async fn a_folder_of_the_previous_release_goes_on() {
-    let folder = tempfile::tempdir().unwrap();
-    unpack(&golden("folder-2"), folder.path());
-    let store = open(folder.path()).await.unwrap();
+async fn opens_data_dir_of_previous_release() {
+    let dir = tempfile::tempdir().unwrap();
+    unpack(&golden("folder-2"), dir.path());
+    let store = open(dir.path()).await.unwrap();
     let states = async || store.read(Consistency::Linearizable).await;
-    let state = poll_until("a read", PATIENCE, states, Result::is_ok).await.unwrap().unwrap();
-    let found: Vec<String> = state.iter().map(|resource| resource.key.to_string()).collect();
-    assert_eq!(found.len(), 4, "{found:?}");
+    let state = poll_until("a read", TIMEOUT, states, Result::is_ok).await.unwrap().unwrap();
+    let keys: Vec<String> = state.iter().map(|resource| resource.key.to_string()).collect();
+    assert_eq!(keys.len(), 4, "{keys:?}");
     let secret = state.get(&Key::new(Kind::Secret, "default", "ca")).unwrap();
     assert_eq!(secret.spec, Spec::Secret(SecretBytes::plain(b"key")), "from its snapshot");
     assert!(state.get(&Key::mesh_resource("later")).is_some(), "from its log");
-    let gone = Key::new(Kind::Zone, "", "east");
-    assert!(state.get(&gone).is_none() && state.tombstone(&gone).is_some());
+    let deleted = Key::new(Kind::Zone, "", "east");
+    assert!(state.get(&deleted).is_none() && state.tombstone(&deleted).is_some());
 
     let mut states = store.watch();
-    let risen = states.wait_for(|state| state.cluster_version() == Supported::OWN.newest);
-    tokio::time::timeout(PATIENCE, risen).await.unwrap().unwrap();
+    let upgraded =
+        states.wait_for(|state| state.cluster_version() == SupportedVersions::CURRENT.newest);
+    tokio::time::timeout(TIMEOUT, upgraded).await.unwrap().unwrap();
     let version = store.write(&put("after")).await.unwrap();
     assert!(version > state.version());
     store.shutdown().await;
     drop(store);
-    let store = open(folder.path()).await.unwrap();
+    let store = open(dir.path()).await.unwrap();
     let state = store.read(Consistency::AtLeast(version)).await.unwrap();
-    assert_eq!((state.len(), state.cluster_version()), (5, Supported::OWN.newest));
+    assert_eq!((state.len(), state.cluster_version()), (5, SupportedVersions::CURRENT.newest));
 }
 
 #[test]
-fn messages_of_the_previous_release_are_understood_and_sent_until_all_are_upgraded() {
+fn messages_match_previous_release_before_upgrade() {
     let golden = include_str!("../golden/messages-2.txt");
     let golden: Vec<(&str, Vec<u8>)> = golden
         .lines()
@@ -68,17 +69,20 @@ fn messages_of_the_previous_release_are_understood_and_sent_until_all_are_upgrad
         })
         .collect();
     for (name, bytes) in &golden {
-        assert!(testing::understands_message(name, bytes), "{name} is not understood whole");
+        assert!(testing::message_round_trips(name, bytes), "{name} is not fully decoded");
     }
-    assert!(!testing::understands_message("VoteReply", b"\x7a\x01x"), "the test can fail");
-    for (now, before) in testing::messages().iter().zip(&golden) {
-        assert!(now == before, "the previous release sends another {}", before.0);
+    assert!(
+        !testing::message_round_trips("VoteReply", b"\x7a\x01x"),
+        "unknown fields are detected"
+    );
+    for (current, previous) in testing::messages().iter().zip(&golden) {
+        assert!(current == previous, "{} differs from the previous release", previous.0);
     }
     assert_eq!(testing::messages().len(), golden.len());
 }
 
 #[test]
-fn a_backup_of_the_previous_release_is_of_the_first_cluster_version() {
+fn previous_backup_has_first_cluster_version() {
     let backup = Backup::read(&golden("backup-1.backup"), &SecretsKeys::default()).unwrap();
     assert_eq!(backup.state.cluster_version(), ClusterVersion::FIRST);
 }

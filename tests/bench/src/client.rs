@@ -1,34 +1,33 @@
-//! What calls a cluster: one client has one call under way.
+//! The benchmark client interface. Each client has one request in flight.
 
-use crate::load::{Asks, KEYS};
+use crate::load::{KEYS, Op};
 
-/// Bytes of a value.
+/// Size of each written value.
 pub(crate) const VALUE_BYTES: usize = 256;
 
-/// Connections that gRPC clients share, as etcd's own clients do.
+/// Number of connections shared by the gRPC clients, as with etcd's own clients.
 pub(crate) const CHANNELS: usize = 4;
 
-/// A client of one system by one interface.
+/// A client for one API of one system.
 pub(crate) trait Client: Send + 'static {
-    /// Calls once, and fails unless the call did what it should.
-    fn call(&mut self, asks: Asks, key: u32) -> impl Future<Output = anyhow::Result<()>> + Send;
+    /// Performs one operation and checks its result.
+    fn call(&mut self, op: Op, key: u32) -> impl Future<Output = anyhow::Result<()>> + Send;
 }
 
-/// A key of [`KEYS`] as both systems get it: `bench-0042`.
+/// Returns the name of one of the [`KEYS`] keys, such as `bench-0042`.
 pub(crate) fn name(key: u32) -> String {
     debug_assert!(key < KEYS);
     format!("bench-{key:04}")
 }
 
-/// A specification of [`VALUE_BYTES`] bytes that no other has: a TrafficPermission's, which names
-/// sources nobody has.
+/// Returns a unique TrafficPermission spec of [`VALUE_BYTES`] bytes that matches no service.
 pub(crate) fn value(unique: u64) -> Vec<u8> {
-    let begin = format!(
+    let prefix = format!(
         r#"{{"sources":[{{"match":{{"kuma.io/service":"{unique:020}"}}}}],"destinations":[{{"match":{{"kuma.io/service":""#
     );
-    let end = r#""}}]}"#;
-    let filler = VALUE_BYTES - begin.len() - end.len();
-    format!("{begin}{}{end}", "x".repeat(filler)).into_bytes()
+    let suffix = r#""}}]}"#;
+    let filler = VALUE_BYTES - prefix.len() - suffix.len();
+    format!("{prefix}{}{suffix}", "x".repeat(filler)).into_bytes()
 }
 
 #[cfg(test)]
@@ -36,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_documents_of_the_size_that_is_told() {
+    fn values_are_unique_json_of_fixed_size() {
         for unique in [0, u64::MAX] {
             let value = value(unique);
             assert_eq!(value.len(), VALUE_BYTES);

@@ -1,4 +1,4 @@
-//! Three processes on loopback that form a cluster, and end with it.
+//! A cluster of three processes on loopback, killed on drop.
 
 use std::fs::File;
 use std::path::Path;
@@ -9,8 +9,8 @@ use anyhow::{Context as _, bail};
 
 pub(crate) const NODES: u16 = 3;
 
-/// How long a cluster may take until it serves.
-pub(crate) const START_LIMIT: Duration = Duration::from_secs(60);
+/// Time allowed for a cluster to start serving.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One system's processes.
 pub(crate) struct Cluster {
@@ -20,51 +20,51 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a process for each command; their output goes to files in `folder`.
+    /// Starts one process per command, with log files in `dir`.
     pub(crate) fn start(
         name: &'static str,
-        folder: &Path,
+        dir: &Path,
         commands: Vec<Command>,
     ) -> anyhow::Result<Self> {
         let mut cluster = Self { name, commands, processes: Vec::new() };
-        for (number, command) in (1..).zip(&mut cluster.commands) {
-            let path = folder.join(format!("{name}-{number}.log"));
-            let log =
-                File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
+        for (node, command) in (1..).zip(&mut cluster.commands) {
+            let path = dir.join(format!("{name}-{node}.log"));
+            let log = File::create(&path)
+                .with_context(|| format!("failed to create {}", path.display()))?;
             command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
             cluster.processes.push(Some(spawn(name, command)?));
         }
         Ok(cluster)
     }
 
-    /// SIGKILL. Nodes count from 1.
+    /// Sends SIGKILL to a node. Node IDs start at 1.
     pub(crate) fn kill(&mut self, node: u16) -> anyhow::Result<()> {
         if let Some(mut process) = self.processes[usize::from(node) - 1].take() {
-            process.kill().with_context(|| format!("cannot kill {} {node}", self.name))?;
+            process.kill().with_context(|| format!("failed to kill {} {node}", self.name))?;
             process.wait()?;
         }
         Ok(())
     }
 
     pub(crate) fn restart(&mut self, node: u16) -> anyhow::Result<()> {
-        let at = usize::from(node) - 1;
-        if self.processes[at].is_none() {
-            self.processes[at] = Some(spawn(self.name, &mut self.commands[at])?);
+        let index = usize::from(node) - 1;
+        if self.processes[index].is_none() {
+            self.processes[index] = Some(spawn(self.name, &mut self.commands[index])?);
         }
         Ok(())
     }
 
-    /// The time that all processes together had a processor, since their start.
-    pub(crate) fn processor_time(&self) -> anyhow::Result<Duration> {
+    /// Returns the total CPU time used by all processes.
+    pub(crate) fn cpu_time(&self) -> anyhow::Result<Duration> {
         let mut ticks = 0;
         for process in self.processes.iter().flatten() {
             let text = std::fs::read_to_string(format!("/proc/{}/stat", process.id()))
-                .with_context(|| format!("a process of {} ended", self.name))?;
-            // The name of the program stands in parentheses and may contain anything.
-            let after = text.rsplit_once(')').context("/proc/PID/stat has another form")?.1;
-            let numbers: Vec<&str> = after.split_whitespace().collect();
-            let [.., user, system] = numbers.get(..13).context("/proc/PID/stat is short")? else {
-                bail!("/proc/PID/stat is short");
+                .with_context(|| format!("a process of {} exited", self.name))?;
+            // The parenthesized command name may contain any character.
+            let after = text.rsplit_once(')').context("malformed /proc/PID/stat")?.1;
+            let fields: Vec<&str> = after.split_whitespace().collect();
+            let [.., user, system] = fields.get(..13).context("truncated /proc/PID/stat")? else {
+                bail!("truncated /proc/PID/stat");
             };
             ticks += user.parse::<u64>()? + system.parse::<u64>()?;
         }
@@ -76,33 +76,39 @@ impl Cluster {
 fn spawn(name: &str, command: &mut Command) -> anyhow::Result<Child> {
     command
         .spawn()
-        .with_context(|| format!("cannot start {name}: {}", command.get_program().display()))
+        .with_context(|| format!("failed to start {name}: {}", command.get_program().display()))
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         for process in self.processes.iter_mut().flatten() {
-            // Nothing is kept of what they wrote.
+            // The data is discarded, so no graceful shutdown is needed.
             let _ = process.kill();
             let _ = process.wait();
         }
     }
 }
 
-/// Asks again until the answer is good.
+/// Retries `attempt` until it succeeds.
 ///
 /// # Errors
-/// The last answer, after [`START_LIMIT`].
-pub(crate) async fn until<T, F>(what: &str, mut ask: impl FnMut() -> F) -> anyhow::Result<T>
+/// Returns the last error after [`START_TIMEOUT`].
+pub(crate) async fn retry<T, F>(
+    description: &str,
+    mut attempt: impl FnMut() -> F,
+) -> anyhow::Result<T>
 where
     F: Future<Output = anyhow::Result<T>>,
 {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
-        match ask().await {
-            Ok(answer) => return Ok(answer),
-            Err(why) if began.elapsed() > START_LIMIT => {
-                return Err(why.context(format!("{what}: not within {} s", START_LIMIT.as_secs())));
+        match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(error) if started.elapsed() > START_TIMEOUT => {
+                return Err(error.context(format!(
+                    "timed out after {} s waiting for {description}",
+                    START_TIMEOUT.as_secs()
+                )));
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }

@@ -1,4 +1,4 @@
-//! Three members of etcd, with its default timers and without TLS.
+//! A three-member etcd cluster with default timers and no TLS.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,8 +6,8 @@ use std::process::Command;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::client::{self, CHANNELS, Client};
-use crate::cluster::{Cluster, NODES, until};
-use crate::load::Asks;
+use crate::cluster::{Cluster, NODES, retry};
+use crate::load::Op;
 
 #[expect(unreachable_pub, unused_qualifications, reason = "generated")]
 mod proto {
@@ -24,40 +24,41 @@ fn peer_url(node: u16) -> String {
     format!("http://127.0.0.1:{}", 23800 + node)
 }
 
-pub(crate) fn start(binary: &Path, folder: &Path) -> anyhow::Result<Cluster> {
-    let all: Vec<String> = (1..=NODES).map(|node| format!("n{node}={}", peer_url(node))).collect();
+pub(crate) fn start(binary: &Path, dir: &Path) -> anyhow::Result<Cluster> {
+    let peers: Vec<String> =
+        (1..=NODES).map(|node| format!("n{node}={}", peer_url(node))).collect();
     let command = |node| {
         let client = format!("http://127.0.0.1:{}", client_port(node));
         let mut command = Command::new(binary);
         command
             .args(["--name", &format!("n{node}"), "--data-dir"])
-            .arg(folder.join(format!("etcd-{node}")))
+            .arg(dir.join(format!("etcd-{node}")))
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &peer_url(node)])
             .args(["--initial-advertise-peer-urls", &peer_url(node)])
-            .args(["--initial-cluster", &all.join(","), "--initial-cluster-state", "new"]);
+            .args(["--initial-cluster", &peers.join(","), "--initial-cluster-state", "new"]);
         command
     };
-    Cluster::start("etcd", folder, (1..=NODES).map(command).collect())
+    Cluster::start("etcd", dir, (1..=NODES).map(command).collect())
 }
 
-/// A client of any member that answers.
+/// An etcd KV client.
 #[derive(Clone)]
 pub(crate) struct Etcd {
     kv: KvClient<Channel>,
     unique: u64,
 }
 
-/// `count` clients of one member, over [`CHANNELS`] connections.
+/// Creates `count` clients for one member, sharing [`CHANNELS`] connections.
 pub(crate) async fn clients(node: u16, count: usize) -> anyhow::Result<Vec<Etcd>> {
     let url = format!("http://127.0.0.1:{}", client_port(node));
     let mut channels = Vec::new();
     for _ in 0..CHANNELS.min(count) {
-        channels.push(until("a connection to etcd", || connect(&url)).await?);
+        channels.push(retry("a connection to etcd", || connect(&url)).await?);
     }
-    let clients = (0..count).map(|number| Etcd {
-        kv: KvClient::new(channels[number % channels.len()].clone()),
-        unique: u64::try_from(number).unwrap_or_default() << 32,
+    let clients = (0..count).map(|index| Etcd {
+        kv: KvClient::new(channels[index % channels.len()].clone()),
+        unique: u64::try_from(index).unwrap_or_default() << 32,
     });
     Ok(clients.collect())
 }
@@ -67,17 +68,17 @@ async fn connect(url: &str) -> anyhow::Result<Channel> {
 }
 
 impl Client for Etcd {
-    async fn call(&mut self, asks: Asks, key: u32) -> anyhow::Result<()> {
+    async fn call(&mut self, op: Op, key: u32) -> anyhow::Result<()> {
         let key = client::name(key).into_bytes().into();
-        match asks {
-            Asks::Write => {
+        match op {
+            Op::Write => {
                 self.unique += 1;
                 let value = client::value(self.unique).into();
                 self.kv.put(proto::PutRequest { key, value }).await?;
             }
-            Asks::Read => {
-                let found = self.kv.range(proto::RangeRequest { key }).await?.into_inner();
-                anyhow::ensure!(found.count == 1, "a key that was written is not there");
+            Op::Read => {
+                let response = self.kv.range(proto::RangeRequest { key }).await?.into_inner();
+                anyhow::ensure!(response.count == 1, "written key not found");
             }
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! What followers ask of their leader for their callers: writes over one stream, what waits in one
-//! message; and for the readers that wait one read index after the other.
+//! Emulation of a follower that forwards requests to the leader. It batches writes on one stream
+//! and shares each read index request among the waiting readers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,57 +14,57 @@ use tonic::Request;
 use crate::client::Client;
 use crate::higuma::proto::propose_reply::Result as Reply;
 use crate::higuma::proto::{ProposeMany, ProposedMany};
-use crate::higuma::{Rpc, command, done};
-use crate::load::Asks;
+use crate::higuma::{Rpc, check_applied, command};
+use crate::load::Op;
 
-/// Messages under way on a stream, as a follower has them.
-const UNDER_WAY_MAX: usize = 8;
+/// Maximum in-flight messages per stream, as in a real follower.
+const MAX_IN_FLIGHT: usize = 8;
 
 struct Write {
     command: Bytes,
-    answer: oneshot::Sender<Option<Reply>>,
+    responder: oneshot::Sender<Option<Reply>>,
 }
 
-/// One of the callers at a follower.
+/// A client of an emulated follower.
 #[derive(Clone)]
 pub(crate) struct Follower {
     writes: mpsc::Sender<Write>,
     reads: mpsc::Sender<oneshot::Sender<()>>,
-    /// End with the last of its callers.
+    /// Forwarding tasks, aborted when the last client is dropped.
     _drivers: Arc<JoinSet<()>>,
     unique: u64,
 }
 
-/// As many clients as there are, of followers that have one stream each.
+/// Creates one client per entry of `rpc`, spread over `followers` streams.
 pub(crate) fn clients(rpc: Vec<Rpc>, followers: usize) -> Vec<Follower> {
     let count = rpc.len();
     let followers: Vec<Follower> = rpc.into_iter().take(followers).map(follower).collect();
-    let clients = (0..count).map(|number| Follower {
-        unique: (1 << 61) | (u64::try_from(number).unwrap_or_default() << 32),
-        ..followers[number % followers.len()].clone()
+    let clients = (0..count).map(|index| Follower {
+        unique: (1 << 61) | (u64::try_from(index).unwrap_or_default() << 32),
+        ..followers[index % followers.len()].clone()
     });
     clients.collect()
 }
 
 fn follower(rpc: Rpc) -> Follower {
-    let (writes, written) = mpsc::channel(1024);
-    let (reads, asked) = mpsc::channel(1024);
+    let (writes, write_queue) = mpsc::channel(1024);
+    let (reads, read_queue) = mpsc::channel(1024);
     let mut drivers = JoinSet::new();
-    // What broke is told to whoever waits for an answer: it gets none.
+    // Errors reach the callers as closed response channels.
     let reader = rpc.clone();
-    drivers.spawn(async move { drop(answer(reader, asked).await) });
-    drivers.spawn(async move { drop(carry(rpc, written).await) });
+    drivers.spawn(async move { drop(forward_reads(reader, read_queue).await) });
+    drivers.spawn(async move { drop(forward_writes(rpc, write_queue).await) });
     Follower { writes, reads, _drivers: Arc::new(drivers), unique: 0 }
 }
 
-/// One question for all who had asked before it was put.
-async fn answer(
+/// Sends one read index request for all readers that were queued before it.
+async fn forward_reads(
     mut rpc: Rpc,
-    mut asked: mpsc::Receiver<oneshot::Sender<()>>,
+    mut read_queue: mpsc::Receiver<oneshot::Sender<()>>,
 ) -> anyhow::Result<()> {
     let mut waiting = Vec::new();
-    while asked.recv_many(&mut waiting, 1024).await > 0 {
-        rpc.call(Asks::Read, 0).await?;
+    while read_queue.recv_many(&mut waiting, 1024).await > 0 {
+        rpc.call(Op::Read, 0).await?;
         for reader in waiting.drain(..) {
             let _ = reader.send(());
         }
@@ -72,44 +72,48 @@ async fn answer(
     Ok(())
 }
 
-async fn carry(mut rpc: Rpc, mut writes: mpsc::Receiver<Write>) -> anyhow::Result<()> {
-    let (messages, stream) = mpsc::channel(UNDER_WAY_MAX);
-    let request: Request<_> = rpc.stamped(ReceiverStream::new(stream));
+async fn forward_writes(mut rpc: Rpc, mut writes: mpsc::Receiver<Write>) -> anyhow::Result<()> {
+    let (messages, stream) = mpsc::channel(MAX_IN_FLIGHT);
+    let request: Request<_> = rpc.peer_request(ReceiverStream::new(stream));
     let mut replies = rpc.raft.propose_stream(request).await?.into_inner();
     let mut waiting = VecDeque::new();
     loop {
         tokio::select! {
             reply = replies.message() => {
-                let ProposedMany { replies } = reply?.context("the stream ended")?;
-                let answers: Vec<oneshot::Sender<_>> = waiting.pop_front().unwrap_or_default();
-                for (answer, reply) in answers.into_iter().zip(replies) {
-                    let _ = answer.send(reply.result);
+                let ProposedMany { replies } = reply?.context("stream closed")?;
+                let responders: Vec<oneshot::Sender<_>> = waiting.pop_front().unwrap_or_default();
+                for (responder, reply) in responders.into_iter().zip(replies) {
+                    let _ = responder.send(reply.result);
                 }
             }
-            Some(Write { command, answer }) = writes.recv(), if waiting.len() < UNDER_WAY_MAX => {
-                let (mut commands, mut answers) = (vec![command], vec![answer]);
-                while let Ok(Write { command, answer }) = writes.try_recv() {
+            Some(Write { command, responder }) = writes.recv(), if waiting.len() < MAX_IN_FLIGHT => {
+                let (mut commands, mut responders) = (vec![command], vec![responder]);
+                while let Ok(Write { command, responder }) = writes.try_recv() {
                     commands.push(command);
-                    answers.push(answer);
+                    responders.push(responder);
                 }
                 messages.send(ProposeMany { commands }).await?;
-                waiting.push_back(answers);
+                waiting.push_back(responders);
             }
         }
     }
 }
 
 impl Client for Follower {
-    async fn call(&mut self, asks: Asks, key: u32) -> anyhow::Result<()> {
-        if asks == Asks::Read {
-            let (answer, answered) = oneshot::channel();
-            self.reads.send(answer).await.ok().context("the leader does not answer")?;
-            return answered.await.context("the leader does not answer");
+    async fn call(&mut self, op: Op, key: u32) -> anyhow::Result<()> {
+        if op == Op::Read {
+            let (responder, response) = oneshot::channel();
+            self.reads.send(responder).await.ok().context("read index request failed")?;
+            return response.await.context("read index request failed");
         }
         self.unique += 1;
-        let (answer, answered) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         let command = command(key, self.unique)?;
-        self.writes.send(Write { command, answer }).await.ok().context("the stream broke")?;
-        done(answered.await.context("the stream broke")?)
+        self.writes
+            .send(Write { command, responder })
+            .await
+            .ok()
+            .context("proposal stream failed")?;
+        check_applied(response.await.context("proposal stream failed")?)
     }
 }

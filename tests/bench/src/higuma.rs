@@ -1,5 +1,5 @@
-//! Three globals of Higuma, with default timers and without TLS, and two ways to call them: the
-//! RPC by which followers hand writes to their leader, and REST as users call it.
+//! A three-node global cluster with default timers and no TLS, and clients for its REST API and for
+//! the RPC that followers use to forward writes.
 
 use std::path::Path;
 use std::process::Command;
@@ -19,8 +19,8 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::client::{self, CHANNELS, Client};
-use crate::cluster::{Cluster, NODES, until};
-use crate::load::Asks;
+use crate::cluster::{Cluster, NODES, retry};
+use crate::load::Op;
 
 #[expect(unreachable_pub, unused_qualifications, reason = "generated")]
 pub(crate) mod proto {
@@ -39,15 +39,11 @@ fn rest(node: u16) -> String {
     format!("{}:5681", host(node))
 }
 
-/// Raft's timers, as flags have them, in milliseconds: heartbeat, shortest and longest election.
+/// Raft timers in milliseconds: heartbeat, minimum and maximum election timeout.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timers(pub(crate) [u32; 3]);
 
-pub(crate) fn start(
-    binary: &Path,
-    folder: &Path,
-    timers: Option<Timers>,
-) -> anyhow::Result<Cluster> {
+pub(crate) fn start(binary: &Path, dir: &Path, timers: Option<Timers>) -> anyhow::Result<Cluster> {
     let names = ["--heartbeat-ms", "--election-min-ms", "--election-max-ms"];
     let flags: Vec<String> = timers.map_or_else(Vec::new, |Timers(millis)| {
         names
@@ -56,13 +52,13 @@ pub(crate) fn start(
             .flat_map(|(name, ms)| [(*name).to_owned(), ms.to_string()])
             .collect()
     });
-    start_with(binary, folder, |_| flags.clone())
+    start_with(binary, dir, |_| flags.clone())
 }
 
-/// With more flags for each node.
+/// Starts the cluster with extra per-node flags.
 pub(crate) fn start_with(
     binary: &Path,
-    folder: &Path,
+    dir: &Path,
     flags: impl Fn(u16) -> Vec<String>,
 ) -> anyhow::Result<Cluster> {
     let members: Vec<String> =
@@ -72,18 +68,18 @@ pub(crate) fn start_with(
         command
             .args(["global", "run", "--node-id", &node.to_string(), "--bind", &host(node)])
             .args(["--members", &members.join(","), "--data-dir"])
-            .arg(folder.join(format!("higuma-{node}")))
+            .arg(dir.join(format!("higuma-{node}")))
             .args(flags(node));
         command
     };
-    Cluster::start("higuma", folder, (1..=NODES).map(command).collect())
+    Cluster::start("higuma", dir, (1..=NODES).map(command).collect())
 }
 
-/// Waits until the cluster leads, writes what is needed, and says who leads.
+/// Waits for all nodes, creates the benchmark mesh and returns the leader.
 pub(crate) async fn ready() -> anyhow::Result<u16> {
-    // Each refuses callers until it serves.
+    // A node rejects requests until it is ready.
     for node in 1..=NODES {
-        until("the globals take a mesh", || async move {
+        retry("mesh creation", || async move {
             let mut rest = Rest::connect(node).await?;
             let body = format!(r#"{{"type":"Mesh","name":"{MESH}"}}"#);
             rest.put(&format!("/meshes/{MESH}"), body.into_bytes()).await
@@ -93,19 +89,19 @@ pub(crate) async fn ready() -> anyhow::Result<u16> {
     leader().await
 }
 
-/// Who leads, as any global that answers says.
+/// Returns the leader reported by any reachable node.
 pub(crate) async fn leader() -> anyhow::Result<u16> {
     Ok(cluster().await?.1)
 }
 
-/// The cluster's id and who leads it.
+/// Returns the cluster ID and the leader.
 async fn cluster() -> anyhow::Result<(String, u16)> {
-    until("a leader is known", || async {
-        let mut last = anyhow::anyhow!("no global answers");
+    retry("a leader", || async {
+        let mut last = anyhow::anyhow!("no global node responded");
         for node in 1..=NODES {
-            match described(node).await {
-                Ok(known) => return Ok(known),
-                Err(why) => last = why,
+            match cluster_info(node).await {
+                Ok(info) => return Ok(info),
+                Err(error) => last = error,
             }
         }
         Err(last)
@@ -113,22 +109,23 @@ async fn cluster() -> anyhow::Result<(String, u16)> {
     .await
 }
 
-async fn described(node: u16) -> anyhow::Result<(String, u16)> {
+async fn cluster_info(node: u16) -> anyhow::Result<(String, u16)> {
     let body = Rest::connect(node).await?.get("/_cluster").await?;
-    let id = body["clusterId"].as_str().context("a cluster without an id")?.to_owned();
-    let leader = body["leader"].as_u64().context("nobody leads")?;
+    let id = body["clusterId"].as_str().context("missing cluster ID")?.to_owned();
+    let leader = body["leader"].as_u64().context("no leader")?;
     Ok((id, u16::try_from(leader)?))
 }
 
-/// A number out of a node's metrics.
+/// Scrapes one metric from a node.
 pub(crate) async fn metric(node: u16, name: &str) -> anyhow::Result<f64> {
     let stream = TcpStream::connect((host(node), 5680)).await?;
-    let text = Rest::over(stream).await?.text(Method::GET, "/metrics", Bytes::new()).await?.1;
+    let text =
+        Rest::from_stream(stream).await?.text(Method::GET, "/metrics", Bytes::new()).await?.1;
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    Ok(line.with_context(|| format!("there is no metric {name}"))?.trim().parse()?)
+    Ok(line.with_context(|| format!("metric {name} not found"))?.trim().parse()?)
 }
 
-/// A client of the RPC at one node.
+/// A Raft RPC client for one node.
 #[derive(Clone)]
 pub(crate) struct Rpc {
     pub(crate) raft: RaftClient<Channel>,
@@ -137,7 +134,7 @@ pub(crate) struct Rpc {
     unique: u64,
 }
 
-/// `count` clients of one node, over [`CHANNELS`] connections.
+/// Creates `count` clients for one node, sharing [`CHANNELS`] connections.
 pub(crate) async fn rpc_clients(node: u16, count: usize) -> anyhow::Result<Vec<Rpc>> {
     let cluster = cluster().await?.0.parse()?;
     let mut channels = Vec::new();
@@ -145,18 +142,18 @@ pub(crate) async fn rpc_clients(node: u16, count: usize) -> anyhow::Result<Vec<R
         let endpoint = Endpoint::from_shared(format!("http://{}:5684", host(node)))?;
         channels.push(endpoint.connect().await?);
     }
-    let clients = (0..count).map(|number| Rpc {
-        raft: RaftClient::new(channels[number % channels.len()].clone()),
+    let clients = (0..count).map(|index| Rpc {
+        raft: RaftClient::new(channels[index % channels.len()].clone()),
         cluster: MetadataValue::clone(&cluster),
         node,
-        unique: u64::try_from(number).unwrap_or_default() << 32,
+        unique: u64::try_from(index).unwrap_or_default() << 32,
     });
     Ok(clients.collect())
 }
 
 impl Rpc {
-    /// A call as another member makes it.
-    pub(crate) fn stamped<T>(&self, message: T) -> tonic::Request<T> {
+    /// Builds a request with the metadata that a cluster member would send.
+    pub(crate) fn peer_request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         let metadata = request.metadata_mut();
         metadata.insert("higuma-cluster", self.cluster.clone());
@@ -167,17 +164,17 @@ impl Rpc {
 }
 
 impl Client for Rpc {
-    async fn call(&mut self, asks: Asks, key: u32) -> anyhow::Result<()> {
-        match asks {
-            Asks::Write => {
+    async fn call(&mut self, op: Op, key: u32) -> anyhow::Result<()> {
+        match op {
+            Op::Write => {
                 self.unique += 1;
                 let command = command(key, self.unique)?;
-                let request = self.stamped(proto::ProposeRequest { command });
-                done(self.raft.propose(request).await?.into_inner().result)?;
+                let request = self.peer_request(proto::ProposeRequest { command });
+                check_applied(self.raft.propose(request).await?.into_inner().result)?;
             }
-            // What a follower asks for before it reads in its own memory.
-            Asks::Read => {
-                let request = self.stamped(proto::ReadIndexRequest {});
+            // A follower makes this request before reading its local state.
+            Op::Read => {
+                let request = self.peer_request(proto::ReadIndexRequest {});
                 let reply = self.raft.read_index(request).await?.into_inner();
                 let index = matches!(reply.result, Some(proto::read_index_reply::Result::Index(_)));
                 anyhow::ensure!(index, "no index: {reply:?}");
@@ -187,18 +184,18 @@ impl Client for Rpc {
     }
 }
 
-/// Fails unless a write was done.
-pub(crate) fn done(reply: Option<proto::propose_reply::Result>) -> anyhow::Result<()> {
+/// Fails unless the write was applied.
+pub(crate) fn check_applied(reply: Option<proto::propose_reply::Result>) -> anyhow::Result<()> {
     let Some(proto::propose_reply::Result::Applied(applied)) = reply else {
-        bail!("a write was not done: {reply:?}")
+        bail!("write not applied: {reply:?}")
     };
     let outcome = applied.outcome.and_then(|outcome| outcome.kind);
     let done = matches!(outcome, Some(proto::outcome::Kind::Done(_)));
-    anyhow::ensure!(done, "a write was refused: {outcome:?}");
+    anyhow::ensure!(done, "write rejected: {outcome:?}");
     Ok(())
 }
 
-/// A transaction that puts one TrafficPermission, framed as the store frames it.
+/// Encodes a transaction that writes one TrafficPermission, with the store's framing.
 pub(crate) fn command(key: u32, unique: u64) -> anyhow::Result<Bytes> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();
     let at_ms = i64::try_from(now)?;
@@ -217,7 +214,8 @@ pub(crate) fn command(key: u32, unique: u64) -> anyhow::Result<Bytes> {
         ..Default::default()
     };
     let mut random = [0; 8];
-    getrandom::fill(&mut random).map_err(|why| anyhow::anyhow!("no random numbers: {why}"))?;
+    getrandom::fill(&mut random)
+        .map_err(|error| anyhow::anyhow!("failed to generate random bytes: {error}"))?;
     let transaction = proto::Transaction {
         id: Some(proto::RequestId { at_ms, random: u64::from_le_bytes(random) }),
         at_ms,
@@ -234,19 +232,19 @@ pub(crate) fn command(key: u32, unique: u64) -> anyhow::Result<Bytes> {
     Ok(framed.freeze())
 }
 
-/// A client of REST at one node, over a connection of its own.
+/// A REST client with its own connection to one node.
 pub(crate) struct Rest {
     sender: http1::SendRequest<Full<Bytes>>,
     _driver: JoinSet<()>,
     unique: u64,
 }
 
-/// `count` clients, shared out over all nodes as users' are.
+/// Creates `count` clients, spread evenly over the nodes.
 pub(crate) async fn rest_clients(count: usize) -> anyhow::Result<Vec<Rest>> {
     let mut clients = Vec::new();
-    for (node, number) in (1..=NODES).cycle().zip(0..count) {
+    for (node, index) in (1..=NODES).cycle().zip(0..count) {
         let mut client = Rest::connect(node).await?;
-        client.unique = (1 << 62) | (u64::try_from(number)? << 32);
+        client.unique = (1 << 62) | (u64::try_from(index)? << 32);
         clients.push(client);
     }
     Ok(clients)
@@ -254,15 +252,15 @@ pub(crate) async fn rest_clients(count: usize) -> anyhow::Result<Vec<Rest>> {
 
 impl Rest {
     async fn connect(node: u16) -> anyhow::Result<Self> {
-        Self::over(TcpStream::connect(rest(node)).await?).await
+        Self::from_stream(TcpStream::connect(rest(node)).await?).await
     }
 
-    async fn over(stream: TcpStream) -> anyhow::Result<Self> {
+    async fn from_stream(stream: TcpStream) -> anyhow::Result<Self> {
         stream.set_nodelay(true)?;
         let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
-            // Why it broke is told to the call that was on it.
+            // Connection errors are reported by the request in flight.
             let _ = driver.await;
         });
         Ok(Self { sender, _driver: tasks, unique: 0 })
@@ -300,18 +298,18 @@ impl Rest {
 }
 
 impl Client for Rest {
-    async fn call(&mut self, asks: Asks, key: u32) -> anyhow::Result<()> {
+    async fn call(&mut self, op: Op, key: u32) -> anyhow::Result<()> {
         let name = client::name(key);
         let path = format!("/meshes/{MESH}/traffic-permissions/{name}");
-        match asks {
-            Asks::Write => {
+        match op {
+            Op::Write => {
                 self.unique += 1;
                 let head =
                     format!(r#"{{"type":"TrafficPermission","mesh":"{MESH}","name":"{name}","#);
                 let spec = client::value(self.unique);
                 self.put(&path, [head.as_bytes(), &spec[1..]].concat()).await
             }
-            Asks::Read => self.get(&path).await.map(|_| ()),
+            Op::Read => self.get(&path).await.map(|_| ()),
         }
     }
 }
@@ -321,7 +319,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_framed_as_the_store_frames_it() {
+    fn command_uses_store_framing() {
         let framed = command(7, 1).unwrap();
         assert_eq!(framed[0], 1);
         let body = framed.slice(5..);

@@ -1,4 +1,4 @@
-//! Closed loops: each client has one call under way, and makes the next when it is answered.
+//! Closed-loop load generator. Each client sends its next request when the previous one completes.
 
 use std::time::{Duration, Instant};
 
@@ -7,21 +7,21 @@ use tokio::task::JoinSet;
 
 use crate::client::Client;
 
-/// What is asked for.
+/// The operation to benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Asks {
-    /// Another value of 256 bytes under one of [`KEYS`] keys, durable on a majority.
+pub(crate) enum Op {
+    /// A write of 256 bytes to one of the [`KEYS`] keys, durable on a majority.
     Write,
-    /// A linearizable read of one of them.
+    /// A linearizable read of one key.
     Read,
 }
 
-/// Keys that are written and read, as many as a small mesh has resources.
+/// Number of keys, comparable to the resource count of a small mesh.
 pub(crate) const KEYS: u32 = 1000;
 
-/// What clients saw.
+/// Throughput and latency as observed by the clients.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Measured {
+pub(crate) struct Measurement {
     pub(crate) per_second: f64,
     pub(crate) p50: Duration,
     pub(crate) p99: Duration,
@@ -37,60 +37,60 @@ pub(crate) async fn fill<C: Client>(clients: Vec<C>) -> anyhow::Result<()> {
     for (first, mut client) in (0..KEYS).zip(clients) {
         tasks.spawn(async move {
             for key in (first..KEYS).step_by(step) {
-                client.call(Asks::Write, key).await?;
+                client.call(Op::Write, key).await?;
             }
             anyhow::Ok(())
         });
     }
-    while let Some(ended) = tasks.join_next().await {
-        ended.context("a client panicked")??;
+    while let Some(result) = tasks.join_next().await {
+        result.context("a client panicked")??;
     }
     Ok(())
 }
 
-/// Lets all clients call for `time`.
+/// Runs all clients for `duration`.
 ///
 /// # Errors
-/// A call failed: nothing is measured of a cluster that does not serve.
+/// Any failed request aborts the measurement.
 pub(crate) async fn measure<C: Client>(
     clients: Vec<C>,
-    asks: Asks,
-    time: Duration,
-) -> anyhow::Result<Measured> {
-    let began = Instant::now();
+    op: Op,
+    duration: Duration,
+) -> anyhow::Result<Measurement> {
+    let started = Instant::now();
     let mut tasks = JoinSet::new();
-    for (number, mut client) in (0..).zip(clients) {
+    for (index, mut client) in (0..).zip(clients) {
         tasks.spawn(async move {
             let mut latencies = Vec::new();
-            // Clients walk through the keys from different places.
-            let mut key = number * 37;
-            while began.elapsed() < time {
+            // Start each client at a different key.
+            let mut key = index * 37;
+            while started.elapsed() < duration {
                 key = (key + 1) % KEYS;
                 let sent = Instant::now();
-                client.call(asks, key).await?;
+                client.call(op, key).await?;
                 latencies.push(sent.elapsed());
             }
             anyhow::Ok(latencies)
         });
     }
     let mut latencies: Vec<Duration> = Vec::new();
-    while let Some(ended) = tasks.join_next().await {
-        latencies.extend(ended.context("a client panicked")??);
+    while let Some(result) = tasks.join_next().await {
+        latencies.extend(result.context("a client panicked")??);
     }
-    let took = began.elapsed().as_secs_f64();
+    let elapsed = started.elapsed().as_secs_f64();
     latencies.sort_unstable();
-    let Some(p50) = latencies.get(latencies.len() / 2) else { bail!("nothing was answered") };
+    let Some(p50) = latencies.get(latencies.len() / 2) else { bail!("no request completed") };
     let calls = u32::try_from(latencies.len())?;
-    Ok(Measured {
-        per_second: f64::from(calls) / took,
+    Ok(Measurement {
+        per_second: f64::from(calls) / elapsed,
         p50: *p50,
         p99: latencies[latencies.len() * 99 / 100],
         calls: calls.into(),
     })
 }
 
-/// The one in the middle, by its calls a second.
-pub(crate) fn median(mut rounds: Vec<Measured>) -> Option<Measured> {
+/// Returns the round with the median throughput.
+pub(crate) fn median(mut rounds: Vec<Measurement>) -> Option<Measurement> {
     rounds.sort_by(|a, b| a.per_second.total_cmp(&b.per_second));
     rounds.get(rounds.len() / 2).copied()
 }
@@ -99,14 +99,14 @@ pub(crate) fn median(mut rounds: Vec<Measured>) -> Option<Measured> {
 mod tests {
     use super::*;
 
-    /// Answers every other scheduling, and no read.
-    struct Fixed;
+    /// A client that yields once, then accepts writes and fails reads.
+    struct FakeClient;
 
-    impl Client for Fixed {
-        async fn call(&mut self, asks: Asks, key: u32) -> anyhow::Result<()> {
+    impl Client for FakeClient {
+        async fn call(&mut self, op: Op, key: u32) -> anyhow::Result<()> {
             assert!(key < KEYS);
             tokio::task::yield_now().await;
-            if asks == Asks::Read {
+            if op == Op::Read {
                 bail!("no leader")
             }
             Ok(())
@@ -114,37 +114,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_are_counted_and_one_that_fails_ends_it() {
-        let time = Duration::from_millis(100);
-        let measured = measure(vec![Fixed, Fixed], Asks::Write, time).await.unwrap();
+    async fn counts_calls_and_aborts_on_error() {
+        let duration = Duration::from_millis(100);
+        let measured = measure(vec![FakeClient, FakeClient], Op::Write, duration).await.unwrap();
         assert!(measured.calls > 1 && measured.per_second > 10.0, "{measured:?}");
         assert!(measured.p99 >= measured.p50);
-        let error = measure(vec![Fixed], Asks::Read, time).await.unwrap_err();
+        let error = measure(vec![FakeClient], Op::Read, duration).await.unwrap_err();
         assert_eq!(error.to_string(), "no leader");
     }
 
-    /// Notes what is written.
-    struct Notes(std::sync::mpsc::Sender<u32>);
+    /// A client that records the written keys.
+    struct RecordingClient(std::sync::mpsc::Sender<u32>);
 
-    impl Client for Notes {
-        async fn call(&mut self, _: Asks, key: u32) -> anyhow::Result<()> {
+    impl Client for RecordingClient {
+        async fn call(&mut self, _: Op, key: u32) -> anyhow::Result<()> {
             Ok(self.0.send(key)?)
         }
     }
 
     #[tokio::test]
     async fn every_key_is_written_once() {
-        let (notes, noted) = std::sync::mpsc::channel();
-        fill((0..7).map(|_| Notes(notes.clone())).collect()).await.unwrap();
-        drop(notes);
-        let mut keys: Vec<u32> = noted.iter().collect();
+        let (sender, receiver) = std::sync::mpsc::channel();
+        fill((0..7).map(|_| RecordingClient(sender.clone())).collect()).await.unwrap();
+        drop(sender);
+        let mut keys: Vec<u32> = receiver.iter().collect();
         keys.sort_unstable();
         assert_eq!(keys, (0..KEYS).collect::<Vec<_>>());
     }
 
     #[test]
-    fn the_median_is_one_of_the_rounds() {
-        let round = |per_second| Measured {
+    fn median_selects_middle_round() {
+        let round = |per_second| Measurement {
             per_second,
             p50: Duration::ZERO,
             p99: Duration::ZERO,

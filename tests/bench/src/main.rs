@@ -1,5 +1,5 @@
-//! Measures three Higuma globals beside three members of etcd, in one run on one machine: what is
-//! asked of one is asked of the other right after, again and again, and the median is told.
+//! Benchmark of a three-node Higuma cluster against a three-node etcd cluster on one machine. It
+//! alternates the same workload between them for several rounds and reports the median.
 
 mod client;
 mod cluster;
@@ -18,53 +18,53 @@ use std::time::Duration;
 
 use clap::Parser;
 
-/// How and what to measure.
+/// Command-line arguments.
 #[derive(Debug, Parser)]
-#[command(about = "Measures Higuma's store beside etcd", after_help = EXAMPLES)]
-pub(crate) struct Arguments {
-    /// Higuma's binary, of a release build
+#[command(about = "Benchmark Higuma's store against etcd", after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// Path to a release build of higuma
     #[arg(long, value_name = "FILE", default_value = "target/release/higuma")]
     pub(crate) higuma: PathBuf,
-    /// etcd's binary
+    /// Path to the etcd binary
     #[arg(long, value_name = "FILE", default_value = "etcd")]
     pub(crate) etcd: PathBuf,
-    /// Where both keep their data; a folder in it is made and removed
+    /// Parent directory for temporary data
     #[arg(long, value_name = "DIR", default_value = "target")]
     pub(crate) folder: PathBuf,
-    /// How often each pair is measured
+    /// Number of rounds per comparison
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=99))]
     pub(crate) rounds: u16,
-    /// Seconds of each measurement
+    /// Duration of each measurement in seconds
     #[arg(long, value_name = "S", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=600))]
     pub(crate) seconds: u64,
-    /// How often each leader is killed; 0 leaves it out
+    /// Number of leader kills; 0 skips the failover test
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub(crate) kills: u16,
-    /// Clients that call at the same time, each with one call under way
+    /// Numbers of concurrent closed-loop clients
     #[arg(long, value_name = "N,N", value_delimiter = ',', default_values_t = [1, 16, 256])]
     pub(crate) clients: Vec<usize>,
 }
 
 const EXAMPLES: &str = "Examples:
-  All of it, some fifteen minutes:
+  Full run (about 15 minutes):
     bench-store
-  A first look:
+  Quick run:
     bench-store --rounds 1 --seconds 2 --kills 3 --clients 16";
 
-impl Arguments {
-    fn time(&self) -> Duration {
+impl Args {
+    fn duration(&self) -> Duration {
         Duration::from_secs(self.seconds)
     }
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let args = Args::parse();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(why) => return output::failed("bench-store", &why.into()),
+        Err(error) => return output::failed("bench-store", &error.into()),
     };
-    match runtime.block_on(run::run(&arguments)) {
+    match runtime.block_on(run::run(&args)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => output::failed("bench-store", &why),
+        Err(error) => output::failed("bench-store", &error),
     }
 }

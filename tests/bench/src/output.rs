@@ -1,21 +1,21 @@
-//! What people see.
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is where it is printed")]
+//! Console output.
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "command output")]
 
 use std::process::ExitCode;
 
-pub(crate) fn failed(program: &str, why: &anyhow::Error) -> ExitCode {
-    eprintln!("{program}: {why:#}");
+pub(crate) fn failed(binary: &str, error: &anyhow::Error) -> ExitCode {
+    eprintln!("{binary}: {error:#}");
     ExitCode::FAILURE
 }
 
-/// How far it is; not part of the result.
+/// Prints a progress message to stderr.
 pub(crate) fn progress(text: impl std::fmt::Display) {
     eprintln!("{text}");
 }
 
-/// A Markdown table, as docs/benchmarks.md has it.
-pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) {
+/// Prints a Markdown table in the format of docs/benchmarks.md.
+pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) {
     let mut table = comfy_table::Table::new();
-    table.load_style(comfy_table::presets::ASCII_MARKDOWN).set_header(head).add_rows(rows);
+    table.load_style(comfy_table::presets::ASCII_MARKDOWN).set_header(header).add_rows(rows);
     println!("\n{table}");
 }

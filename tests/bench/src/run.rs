@@ -1,4 +1,4 @@
-//! The whole run: both clusters up, pairs measured in turn, tables.
+//! Store benchmark driver. It starts both clusters, alternates measurements and prints the results.
 
 use std::time::Duration;
 
@@ -6,75 +6,73 @@ use anyhow::Context as _;
 
 use crate::cluster::Cluster;
 use crate::higuma::Timers;
-use crate::load::{self, Asks, Measured};
-use crate::{Arguments, etcd, failover, follower, higuma, output, tls};
+use crate::load::{self, Measurement, Op};
+use crate::{Args, etcd, failover, follower, higuma, output, tls};
 
-/// Timers for disks that sync fast at all times.
-const FAST: Timers = Timers([50, 150, 300]);
+/// Timers for disks with consistently low fsync latency.
+const FAST_TIMERS: Timers = Timers([50, 150, 300]);
 
-/// Members that ask the leader for their clients.
+/// Number of emulated followers that forward requests to the leader.
 const FOLLOWERS: usize = 2;
 
 /// Clients that write all keys before anything is measured.
-const FILLERS: usize = 16;
+const PRELOAD_CLIENTS: usize = 16;
 
-pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<()> {
-    let folder = tempfile::Builder::new()
+pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
+    let dir = tempfile::Builder::new()
         .prefix("bench-store-")
-        .tempdir_in(&arguments.folder)
-        .with_context(|| format!("cannot make a folder in {}", arguments.folder.display()))?;
-    let mut globals = higuma::start(&arguments.higuma, folder.path(), None)?;
-    let members = etcd::start(&arguments.etcd, folder.path())
-        .context("etcd is needed to compare with (Debian: apt-get install etcd-server)")?;
-    let leader = higuma::ready().await.context("the globals do not form")?;
-    load::fill(etcd::clients(1, FILLERS).await?).await.context("etcd is filled")?;
-    load::fill(higuma::rpc_clients(leader, FILLERS).await?).await.context("Higuma is filled")?;
+        .tempdir_in(&args.folder)
+        .with_context(|| format!("failed to create a directory in {}", args.folder.display()))?;
+    let mut globals = higuma::start(&args.higuma, dir.path(), None)?;
+    let members = etcd::start(&args.etcd, dir.path())
+        .context("failed to start etcd (on Debian: apt-get install etcd-server)")?;
+    let leader = higuma::ready().await.context("the global cluster failed to bootstrap")?;
+    load::fill(etcd::clients(1, PRELOAD_CLIENTS).await?).await.context("failed to preload etcd")?;
+    load::fill(higuma::rpc_clients(leader, PRELOAD_CLIENTS).await?)
+        .await
+        .context("failed to preload Higuma")?;
     let systems = Systems { globals: &globals, members: &members, leader };
     let mut rows = Vec::new();
-    for asks in [Asks::Write, Asks::Read] {
-        for clients in &arguments.clients {
-            rows.extend(systems.compared(arguments, asks, *clients).await?);
+    for op in [Op::Write, Op::Read] {
+        for clients in &args.clients {
+            rows.extend(systems.compare(args, op, *clients).await?);
         }
     }
-    output::table(&HEAD, &rows);
+    output::table(&HEADER, &rows);
     drop(members);
-    if arguments.kills > 0 {
-        let default = failover::higuma(&mut globals, arguments.kills).await?;
+    if args.kills > 0 {
+        let default = failover::higuma(&mut globals, args.kills).await?;
         drop(globals);
-        let folder =
-            tempfile::Builder::new().prefix("bench-store-").tempdir_in(&arguments.folder)?;
-        let mut globals = higuma::start(&arguments.higuma, folder.path(), Some(FAST))?;
+        let dir = tempfile::Builder::new().prefix("bench-store-").tempdir_in(&args.folder)?;
+        let mut globals = higuma::start(&args.higuma, dir.path(), Some(FAST_TIMERS))?;
         higuma::ready().await?;
-        let fast = failover::higuma(&mut globals, arguments.kills).await?;
-        let rows = [killed("100, 300, 600", &default), killed("50, 150, 300", &fast)];
-        output::table(
-            &["timers, ms", "leader killed to the next write, p50", "max", "kills"],
-            &rows,
-        );
+        let fast = failover::higuma(&mut globals, args.kills).await?;
+        let rows = [failover_row("100, 300, 600", &default), failover_row("50, 150, 300", &fast)];
+        output::table(&["timers, ms", "leader kill to next write, p50", "max", "kills"], &rows);
     } else {
         drop(globals);
     }
-    tls::compared(arguments).await
+    tls::compare(args).await
 }
 
-fn killed(timers: &str, took: &[Duration]) -> Vec<String> {
-    let millis = |took: Option<&Duration>| {
-        took.map_or_else(String::new, |took| format!("{} ms", took.as_millis()))
+fn failover_row(timers: &str, durations: &[Duration]) -> Vec<String> {
+    let millis = |durations: Option<&Duration>| {
+        durations.map_or_else(String::new, |durations| format!("{} ms", durations.as_millis()))
     };
     vec![
         timers.to_owned(),
-        millis(took.get(took.len() / 2)),
-        millis(took.last()),
-        took.len().to_string(),
+        millis(durations.get(durations.len() / 2)),
+        millis(durations.last()),
+        durations.len().to_string(),
     ]
 }
 
-const HEAD: [&str; 9] = [
-    "figure",
+const HEADER: [&str; 9] = [
+    "operation",
     "clients",
-    "by",
+    "API",
     "per second",
-    "of etcd's",
+    "vs. etcd",
     "p50 ms",
     "p99 ms",
     "CPU µs",
@@ -87,103 +85,103 @@ struct Systems<'a> {
     leader: u16,
 }
 
-/// What one way of calling gave in all rounds.
+/// Results of one API across all rounds.
 struct Column {
-    by: &'static str,
-    rounds: Vec<Measured>,
-    /// Processor time of all three processes for a call.
-    processor_us: f64,
+    api: &'static str,
+    rounds: Vec<Measurement>,
+    /// CPU time per request, summed over the three processes.
+    cpu_us: f64,
     per_sync: Option<f64>,
 }
 
 impl Systems<'_> {
-    /// One after the other in each round: what else the machine does falls on all.
-    async fn compared(
+    /// Interleaves the APIs in each round, so that background load affects all of them equally.
+    async fn compare(
         &self,
-        arguments: &Arguments,
-        asks: Asks,
+        args: &Args,
+        op: Op,
         clients: usize,
     ) -> anyhow::Result<Vec<Vec<String>>> {
-        let time = arguments.time();
+        let time = args.duration();
         let mut etcd = Tally::new("etcd, gRPC");
-        let mut streamed = Tally::new("Higuma, RPC of followers");
+        let mut streamed = Tally::new("Higuma, follower RPC");
         let mut rpc = Tally::new("Higuma, single RPC");
         let mut rest = Tally::new("Higuma, REST");
-        for round in 1..=arguments.rounds {
+        for round in 1..=args.rounds {
             output::progress(format!(
-                "{asks:?}, {clients} clients: round {round} of {}",
-                arguments.rounds
+                "{op:?}, {clients} clients: round {round} of {}",
+                args.rounds
             ));
             let callers = etcd::clients(1, clients).await?;
-            etcd.add(self.members, None, load::measure(callers, asks, time)).await?;
+            etcd.add(self.members, None, load::measure(callers, op, time)).await?;
             let callers = higuma::rpc_clients(self.leader, clients).await?;
-            let followed = follower::clients(callers.clone(), FOLLOWERS);
-            let load = load::measure(followed, asks, time);
+            let followers = follower::clients(callers.clone(), FOLLOWERS);
+            let load = load::measure(followers, op, time);
             streamed.add(self.globals, Some(self.leader), load).await?;
-            rpc.add(self.globals, Some(self.leader), load::measure(callers, asks, time)).await?;
+            rpc.add(self.globals, Some(self.leader), load::measure(callers, op, time)).await?;
             let callers = higuma::rest_clients(clients).await?;
-            rest.add(self.globals, Some(self.leader), load::measure(callers, asks, time)).await?;
+            rest.add(self.globals, Some(self.leader), load::measure(callers, op, time)).await?;
         }
-        rows(asks, clients, [etcd, streamed, rpc, rest].map(Tally::column))
+        rows(op, clients, [etcd, streamed, rpc, rest].map(Tally::column))
     }
 }
 
-/// What is summed up over the rounds of one way of calling.
+/// Running totals for one API.
 struct Tally {
-    by: &'static str,
-    rounds: Vec<Measured>,
-    processor: Duration,
+    api: &'static str,
+    rounds: Vec<Measurement>,
+    cpu: Duration,
     entries: f64,
     syncs: f64,
 }
 
 impl Tally {
-    fn new(by: &'static str) -> Self {
-        Self { by, rounds: Vec::new(), processor: Duration::ZERO, entries: 0.0, syncs: 0.0 }
+    fn new(api: &'static str) -> Self {
+        Self { api, rounds: Vec::new(), cpu: Duration::ZERO, entries: 0.0, syncs: 0.0 }
     }
 
     async fn add(
         &mut self,
         cluster: &Cluster,
         leader: Option<u16>,
-        load: impl Future<Output = anyhow::Result<Measured>>,
+        load: impl Future<Output = anyhow::Result<Measurement>>,
     ) -> anyhow::Result<()> {
-        let before = (cluster.processor_time()?, synced(leader).await?);
-        self.rounds.push(load.await.with_context(|| self.by)?);
-        let after = (cluster.processor_time()?, synced(leader).await?);
-        self.processor += after.0.saturating_sub(before.0);
+        let before = (cluster.cpu_time()?, log_counters(leader).await?);
+        self.rounds.push(load.await.with_context(|| self.api)?);
+        let after = (cluster.cpu_time()?, log_counters(leader).await?);
+        self.cpu += after.0.saturating_sub(before.0);
         self.entries += after.1.0 - before.1.0;
         self.syncs += after.1.1 - before.1.1;
         Ok(())
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "2^52 calls are more than are made")]
+    #[expect(clippy::cast_precision_loss, reason = "call counts stay below 2^52")]
     fn column(self) -> Column {
         let calls: u64 = self.rounds.iter().map(|round| round.calls).sum();
         Column {
-            by: self.by,
-            processor_us: self.processor.as_secs_f64() * 1e6 / calls as f64,
+            api: self.api,
+            cpu_us: self.cpu.as_secs_f64() * 1e6 / calls as f64,
             per_sync: (self.syncs > 0.0).then_some(self.entries / self.syncs),
             rounds: self.rounds,
         }
     }
 }
 
-/// Entries and syncs of a node's log so far.
-async fn synced(node: Option<u16>) -> anyhow::Result<(f64, f64)> {
+/// Returns a node's log entry and fsync counters.
+async fn log_counters(node: Option<u16>) -> anyhow::Result<(f64, f64)> {
     let Some(node) = node else { return Ok((0.0, 0.0)) };
     let entries = higuma::metric(node, "higuma_store_log_entries_total").await?;
     Ok((entries, higuma::metric(node, "higuma_store_log_syncs_total").await?))
 }
 
 fn rows(
-    asks: Asks,
+    op: Op,
     clients: usize,
     columns: impl IntoIterator<Item = Column>,
 ) -> anyhow::Result<Vec<Vec<String>>> {
-    let figure = match asks {
-        Asks::Write => "acknowledged writes",
-        Asks::Read => "linearizable reads",
+    let operation = match op {
+        Op::Write => "acknowledged writes",
+        Op::Read => "linearizable reads",
     };
     let mut etcd = None;
     let mut rows = Vec::new();
@@ -192,14 +190,14 @@ fn rows(
         let base = *etcd.get_or_insert(median.per_second);
         let millis = |time: Duration| format!("{:.2}", time.as_secs_f64() * 1e3);
         rows.push(vec![
-            figure.to_owned(),
+            operation.to_owned(),
             clients.to_string(),
-            column.by.to_owned(),
+            column.api.to_owned(),
             format!("{:.0}", median.per_second),
             format!("{:.2}", median.per_second / base),
             millis(median.p50),
             millis(median.p99),
-            format!("{:.0}", column.processor_us),
+            format!("{:.0}", column.cpu_us),
             column.per_sync.map_or_else(String::new, |entries| format!("{entries:.1}")),
         ]);
     }

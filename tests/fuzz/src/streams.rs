@@ -1,4 +1,4 @@
-//! Both ends of streams that others speak on. The bytes are messages, each behind its length.
+//! Fuzz targets for the ADS and KDS state machines. Inputs are length-delimited messages.
 
 use std::sync::{Arc, LazyLock};
 
@@ -12,10 +12,10 @@ use higuma_model::{Loopback, Owner, Snapshot};
 use higuma_xds::{Config, Identity, Proxy, ProxyKind, Session, World, configure};
 use prost::Message;
 
-/// Messages of one input: more find nothing new.
+/// Longer inputs add no coverage.
 const MAX_MESSAGES: usize = 64;
 
-/// A state with one of each kind that matters here.
+/// A snapshot with one resource of each relevant kind.
 pub(crate) static STATE: LazyLock<Arc<Snapshot>> = LazyLock::new(|| {
     let web = dataplane("web-1").tag("kuma.io/service", "web").inbound(80).outbound(1, "api");
     Arc::new(snapshot([
@@ -31,7 +31,7 @@ fn messages<M: Message + Default>(mut data: &[u8]) -> Vec<M> {
     next.take(MAX_MESSAGES).collect()
 }
 
-/// What an Envoy says to a zone's control plane.
+/// Fuzzes the ADS requests that Envoy sends to a zone control plane.
 pub fn ads(data: &[u8]) {
     static CONFIG: LazyLock<(World, Config)> = LazyLock::new(|| {
         let world = World::new("east", Loopback::Allowed, &STATE);
@@ -44,15 +44,15 @@ pub fn ads(data: &[u8]) {
     let mut session = Session::new();
     session.on_config(CONFIG.1.clone(), CONFIG.0.versions());
     for request in messages::<DeltaDiscoveryRequest>(data) {
-        let Ok(sent) = session.on_request(&request) else { return };
-        assert!(sent.len() <= 8, "one response for each type, and no more");
+        let Ok(responses) = session.on_request(&request) else { return };
+        assert!(responses.len() <= 8, "more than one response per type");
     }
-    // Whatever it said, it is told of changes, and asked about.
+    // The session must still handle updates and status queries.
     session.on_config(Config::default(), CONFIG.0.versions());
     session.nacks();
 }
 
-/// What the two ends of KDS say to each other.
+/// Fuzzes the KDS sender and receiver in both directions.
 pub fn kds(data: &[u8]) {
     for direction in [Direction::ToZone("east".into()), Direction::ToGlobal("west".into())] {
         let mut receiver = Receiver::new(direction.clone(), None, None);
@@ -60,8 +60,11 @@ pub fn kds(data: &[u8]) {
             let Ok(actions) = receiver.receive(response, &STATE) else { break };
             for action in actions {
                 if let Action::Apply(batch) = action {
-                    let mine = |owner| direction.may_write(owner);
-                    assert!(batch.upserts.iter().all(|r| mine(&r.owner)), "only the sender's own");
+                    let is_writable = |owner| direction.may_write(owner);
+                    assert!(
+                        batch.upserts.iter().all(|r| is_writable(&r.owner)),
+                        "unauthorized upsert"
+                    );
                     receiver.applied();
                 }
             }

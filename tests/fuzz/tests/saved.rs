@@ -1,21 +1,21 @@
-//! Each saved input, which was a fault once or leads deep, passes.
+//! Replays the corpus of past crashes and high-coverage inputs.
 
 use std::fs::{read, read_dir};
 use std::path::Path;
 
 #[test]
-fn saved_inputs_break_nothing() {
+fn corpus_inputs_pass() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
     for (name, target) in higuma_fuzz::TARGETS {
-        let inputs = read_dir(corpus.join(name)).expect("a folder for each target");
-        let mut tried = 0;
+        let inputs = read_dir(corpus.join(name)).expect("read corpus directory");
+        let mut count = 0;
         for input in inputs {
-            let path = input.expect("an input").path();
-            // A panic is told with the input before it.
+            let path = input.expect("read entry").path();
+            // Identifies the input if the target panics.
             println!("{}", path.display());
-            target(&read(&path).expect("an input"));
-            tried += 1;
+            target(&read(&path).expect("read input"));
+            count += 1;
         }
-        assert!(tried > 0, "{name} has no inputs");
+        assert!(count > 0, "{name} has no inputs");
     }
 }

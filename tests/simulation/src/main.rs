@@ -1,19 +1,19 @@
-//! Many runs of the simulation, each a process of its own (`simulate-seed`), as many at once as there are cores.
+//! Simulation driver. It runs one `simulate-seed` process per seed, in parallel on all cores.
 
-mod runs;
+mod runner;
 
 use std::process::ExitCode;
 
 use clap::Parser;
 
-use runs::{Ended, Runs};
+use runner::{Outcome, Runner};
 
-/// Seeds that once found a defect of the product: run first, for good.
+/// Seeds that have found a bug. They always run first.
 const REGRESSIONS: &[u64] = &[];
-/// One of so many seeds runs twice, and must do the same.
-const TWICE_OF: u64 = 10;
+/// Every Nth seed runs twice to check that the simulation is deterministic.
+const DETERMINISM_CHECK_PERIOD: u64 = 10;
 
-/// Defects that the simulation finds, and within how many seeds.
+/// Mutants that the simulation must detect: flag, name and maximum number of seeds.
 const MUTANTS: &[(&str, &str, u64)] = &[
     ("--delivery-mutant", "ignore-silent-proxies", 40),
     ("--store-mutant", "ack-before-sync", 10),
@@ -21,92 +21,98 @@ const MUTANTS: &[(&str, &str, u64)] = &[
     ("--kds-mutant", "empty-list-deletes", 20),
 ];
 
-/// Simulates globals, zones and proxies that fail, once for each seed, and judges what became of them.
+/// Simulate a multi-zone mesh under random faults.
 #[derive(Parser)]
 #[command(after_help = EXAMPLES)]
-struct Arguments {
-    /// How many seeds.
+struct Args {
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first one.
+    /// First seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Show that it finds deliberate defects.
+    /// Check that the simulation detects known mutants.
     #[arg(long, conflicts_with = "seeds")]
     mutants: bool,
 }
 
 const EXAMPLES: &str = "\
 Examples:
-  A thousand seeds that nobody has seen yet:
+  Run 1000 seeds, starting at 5000:
     simulate --seeds 1000 --from 5000
 
-  All that happens with one of them, and what the programs log:
+  Replay one seed with its full trace and logs:
     simulate-seed 5017 --trace --log info";
 
 #[tokio::main]
 async fn main() -> anyhow::Result<ExitCode> {
-    let arguments = Arguments::parse();
-    let runs = Runs::new()?;
-    let good = match arguments.mutants {
-        true => find_mutants(&runs, arguments.from).await?,
-        false => simulate(&runs, &arguments).await?,
+    let args = Args::parse();
+    let runner = Runner::new()?;
+    let passed = match args.mutants {
+        true => find_mutants(&runner, args.from).await?,
+        false => simulate(&runner, &args).await?,
     };
-    Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-#[expect(clippy::print_stdout, reason = "it is what this program says")]
-async fn simulate(runs: &Runs, arguments: &Arguments) -> anyhow::Result<bool> {
-    let seeds = arguments.from..arguments.from.saturating_add(arguments.seeds);
+#[expect(clippy::print_stdout, reason = "command output")]
+async fn simulate(runner: &Runner, args: &Args) -> anyhow::Result<bool> {
+    let seeds = args.from..args.from.saturating_add(args.seeds);
     let seeds: Vec<u64> = REGRESSIONS.iter().copied().chain(seeds).collect();
-    let all = seeds.len();
+    let total = seeds.len();
     let (mut done, mut failed) = (0, Vec::new());
-    let each = seeds.into_iter().map(|seed| async move {
-        let ended =
-            if seed % TWICE_OF == 0 { runs.twice(seed).await } else { runs.once(seed, &[]).await };
-        anyhow::Ok((seed, ended?))
+    let jobs = seeds.into_iter().map(|seed| async move {
+        let outcome = if seed % DETERMINISM_CHECK_PERIOD == 0 {
+            runner.run_twice(seed).await
+        } else {
+            runner.run_once(seed, &[]).await
+        };
+        anyhow::Ok((seed, outcome?))
     });
-    runs.side_by_side(each, |(seed, ended)| {
-        done += 1;
-        if let Ended::Failed(why) = ended {
-            println!("{why}\nagain, with all that happens: {}\n", runs.command(seed));
-            failed.push(seed);
-        }
-        if done % 10 == 0 || done == all {
-            println!("{done} of {all} seeds simulated, {} failed", failed.len());
-        }
-        true
-    })
-    .await?;
+    runner
+        .run_parallel(jobs, |(seed, outcome)| {
+            done += 1;
+            if let Outcome::Failed(reason) = outcome {
+                println!("{reason}\nreproduce with: {}\n", runner.command(seed));
+                failed.push(seed);
+            }
+            if done % 10 == 0 || done == total {
+                println!("{done} of {total} seeds simulated, {} failed", failed.len());
+            }
+            true
+        })
+        .await?;
     if !failed.is_empty() {
         println!("FAILED: seeds {failed:?}");
     }
     Ok(failed.is_empty())
 }
 
-#[expect(clippy::print_stdout, reason = "it is what this program says")]
-async fn find_mutants(runs: &Runs, from: u64) -> anyhow::Result<bool> {
+#[expect(clippy::print_stdout, reason = "command output")]
+async fn find_mutants(runner: &Runner, from: u64) -> anyhow::Result<bool> {
     let mut all_found = true;
-    for (flag, mutant, within) in MUTANTS {
-        let each = (from..from.saturating_add(*within))
-            .map(|seed| async move { anyhow::Ok((seed, runs.once(seed, &[flag, mutant]).await?)) });
+    for (flag, mutant, max_seeds) in MUTANTS {
+        let jobs = (from..from.saturating_add(*max_seeds)).map(|seed| async move {
+            anyhow::Ok((seed, runner.run_once(seed, &[flag, mutant]).await?))
+        });
         let mut found = None;
-        runs.side_by_side(each, |(seed, ended)| {
-            if let Ended::Failed(why) = ended {
-                found = Some((seed, why));
-            }
-            found.is_none()
-        })
-        .await?;
+        runner
+            .run_parallel(jobs, |(seed, outcome)| {
+                if let Outcome::Failed(reason) = outcome {
+                    found = Some((seed, reason));
+                }
+                found.is_none()
+            })
+            .await?;
         all_found &= found.is_some();
         match found {
-            Some((seed, why)) => {
+            Some((seed, reason)) => {
                 println!(
                     "{mutant}: found by seed {seed}: {}",
-                    why.lines().last().unwrap_or_default()
+                    reason.lines().last().unwrap_or_default()
                 );
             }
-            None => println!("{mutant}: NOT found by {within} seeds"),
+            None => println!("{mutant}: NOT found in {max_seeds} seeds"),
         }
     }
     Ok(all_found)

@@ -1,4 +1,4 @@
-//! A fake Envoy: a delta ADS client that subscribes, confirms and remembers, and runs nothing.
+//! A fake Envoy: a delta ADS client that subscribes to, acknowledges and stores resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,26 +21,26 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 
-const PREFIX: &str = "type.googleapis.com/envoy.config.";
-/// Requests under way: one per type and a few answers.
-const REQUESTS: usize = 64;
+const TYPE_URL_PREFIX: &str = "type.googleapis.com/envoy.config.";
+/// Fits one subscription per type and a few ACKs.
+const REQUEST_BUFFER: usize = 64;
 
-/// What the fake has been given, by type (`cluster`, `listener`, `route`, …) and name.
+/// Received resources by type (`cluster`, `listener`, `route`, …) and name.
 pub type Resources = BTreeMap<String, BTreeMap<String, Vec<u8>>>;
 
-/// One stream to a control plane; it ends with the value.
+/// An ADS stream to a control plane, closed on drop.
 #[derive(Debug)]
 pub struct FakeEnvoy {
-    /// What it has confirmed.
+    /// The acknowledged resources.
     pub resources: watch::Receiver<Resources>,
     tasks: JoinSet<anyhow::Result<()>>,
 }
 
 impl FakeEnvoy {
-    /// Opens a stream as the proxy whose node has this metadata, and shows a token if there is one.
+    /// Opens a stream with the given node metadata and optional bearer token.
     ///
     /// # Errors
-    /// The control plane can't be reached, or refuses the stream.
+    /// Fails if the connection cannot be established.
     pub async fn connect(
         url: &str,
         tls: ClientTlsConfig,
@@ -50,14 +50,14 @@ impl FakeEnvoy {
         let token = token.map(|token| format!("Bearer {token}").parse()).transpose()?;
         let channel = Endpoint::from_shared(url.to_owned())?.tls_config(tls)?.connect().await?;
         let node = node(metadata);
-        let (resources_in, resources) = watch::channel(Resources::new());
+        let (resources_tx, resources) = watch::channel(Resources::new());
         let mut tasks = JoinSet::new();
-        tasks.spawn(follow(channel, node, token, resources_in));
+        tasks.spawn(run_stream(channel, node, token, resources_tx));
         Ok(Self { resources, tasks })
     }
 
-    /// Why the stream ended; waits until it does.
-    pub async fn ended(&mut self) -> anyhow::Error {
+    /// Waits for the stream to close and returns the reason.
+    pub async fn closed(&mut self) -> anyhow::Error {
         match self.tasks.join_next().await {
             Some(Ok(Err(error))) => error,
             Some(Ok(Ok(()))) | None => anyhow!("the stream ended"),
@@ -73,15 +73,15 @@ fn node(metadata: &[(&str, String)]) -> Node {
     Node { id: "fake".to_owned(), metadata, ..Node::default() }
 }
 
-async fn follow(
+async fn run_stream(
     channel: Channel,
     node: Node,
     token: Option<AsciiMetadataValue>,
     resources: watch::Sender<Resources>,
 ) -> anyhow::Result<()> {
-    let (requests, outbound) = mpsc::channel(REQUESTS);
+    let (requests, outbound) = mpsc::channel(REQUEST_BUFFER);
     for kind in ["cluster.v3.Cluster", "listener.v3.Listener"] {
-        let type_url = format!("{PREFIX}{kind}");
+        let type_url = format!("{TYPE_URL_PREFIX}{kind}");
         let node = Some(node.clone());
         requests.send(DeltaDiscoveryRequest { node, type_url, ..Default::default() }).await?;
     }
@@ -92,18 +92,18 @@ async fn follow(
     }
     let stream = client.delta_aggregated_resources(stream).await?;
     let mut stream = stream.into_inner();
-    let mut asked = BTreeSet::new();
+    let mut subscribed = BTreeSet::new();
     while let Some(response) = stream.message().await? {
-        let wanted = wanted(&response)?;
-        resources.send_modify(|all| take(all, &response));
+        let dependencies = dependencies(&response)?;
+        resources.send_modify(|all| apply(all, &response));
         let ack = DeltaDiscoveryRequest {
             type_url: response.type_url,
             response_nonce: response.nonce,
             ..Default::default()
         };
         requests.send(ack).await?;
-        for (type_url, name) in wanted {
-            if asked.insert((type_url.clone(), name.clone())) {
+        for (type_url, name) in dependencies {
+            if subscribed.insert((type_url.clone(), name.clone())) {
                 let resource_names_subscribe = vec![name];
                 let request = DeltaDiscoveryRequest {
                     type_url,
@@ -117,43 +117,47 @@ async fn follow(
     Err(anyhow!("the control plane closed the stream"))
 }
 
-fn take(all: &mut Resources, response: &DeltaDiscoveryResponse) {
+fn apply(all: &mut Resources, response: &DeltaDiscoveryResponse) {
     let kind = response.type_url.rsplit('.').next().unwrap_or_default().to_lowercase();
-    let held = all.entry(kind).or_default();
+    let by_name = all.entry(kind).or_default();
     for resource in &response.resources {
         let bytes = resource.resource.as_ref().map(|any| any.value.clone()).unwrap_or_default();
-        held.insert(resource.name.clone(), bytes);
+        by_name.insert(resource.name.clone(), bytes);
     }
     for name in &response.removed_resources {
-        held.remove(name);
+        by_name.remove(name);
     }
 }
 
-/// What a response makes Envoy ask for by name: the endpoints of clusters and the routes and filters of
-/// listeners.
-fn wanted(response: &DeltaDiscoveryResponse) -> anyhow::Result<Vec<(String, String)>> {
-    let mut wanted = Vec::new();
+/// Returns the resources that Envoy would request next: endpoints for clusters, and routes and
+/// filters for listeners.
+fn dependencies(response: &DeltaDiscoveryResponse) -> anyhow::Result<Vec<(String, String)>> {
+    let mut dependencies = Vec::new();
     for resource in &response.resources {
-        let body = resource.resource.as_ref().context("a resource without body")?;
+        let body = resource.resource.as_ref().context("resource has no body")?;
         if response.type_url.ends_with(".Cluster") {
-            let endpoints = format!("{PREFIX}endpoint.v3.ClusterLoadAssignment");
-            wanted.push((endpoints, resource.name.clone()));
+            let endpoints = format!("{TYPE_URL_PREFIX}endpoint.v3.ClusterLoadAssignment");
+            dependencies.push((endpoints, resource.name.clone()));
         }
         if response.type_url.ends_with(".Listener") {
             let listener = Listener::decode(body.value.as_slice())?;
-            let routes = format!("{PREFIX}route.v3.RouteConfiguration");
-            wanted.extend(routes_of(&listener)?.into_iter().map(|name| (routes.clone(), name)));
+            let routes = format!("{TYPE_URL_PREFIX}route.v3.RouteConfiguration");
+            dependencies
+                .extend(route_names(&listener)?.into_iter().map(|name| (routes.clone(), name)));
             for filter in listener.filter_chains.into_iter().flat_map(|chain| chain.filters) {
                 if matches!(filter.config_type, Some(ConfigType::ConfigDiscovery(_))) {
-                    wanted.push((format!("{PREFIX}core.v3.TypedExtensionConfig"), filter.name));
+                    dependencies.push((
+                        format!("{TYPE_URL_PREFIX}core.v3.TypedExtensionConfig"),
+                        filter.name,
+                    ));
                 }
             }
         }
     }
-    Ok(wanted)
+    Ok(dependencies)
 }
 
-fn routes_of(listener: &Listener) -> anyhow::Result<Vec<String>> {
+fn route_names(listener: &Listener) -> anyhow::Result<Vec<String>> {
     let mut names = Vec::new();
     for filter in listener.filter_chains.iter().flat_map(|chain| &chain.filters) {
         let Some(ConfigType::TypedConfig(config)) = &filter.config_type else { continue };

@@ -1,8 +1,7 @@
-//! Fakes and waits for tests. Only ever a dev-dependency; `tests/tidy/` checks the repository
-//! itself.
+//! Fakes and wait helpers for tests, used only as a dev-dependency. `tests/tidy/` lints the
+//! repository.
 //!
-//! A test waits for a condition, never for time to pass, and its failure shows the last state
-//! that was seen.
+//! Tests wait for conditions instead of sleeping, and report the last observed state on failure.
 
 mod address;
 mod envoy;

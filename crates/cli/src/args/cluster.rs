@@ -1,4 +1,4 @@
-//! What the operator of a cluster orders.
+//! Arguments of `higuma cluster`.
 
 use std::time::Duration;
 
@@ -11,21 +11,21 @@ use crate::output::Format;
 #[command(after_help = "\
 Examples:
   higuma cluster status
-  higuma cluster replace 3 --with 4 --address 10.0.0.3:5684      a node whose disk is lost")]
+  higuma cluster replace 3 --with 4 --address 10.0.0.3:5684   # node 3 lost its disk")]
 pub(crate) enum ClusterCommand {
-    /// Show who leads, and how far each node is
+    /// Show the leader and each node's replication status
     Status(StatusArgs),
-    /// Have another node lead
+    /// Transfer leadership to another node
     TransferLeader(TransferArgs),
-    /// Take in a node that runs with --join
+    /// Add a node that was started with --join
     Add(AddArgs),
-    /// Take in a node that runs with --join in the place of another
+    /// Replace a node with one that was started with --join
     Replace(ReplaceArgs),
-    /// Let a node go
+    /// Remove a node
     Remove(RemoveArgs),
-    /// Encrypt all secrets with the first key that the nodes were given
+    /// Re-encrypt all secrets with the first configured key
     RotateSecretsKey(RotateArgs),
-    /// Make a new cluster of the node that is left when a majority is lost for good
+    /// Last resort: create a new cluster from a surviving node
     ForceNew(ForceNewArgs),
 }
 
@@ -34,13 +34,14 @@ pub(crate) enum ClusterCommand {
 Examples:
   higuma cluster status
   higuma cluster status -o json
-  higuma cluster status --wait 1m        after a node was started, before the next is stopped
+  higuma cluster status --wait 1m   # between the steps of a rolling restart
 
-LAG is in entries of the log. SNAPSHOT is the version that the newest one holds, and its size; DISK is what \
-the node may still write.")]
+LAG is measured in log entries. SNAPSHOT is the version and size of the latest snapshot.
+DISK is the space still available to the node.")]
 pub(crate) struct StatusArgs {
-    /// Wait until there is a leader and every node has what was written before this command (500ms,
-    /// 10s, 1m)
+    /// Wait up to TIME for a healthy cluster (500ms, 10s, 1m)
+    ///
+    /// The cluster is healthy when it has a leader and every node has all earlier writes.
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
@@ -55,11 +56,11 @@ Examples:
   higuma cluster transfer-leader
   higuma cluster transfer-leader --to 2
 
-A node that is stopped by SIGTERM hands leadership over by itself; this is for a host that is slow, or about \
-to be taken away. No write fails over it.")]
+Use this command if the leader's host is slow or about to be removed. The transfer does not
+cause writes to fail. A leader that receives SIGTERM transfers leadership automatically.")]
 pub(crate) struct TransferArgs {
-    /// The node that is to lead [default: whichever is furthest]
-    #[arg(long, value_name = "N", value_parser = number())]
+    /// ID of the new leader [default: most up-to-date node]
+    #[arg(long, value_name = "N", value_parser = node_id_parser())]
     pub(crate) to: Option<u64>,
     #[command(flatten)]
     pub(crate) connection: Connection,
@@ -68,39 +69,40 @@ pub(crate) struct TransferArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  higuma generate secrets-key --out secrets.keys      a new first key, before those that are there
-  higuma cluster rotate-secrets-key                   once all nodes were restarted with that file
-  higuma cluster rotate-secrets-key --server 10.1.0.1                 of a zone, which has a key of its own
+  higuma generate secrets-key --out secrets.keys        # prepend a new key
+  higuma cluster rotate-secrets-key                     # after restarting all nodes with it
+  higuma cluster rotate-secrets-key --server 10.1.0.1   # each zone has its own key
 
-Secrets are the keys of CAs, and those that sign tokens. The same command turns encryption on where they are \
-in plain. It goes on while the cluster is written to, and says when nothing that the nodes hold needs the \
-former key any more; older backups still do.")]
+Secrets are CA keys and token signing keys. This command also encrypts secrets that are stored
+in plaintext. The cluster accepts writes during the rotation. The command reports when the
+nodes no longer need the old key. Older backups still need it.")]
 pub(crate) struct RotateArgs {
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
-/// A node's number.
-fn number() -> clap::builder::RangedU64ValueParser {
+/// Returns the parser for node IDs, which start at 1.
+fn node_id_parser() -> clap::builder::RangedU64ValueParser {
     clap::value_parser!(u64).range(1..)
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  higuma global run --node-id 4 --join --data-dir … --bind 10.0.0.4     first, on the new node's host
+  higuma global run --node-id 4 --join --data-dir … --bind 10.0.0.4   # on the new host
   higuma cluster add 4 --address 10.0.0.4:5684
 
-The number is one that no node of the cluster ever had. The node gets the log, or a snapshot and the log \
-after it, while the cluster goes on; once it has caught up it votes. Interrupted, the same command goes on.")]
+The node ID must never have been used in this cluster. The node catches up from the log or a
+snapshot while the cluster keeps serving, then becomes a voter. If the command is interrupted,
+run it again to resume.")]
 pub(crate) struct AddArgs {
-    /// The new node's number, its --node-id
-    #[arg(value_name = "N", value_parser = number())]
+    /// ID of the new node (its --node-id)
+    #[arg(value_name = "N", value_parser = node_id_parser())]
     pub(crate) id: u64,
-    /// Where the other nodes reach its Raft endpoint
+    /// Raft address of the new node
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) address: String,
-    /// How long it may take to catch up (500ms, 10s, 1m)
+    /// Time to wait for the node to catch up (500ms, 10s, 1m)
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
@@ -110,23 +112,25 @@ pub(crate) struct AddArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  higuma global run --node-id 4 --join --data-dir … --bind 10.0.0.3     first, with an empty folder
+  higuma global run --node-id 4 --join --data-dir … --bind 10.0.0.3   # empty data directory
   higuma cluster replace 3 --with 4 --address 10.0.0.3:5684
 
-For a node whose disk is lost, or whose host goes. The new one may be on the old one's host, under a new number: \
-a wiped node must not come back under its old one. It gets the log first; then one change gives it its vote \
-and takes the old one out.")]
+Use this command if a node lost its disk or its host is being retired. The new node can run on
+the same host, but a wiped node must never reuse its old ID. After the new node catches up, a
+single membership change promotes it to voter and removes the old node.")]
 pub(crate) struct ReplaceArgs {
-    /// The node that goes
-    #[arg(value_name = "OLD", value_parser = number())]
+    /// ID of the node to replace
+    #[arg(value_name = "OLD", value_parser = node_id_parser())]
     pub(crate) old: u64,
-    /// The new node's number, its --node-id; one that no node of the cluster ever had
-    #[arg(long, value_name = "NEW", value_parser = number())]
+    /// ID of the new node (its --node-id)
+    ///
+    /// The ID must never have been used in this cluster.
+    #[arg(long, value_name = "NEW", value_parser = node_id_parser())]
     pub(crate) with: u64,
-    /// Where the other nodes reach its Raft endpoint
+    /// Raft address of the new node
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) address: String,
-    /// How long it may take to catch up (500ms, 10s, 1m)
+    /// Time to wait for the node to catch up (500ms, 10s, 1m)
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
@@ -138,10 +142,11 @@ pub(crate) struct ReplaceArgs {
 Example:
   higuma cluster remove 4
 
-A leader hands over first. Refused where the nodes that would be left could do no write: too few of them answer.")]
+If the node is the leader, it transfers leadership first. The request is rejected if too few
+of the remaining nodes are reachable to form a quorum.")]
 pub(crate) struct RemoveArgs {
-    /// The node that goes
-    #[arg(value_name = "N", value_parser = number())]
+    /// ID of the node to remove
+    #[arg(value_name = "N", value_parser = node_id_parser())]
     pub(crate) id: u64,
     #[command(flatten)]
     pub(crate) connection: Connection,

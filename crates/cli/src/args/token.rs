@@ -1,34 +1,34 @@
-//! The command line of tokens.
+//! Arguments of the token commands.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{Connection, Waiting};
+use super::{Connection, WaitFlags};
 use crate::output::Format;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  On a control plane's own host, where no token is needed:
-    higuma generate user-token --name ann --group team-shop --valid-for 24h > token
+  # Create a token on a control plane host, where no authentication is required
+  higuma generate user-token --name ann --group team-shop --valid-for 24h > token
 
-  An administrator's:
-    higuma generate user-token --name root --group mesh-system:admin --valid-for 720h > token
+  # Create an administrator token
+  higuma generate user-token --name root --group mesh-system:admin --valid-for 720h > token
 
-  Then, from anywhere:
-    higuma get meshes --server https://10.0.0.1 --ca-file ca.pem --token-file token
+  # Use the token from any host
+  higuma get meshes --server https://10.0.0.1 --ca-file ca.pem --token-file token
 
-The token is the only thing that is written to standard output. What its user may do is decided by \
-the control plane; the group mesh-system:admin may do everything.")]
+Only the token is written to standard output. The control plane determines the user's
+permissions. The group mesh-system:admin has full access.")]
 pub(crate) struct UserTokenArgs {
-    /// The user's name, as the history shows it
+    /// User name, as recorded in the change history
     #[arg(long)]
     pub(crate) name: String,
-    /// A group that the user is in; repeatable
+    /// Group that the user belongs to (repeatable)
     #[arg(long, value_name = "GROUP")]
     pub(crate) group: Vec<String>,
-    /// How long the token is good: 24h, 30m, 720h
+    /// Token lifetime (30m, 24h, 720h)
     #[arg(long, value_name = "TIME")]
     pub(crate) valid_for: String,
     #[command(flatten)]
@@ -38,34 +38,37 @@ pub(crate) struct UserTokenArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  For one proxy, whatever it is:
-    higuma generate dataplane-token --mesh shop --name web-1 --valid-for 30d > web-1.token
+  # Create a token for one proxy name, with any tags
+  higuma generate dataplane-token --mesh shop --name web-1 --valid-for 30d > web-1.token
 
-  For all proxies of a service, and no other:
-    higuma generate dataplane-token --mesh shop --tag kuma.io/service=web --valid-for 30d > web.token
+  # Create a token for all proxies of one service
+  higuma generate dataplane-token --mesh shop --tag kuma.io/service=web --valid-for 30d > web.token
 
-  Then, beside the workload:
-    higuma dp run --dataplane-file web.yaml --dataplane-token-file web.token --cp east.internal:5678 --tls-ca ca.pem
+  # Use the token on the workload's host
+  higuma dp run --dataplane-file web.yaml --dataplane-token-file web.token \\
+    --cp east.internal:5678 --tls-ca ca.pem
 
-The token is the only thing that is written to standard output. Ask the global control plane, or a zone that has \
-none. A proxy can be all that its token does not rule out: a token of the mesh alone lets it be any service.")]
+Only the token is written to standard output. Run this command against the global control plane
+or a standalone zone. A token that specifies only a mesh lets a proxy act as any service in it.")]
 pub(crate) struct DataplaneTokenArgs {
-    /// The mesh that the proxy is in
+    /// Mesh that the proxy belongs to
     #[arg(long, default_value = "default")]
     pub(crate) mesh: String,
-    /// The only name that the proxy may have
+    /// Restrict the token to this proxy name
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// The values that a tag of the proxy may have; repeatable
-    #[arg(long, value_name = "TAG=VALUE,…", value_parser = tag)]
+    /// Restrict a tag to these values (repeatable)
+    #[arg(long, value_name = "TAG=VALUE,…", value_parser = parse_tag)]
     pub(crate) tag: Vec<(String, Vec<String>)>,
-    /// Require each --tag on every inbound, and forbid all other tags except kuma.io/zone and kuma.io/protocol
+    /// Require each --tag on every inbound; forbid other tags
+    ///
+    /// The tags kuma.io/zone and kuma.io/protocol are always allowed.
     #[arg(long)]
     pub(crate) strict_tags: bool,
-    /// The only value that the proxy's label kuma.io/workload may have
+    /// Restrict the kuma.io/workload label to this value
     #[arg(long)]
     pub(crate) workload: Option<String>,
-    /// How long the token is good: 30d, 24h, 30m
+    /// Token lifetime (30m, 24h, 30d)
     #[arg(long, value_name = "TIME")]
     pub(crate) valid_for: String,
     #[command(flatten)]
@@ -76,17 +79,19 @@ pub(crate) struct DataplaneTokenArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Example, at the control plane of zone east:
-  higuma generate zone-token --valid-for 30d > ingress.token
-  higuma ingress run --ingress-file ingress.yaml --zone-token-file ingress.token --cp east.internal:5678 --tls-ca ca.pem
+Example:
+  higuma generate zone-token --valid-for 30d > ingress.token   # against zone east
+  higuma ingress run --ingress-file ingress.yaml --zone-token-file ingress.token \\
+    --cp east.internal:5678 --tls-ca ca.pem
 
-The token is the only thing that is written to standard output. Each zone's control plane makes those of its own \
-ingresses.")]
+Only the token is written to standard output. Each zone issues the tokens for its own ingresses.")]
 pub(crate) struct ZoneTokenArgs {
-    /// The zone [default: with --signing-key any, else that of the control plane that is asked]
+    /// Zone that the token is valid for
+    ///
+    /// Defaults to the zone of the control plane or, with --signing-key, to any zone.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) zone: String,
-    /// How long the token is good: 30d, 24h, 30m
+    /// Token lifetime (30m, 24h, 30d)
     #[arg(long, value_name = "TIME")]
     pub(crate) valid_for: String,
     #[command(flatten)]
@@ -95,29 +100,29 @@ pub(crate) struct ZoneTokenArgs {
     pub(crate) connection: Connection,
 }
 
-/// A key that signs here, in place of a control plane's.
+/// Flags for signing a token locally, without a control plane.
 #[derive(Debug, Args)]
 pub(crate) struct OfflineKey {
-    /// A key of `higuma generate signing-key`, to sign with in place of the control plane's
+    /// Sign offline with a key from `generate signing-key`
     #[arg(long, value_name = "FILE", requires = "key_name")]
     pub(crate) signing_key: Option<PathBuf>,
-    /// The name that the zones' control planes know that key by
+    /// Name of the signing key on the zone control planes
     #[arg(long, value_name = "NAME", requires = "signing_key")]
     pub(crate) key_name: Option<String>,
 }
 
-pub(crate) fn tag(text: &str) -> Result<(String, Vec<String>), String> {
-    let (tag, values) = text.split_once('=').ok_or("must be TAG=VALUE")?;
+pub(crate) fn parse_tag(text: &str) -> Result<(String, Vec<String>), String> {
+    let (tag, values) = text.split_once('=').ok_or("expected TAG=VALUE")?;
     Ok((tag.to_owned(), values.split(',').map(str::to_owned).collect()))
 }
 
-/// Whose tokens are meant.
+/// Flags that select user, dataplane or zone ingress tokens.
 #[derive(Debug, Args)]
-pub(crate) struct Family {
-    /// The dataplane tokens of this mesh [default: user tokens]
+pub(crate) struct TokenKindFlags {
+    /// Manage a mesh's dataplane tokens, not user tokens
     #[arg(long, value_name = "MESH")]
     pub(crate) dataplanes_of: Option<String>,
-    /// The tokens of the ingresses of the zone that is asked
+    /// Manage the zone's ingress tokens, not user tokens
     #[arg(long, conflicts_with = "dataplanes_of")]
     pub(crate) ingresses: bool,
 }
@@ -127,10 +132,10 @@ pub(crate) struct Family {
 Examples:
   higuma token revoke 0b7f6c1e-3d52-4c5e-9a51-0f3c6f0f7a11
   higuma token revoke --file leaked-token
-  higuma token rotate-key              new tokens are signed with a new key, old ones stay good
+  higuma token rotate-key                        # existing tokens remain valid
   higuma token keys
-  higuma token delete-key 1            and all tokens that it signed are worth nothing
-  higuma token rotate-key --dataplanes-of shop      the same of the tokens of a mesh's proxies")]
+  higuma token delete-key 1                      # invalidates all tokens signed by key 1
+  higuma token rotate-key --dataplanes-of shop   # dataplane tokens of mesh shop")]
 pub(crate) struct TokenArgs {
     #[command(subcommand)]
     pub(crate) command: TokenCommand,
@@ -138,57 +143,57 @@ pub(crate) struct TokenArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make tokens worth nothing, for good
+    /// Revoke tokens permanently
     #[command(
         after_help = "Examples:\n  higuma token revoke 0b7f6c1e-3d52-4c5e-9a51-0f3c6f0f7a11\n  \
         higuma token revoke --file leaked-token"
     )]
     Revoke {
-        /// Ids, as `generate user-token` says them
+        /// Token IDs, as printed by `generate user-token`
         #[arg(required_unless_present = "file")]
         id: Vec<String>,
-        /// A file that holds the token
+        /// File containing the token to revoke
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
         #[command(flatten)]
-        waiting: Waiting,
+        waiting: WaitFlags,
         #[command(flatten)]
-        family: Family,
+        kind: TokenKindFlags,
         #[command(flatten)]
         connection: Connection,
     },
-    /// Show the keys that tokens are signed with
+    /// List the token signing keys
     #[command(after_help = "Examples:\n  higuma token keys\n  higuma token keys -o json")]
     Keys {
         #[arg(short, long, value_enum, default_value_t = Format::Table)]
         output: Format,
         #[command(flatten)]
-        family: Family,
+        kind: TokenKindFlags,
         #[command(flatten)]
         connection: Connection,
     },
-    /// Make a new key, which signs from now on
+    /// Create a new signing key and make it active
     #[command(after_help = "Example:\n  higuma token rotate-key")]
     RotateKey {
         #[command(flatten)]
-        family: Family,
+        kind: TokenKindFlags,
         #[command(flatten)]
         connection: Connection,
     },
-    /// Delete an old key: the tokens that it signed are worth nothing any more
+    /// Delete an old signing key and invalidate its tokens
     #[command(after_help = "\
 Example:
   higuma token delete-key 1
 
-Refused for the key that signs, and for the one of the token that you ask with: first make a new key, and with it \
-a new token.")]
+You cannot delete the active key or the key that signed your own token. Rotate the key and
+generate a new token first.")]
     DeleteKey {
-        /// The key's number
+        /// ID of the key to delete
         key: String,
         #[command(flatten)]
-        waiting: Waiting,
+        waiting: WaitFlags,
         #[command(flatten)]
-        family: Family,
+        kind: TokenKindFlags,
         #[command(flatten)]
         connection: Connection,
     },

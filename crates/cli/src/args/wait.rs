@@ -1,4 +1,4 @@
-//! Waiting until a change has arrived.
+//! Arguments for waiting until a change has propagated.
 
 use std::time::Duration;
 
@@ -7,24 +7,28 @@ use clap::{Args, ValueEnum};
 use super::{Connection, duration};
 use crate::output::Format;
 
-/// Who has to have a change.
+/// The components that must receive a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Receivers {
+pub(crate) enum WaitTarget {
     /// Every control plane replica of every zone
     Zones,
     /// Every registered proxy
     Proxies,
 }
 
-/// For verbs that change something.
+/// The `--wait` and `--timeout` flags of mutating commands.
 #[derive(Debug, Args)]
-pub(crate) struct Waiting {
-    /// Wait until the change is in effect at every registered proxy; with =zones, until all zone control
-    /// planes have it
+pub(crate) struct WaitFlags {
+    /// Wait for the change to propagate
+    ///
+    /// Waits until the change is in effect on every registered proxy. With --wait=zones, waits only
+    /// for the zone control planes.
     #[arg(long, value_name = "zones|proxies", value_enum, num_args = 0..=1, require_equals = true,
         default_missing_value = "proxies", hide_possible_values = true)]
-    pub(crate) wait: Option<Receivers>,
-    /// How long to wait (500ms, 10s, 1m); then the exit code is 5 (some are late) or 6 (some are silent)
+    pub(crate) wait: Option<WaitTarget>,
+    /// Timeout for --wait (500ms, 10s, 1m)
+    ///
+    /// On timeout, the exit code is 5 if a proxy or zone is lagging, or 6 if one is not responding.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
     pub(crate) timeout: Duration,
 }
@@ -32,21 +36,21 @@ pub(crate) struct Waiting {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  higuma wait                               until all that was written so far runs everywhere
+  higuma wait   # wait for all changes so far
   higuma wait --version 120 --for zones
   higuma wait --version 120 --timeout 5m -o json
 
-Any node of the global answers for all zones. After the timeout, the exit code is 5 if a connected proxy or \
-zone is late, and 6 if only silent ones are missing. Both are named. Zones that are disabled, and zones and \
-Dataplanes that never connected, are not waited for.")]
+Any global node can report on all zones. On timeout, the command lists the pending proxies and
+zones. The exit code is 5 if a connected one is lagging, or 6 if only unresponsive ones remain.
+Disabled zones, and zones and Dataplanes that never connected, are ignored.")]
 pub(crate) struct WaitArgs {
-    /// The version that a change was applied at [default: the newest]
+    /// Version to wait for [default: latest]
     #[arg(long, value_name = "V")]
     pub(crate) version: Option<u64>,
-    /// Who has to have it
+    /// Components to wait for
     #[arg(long = "for", value_enum, default_value = "proxies")]
-    pub(crate) receivers: Receivers,
-    /// How long to wait (500ms, 10s, 1m)
+    pub(crate) target: WaitTarget,
+    /// Maximum time to wait (500ms, 10s, 1m)
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
     pub(crate) timeout: Duration,
     #[arg(short, long, value_enum, default_value_t = Format::Table)]

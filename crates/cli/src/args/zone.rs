@@ -1,10 +1,10 @@
-//! What the operator of a zone decides.
+//! Arguments of `higuma zone`.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::{Connection, Waiting, duration};
+use super::{Connection, WaitFlags, duration};
 use crate::output::Format;
 
 #[derive(Debug, Subcommand)]
@@ -17,17 +17,17 @@ Examples:
   higuma zone revoke west
   higuma zone rotate-cas west")]
 pub(crate) enum ZoneCommand {
-    /// Let a zone follow the global that it refuses
+    /// Make a fenced zone accept its global control plane
     Adopt(AdoptArgs),
-    /// Have other zones call whoever else has a service, before this one is stopped
+    /// Shift cross-zone traffic away from a zone
     Drain(DrainArgs),
-    /// Let other zones call this one again
+    /// Restore cross-zone traffic to a drained zone
     Undrain(UndrainArgs),
-    /// Let an empty control plane take the place of one that is lost
+    /// Replace a zone control plane that lost its data
     Replace(ReplaceZoneArgs),
-    /// Cut off whoever has a certificate of a zone until now, and what was signed with its CAs
+    /// Revoke a compromised zone's certificates and CAs
     Revoke(RevokeZoneArgs),
-    /// Give a zone new CAs for its proxies' certificates; those that there are stay good
+    /// Rotate the CAs that sign a zone's proxy certificates
     RotateCas(RotateCasArgs),
 }
 
@@ -37,16 +37,20 @@ Examples:
   higuma zone drain west --wait
   higuma zone drain west --wait --timeout 2m
 
-Ask the global. No request fails: proxies of other zones leave the zone alone, but for services and subsets that no other zone has; \
-those are named. Requests and TCP connections that are open go on to their end. Within the zone everything stays as it is, \
-so lead your users elsewhere by yourself. It lasts until `higuma zone undrain`, whatever is restarted.")]
+Run this command against the global control plane before stopping a zone. Proxies in other zones
+stop routing to it, except for services and subsets that exist nowhere else, which are listed.
+In-flight requests and open TCP connections are not interrupted. Traffic within the zone is
+unaffected, so redirect external clients separately. The zone stays drained, even across
+restarts, until you run `higuma zone undrain`.")]
 pub(crate) struct DrainArgs {
-    /// The zone's name
+    /// Zone name
     pub(crate) name: String,
-    /// Wait until no proxy of another zone leads there any more
+    /// Wait until other zones stop routing to this zone
     #[arg(long)]
     pub(crate) wait: bool,
-    /// How long to wait (500ms, 10s, 1m); then the exit code is 5 (some are late) or 6 (some are silent)
+    /// Timeout for --wait (500ms, 10s, 1m)
+    ///
+    /// On timeout, the exit code is 5 if a proxy or zone is lagging, or 6 if one is not responding.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
@@ -58,10 +62,10 @@ pub(crate) struct DrainArgs {
 Example:
   higuma zone undrain west")]
 pub(crate) struct UndrainArgs {
-    /// The zone's name
+    /// Zone name
     pub(crate) name: String,
     #[command(flatten)]
-    pub(crate) waiting: Waiting,
+    pub(crate) waiting: WaitFlags,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
@@ -70,18 +74,23 @@ pub(crate) struct UndrainArgs {
 #[command(after_help = "\
 Examples:
   higuma zone revoke west
-  higuma zone revoke west --certificate west.pem      of another issuer than `higuma generate cluster-tls`
+  higuma zone revoke west --certificate west.pem   # not issued by `higuma generate cluster-tls`
 
-For a zone whose key came into wrong hands, before it is deleted, too. Ask the global. It cuts the zone off at once, takes no \
-certificate that the zone had until now, and lets no proxy trust what the zone's CAs signed. Then give the zone a new \
-certificate: `higuma generate cluster-tls --renew --zones …`. With that it gets new CAs, and its proxies new certificates. \
-Connections between proxies that are open stay open.")]
+Run this command against the global control plane if a zone's key is compromised, even if you
+plan to delete the zone. The zone is disconnected immediately, its existing certificates are
+rejected, and proxies stop trusting its CAs. Open connections between proxies stay open.
+
+Then issue a new certificate with `higuma generate cluster-tls --renew --zones …`. When the zone
+reconnects, it receives new CAs and its proxies receive new certificates.")]
 pub(crate) struct RevokeZoneArgs {
-    /// The zone's name
+    /// Zone name
     pub(crate) name: String,
     #[command(flatten)]
-    pub(crate) waiting: Waiting,
-    /// A certificate (PEM) that is less than an hour old, and of another issuer: its date alone does not tell
+    pub(crate) waiting: WaitFlags,
+    /// Externally issued certificate (PEM) to revoke
+    ///
+    /// Required if the certificate is less than an hour old, because its date alone does not show
+    /// that it predates the revocation.
     #[arg(long, value_name = "FILE")]
     pub(crate) certificate: Option<std::path::PathBuf>,
     #[command(flatten)]
@@ -93,13 +102,13 @@ pub(crate) struct RevokeZoneArgs {
 Example:
   higuma zone rotate-cas west
 
-No request fails: the zone's proxies get new certificates, and the old ones stay good until they end. The CAs are renewed \
-by themselves; this is for who wants new keys.")]
+The zone's proxies receive new certificates. The old ones remain valid until they expire, so no
+requests fail. CAs are renewed automatically; use this command only to replace their keys.")]
 pub(crate) struct RotateCasArgs {
-    /// The zone's name
+    /// Zone name
     pub(crate) name: String,
     #[command(flatten)]
-    pub(crate) waiting: Waiting,
+    pub(crate) waiting: WaitFlags,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
@@ -108,15 +117,16 @@ pub(crate) struct RotateCasArgs {
 #[command(after_help = "\
 Examples:
   higuma zone replace west
-  higuma zone replace west --yes      in scripts
+  higuma zone replace west --yes   # non-interactive
 
-For a zone whose control plane has lost its data folder. Ask the global. The control plane that \
-comes next with the zone's name, or that is refused already, gets back what the zone owns; its \
-proxies go on meanwhile, and connect to it by themselves. The lost folder is never let in again.")]
+Run this command against the global control plane if a zone lost its data directory. The next
+control plane that connects with the zone's name, including one that is currently rejected,
+recovers the zone's resources. Proxies keep running and reconnect automatically. The lost data
+directory can never be used again.")]
 pub(crate) struct ReplaceZoneArgs {
-    /// The zone's name
+    /// Zone name
     pub(crate) name: String,
-    /// Replace without asking
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     pub(crate) yes: bool,
     #[command(flatten)]
@@ -128,23 +138,23 @@ pub(crate) struct ReplaceZoneArgs {
 Examples:
   higuma zone adopt east --server 127.0.0.1:5681
   higuma zone adopt east --server 127.0.0.1:5681 --dry-run -o json
-  higuma zone adopt east --server 127.0.0.1:5681 --yes      in scripts
+  higuma zone adopt east --server 127.0.0.1:5681 --yes   # non-interactive
 
-A zone fences, and keeps what it has, when its global is of another cluster, was rolled back, has \
-another history, or would remove most of what the zone has. This asks the zone's control plane to \
-compare itself with that global, prints what would change, and then lets the zone follow it from \
-exactly what was printed; a global that is another one by then is refused. What other zones own is \
-kept until they say otherwise themselves: adopt in each of them.
+A zone fences itself and keeps its state if the global control plane has a different cluster ID,
+was rolled back, has a diverged history, or would delete most of the zone's resources. This
+command previews the changes, then resumes syncing from exactly the previewed state. It fails if
+the global control plane was replaced after the preview. Resources owned by other zones are kept
+until those zones update them, so run the command for each zone.
 
-It is the zone that decides, so --server is its own REST, which listens on loopback in this \
-version: run this on the zone's host.")]
+--server must be the zone's own REST API. Its HTTP port listens on loopback, so run the command
+on the zone's host.")]
 pub(crate) struct AdoptArgs {
-    /// The zone's name
+    /// Zone name
     pub(crate) name: String,
-    /// Adopt without asking
+    /// Skip the confirmation prompt
     #[arg(short, long, conflicts_with = "dry_run")]
     pub(crate) yes: bool,
-    /// Only print what would change
+    /// Preview the changes without applying them
     #[arg(long)]
     pub(crate) dry_run: bool,
     #[arg(short, long, value_enum, default_value_t = Format::Table)]

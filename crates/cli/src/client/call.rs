@@ -1,4 +1,4 @@
-//! One request and what comes of it.
+//! Request, response and error types of the REST client.
 
 use std::error::Error as _;
 use std::fmt;
@@ -14,97 +14,95 @@ use crate::failure::{Exit, Failure};
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
     pub(crate) method: Method,
-    /// Segments of the path, not encoded.
+    /// Path segments, not yet percent-encoded.
     path: Vec<String>,
     query: Vec<(&'static str, String)>,
     pub(crate) headers: Vec<(&'static str, String)>,
     pub(crate) body: Option<Value>,
-    /// `Idempotency-Key`: what every attempt at this request carries, so that it is done once.
+    /// The `Idempotency-Key` sent with every attempt, so that the request is applied only once.
     pub(crate) key: Option<String>,
 }
 
-/// A request that was done.
+/// A successful response.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Answer {
+pub(crate) struct ApiResponse {
     pub(crate) created: bool,
     /// The version of the state that was read, or of the write.
     pub(crate) version: Option<u64>,
     /// `ETag`: the version of the resource's last change.
     pub(crate) modified_at: Option<u64>,
     pub(crate) body: Value,
-    /// An earlier attempt may have done it already.
-    pub(crate) repeated: bool,
+    /// Whether an earlier attempt may already have applied the request.
+    pub(crate) retried: bool,
 }
 
-/// A request that a server understood and refused. Nothing was changed.
+/// An error response from a server. The request had no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Refused {
+pub(crate) struct Rejection {
     pub(crate) status: StatusCode,
     pub(crate) title: String,
     pub(crate) detail: String,
     /// Field and reason.
     pub(crate) fields: Vec<(String, String)>,
     pub(crate) server: String,
-    pub(crate) repeated: bool,
+    pub(crate) retried: bool,
 }
 
-/// A server that could not do it, and why.
+/// A failed attempt on one server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Attempt {
     pub(crate) server: String,
-    pub(crate) why: String,
+    pub(crate) reason: String,
 }
 
-/// Why a request was not done.
+/// A failed request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
     #[error("{0}")]
-    Refused(Refused),
+    Rejected(Rejection),
     #[error(
-        "{request}: no server could do it, and nothing was changed:{}\n{}",
-        list(attempts),
-        advice(attempts)
+        "{request}: control plane unavailable; nothing was changed:{}\n{}",
+        format_attempts(attempts),
+        hint(attempts)
     )]
     Unavailable { request: String, attempts: Vec<Attempt> },
     #[error(
-        "{request}: it is not known whether this was done:{}\n\
-         Look with `higuma get`, or give the same command again: doing it twice does no harm.",
-        list(attempts)
+        "{request}: outcome unknown:{}\nCheck the result with `higuma get`, or run the \
+         command again; it is safe to retry.",
+        format_attempts(attempts)
     )]
-    FateUnknown { request: String, attempts: Vec<Attempt> },
+    OutcomeUnknown { request: String, attempts: Vec<Attempt> },
 }
 
-fn list(attempts: &[Attempt]) -> String {
-    attempts.iter().map(|a| format!("\n  {}: {}", a.server, a.why)).collect()
+fn format_attempts(attempts: &[Attempt]) -> String {
+    attempts.iter().map(|a| format!("\n  {}: {}", a.server, a.reason)).collect()
 }
 
-/// What to look at: on other hosts than its own, a control plane has REST over HTTPS alone.
-fn advice(attempts: &[Attempt]) -> String {
-    let elsewhere = |attempt: &&Attempt| {
+/// Returns a troubleshooting hint. Other hosts can reach the REST API only over HTTPS.
+fn hint(attempts: &[Attempt]) -> String {
+    let is_remote_http = |attempt: &&Attempt| {
         let host = attempt.server.rsplit_once(':').map_or("", |(host, _)| host);
         let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
         !host.starts_with("https://") && host != "localhost" && !ip.is_ok_and(|ip| ip.is_loopback())
     };
-    match attempts.iter().find(elsewhere) {
+    match attempts.iter().find(is_remote_http) {
         Some(Attempt { server, .. }) => format!(
-            "From another host, a control plane is reached by HTTPS: --server https://{}, with \
-             --ca-file and --token-file.",
+            "Remote access requires HTTPS: use --server https://{}, with --ca-file and \
+             --token-file.",
             server.rsplit_once(':').map_or(&**server, |(host, _)| host)
         ),
-        None => {
-            "Check that the control plane runs and that --server, HIGUMA_SERVER or the context \
-                 names it (`higuma config view`)."
-                .to_owned()
-        }
+        None => "Check that the control plane is running and that --server, HIGUMA_SERVER or \
+             the context points to it (`higuma config view`)."
+            .to_owned(),
     }
 }
 
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
         let exit = match error {
-            CallError::Refused(_) => Exit::Refused,
+            CallError::Rejected(_) => Exit::Failed,
             CallError::Unavailable { .. } => Exit::Unavailable,
-            CallError::FateUnknown { .. } => Exit::FateUnknown,
+            CallError::OutcomeUnknown { .. } => Exit::OutcomeUnknown,
         };
         Self::new(exit, error.to_string())
     }
@@ -117,7 +115,7 @@ impl Request {
         Self { method: Method::GET, path, query, headers, body: None, key: None }
     }
 
-    pub(crate) fn to(method: Method, path: &[&str]) -> Self {
+    pub(crate) fn new(method: Method, path: &[&str]) -> Self {
         Self { method, ..Self::get(path) }
     }
 
@@ -125,8 +123,8 @@ impl Request {
         Self { method: Method::POST, body: Some(body), ..Self::get(path) }
     }
 
-    /// One resource.
-    pub(crate) fn one(method: Method, key: &Key) -> Self {
+    /// Creates a request for one resource.
+    pub(crate) fn resource(method: Method, key: &Key) -> Self {
         let path: &[&str] = match key.kind().scope() {
             Scope::Global => &[key.kind().path(), key.name()],
             Scope::Mesh => &["meshes", key.mesh(), key.kind().path(), key.name()],
@@ -134,15 +132,15 @@ impl Request {
         Self { method, ..Self::get(path) }
     }
 
-    /// The resources of a kind, in one mesh or in all.
-    pub(crate) fn all(kind: Kind, mesh: Option<&str>) -> Self {
+    /// Creates a request that lists the resources of a kind, in one mesh or in all meshes.
+    pub(crate) fn list(kind: Kind, mesh: Option<&str>) -> Self {
         match mesh.filter(|_| kind.scope() == Scope::Mesh) {
             Some(mesh) => Self::get(&["meshes", mesh, kind.path()]),
             None => Self::get(&[kind.path()]),
         }
     }
 
-    pub(crate) fn below(mut self, part: &str) -> Self {
+    pub(crate) fn segment(mut self, part: &str) -> Self {
         self.path.push(part.to_owned());
         self
     }
@@ -157,7 +155,7 @@ impl Request {
         self
     }
 
-    /// Why it is done, for the history.
+    /// Sets the reason recorded in the change history.
     pub(crate) fn reason(self, reason: Option<String>) -> Self {
         match reason {
             Some(reason) => self.header("higuma-reason", reason),
@@ -170,11 +168,11 @@ impl Request {
         self
     }
 
-    /// Names the request, so that it is applied once, however often it is sent.
-    pub(crate) fn once(mut self) -> Result<Self, Failure> {
+    /// Adds a random idempotency key, so that retries apply the request only once.
+    pub(crate) fn idempotent(mut self) -> Result<Self, Failure> {
         let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|error| {
-            Failure::refused(format!("the system gives no random key: {error}"))
+            Failure::error(format!("failed to generate an idempotency key: {error}"))
         })?;
         self.key = Some(hex::encode(random));
         Ok(self)
@@ -191,15 +189,15 @@ impl Request {
         url
     }
 
-    /// For messages.
-    pub(crate) fn shown(&self) -> String {
+    /// Returns the method and path, for use in messages.
+    pub(crate) fn summary(&self) -> String {
         format!("{} /{}", self.method, self.path.join("/"))
     }
 }
 
-impl Refused {
-    /// Kuma's error JSON; of anything else the beginning is shown.
-    pub(crate) fn read(
+impl Rejection {
+    /// Parses Kuma's JSON error format, falling back to the start of the response body.
+    pub(crate) fn parse(
         status: StatusCode,
         body: Option<&Value>,
         text: &str,
@@ -207,24 +205,24 @@ impl Refused {
     ) -> Self {
         let field = |value: &Value, name: &str| Some(value.get(name)?.as_str()?.to_owned());
         let get = |name: &str| body.and_then(|body| field(body, name));
-        let title = get("title").unwrap_or_else(|| format!("the server answered {status}"));
+        let title = get("title").unwrap_or_else(|| format!("server returned {status}"));
         let detail = get("detail").or_else(|| get("details")).unwrap_or_else(|| {
-            // Enough to recognise who answered.
+            // Enough to identify the server.
             text.chars().take(200).collect::<String>().trim().to_owned()
         });
         let fields = body.and_then(|body| body.get("invalid_parameters")?.as_array());
         let fields = fields.map_or_else(Vec::new, |fields| {
-            let one = |value: &Value| {
+            let parse_field = |value: &Value| {
                 let reason = field(value, "reason").unwrap_or_default();
                 (field(value, "field").unwrap_or_default(), reason)
             };
-            fields.iter().map(one).collect()
+            fields.iter().map(parse_field).collect()
         });
-        Self { status, title, detail, fields, server, repeated: false }
+        Self { status, title, detail, fields, server, retried: false }
     }
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.title)?;
         if !self.detail.is_empty() && self.detail != self.title {
@@ -240,7 +238,8 @@ impl fmt::Display for Refused {
     }
 }
 
-/// The innermost cause of a failed call: "connection refused", not "error sending request".
+/// Returns the root cause of an error, such as "connection refused" instead of "error sending
+/// request".
 pub(crate) fn reason(error: &reqwest::Error) -> String {
     let mut cause = error.source();
     let mut last = error.to_string();
@@ -249,9 +248,9 @@ pub(crate) fn reason(error: &reqwest::Error) -> String {
         cause = inner.source();
     }
     if error.is_timeout() && error.is_connect() {
-        return "no connection in time".to_owned();
+        return "connection timed out".to_owned();
     }
-    // The operating system's number says less than its words.
+    // Strip the OS error number.
     last.split(" (os error").next().unwrap_or(&last).to_lowercase()
 }
 
@@ -260,18 +259,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asks_from_elsewhere_is_told_of_https() {
-        let told = |server: &str| {
-            let attempts = vec![Attempt { server: server.to_owned(), why: "refused".to_owned() }];
+    fn suggests_https_for_remote_servers() {
+        let message = |server: &str| {
+            let attempts =
+                vec![Attempt { server: server.to_owned(), reason: "refused".to_owned() }];
             CallError::Unavailable { request: "GET /meshes".to_owned(), attempts }.to_string()
         };
         for (server, https) in
             [("10.0.0.1:5681", "https://10.0.0.1,"), ("[fd00::1]:5681", "https://[fd00::1],")]
         {
-            assert!(told(server).contains(https), "{}", told(server));
+            assert!(message(server).contains(https), "{}", message(server));
         }
         for server in ["127.77.0.1:5681", "localhost:5681", "[::1]:5681", "https://10.0.0.1:5682"] {
-            assert!(told(server).contains("Check that the control plane runs"), "{}", told(server));
+            assert!(
+                message(server).contains("Check that the control plane is running"),
+                "{}",
+                message(server)
+            );
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Calls to the REST API of a cluster: any of its nodes will do, so they are tried in order.
+//! REST API client. Any node of a cluster can serve a request, so servers are tried in order.
 //!
 //! ```text
-//! not connected, 503 ─► nothing happened there: the next server
-//! an answer          ─► done, whatever it says
-//! a write that broke ─► its fate is unknown: said aloud, and repeated under the same
-//! off, or 504           Idempotency-Key, so that it is applied once and answered as the first was
+//! connect error or 503     ─► no effect: try the next server
+//! interrupted write or 504 ─► outcome unknown: warn, then retry with the same Idempotency-Key,
+//!                             so the write is applied once and returns its original response
+//! any other response       ─► final
 //! ```
 
 pub(crate) mod address;
@@ -23,37 +23,38 @@ use tokio::time::Instant;
 use crate::output;
 use trust::{Token, Trust};
 
-pub(crate) use call::{Answer, Attempt, CallError, Refused, Request};
+pub(crate) use call::{ApiResponse, Attempt, CallError, Rejection, Request};
 
-/// A connection over a network, not over a busy disk; the next server is tried after it.
+/// Time to connect before trying the next server. Connecting does not depend on disk latency.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long servers that are there but cannot do it are asked again. An election takes about one
-/// second; a cluster without a majority takes longer than anyone waits.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// Between two rounds, unless the server asks for more: elections end in hundreds of milliseconds.
-const PAUSE: Duration = Duration::from_millis(100);
-/// The largest answer that is read: a page of 1,000 resources is some megabytes.
-const MAX_ANSWER_BYTES: usize = 64 << 20;
+/// Total time to retry servers that are reachable but unavailable. An election takes about one
+/// second; a lost quorum lasts too long to wait for.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Delay between rounds unless the server sends `Retry-After`. Elections finish within hundreds of
+/// milliseconds.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Maximum response size. A page of 1,000 resources is a few megabytes.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
-/// A cluster's servers.
+/// A client for the servers of one cluster.
 pub(crate) struct Client {
     http: reqwest::Client,
     servers: Vec<Url>,
-    /// For one request, over all servers.
+    /// Timeout for one request across all servers.
     timeout: Duration,
-    /// The server that answered last; the next request begins there.
-    last: AtomicUsize,
+    /// Index of the server that responded last. The next request tries it first.
+    preferred: AtomicUsize,
 }
 
-/// What became of a request at one server.
+/// The outcome of a request to one server.
 enum Outcome {
-    Answered(Answer),
-    Refused(Refused),
-    /// Nothing happened there.
+    Success(ApiResponse),
+    Rejected(Rejection),
+    /// The request failed and had no effect.
     Failed(String),
-    /// It is there and cannot do it now; nothing happened.
+    /// The server is temporarily unavailable. The request had no effect.
     Busy(String, Option<Duration>),
-    /// It may have happened.
+    /// The request may have taken effect.
     Unknown(String),
 }
 
@@ -61,7 +62,7 @@ impl Client {
     pub(crate) fn new(servers: Vec<Url>, timeout: Duration, trust: &Trust) -> Result<Self, String> {
         let mut http = reqwest::Client::builder();
         if let Some(token) = &trust.token {
-            Token::may_go_to(&servers)?;
+            Token::require_secure_transport(&servers)?;
             http = http.default_headers([(AUTHORIZATION, token.header())].into_iter().collect());
         }
         if let Some(file) = &trust.ca_file {
@@ -73,176 +74,188 @@ impl Client {
             .redirect(reqwest::redirect::Policy::none())
             .user_agent(concat!("higuma/", env!("CARGO_PKG_VERSION")))
             .build()
-            .map_err(|error| format!("cannot make an HTTP client: {error}"))?;
-        Ok(Self { http, servers, timeout, last: AtomicUsize::new(0) })
+            .map_err(|error| format!("failed to create HTTP client: {error}"))?;
+        Ok(Self { http, servers, timeout, preferred: AtomicUsize::new(0) })
     }
 
     pub(crate) fn servers(&self) -> &[Url] {
         &self.servers
     }
 
-    /// Asks one server after the other until one answers.
-    pub(crate) async fn send(&self, request: &Request) -> Result<Answer, CallError> {
+    /// Sends the request to each server in turn until one responds.
+    pub(crate) async fn send(&self, request: &Request) -> Result<ApiResponse, CallError> {
         let started = Instant::now();
         let mut attempts: Vec<Attempt> = Vec::new();
         let mut unknown = false;
         loop {
             attempts.clear();
-            let mut again: Option<Duration> = None;
-            for server in self.in_order() {
-                let share = self.share(started);
-                let why = match self.attempt(&self.servers[server], request, share).await {
-                    Outcome::Answered(mut answer) => {
-                        self.last.store(server, Ordering::Relaxed);
-                        answer.repeated = unknown;
-                        return Ok(answer);
+            let mut retry_after: Option<Duration> = None;
+            for server in self.server_order() {
+                let timeout = self.attempt_timeout(started);
+                let reason = match self.attempt(&self.servers[server], request, timeout).await {
+                    Outcome::Success(mut response) => {
+                        self.preferred.store(server, Ordering::Relaxed);
+                        response.retried = unknown;
+                        return Ok(response);
                     }
-                    Outcome::Refused(mut refused) => {
-                        self.last.store(server, Ordering::Relaxed);
-                        refused.repeated = unknown;
-                        return Err(CallError::Refused(refused));
+                    Outcome::Rejected(mut rejection) => {
+                        self.preferred.store(server, Ordering::Relaxed);
+                        rejection.retried = unknown;
+                        return Err(CallError::Rejected(rejection));
                     }
-                    Outcome::Failed(why) => why,
-                    Outcome::Busy(why, pause) => {
-                        again = again.max(Some(pause.unwrap_or(PAUSE)));
-                        why
+                    Outcome::Failed(reason) => reason,
+                    Outcome::Busy(reason, delay) => {
+                        retry_after = retry_after.max(Some(delay.unwrap_or(RETRY_DELAY)));
+                        reason
                     }
-                    Outcome::Unknown(why) => {
+                    Outcome::Unknown(reason) => {
                         unknown = true;
-                        again = again.max(Some(PAUSE));
-                        let server = address::shown(&self.servers[server]);
+                        retry_after = retry_after.max(Some(RETRY_DELAY));
+                        let server = address::display(&self.servers[server]);
                         output::note(format!(
-                            "warning: {} at {server}: it is not known whether it was done ({why}); \
-                             repeating it, which changes nothing if it was",
-                            request.shown()
+                            "warning: {} at {server}: outcome unknown ({reason}); retrying, \
+                             which will not apply it twice",
+                            request.summary()
                         ));
-                        why
+                        reason
                     }
                 };
-                let server = address::shown(&self.servers[server]);
-                attempts.push(Attempt { server, why });
+                let server = address::display(&self.servers[server]);
+                attempts.push(Attempt { server, reason });
             }
-            let pause = again.unwrap_or(PATIENCE).min(Duration::from_secs(1));
-            let patience = PATIENCE.min(self.timeout);
-            if again.is_none() || started.elapsed() + pause > patience {
-                let request = request.shown();
+            let delay = retry_after.unwrap_or(RETRY_TIMEOUT).min(Duration::from_secs(1));
+            let retry_timeout = RETRY_TIMEOUT.min(self.timeout);
+            if retry_after.is_none() || started.elapsed() + delay > retry_timeout {
+                let request = request.summary();
                 return Err(match unknown {
-                    true => CallError::FateUnknown { request, attempts },
+                    true => CallError::OutcomeUnknown { request, attempts },
                     false => CallError::Unavailable { request, attempts },
                 });
             }
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
         }
     }
 
-    /// Asks one server, once: for what each server says of itself.
-    pub(crate) async fn ask(&self, server: &Url, request: &Request) -> Result<Answer, String> {
+    /// Sends the request to one server, without retries. Used to read per-server status.
+    pub(crate) async fn send_to(
+        &self,
+        server: &Url,
+        request: &Request,
+    ) -> Result<ApiResponse, String> {
         match self.attempt(server, request, self.timeout).await {
-            Outcome::Answered(answer) => Ok(answer),
-            Outcome::Refused(refused) => Err(refused.to_string()),
-            Outcome::Failed(why) | Outcome::Busy(why, _) | Outcome::Unknown(why) => Err(why),
+            Outcome::Success(response) => Ok(response),
+            Outcome::Rejected(rejection) => Err(rejection.to_string()),
+            Outcome::Failed(reason) | Outcome::Busy(reason, _) | Outcome::Unknown(reason) => {
+                Err(reason)
+            }
         }
     }
 
-    fn in_order(&self) -> impl Iterator<Item = usize> {
-        let (first, n) = (self.last.load(Ordering::Relaxed), self.servers.len());
+    fn server_order(&self) -> impl Iterator<Item = usize> {
+        let (first, n) = (self.preferred.load(Ordering::Relaxed), self.servers.len());
         (0..n).map(move |i| (first + i) % n)
     }
 
-    /// What one attempt may take: its part of the whole, and no more than is left, so that one
-    /// server that hangs leaves time for the others.
-    fn share(&self, started: Instant) -> Duration {
-        let part = self.timeout / u32::try_from(self.servers.len()).unwrap_or(1);
-        let left = self.timeout.saturating_sub(started.elapsed());
-        part.min(left).max(PAUSE)
+    /// Returns an equal share of the total timeout, capped at the remaining time, so that a hung
+    /// server leaves time for the others.
+    fn attempt_timeout(&self, started: Instant) -> Duration {
+        let per_server = self.timeout / u32::try_from(self.servers.len()).unwrap_or(1);
+        let remaining = self.timeout.saturating_sub(started.elapsed());
+        per_server.min(remaining).max(RETRY_DELAY)
     }
 
-    fn call(&self, server: &Url, request: &Request) -> reqwest::RequestBuilder {
-        let mut call = self.http.request(request.method.clone(), request.url(server));
+    fn build_request(&self, server: &Url, request: &Request) -> reqwest::RequestBuilder {
+        let mut builder = self.http.request(request.method.clone(), request.url(server));
         for (name, value) in &request.headers {
-            // As bytes: a reason may be of any language.
-            call = call.header(*name, value.as_bytes());
+            // Passed as bytes because a reason may contain non-ASCII text.
+            builder = builder.header(*name, value.as_bytes());
         }
         if let Some(key) = &request.key {
-            call = call.header("idempotency-key", key);
+            builder = builder.header("idempotency-key", key);
         }
         match &request.body {
-            Some(body) => call.json(body),
-            None => call,
+            Some(body) => builder.json(body),
+            None => builder,
         }
     }
 
-    /// Begins an answer without an end at the first server that gives one; with it the version
-    /// that it said it is at. Each call begins with the next server.
-    pub(crate) async fn open(
+    /// Opens a streaming response on the first available server and returns it with that server's
+    /// version. Each call starts at the next server.
+    pub(crate) async fn open_stream(
         &self,
         request: &Request,
     ) -> Result<(Response, Option<u64>), CallError> {
         let mut attempts = Vec::new();
-        for server in self.in_order() {
-            self.last.store((server + 1) % self.servers.len(), Ordering::Relaxed);
+        for server in self.server_order() {
+            self.preferred.store((server + 1) % self.servers.len(), Ordering::Relaxed);
             let url = &self.servers[server];
-            let begun = tokio::time::timeout(self.timeout, self.call(url, request).send()).await;
-            let why = match begun {
+            let result =
+                tokio::time::timeout(self.timeout, self.build_request(url, request).send()).await;
+            let reason = match result {
                 Ok(Ok(response)) => {
-                    let head = Head::of(&response);
+                    let head = ResponseHead::from_response(&response);
                     if head.status.is_success() {
                         return Ok((response, head.version));
                     }
-                    let body = whole(response).await.unwrap_or_default();
+                    let body = read_body(response).await.unwrap_or_default();
                     match head.outcome(url, body) {
-                        Outcome::Refused(refused) => return Err(CallError::Refused(refused)),
-                        Outcome::Busy(why, _) | Outcome::Failed(why) | Outcome::Unknown(why) => why,
-                        Outcome::Answered(_) => "its answer ended".to_owned(),
+                        Outcome::Rejected(rejection) => return Err(CallError::Rejected(rejection)),
+                        Outcome::Busy(reason, _)
+                        | Outcome::Failed(reason)
+                        | Outcome::Unknown(reason) => reason,
+                        Outcome::Success(_) => "response stream closed".to_owned(),
                     }
                 }
-                Ok(Err(error)) => not_reached(&error),
-                Err(_) => format!("no answer within {:.1?}", self.timeout),
+                Ok(Err(error)) => describe_connect_error(&error),
+                Err(_) => format!("no response within {:.1?}", self.timeout),
             };
-            attempts.push(Attempt { server: address::shown(url), why });
+            attempts.push(Attempt { server: address::display(url), reason });
         }
-        Err(CallError::Unavailable { request: request.shown(), attempts })
+        Err(CallError::Unavailable { request: request.summary(), attempts })
     }
 
     async fn attempt(&self, server: &Url, request: &Request, timeout: Duration) -> Outcome {
-        let call = self.call(server, request);
-        let writes = request.method != Method::GET;
-        let broken =
-            |why: String| if writes { Outcome::Unknown(why) } else { Outcome::Failed(why) };
-        let response = match call.timeout(timeout).send().await {
+        let builder = self.build_request(server, request);
+        let is_write = request.method != Method::GET;
+        let interrupted = |reason: String| {
+            if is_write { Outcome::Unknown(reason) } else { Outcome::Failed(reason) }
+        };
+        let response = match builder.timeout(timeout).send().await {
             Ok(response) => response,
-            Err(error) if error.is_connect() => return Outcome::Failed(not_reached(&error)),
+            Err(error) if error.is_connect() => {
+                return Outcome::Failed(describe_connect_error(&error));
+            }
             Err(error) if error.is_timeout() => {
-                return broken(format!("no answer within {timeout:.1?}"));
+                return interrupted(format!("no response within {timeout:.1?}"));
             }
             Err(error) => {
-                let why = call::reason(&error);
-                return match trust::advice(&why) {
-                    Some(_) => Outcome::Failed(not_reached(&error)),
-                    None => broken(why),
+                let reason = call::reason(&error);
+                return match trust::hint(&reason) {
+                    Some(_) => Outcome::Failed(describe_connect_error(&error)),
+                    None => interrupted(reason),
                 };
             }
         };
-        let head = Head::of(&response);
-        let body = match whole(response).await {
+        let head = ResponseHead::from_response(&response);
+        let body = match read_body(response).await {
             Ok(body) => body,
-            Err(why) => return broken(why),
+            Err(reason) => return interrupted(reason),
         };
         head.outcome(server, body)
     }
 }
 
-/// Why there is no connection, and what to do about it where that is known.
-fn not_reached(error: &reqwest::Error) -> String {
-    let why = call::reason(error);
-    match trust::advice(&why) {
-        Some(advice) => format!("{advice} ({why})"),
-        None => why,
+/// Describes a connection error, with a hint if the cause is known.
+fn describe_connect_error(error: &reqwest::Error) -> String {
+    let reason = call::reason(error);
+    match trust::hint(&reason) {
+        Some(hint) => format!("{hint} ({reason})"),
+        None => reason,
     }
 }
 
-/// What an answer's status line and headers say.
-struct Head {
+/// The status and relevant headers of a response.
+struct ResponseHead {
     status: StatusCode,
     version: Option<u64>,
     modified_at: Option<u64>,
@@ -250,8 +263,8 @@ struct Head {
     is_text: bool,
 }
 
-impl Head {
-    fn of(response: &Response) -> Self {
+impl ResponseHead {
+    fn from_response(response: &Response) -> Self {
         let text = |name: &str| response.headers().get(name)?.to_str().ok().map(str::to_owned);
         let number = |text: String| text.trim_matches('"').parse().ok();
         Self {
@@ -270,37 +283,38 @@ impl Head {
             let plain = || self.is_text.then(|| Value::from(&*text));
             let Some(body) = json.or_else(plain) else {
                 return Outcome::Failed(
-                    "its answer is not JSON: is it a control plane?".to_owned(),
+                    "response is not JSON; check that the server is a control plane".to_owned(),
                 );
             };
             let (version, modified_at) = (self.version, self.modified_at);
             let created = self.status == StatusCode::CREATED;
-            return Outcome::Answered(Answer {
+            return Outcome::Success(ApiResponse {
                 created,
                 version,
                 modified_at,
                 body,
-                repeated: false,
+                retried: false,
             });
         }
-        let refused = Refused::read(self.status, json.as_ref(), &text, address::shown(server));
+        let rejection =
+            Rejection::parse(self.status, json.as_ref(), &text, address::display(server));
         match self.status {
-            StatusCode::SERVICE_UNAVAILABLE => Outcome::Busy(refused.detail, self.retry_after),
-            StatusCode::GATEWAY_TIMEOUT => Outcome::Unknown(refused.detail),
-            _ => Outcome::Refused(refused),
+            StatusCode::SERVICE_UNAVAILABLE => Outcome::Busy(rejection.detail, self.retry_after),
+            StatusCode::GATEWAY_TIMEOUT => Outcome::Unknown(rejection.detail),
+            _ => Outcome::Rejected(rejection),
         }
     }
 }
 
-async fn whole(mut response: Response) -> Result<Vec<u8>, String> {
+async fn read_body(mut response: Response) -> Result<Vec<u8>, String> {
     let mut body = Vec::new();
     loop {
         match response.chunk().await {
             Ok(None) => return Ok(body),
-            Ok(Some(chunk)) if body.len() + chunk.len() <= MAX_ANSWER_BYTES => {
+            Ok(Some(chunk)) if body.len() + chunk.len() <= MAX_RESPONSE_BYTES => {
                 body.extend_from_slice(&chunk);
             }
-            Ok(Some(_)) => return Err(format!("its answer is over {MAX_ANSWER_BYTES} bytes")),
+            Ok(Some(_)) => return Err(format!("response exceeds {MAX_RESPONSE_BYTES} bytes")),
             Err(error) => return Err(call::reason(&error)),
         }
     }

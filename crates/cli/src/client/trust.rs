@@ -1,4 +1,4 @@
-//! Whom a command trusts over https, and what it shows to be known.
+//! Client credentials: the trusted CA and the user token.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -13,21 +13,21 @@ use serde_json::Value;
 use super::address;
 use crate::output::note;
 
-/// What a server reads.
+/// Maximum token size that a server accepts.
 const MAX_TOKEN_BYTES: usize = 8 << 10;
 
-/// A CA file; a bundle of all public CAs has some 300 KiB.
+/// Maximum size of a CA file. A bundle of all public CAs is about 300 KiB.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// Beside the servers' addresses.
+/// The CA and token used to connect to a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Trust {
-    /// The only CA that servers of https are trusted by; without it the system's.
+    /// The only CA trusted for HTTPS servers. Defaults to the system trust store.
     pub(crate) ca_file: Option<PathBuf>,
     pub(crate) token: Option<Token>,
 }
 
-/// A user token. It is shown to servers and to nobody else: not even by `Debug`.
+/// A user token. Redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) struct Token(String);
@@ -44,27 +44,28 @@ impl TryFrom<String> for Token {
     fn try_from(text: String) -> Result<Self, String> {
         let text = text.trim();
         if text.is_empty() || text.len() > MAX_TOKEN_BYTES {
-            return Err(format!("a token has 1 to {MAX_TOKEN_BYTES} bytes"));
+            return Err(format!("token must be 1 to {MAX_TOKEN_BYTES} bytes long"));
         }
         if !text.bytes().all(|c| c.is_ascii_graphic()) {
-            return Err("a token is one word of ASCII".to_owned());
+            return Err("token must be printable ASCII without whitespace".to_owned());
         }
         Ok(Self(text.to_owned()))
     }
 }
 
 impl Token {
-    /// A file that holds nothing else.
+    /// Reads a file that contains only a token.
     pub(crate) fn read(file: &Path) -> Result<Self, String> {
-        let shown = file.display();
-        let failed = |error: std::io::Error| format!("cannot read the token file {shown}: {error}");
-        tell_exposure(file, "a token")?;
-        let text = higuma_files::read_text(file, 2 * MAX_TOKEN_BYTES as u64).map_err(failed)?;
-        Self::try_from(text).map_err(|why| format!("the token file {shown}: {why}"))
+        let path = file.display();
+        let read_error =
+            |error: std::io::Error| format!("failed to read token file {path}: {error}");
+        check_permissions(file, "a token")?;
+        let text = higuma_files::read_text(file, 2 * MAX_TOKEN_BYTES as u64).map_err(read_error)?;
+        Self::try_from(text).map_err(|reason| format!("invalid token file {path}: {reason}"))
     }
 
-    /// What stands in the place of a token that is not to be seen.
-    pub(crate) fn hidden() -> Self {
+    /// Returns a placeholder to display instead of a token.
+    pub(crate) fn redacted() -> Self {
         Self("(hidden)".to_owned())
     }
 
@@ -75,20 +76,21 @@ impl Token {
         value
     }
 
-    /// What it says of itself; nobody has checked it here.
+    /// Decodes the claims without verifying the signature.
     pub(crate) fn claims(&self) -> Option<Value> {
         let claims = URL_SAFE_NO_PAD.decode(self.0.split('.').nth(1)?).ok()?;
         serde_json::from_slice(&claims).ok()
     }
 
-    /// Whoever reads a token on its way is its user.
-    pub(crate) fn may_go_to(servers: &[Url]) -> Result<(), String> {
-        let in_plain = |server: &&Url| server.scheme() != "https" && !is_loopback(server);
-        match servers.iter().find(in_plain) {
+    /// Checks that every server uses HTTPS or loopback. An eavesdropper could otherwise impersonate
+    /// the user.
+    pub(crate) fn require_secure_transport(servers: &[Url]) -> Result<(), String> {
+        let is_insecure = |server: &&Url| server.scheme() != "https" && !is_loopback(server);
+        match servers.iter().find(is_insecure) {
             None => Ok(()),
             Some(server) => Err(format!(
-                "a token is not sent in plain text to {}: write the server as https://HOST:5682",
-                address::shown(server)
+                "cannot send a token in plaintext to {}; use https://HOST:5682",
+                address::display(server)
             )),
         }
     }
@@ -100,48 +102,48 @@ fn is_loopback(server: &Url) -> bool {
     host == "localhost" || bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Warns whoever reads a file of tokens that everybody else on the host can, too.
+/// Warns if a file that contains tokens is readable by other users.
 ///
 /// # Errors
-/// They can write it.
-pub(super) fn tell_exposure(file: &Path, of: &str) -> Result<(), String> {
-    let shown = file.display();
-    let exposure = higuma_files::exposure(file);
-    let exposure = exposure.map_err(|error| format!("cannot use {shown}: {error}"))?;
-    if let Some(why) = exposure {
-        note(format!("warning: {shown} holds {of}, and {why}"));
+/// Fails if the file is world-writable.
+pub(super) fn check_permissions(file: &Path, contents: &str) -> Result<(), String> {
+    let path = file.display();
+    let exposure = higuma_files::check_permissions(file);
+    let exposure = exposure.map_err(|error| format!("cannot use {path}: {error}"))?;
+    if let Some(reason) = exposure {
+        note(format!("warning: {path} contains {contents}: {reason}"));
     }
     Ok(())
 }
 
-/// The certificates of a CA file.
+/// Reads the certificates in a CA file.
 pub(crate) fn certificates(file: &Path) -> Result<Vec<Certificate>, String> {
-    let shown = file.display();
-    let failed = |error: std::io::Error| format!("cannot read the CA file {shown}: {error}");
-    let text = higuma_files::read(file, MAX_FILE_BYTES).map_err(failed)?;
+    let path = file.display();
+    let read_error = |error: std::io::Error| format!("failed to read CA file {path}: {error}");
+    let text = higuma_files::read(file, MAX_FILE_BYTES).map_err(read_error)?;
     match Certificate::from_pem_bundle(&text) {
-        Ok(found) if !found.is_empty() => Ok(found),
-        _ => Err(format!("the CA file {shown} holds no certificate: it must be PEM")),
+        Ok(certs) if !certs.is_empty() => Ok(certs),
+        _ => Err(format!("CA file {path} contains no PEM certificate")),
     }
 }
 
-/// What can be done about a server whose TLS fails, or that speaks it unasked, by what is said of it. A
-/// request that ended so did nothing there.
-pub(crate) fn advice(why: &str) -> Option<&'static str> {
-    let other_ca = "its certificate is of a CA that is not trusted here: give the CA's file with \
-                    --ca-file, HIGUMA_CA_FILE, or `higuma config set-context … --ca-file`";
-    let known = [
-        ("unknownissuer", other_ca),
-        // Of another CA of the same name.
-        ("badsignature", other_ca),
-        ("not valid for name", "its certificate is for another name or address: use that one"),
-        ("invalidcontenttype", "it does not speak TLS there: https is on port 5682"),
+/// Returns a hint if the error message indicates a TLS failure or an HTTP/HTTPS mismatch. Such a
+/// request had no effect on the server.
+pub(crate) fn hint(reason: &str) -> Option<&'static str> {
+    let untrusted_ca = "server certificate is signed by an untrusted CA; specify the CA with --ca-file, \
+         HIGUMA_CA_FILE or `higuma config set-context … --ca-file`";
+    let hints = [
+        ("unknownissuer", untrusted_ca),
+        // Signed by a different CA with the same name.
+        ("badsignature", untrusted_ca),
         (
-            "invalid http version parsed",
-            "it speaks TLS there: write the server as https://HOST:PORT",
+            "not valid for name",
+            "server certificate does not match this host; use a name or address that it lists",
         ),
+        ("invalidcontenttype", "server does not use TLS on this port; the HTTPS port is 5682"),
+        ("invalid http version parsed", "server requires TLS on this port; use https://HOST:PORT"),
     ];
-    known.into_iter().find(|(said, _)| why.contains(said)).map(|(_, advice)| advice)
+    hints.into_iter().find(|(pattern, _)| reason.contains(pattern)).map(|(_, hint)| hint)
 }
 
 #[cfg(test)]
@@ -152,34 +154,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_one_word_and_are_not_shown() {
+    fn tokens_are_validated_and_redacted() {
         let token = Token::try_from(" a.b.c\n".to_owned()).unwrap();
         assert_eq!(token.header(), "Bearer a.b.c");
         assert!(token.header().is_sensitive());
         assert_eq!(format!("{token:?}"), "Token");
-        for wrong in ["", " \n", "a b", "a\nb", "ü", &"x".repeat(MAX_TOKEN_BYTES + 1)] {
-            assert!(Token::try_from(wrong.to_owned()).is_err(), "{wrong:?}");
+        for invalid in ["", " \n", "a b", "a\nb", "ü", &"x".repeat(MAX_TOKEN_BYTES + 1)] {
+            assert!(Token::try_from(invalid.to_owned()).is_err(), "{invalid:?}");
         }
     }
 
     #[test]
-    fn a_token_comes_from_a_file_that_only_its_owner_writes() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("token");
+    fn rejects_world_writable_token_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("token");
         std::fs::write(&file, "a.b.c\n").unwrap();
         let mode = |mode| std::fs::set_permissions(&file, Permissions::from_mode(mode)).unwrap();
         mode(0o644);
-        assert!(Token::read(&file).is_ok(), "who can read it is warned of");
+        assert!(Token::read(&file).is_ok(), "a world-readable file only causes a warning");
         mode(0o606);
-        let why = Token::read(&file).unwrap_err();
-        assert!(why.contains("everybody on this host can write it (mode 606)"), "{why}");
-        let why = Token::read(folder.path()).unwrap_err();
-        assert!(why.contains("it is a folder, not a file"), "{why}");
+        let reason = Token::read(&file).unwrap_err();
+        assert!(reason.contains("world-writable (mode 606)"), "{reason}");
+        let reason = Token::read(dir.path()).unwrap_err();
+        assert!(reason.contains("expected a regular file, found a directory"), "{reason}");
     }
 
     #[test]
-    fn a_token_goes_in_plain_text_to_this_host_only() {
-        for (servers, good) in [
+    fn plaintext_token_is_limited_to_loopback() {
+        for (servers, allowed) in [
             (&["127.77.0.1", "localhost:5681", "[::1]"][..], true),
             (&["https://10.0.0.1", "https://global.example"], true),
             (&["https://10.0.0.1", "10.0.0.2"], false),
@@ -187,7 +189,7 @@ mod tests {
             (&["http://127.0.0.1.example"], false),
         ] {
             let servers = address::parse_all(servers).unwrap();
-            assert_eq!(Token::may_go_to(&servers).is_ok(), good, "{servers:?}");
+            assert_eq!(Token::require_secure_transport(&servers).is_ok(), allowed, "{servers:?}");
         }
     }
 }

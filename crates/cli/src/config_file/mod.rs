@@ -1,8 +1,7 @@
-//! `--config FILE` of every `run`: flags that stand in a file, under their long names.
+//! The `--config FILE` flag of the `run` commands: a YAML file keyed by long flag names.
 //!
-//! The file is read before the command line is parsed for good, and its values are put into the
-//! command line as if they had been typed there: clap alone says what is valid, what is missing,
-//! and what needs what. A flag that is given, or whose variable is set, wins over the file
+//! The file's values are inserted into the command line before the final parse, so clap performs
+//! all validation. Explicit flags and environment variables override the file
 //! (`docs/adr/0021-a-run-commands-file.md`).
 
 mod read;
@@ -14,13 +13,13 @@ use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use read::{Entry, Given};
+use read::{Entry, FileArg};
 
 const ID: &str = "config_file";
 const FLAG: &str = "config";
-const VARIABLE: &str = "HIGUMA_CONFIG_FILE";
+const ENV_VAR: &str = "HIGUMA_CONFIG_FILE";
 
-/// The commands that take a file, each with an example of one.
+/// The commands that accept a configuration file, each with an example file.
 const COMMANDS: [(&[&str], &str); 5] = [
     (
         &["global", "run"],
@@ -51,144 +50,147 @@ const COMMANDS: [(&[&str], &str); 5] = [
     ),
 ];
 
-/// Adds the flag to the commands that take a file, and what the file looks like to their help.
+/// Adds `--config` and an example file to each command that accepts one.
 pub(crate) fn with_flag(command: Command) -> Command {
-    COMMANDS.iter().fold(command, |command, (path, example)| at(command, path, example))
+    COMMANDS.iter().fold(command, |command, (path, example)| add_flag(command, path, example))
 }
 
-fn at(command: Command, path: &[&str], example: &str) -> Command {
+fn add_flag(command: Command, path: &[&str], example: &str) -> Command {
     match path {
-        [name, rest @ ..] => command.mut_subcommand(*name, |inner| at(inner, rest, example)),
+        [name, rest @ ..] => command.mut_subcommand(*name, |inner| add_flag(inner, rest, example)),
         [] => {
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             let example: String = example.lines().map(|line| format!("    {line}\n")).collect();
             let flag = Arg::new(ID)
                 .long(FLAG)
-                .env(VARIABLE)
+                .env(ENV_VAR)
                 .value_name("FILE")
                 .value_parser(clap::value_parser!(PathBuf))
-                .help("A YAML file with flags under their long names; flags and variables win over it");
+                .help("YAML file of flag values; flags and env vars override it");
             command.arg(flag).after_help(format!(
-                "{help}\n\nThe same flags in a file, for --config (a list for a flag that takes \
-                 several values):\n{}",
+                "{help}\n\nExample --config file (keys are long flag names; use a list for \
+                 multiple values):\n{}",
                 example.trim_end()
             ))
         }
     }
 }
 
-/// Parses a command line, with what its file says.
+/// Parses a command line, merged with its configuration file.
 ///
 /// # Errors
-/// What clap finds wrong, with the place in the file where it stands there, or what is wrong with
-/// the file.
-pub(crate) fn matches(command: Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
-    let lenient = command.clone().ignore_errors(true).try_get_matches_from(&words);
-    let Some(found) = lenient.ok().and_then(|matches| Found::of(&command, &matches)) else {
-        return command.try_get_matches_from(words);
+/// Fails if the file or the arguments are invalid. Errors in the file include their location.
+pub(crate) fn matches(command: Command, args: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
+    let lenient = command.clone().ignore_errors(true).try_get_matches_from(&args);
+    let Some(invocation) =
+        lenient.ok().and_then(|matches| Invocation::from_matches(&command, &matches))
+    else {
+        return command.try_get_matches_from(args);
     };
-    let given = read::file(&found.file).and_then(|entries| found.flags(entries));
-    let given = given.map_err(|why| command.clone().error(clap::error::ErrorKind::Io, why))?;
-    let mut all = words;
-    let at = (1 + found.depth).min(all.len());
-    all.splice(at..at, given.iter().flat_map(|given| given.words.clone()));
-    command.try_get_matches_from(all).map_err(|error| placed(error, &found.file, &given))
+    let file_args = read::file(&invocation.file).and_then(|entries| invocation.flags(entries));
+    let file_args =
+        file_args.map_err(|error| command.clone().error(clap::error::ErrorKind::Io, error))?;
+    let mut argv = args;
+    let index = (1 + invocation.depth).min(argv.len());
+    argv.splice(index..index, file_args.iter().flat_map(|file_args| file_args.args.clone()));
+    command
+        .try_get_matches_from(argv)
+        .map_err(|error| with_location(error, &invocation.file, &file_args))
 }
 
-/// The command that a command line names, and its file.
-struct Found {
+/// The invoked subcommand and its configuration file.
+struct Invocation {
     file: PathBuf,
-    /// Words before its flags, without the program's name.
+    /// Number of subcommand names before the flags.
     depth: usize,
     command: Command,
-    /// Flags that are given, or whose variable is set.
-    settled: Vec<String>,
+    /// Flags set on the command line or by an environment variable.
+    overridden: Vec<String>,
 }
 
-impl Found {
-    fn of(command: &Command, matches: &ArgMatches) -> Option<Self> {
+impl Invocation {
+    fn from_matches(command: &Command, matches: &ArgMatches) -> Option<Self> {
         let (mut command, mut matches, mut depth) = (command, matches, 0);
         while let Some((name, inner)) = matches.subcommand() {
             command = command.find_subcommand(name)?;
             (matches, depth) = (inner, depth + 1);
         }
         let file = matches.try_get_one::<PathBuf>(ID).ok().flatten()?.clone();
-        let settled = |id: &str| {
+        let overridden = |id: &str| {
             let source = matches.value_source(id);
             matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable))
         };
-        let flags = command.get_arguments().filter(|flag| settled(flag.get_id().as_str()));
-        let settled = flags.filter_map(|flag| flag.get_long().map(str::to_owned)).collect();
-        Some(Self { file, depth, command: command.clone(), settled })
+        let flags = command.get_arguments().filter(|flag| overridden(flag.get_id().as_str()));
+        let overridden = flags.filter_map(|flag| flag.get_long().map(str::to_owned)).collect();
+        Some(Self { file, depth, command: command.clone(), overridden })
     }
 
-    /// What the file adds to the command line.
-    fn flags(&self, entries: Vec<Entry>) -> Result<Vec<Given>, String> {
-        let mut given = Vec::new();
+    /// Returns the arguments that the file adds to the command line.
+    fn flags(&self, entries: Vec<Entry>) -> Result<Vec<FileArg>, String> {
+        let mut file_args = Vec::new();
         for entry in entries {
             let flag = self.command.get_arguments().find(|flag| {
                 flag.get_long() == Some(&entry.key) && flag.get_id() != ID && entry.key != "help"
             });
-            let Some(flag) = flag else { return Err(self.unknown(&entry)) };
-            let words = words(flag, &entry)?;
-            if !self.settled.contains(&entry.key) {
-                given.push(Given { key: entry.key, line: entry.line, words });
+            let Some(flag) = flag else { return Err(self.unknown_flag_error(&entry)) };
+            let args = to_args(flag, &entry)?;
+            if !self.overridden.contains(&entry.key) {
+                file_args.push(FileArg { key: entry.key, line: entry.line, args });
             }
         }
-        Ok(given)
+        Ok(file_args)
     }
 
-    fn unknown(&self, entry: &Entry) -> String {
+    fn unknown_flag_error(&self, entry: &Entry) -> String {
         let known = self.command.get_arguments().filter(|flag| flag.get_id() != ID);
         let mut known: Vec<_> =
             known.filter_map(Arg::get_long).filter(|long| *long != "help").collect();
         known.sort_unstable();
-        let (place, key) = (&entry.place, &entry.key);
-        format!("{place}: {key:?} is no flag of this command; there are {}", known.join(", "))
+        let (location, key) = (&entry.location, &entry.key);
+        format!("{location}: unknown flag {key:?}; valid flags: {}", known.join(", "))
     }
 }
 
-/// A key and its values as they are typed.
-fn words(flag: &Arg, entry: &Entry) -> Result<Vec<OsString>, String> {
-    let (place, key) = (&entry.place, &entry.key);
+/// Converts a file entry to command-line arguments.
+fn to_args(flag: &Arg, entry: &Entry) -> Result<Vec<OsString>, String> {
+    let (location, key) = (&entry.location, &entry.key);
     match flag.get_action() {
         ArgAction::SetTrue => match entry.values.as_slice() {
             [value] if value == "true" => Ok(vec![format!("--{key}").into()]),
             [value] if value == "false" => Ok(Vec::new()),
-            _ => Err(format!("{place}: {key} is true or false")),
+            _ => Err(format!("{location}: {key} must be true or false")),
         },
         ArgAction::Append => {
             Ok(entry.values.iter().map(|value| format!("--{key}={value}").into()).collect())
         }
         _ => match entry.values.as_slice() {
             [value] => Ok(vec![format!("--{key}={value}").into()]),
-            _ => Err(format!("{place}: {key} takes one value, not a list")),
+            _ => Err(format!("{location}: {key} takes one value, not a list")),
         },
     }
 }
 
-/// Says where in the file the flags stand that an error is about.
-fn placed(error: clap::Error, file: &std::path::Path, given: &[Given]) -> clap::Error {
-    let mut about = Vec::new();
+/// Appends the file location of each flag that the error mentions.
+fn with_location(error: clap::Error, file: &std::path::Path, from_file: &[FileArg]) -> clap::Error {
+    let mut mentioned = Vec::new();
     for (kind, value) in error.context() {
         match (kind, value) {
-            (ContextKind::InvalidArg | ContextKind::PriorArg, ContextValue::String(one)) => {
-                about.push(one.clone());
+            (ContextKind::InvalidArg | ContextKind::PriorArg, ContextValue::String(name)) => {
+                mentioned.push(name.clone());
             }
-            (ContextKind::InvalidArg | ContextKind::PriorArg, ContextValue::Strings(all)) => {
-                about.extend(all.iter().cloned());
+            (ContextKind::InvalidArg | ContextKind::PriorArg, ContextValue::Strings(names)) => {
+                mentioned.extend(names.iter().cloned());
             }
             _ => {}
         }
     }
-    let is_about = |given: &&Given| {
-        let flag = format!("--{}", given.key);
-        about.iter().any(|text| text.split([' ', '=']).next() == Some(&*flag))
+    let is_mentioned = |from_file: &&FileArg| {
+        let flag = format!("--{}", from_file.key);
+        mentioned.iter().any(|text| text.split([' ', '=']).next() == Some(&*flag))
     };
-    let lines = given
-        .iter()
-        .filter(is_about)
-        .map(|given| format!("--{} stands in {}, line {}", given.key, file.display(), given.line));
+    let lines = from_file.iter().filter(is_mentioned).map(|from_file| {
+        format!("--{} is set in {}, line {}", from_file.key, file.display(), from_file.line)
+    });
     let lines: Vec<_> = lines.collect();
     if lines.is_empty() {
         return error;

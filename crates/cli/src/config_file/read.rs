@@ -1,46 +1,46 @@
-//! The file's keys and values, as they are written there.
+//! Parser for the configuration file. Values are kept as literal text.
 
 use std::ffi::OsString;
 use std::path::Path;
 
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, Span, StrInput};
 
-/// Far more than all flags take; a bound for a wrong path.
+/// Maximum file size. Far above any valid file; guards against a wrong path.
 pub(super) const MAX_BYTES: u64 = 1 << 20;
 
-/// A key of the file.
+/// A key and its values.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) key: String,
     /// `FILE:LINE`.
-    pub(super) place: String,
+    pub(super) location: String,
     pub(super) line: usize,
     pub(super) values: Vec<String>,
 }
 
-/// What an entry is on the command line.
+/// An entry converted to command-line arguments.
 #[derive(Debug)]
-pub(super) struct Given {
+pub(super) struct FileArg {
     pub(super) key: String,
     pub(super) line: usize,
-    pub(super) words: Vec<OsString>,
+    pub(super) args: Vec<OsString>,
 }
 
-/// Reads a file.
+/// Reads and parses a file.
 ///
 /// # Errors
-/// What is wrong, and where.
+/// Returns a message that includes the location of the problem.
 pub(super) fn file(path: &Path) -> Result<Vec<Entry>, String> {
     let name = path.display().to_string();
-    let cannot = |why: String| format!("{name}: cannot be read: {why} (it is named by --config)");
+    let read_error = |reason: String| format!("failed to read --config file {name}: {reason}");
     let text = higuma_files::read_text(path, MAX_BYTES);
-    let text = text.map_err(|error| cannot(error.to_string()))?;
-    // Whoever can write it decides what this process does.
-    higuma_files::exposure(path).map_err(|error| cannot(error.to_string()))?;
+    let text = text.map_err(|error| read_error(error.to_string()))?;
+    // Write access to this file gives control over the process.
+    higuma_files::check_permissions(path).map_err(|error| read_error(error.to_string()))?;
     entries(&name, &text)
 }
 
-/// The entries of a text: a map of scalars, and of lists of scalars.
+/// Parses a YAML map whose values are scalars or lists of scalars.
 pub(super) fn entries(name: &str, text: &str) -> Result<Vec<Entry>, String> {
     let mut reader = Reader { name, parser: Parser::new_from_str(text) };
     loop {
@@ -48,13 +48,13 @@ pub(super) fn entries(name: &str, text: &str) -> Result<Vec<Entry>, String> {
             (Event::StreamStart | Event::DocumentStart(..), _) => {}
             (Event::StreamEnd, _) => return Ok(Vec::new()),
             (Event::MappingStart(..), _) => break,
-            // An empty document, or one of comments only.
-            (Event::Scalar(text, ScalarStyle::Plain, ..), _) if is_nothing(&text) => {
+            // The document is empty or contains only comments.
+            (Event::Scalar(text, ScalarStyle::Plain, ..), _) if is_null(&text) => {
                 return Ok(Vec::new());
             }
             (_, span) => {
-                let what = "it must be a map of flags and their values, such as `bind: 10.0.0.1`";
-                return Err(reader.at(span, what));
+                let message = "expected a map of flags to values, such as `bind: 10.0.0.1`";
+                return Err(reader.error_at(span, message));
             }
         }
     }
@@ -63,7 +63,7 @@ pub(super) fn entries(name: &str, text: &str) -> Result<Vec<Entry>, String> {
         match reader.next()? {
             (Event::StreamEnd, _) => return Ok(entries),
             (Event::DocumentStart(..), span) => {
-                return Err(reader.at(span, "a second document; the flags are one"));
+                return Err(reader.error_at(span, "expected a single YAML document"));
             }
             _ => {}
         }
@@ -85,13 +85,13 @@ impl<'a> Reader<'a> {
                 Some(Err(error)) => {
                     Err(format!("{name}:{}: {}", error.marker().line(), error.info()))
                 }
-                None => Err(format!("{name}: it ends too early")),
+                None => Err(format!("{name}: unexpected end of file")),
             };
         }
     }
 
-    fn at(&self, span: Span, what: &str) -> String {
-        format!("{}:{}: {what}", self.name, span.start.line())
+    fn error_at(&self, span: Span, message: &str) -> String {
+        format!("{}:{}: {message}", self.name, span.start.line())
     }
 
     fn map(&mut self) -> Result<Vec<Entry>, String> {
@@ -100,20 +100,20 @@ impl<'a> Reader<'a> {
             let (key, span) = match self.next()? {
                 (Event::MappingEnd, _) => return Ok(entries),
                 (Event::Scalar(key, ..), span) => (key.into_owned(), span),
-                (_, span) => return Err(self.at(span, "a key must be a flag's name")),
+                (_, span) => return Err(self.error_at(span, "key must be a flag name")),
             };
-            if let Some(before) = entries.iter().find(|entry| entry.key == key) {
-                let what = format!("{key:?} stands in line {} already", before.line);
-                return Err(self.at(span, &what));
+            if let Some(previous) = entries.iter().find(|entry| entry.key == key) {
+                let message = format!("duplicate key {key:?}, first set on line {}", previous.line);
+                return Err(self.error_at(span, &message));
             }
             let values = self.values(&key)?;
             let line = span.start.line();
-            entries.push(Entry { key, place: format!("{}:{line}", self.name), line, values });
+            entries.push(Entry { key, location: format!("{}:{line}", self.name), line, values });
         }
     }
 
     fn values(&mut self, key: &str) -> Result<Vec<String>, String> {
-        let wrong = format!("{key} takes a value or a list of values");
+        let type_error = format!("{key} takes a value or a list of values");
         match self.next()? {
             (Event::Scalar(text, style, ..), span) => {
                 Ok(vec![self.value(key, &text, style, span)?])
@@ -126,15 +126,15 @@ impl<'a> Reader<'a> {
                         (Event::Scalar(text, style, ..), span) => {
                             values.push(self.value(key, &text, style, span)?);
                         }
-                        (_, span) => return Err(self.at(span, &wrong)),
+                        (_, span) => return Err(self.error_at(span, &type_error)),
                     }
                 }
             }
-            (_, span) => Err(self.at(span, &wrong)),
+            (_, span) => Err(self.error_at(span, &type_error)),
         }
     }
 
-    /// A value's text as it is written: `1.10` is a version, not a number.
+    /// Returns the literal text of a value, so that `1.10` is not parsed as a number.
     fn value(
         &self,
         key: &str,
@@ -142,14 +142,14 @@ impl<'a> Reader<'a> {
         style: ScalarStyle,
         span: Span,
     ) -> Result<String, String> {
-        if style == ScalarStyle::Plain && is_nothing(text) {
-            let what = format!("{key} has no value: give one, or leave the key out");
-            return Err(self.at(span, &what));
+        if style == ScalarStyle::Plain && is_null(text) {
+            let message = format!("{key} has no value; set one or remove the key");
+            return Err(self.error_at(span, &message));
         }
         Ok(text.to_owned())
     }
 }
 
-fn is_nothing(text: &str) -> bool {
+fn is_null(text: &str) -> bool {
     matches!(text, "" | "~" | "null")
 }

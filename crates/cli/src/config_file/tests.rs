@@ -6,37 +6,37 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 use super::*;
 use crate::args::Arguments;
 
-/// The whole command line, deaf to the environment: whoever runs the tests may have set any of it.
+/// Returns the root command without environment variables, which the test runner may have set.
 fn command() -> Command {
-    deaf(with_flag(Arguments::command()))
+    without_env(with_flag(Arguments::command()))
 }
 
-fn deaf(command: Command) -> Command {
-    command.mut_args(|flag| flag.env(Resettable::Reset)).mut_subcommands(deaf)
+fn without_env(command: Command) -> Command {
+    command.mut_args(|flag| flag.env(Resettable::Reset)).mut_subcommands(without_env)
 }
 
 fn run_command(path: &[&str]) -> Command {
     path.iter()
-        .fold(command(), |command, name| command.find_subcommand(name).expect("a command").clone())
+        .fold(command(), |command, name| command.find_subcommand(name).expect("subcommand").clone())
 }
 
-fn words(path: &[&str], more: &[&str]) -> Vec<OsString> {
-    let all = ["higuma"].iter().chain(path).chain(more);
-    all.map(|word| OsString::from(*word)).collect()
+fn argv(path: &[&str], extra: &[&str]) -> Vec<OsString> {
+    let all = ["higuma"].iter().chain(path).chain(extra);
+    all.map(|arg| OsString::from(*arg)).collect()
 }
 
-/// What a command line with this file comes to.
-fn parsed(path: &[&str], file: &str, more: &[&str]) -> Result<ArgMatches, String> {
-    let folder = tempfile::tempdir().expect("tempdir");
-    let at = folder.path().join("run.yaml");
-    std::fs::write(&at, file).expect("write");
-    let file = at.to_str().expect("text");
-    let matches = matches(command(), words(path, &[&["--config", file], more].concat()));
+/// Parses a command line with the given configuration file contents.
+fn parse(path: &[&str], file: &str, extra: &[&str]) -> Result<ArgMatches, String> {
+    let dir = tempfile::tempdir().expect("tempdir");
+    let config_path = dir.path().join("run.yaml");
+    std::fs::write(&config_path, file).expect("write");
+    let file = config_path.to_str().expect("text");
+    let matches = matches(command(), argv(path, &[&["--config", file], extra].concat()));
     let matches = matches.map_err(|error| error.to_string().replace(file, "run.yaml"))?;
     Arguments::from_arg_matches(&matches).map_err(|error| error.to_string())?;
-    let (mut inner, mut left) = (&matches, path);
-    while let [_, rest @ ..] = left {
-        (inner, left) = (inner.subcommand().expect("a command").1, rest);
+    let (mut inner, mut remaining) = (&matches, path);
+    while let [_, rest @ ..] = remaining {
+        (inner, remaining) = (inner.subcommand().expect("subcommand").1, rest);
     }
     Ok(inner.clone())
 }
@@ -47,27 +47,27 @@ fn value(matches: &ArgMatches, id: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_examples_of_the_help_are_files_that_work() {
+fn help_examples_are_valid_files() {
     for (path, example) in COMMANDS {
-        parsed(path, example, &[]).unwrap_or_else(|error| panic!("{path:?}: {error}"));
+        parse(path, example, &[]).unwrap_or_else(|error| panic!("{path:?}: {error}"));
         let help = run_command(path).get_after_help().expect("help").to_string();
-        let first = example.lines().next().expect("a line");
+        let first = example.lines().next().expect("first line");
         assert!(help.contains(first) && help.contains("--config"), "{path:?}: {help}");
-        assert!(help.contains("Example"), "{path:?}: the other examples are still there");
+        assert!(help.contains("Example"), "{path:?}: existing examples must be preserved");
     }
 }
 
-/// A value that is not a flag's default and that it takes.
-fn other_value(flag: &Arg) -> String {
+/// Returns a valid value that differs from the flag's default.
+fn non_default_value(flag: &Arg) -> String {
     let long = flag.get_long().expect("a long flag");
     let possible = flag.get_possible_values();
     let is_default = |name: &str| flag.get_default_values().iter().any(|value| value == name);
     if let Some(value) = possible.iter().rfind(|value| !is_default(value.get_name())) {
         return value.get_name().to_owned();
     }
-    let takes = flag.get_value_names().unwrap_or_default();
+    let value_names = flag.get_value_names().unwrap_or_default();
     match long {
-        _ if takes.first().is_some_and(|name| name == "IP") => "127.9.9.9",
+        _ if value_names.first().is_some_and(|name| name == "IP") => "127.9.9.9",
         "bind" | "admin" | "diagnostics" | "dns" => "127.9.9.9:1234",
         "members" => "1=127.0.0.1:1",
         "drain-time" => "7s",
@@ -78,7 +78,7 @@ fn other_value(flag: &Arg) -> String {
 }
 
 #[test]
-fn every_flag_of_every_run_command_can_stand_in_the_file() {
+fn every_run_flag_can_be_set_in_file() {
     for (path, example) in COMMANDS {
         // Some flags need another one.
         let example = match path[0] {
@@ -93,140 +93,140 @@ fn every_flag_of_every_run_command_can_stand_in_the_file() {
                 continue;
             }
             let switch = matches!(flag.get_action(), ArgAction::SetTrue);
-            let value_of = if switch { "true".to_owned() } else { other_value(flag) };
+            let flag_value = if switch { "true".to_owned() } else { non_default_value(flag) };
             let rest: String = {
-                let is_this = |line: &&str| line.starts_with(&format!("{long}:"));
+                let sets_flag = |line: &&str| line.starts_with(&format!("{long}:"));
                 let mut keep = Vec::new();
                 let mut skipping = false;
                 for line in example.lines() {
-                    skipping = is_this(&line) || (skipping && line.starts_with('-'));
+                    skipping = sets_flag(&line) || (skipping && line.starts_with('-'));
                     if !skipping {
                         keep.push(line);
                     }
                 }
                 keep.join("\n")
             };
-            let file = format!("{rest}\n{long}: \"{value_of}\"\n");
-            let found = parsed(path, &file, &[]).unwrap_or_else(|e| panic!("{path:?} {long}: {e}"));
-            let source = found.value_source(id);
+            let file = format!("{rest}\n{long}: \"{flag_value}\"\n");
+            let parsed = parse(path, &file, &[]).unwrap_or_else(|e| panic!("{path:?} {long}: {e}"));
+            let source = parsed.value_source(id);
             assert_eq!(source, Some(ValueSource::CommandLine), "{path:?} {long}");
             if !switch {
-                assert_eq!(value(&found, id), [value_of], "{path:?} {long}");
+                assert_eq!(value(&parsed, id), [flag_value], "{path:?} {long}");
             }
         }
     }
 }
 
 #[test]
-fn a_flag_wins_over_the_file_and_the_file_over_a_default() {
+fn flag_overrides_file_and_file_overrides_default() {
     let path: &[&str] = &["remote", "run"];
     let example = COMMANDS[1].1;
-    let found = parsed(path, &format!("{example}rest-port: 7001\n"), &[]).expect("valid");
-    assert_eq!(value(&found, "rest_port"), ["7001"]);
-    assert_eq!(value(&found, "proxy_port"), ["5678"], "the default");
-    assert_eq!(value(&found, "global").len(), 3);
-    let more = ["--global", "127.0.0.1:9", "--rest-port=7002"];
-    let found = parsed(path, &format!("{example}rest-port: 7001\n"), &more).expect("valid");
-    assert_eq!(value(&found, "rest_port"), ["7002"]);
-    assert_eq!(value(&found, "global"), ["127.0.0.1:9"], "not added to the file's");
+    let parsed = parse(path, &format!("{example}rest-port: 7001\n"), &[]).expect("valid");
+    assert_eq!(value(&parsed, "rest_port"), ["7001"]);
+    assert_eq!(value(&parsed, "proxy_port"), ["5678"], "the default");
+    assert_eq!(value(&parsed, "global").len(), 3);
+    let extra = ["--global", "127.0.0.1:9", "--rest-port=7002"];
+    let parsed = parse(path, &format!("{example}rest-port: 7001\n"), &extra).expect("valid");
+    assert_eq!(value(&parsed, "rest_port"), ["7002"]);
+    assert_eq!(value(&parsed, "global"), ["127.0.0.1:9"], "flag must replace the file's list");
 }
 
 #[test]
-fn a_variable_wins_over_the_file() {
-    // Of a command of this test's own: a process has one environment.
+fn env_overrides_file() {
+    // Use a custom command, because all tests share the process environment.
     let run = Command::new("run")
         .arg(Arg::new("a").long("a").env("PATH"))
-        .arg(Arg::new("b").long("b").env("HIGUMA_OF_NOBODY"));
-    let command = Command::new("higuma").subcommand(at(run, &[], "a: 1\n"));
-    let folder = tempfile::tempdir().expect("tempdir");
-    let file = folder.path().join("run.yaml");
+        .arg(Arg::new("b").long("b").env("HIGUMA_TEST_UNSET"));
+    let command = Command::new("higuma").subcommand(add_flag(run, &[], "a: 1\n"));
+    let dir = tempfile::tempdir().expect("tempdir");
+    let file = dir.path().join("run.yaml");
     std::fs::write(&file, "a: from-file\nb: from-file\n").expect("write");
-    let words = words(&["run"], &["--config", file.to_str().expect("text")]);
-    let found = matches(command, words).expect("valid");
-    let found = found.subcommand().expect("run").1;
-    assert_eq!(found.value_source("a"), Some(ValueSource::EnvVariable));
-    assert_eq!(value(found, "b"), ["from-file"]);
+    let argv = argv(&["run"], &["--config", file.to_str().expect("text")]);
+    let parsed = matches(command, argv).expect("valid");
+    let parsed = parsed.subcommand().expect("run").1;
+    assert_eq!(parsed.value_source("a"), Some(ValueSource::EnvVariable));
+    assert_eq!(value(parsed, "b"), ["from-file"]);
 }
 
 #[test]
-fn what_is_wrong_in_a_file_is_said_with_its_place() {
+fn file_errors_include_location() {
     let path: &[&str] = &["remote", "run"];
-    let with = |more: &str| format!("{}{more}", COMMANDS[1].1);
-    for (file, more, says) in [
+    let with = |extra: &str| format!("{}{extra}", COMMANDS[1].1);
+    for (file, extra, expected) in [
         (
             with("dns_port: 1\n"),
             &[][..],
-            &["run.yaml:11: \"dns_port\" is no flag of this command", "dns-port"][..],
+            &["run.yaml:11: unknown flag \"dns_port\"", "dns-port"][..],
         ),
-        (with("config: x\n"), &[], &["\"config\" is no flag"]),
-        (with("help: true\n"), &[], &["\"help\" is no flag"]),
-        (with("dns-port: 99999\n"), &[], &["99999", "--dns-port stands in run.yaml, line 11"]),
+        (with("config: x\n"), &[], &["unknown flag \"config\""]),
+        (with("help: true\n"), &[], &["unknown flag \"help\""]),
+        (with("dns-port: 99999\n"), &[], &["99999", "--dns-port is set in run.yaml, line 11"]),
         (with("dns-port:\n"), &[], &["run.yaml:11: dns-port has no value"]),
         (with("dns-port: [1, 2]\n"), &[], &["run.yaml:11: dns-port takes one value"]),
         (with("dns-port: {a: 1}\n"), &[], &["run.yaml:11: dns-port takes a value or a list"]),
-        (with("zone: west\n"), &[], &["run.yaml:11: \"zone\" stands in line 1 already"]),
+        (with("zone: west\n"), &[], &["run.yaml:11: duplicate key \"zone\", first set on line 1"]),
         (with("dns-port: [\n"), &[], &["run.yaml:"]),
-        (with("---\nzone: west\n"), &[], &["a second document"]),
-        ("- zone\n".to_owned(), &[], &["run.yaml:1: it must be a map"]),
+        (with("---\nzone: west\n"), &[], &["expected a single YAML document"]),
+        ("- zone\n".to_owned(), &[], &["run.yaml:1: expected a map"]),
         ("# nothing\n".to_owned(), &[], &["--zone <NAME>"]),
         ("zone: east\n".to_owned(), &[], &["required", "--data-dir <DIR>"]),
         (with("tls-ca: x\n").replace("tls-key", "# "), &[], &["tls-ca"]),
         (with(""), &["--rest-prot", "1"], &["--rest-prot"]),
     ] {
-        let error = parsed(path, &file, more).expect_err(&file);
-        for text in says {
-            assert!(error.contains(text), "{text:?} is not in {error:?}, of\n{file}");
+        let error = parse(path, &file, extra).expect_err(&file);
+        for text in expected {
+            assert!(error.contains(text), "{text:?} not found in {error:?} for file:\n{file}");
         }
     }
-    // What belongs together is asked for in a file too.
-    let half = "zone: east\ndata-dir: d\nglobal: g:1\ntls-ca: ca.pem\n";
-    let error = parsed(path, half, &[]).expect_err("a CA alone");
+    // Dependencies between flags also apply to the file.
+    let incomplete = "zone: east\ndata-dir: d\nglobal: g:1\ntls-ca: ca.pem\n";
+    let error = parse(path, incomplete, &[]).expect_err("CA without a certificate");
     assert!(error.contains("--tls-cert"), "{error}");
     let switch = "dataplane-file: w.yaml\ncp: 127.0.0.1:1\nplaintext: maybe\n";
-    let error = parsed(&["dp", "run"], switch, &[]).expect_err("no switch");
-    assert!(error.contains("run.yaml:3: plaintext is true or false"), "{error}");
+    let error = parse(&["dp", "run"], switch, &[]).expect_err("not a boolean");
+    assert!(error.contains("run.yaml:3: plaintext must be true or false"), "{error}");
 }
 
 #[test]
-fn a_file_that_is_not_there_or_too_large_is_refused() {
-    let error = read::file(Path::new("/nowhere/run.yaml")).expect_err("no file");
-    assert!(error.contains("/nowhere/run.yaml: cannot be read"), "{error}");
-    let error = read::file(Path::new("/dev/zero")).expect_err("no end");
-    assert!(error.contains("a device, not a file"), "{error}");
-    let large = tempfile::NamedTempFile::new().expect("a file");
-    large.as_file().set_len(read::MAX_BYTES + 1).expect("a size");
+fn rejects_missing_or_oversized_file() {
+    let error = read::file(Path::new("/nowhere/run.yaml")).expect_err("missing file");
+    assert!(error.contains("failed to read --config file /nowhere/run.yaml"), "{error}");
+    let error = read::file(Path::new("/dev/zero")).expect_err("device file");
+    assert!(error.contains("found a device"), "{error}");
+    let large = tempfile::NamedTempFile::new().expect("temp file");
+    large.as_file().set_len(read::MAX_BYTES + 1).expect("set length");
     let error = read::file(large.path()).expect_err("too large");
-    let over = format!("more than {} bytes", read::MAX_BYTES);
-    assert!(error.contains(&over), "{error}");
+    let expected = format!("exceeds {} bytes", read::MAX_BYTES);
+    assert!(error.contains(&expected), "{error}");
 }
 
 #[test]
-fn values_are_taken_as_they_are_written() {
+fn values_are_kept_literally() {
     let entries =
         read::entries("f", "# what\na: 1.10 # and why\nb: 'yes'\nc: [x, \"null\"]\nd: 0x1F\n")
             .expect("valid");
-    let shown: Vec<_> = entries.iter().map(|e| (e.key.as_str(), e.values.join("|"))).collect();
+    let actual: Vec<_> = entries.iter().map(|e| (e.key.as_str(), e.values.join("|"))).collect();
     let expected = [("a", "1.10"), ("b", "yes"), ("c", "x|null"), ("d", "0x1F")];
-    assert_eq!(shown, expected.map(|(key, values)| (key, values.to_owned())));
+    assert_eq!(actual, expected.map(|(key, values)| (key, values.to_owned())));
 }
 
 #[test]
-fn the_units_start_commands_that_there_are() {
+fn systemd_units_use_valid_commands() {
     let units = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/systemd");
     let mut started = Vec::new();
     for unit in std::fs::read_dir(&units).expect("units") {
-        let unit = unit.expect("a unit").path();
-        let text = std::fs::read_to_string(&unit).expect("a text");
+        let unit = unit.expect("directory entry").path();
+        let text = std::fs::read_to_string(&unit).expect("read unit");
         let Some(line) = text.lines().find_map(|line| line.strip_prefix("ExecStart=")) else {
             continue;
         };
-        let words: Vec<&str> = line.split(' ').collect();
-        let [_, of, run, config, _, flags @ ..] = &*words else { panic!("{line}") };
-        assert_eq!((words[0], *config), ("/usr/bin/higuma", "--config"), "{line}");
-        let path = [*of, *run];
+        let argv: Vec<&str> = line.split(' ').collect();
+        let [_, component, run, config, _, flags @ ..] = &*argv else { panic!("{line}") };
+        assert_eq!((argv[0], *config), ("/usr/bin/higuma", "--config"), "{line}");
+        let path = [*component, *run];
         let example = COMMANDS.iter().find(|(known, _)| *known == path).expect(line).1;
-        parsed(&path, example, flags).unwrap_or_else(|error| panic!("{line}: {error}"));
-        started.push((*of).to_owned());
+        parse(&path, example, flags).unwrap_or_else(|error| panic!("{line}: {error}"));
+        started.push((*component).to_owned());
     }
     started.sort();
     assert_eq!(started, ["dp", "global", "ingress", "remote"]);

@@ -1,4 +1,5 @@
-//! `higuma generate dataplane-tls`: a certificate by which a proxy shows who it is, in place of a token.
+//! `higuma generate dataplane-tls`: issues a client certificate that a proxy uses instead of a
+//! token.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,9 +8,9 @@ use clap::Args;
 use higuma_model::DEFAULT_MESH;
 use higuma_serve::pki::Subject;
 
-use super::cluster_tls::{days, present, stored, within};
-use crate::args::tag;
-use crate::certificates::{self, of};
+use super::cluster_tls::{check_ca_lifetime, check_existing, days, load_ca};
+use crate::args::parse_tag;
+use crate::certificates::{self, paths};
 use crate::failure::Failure;
 use crate::output::print;
 
@@ -20,28 +21,30 @@ Example:
   higuma dp run --dataplane-file web.yaml --cp east.internal:5678 --tls-ca ca.pem \\
     --tls-cert web-1.shop.pem --tls-key web-1.shop-key.pem
 
-The folder is one of `higuma generate cluster-tls`: its CA signs. It gets NAME.MESH.pem and NAME.MESH-key.pem. Its \
-serial number ends it before its time: higuma token revoke SERIAL --dataplanes-of shop")]
+Writes NAME.MESH.pem and NAME.MESH-key.pem, signed by the CA from `higuma generate cluster-tls`.
+To revoke the certificate, run `higuma token revoke SERIAL --dataplanes-of shop`.")]
 pub(super) struct DataplaneTlsArgs {
-    /// The folder with the CA
+    /// Output directory; must contain the cluster CA
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// The mesh that the proxy is in
+    /// Mesh that the proxy belongs to
     #[arg(long, default_value = DEFAULT_MESH)]
     mesh: String,
-    /// The proxy's name
+    /// Proxy name
     #[arg(long)]
     name: String,
-    /// The values that a tag of the proxy may have; repeatable
-    #[arg(long, value_name = "TAG=VALUE,…", value_parser = tag)]
+    /// Restrict a tag to these values (repeatable)
+    #[arg(long, value_name = "TAG=VALUE,…", value_parser = parse_tag)]
     tag: Vec<(String, Vec<String>)>,
-    /// Require each --tag on every inbound, and forbid all other tags except kuma.io/zone and kuma.io/protocol
+    /// Require each --tag on every inbound; forbid other tags
+    ///
+    /// The tags kuma.io/zone and kuma.io/protocol are always allowed.
     #[arg(long)]
     strict_tags: bool,
-    /// How long the certificate is valid
+    /// Validity period of the certificate
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
-    /// Replace the certificate that is there
+    /// Replace the existing certificate
     #[arg(long)]
     renew: bool,
 }
@@ -49,29 +52,36 @@ pub(super) struct DataplaneTlsArgs {
 pub(super) fn dataplane_tls(args: &DataplaneTlsArgs) -> Result<(), Failure> {
     let name = format!("{}.{}", args.name, args.mesh);
     if !certificates::is_address(&name) {
-        return Err(Failure::usage(format!("{name:?} can't be a proxy: --name and --mesh")));
+        return Err(Failure::usage(format!(
+            "invalid proxy name {name:?}; check --name and --mesh"
+        )));
     }
     let tags: BTreeMap<_, _> = args.tag.iter().cloned().collect();
-    let cuts = |text: &String| text.contains(['&', '=', '?', '#']);
-    if let Some((tag, _)) = tags.iter().find(|(tag, values)| cuts(tag) || values.iter().any(cuts)) {
-        let why = "what is in a certificate has none of & = ? #";
-        return Err(Failure::usage(format!("--tag {tag}: {why}; take a dataplane token")));
+    let has_delimiter = |text: &String| text.contains(['&', '=', '?', '#']);
+    if let Some((tag, _)) =
+        tags.iter().find(|(tag, values)| has_delimiter(tag) || values.iter().any(has_delimiter))
+    {
+        let reason = "tags in a certificate must not contain & = ? #";
+        return Err(Failure::usage(format!(
+            "--tag {tag}: {reason}; use a dataplane token instead"
+        )));
     }
     let uris = vec![higuma_tokens::dataplane_uri(&args.mesh, &args.name, &tags, args.strict_tags)];
     let subjects = [Subject { common_name: name.clone(), uris, ..Subject::default() }];
-    present(&args.out, &subjects, args.renew)?;
-    let authority = stored(&args.out)?.ok_or_else(|| {
-        Failure::refused(format!(
-            "{} has no CA: make one with `higuma generate cluster-tls`, whose control planes trust it",
+    check_existing(&args.out, &subjects, args.renew)?;
+    let authority = load_ca(&args.out)?.ok_or_else(|| {
+        Failure::error(format!(
+            "no CA found in {}; create the cluster CA with `higuma generate cluster-tls`",
             args.out.display()
         ))
     })?;
-    within(&authority, args.days)?;
+    check_ca_lifetime(&authority, args.days)?;
     let issued = certificates::issue(&authority, &subjects, days(args.days))?;
     certificates::write(&args.out, &subjects, &issued)?;
-    let (certificate, key) = of(&args.out, &name);
+    let (certificate, key) = paths(&args.out, &name);
     print(format!(
-        "made {} and {}, for {} days\nnext: start the proxy with\n  higuma dp run … --tls-cert {} --tls-key {}",
+        "created {} and {}, valid for {} days\nnext: start the proxy with\n  higuma dp run \
+         … --tls-cert {} --tls-key {}",
         certificate.display(),
         key.display(),
         args.days,

@@ -1,4 +1,4 @@
-//! `higuma generate secrets-key`: a key that secrets are encrypted with on disks and in backups.
+//! `higuma generate secrets-key`: creates a key that encrypts secrets on disk and in backups.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -10,21 +10,20 @@ use higuma_serve::pki::write_key;
 use crate::failure::Failure;
 use crate::output::print;
 
-/// Sixteen keys are some 1,300 bytes; the rest may be comments.
+/// Maximum key file size. Sixteen keys take about 1,300 bytes; the rest allows for comments.
 const MAX_FILE_BYTES: u64 = 64 << 10;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  higuma generate secrets-key --out secrets.keys      copy it to each node, for --secrets-key-file
-  higuma generate secrets-key                         only shows one, for a store of secrets
+  higuma generate secrets-key --out secrets.keys   # for --secrets-key-file on each node
+  higuma generate secrets-key                      # print a key, e.g. for a secret manager
 
-Give a file that has keys already, and the new one becomes its first: the one that secrets shall be \
-encrypted with from then on. Copy the file to all nodes, restart them one after the other, then \
-`higuma cluster rotate-secrets-key`. The file is readable for you only. Keep a copy where you keep \
-what must not be lost: without it no node starts, and no backup can be restored.")]
+If the file exists, the new key is prepended. To encrypt secrets with it, copy the file to all
+nodes, restart them one at a time, then run `higuma cluster rotate-secrets-key`. The file has
+mode 0600. Keep a safe copy: without it, nodes cannot start and backups cannot be restored.")]
 pub(super) struct SecretsKeyArgs {
-    /// The file to make, or to add the key to
+    /// Key file to create or prepend the key to
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -32,33 +31,34 @@ pub(super) struct SecretsKeyArgs {
 pub(super) fn secrets_key(args: &SecretsKeyArgs) -> Result<(), Failure> {
     let (id, line) = SecretsKeys::generate();
     let Some(path) = &args.out else { return print(line) };
-    let (text, others) = with_first(&line, path)?;
-    write_key(path, &text).map_err(|error| Failure::refused(error.to_string()))?;
+    let (text, existing) = prepend_key(&line, path)?;
+    write_key(path, &text).map_err(|error| Failure::error(error.to_string()))?;
     let file = path.display();
-    print(match others {
-        0 => format!("{file} holds the new key {id}"),
+    print(match existing {
+        0 => format!("wrote new key {id} to {file}"),
         _ => format!(
-            "{file} holds the new key {id} before {others} that it had. Next: copy it to all nodes, \
-             restart one after the other, then `higuma cluster rotate-secrets-key`"
+            "prepended new key {id} to {file} (existing keys: {existing}). Next: copy the \
+             file to all nodes, restart them one at a time, then run `higuma cluster \
+             rotate-secrets-key`"
         ),
     })
 }
 
-/// The file's text with a new first line, and how many keys it had.
-fn with_first(line: &str, path: &Path) -> Result<(String, usize), Failure> {
-    let refused = |why: &dyn std::fmt::Display| {
-        Failure::refused(format!("{} was not changed: {why}", path.display()))
+/// Returns the file's contents with `line` prepended, and the number of existing keys.
+fn prepend_key(line: &str, path: &Path) -> Result<(String, usize), Failure> {
+    let to_failure = |error: &dyn std::fmt::Display| {
+        Failure::error(format!("{} was not changed: {error}", path.display()))
     };
     let before = match higuma_files::read_text(path, MAX_FILE_BYTES) {
         Ok(before) => before,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok((format!("{line}\n"), 0)),
-        Err(error) => return Err(refused(&error)),
+        Err(error) => return Err(to_failure(&error)),
     };
-    let others = SecretsKeys::parse(&before).map_err(|why| refused(&why))?.ids().len();
+    let existing = SecretsKeys::parse(&before).map_err(|error| to_failure(&error))?.ids().len();
     let text = format!("{line}\n{before}");
-    // Too many, say: no node would take it.
-    SecretsKeys::parse(&text).map_err(|why| refused(&why))?;
-    Ok((text, others))
+    // Make sure that nodes will accept the result. It may now have too many keys.
+    SecretsKeys::parse(&text).map_err(|error| to_failure(&error))?;
+    Ok((text, existing))
 }
 
 #[cfg(test)]
@@ -68,16 +68,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_key_becomes_the_first_and_nothing_else_is_written_over() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("keys");
+    fn prepends_key_and_preserves_file_on_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("keys");
         let args = SecretsKeyArgs { out: Some(path.clone()) };
         let mut first = None;
-        for number in 1..=16 {
+        for count in 1..=16 {
             secrets_key(&args).unwrap();
             let keys = SecretsKeys::parse(&read_to_string(&path).unwrap()).unwrap();
-            assert_eq!(keys.ids().len(), number);
-            assert_ne!(keys.first(), first, "the new one is the first");
+            assert_eq!(keys.ids().len(), count);
+            assert_ne!(keys.first(), first, "new key must be first");
             first = keys.first();
         }
         let before = read_to_string(&path).unwrap();

@@ -1,4 +1,4 @@
-//! `higuma generate signing-key`: what signs dataplane tokens without a control plane.
+//! `higuma generate signing-key`: creates a key for signing dataplane tokens offline.
 
 use std::path::{Path, PathBuf};
 
@@ -14,39 +14,40 @@ use crate::output::print;
 Example:
   higuma generate signing-key --out tokens
   higuma remote run --token-key ci=tokens/public-key.pem …
-  higuma generate dataplane-token --name web-1 --valid-for 30d --signing-key tokens/signing-key.pem --key-name ci
+  higuma generate dataplane-token --name web-1 --valid-for 30d \\
+    --signing-key tokens/signing-key.pem --key-name ci
 
-Makes signing-key.pem, readable for you only, and public-key.pem, for each zone's control plane. Whoever has the \
-signing key can make tokens for any proxy of any mesh there.")]
+Writes signing-key.pem (mode 0600) and public-key.pem. Pass the public key to each zone control
+plane. Anyone with the signing key can issue tokens for any proxy of any mesh in those zones.")]
 pub(super) struct SigningKeyArgs {
-    /// The folder to make them in
+    /// Output directory
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }
 
 pub(super) fn signing_key(args: &SigningKeyArgs) -> Result<(), Failure> {
-    let folder = args.out.display();
+    let dir = args.out.display();
     let (key, _) = certificates::signing_key(&args.out);
     if key.exists() {
-        let what = key.display();
-        let why = format!(
-            "{what} is there already: give another folder, or remove it. Nothing was changed"
+        let path = key.display();
+        let message = format!(
+            "{path} already exists; remove it or use another directory. Nothing was changed"
         );
-        return Err(Failure::refused(why));
+        return Err(Failure::error(message));
     }
     std::fs::create_dir_all(&args.out)
-        .map_err(|error| Failure::refused(format!("cannot make {folder}: {error}")))?;
-    make(&args.out)?;
-    print(format!("made signing-key.pem and public-key.pem in {folder}"))
+        .map_err(|error| Failure::error(format!("failed to create {dir}: {error}")))?;
+    create(&args.out)?;
+    print(format!("created signing-key.pem and public-key.pem in {dir}"))
 }
 
-/// Makes both files in a folder, and returns the key.
-pub(crate) fn make(folder: &Path) -> Result<String, Failure> {
-    let refused = |why: &dyn std::fmt::Display| Failure::refused(why.to_string());
-    let pem = higuma_tokens::generate().map_err(|why| refused(&why))?;
-    let (key, public) = certificates::signing_key(folder);
-    write_key(&key, &pem).map_err(|why| refused(&why))?;
-    write_certificate(&public, &higuma_tokens::public_part(&pem).unwrap_or_default())
-        .map_err(|why| refused(&why))?;
+/// Writes a new key pair to a directory and returns the private key.
+pub(crate) fn create(dir: &Path) -> Result<String, Failure> {
+    let to_failure = |error: &dyn std::fmt::Display| Failure::error(error.to_string());
+    let pem = higuma_tokens::generate().map_err(|error| to_failure(&error))?;
+    let (key, public) = certificates::signing_key(dir);
+    write_key(&key, &pem).map_err(|error| to_failure(&error))?;
+    write_certificate(&public, &higuma_tokens::public_key_pem(&pem).unwrap_or_default())
+        .map_err(|error| to_failure(&error))?;
     Ok(pem)
 }

@@ -9,9 +9,9 @@ use std::time::Duration;
 use clap::Args;
 use higuma_global::offline::SecretsKeys;
 use higuma_model::ClusterName;
-use higuma_serve::pki::{Authority, Described, Subject, write_certificate, write_key};
+use higuma_serve::pki::{Authority, CertInfo, Subject, write_certificate, write_key};
 
-use crate::certificates::{add_address, ca, is_address, issue, of, secrets_keys, write};
+use crate::certificates::{add_address, ca, is_address, issue, paths, secrets_keys, write};
 use crate::failure::Failure;
 use crate::lab::tokens::{self, Bearer};
 use crate::output::print;
@@ -135,7 +135,7 @@ pub(super) fn certificates(args: &CertificatesArgs) -> Result<(), Failure> {
     let subjects: Vec<_> = args.holder.iter().map(|holder| holder.subject(cluster)).collect();
     let folder = args.out.display();
     std::fs::create_dir_all(&args.out)
-        .map_err(|error| Failure::refused(format!("cannot make {folder}: {error}")))?;
+        .map_err(|error| Failure::error(format!("cannot make {folder}: {error}")))?;
     make_tokens(args)?;
     if make(&args.out, &subjects)? {
         print(format!("made a CA and {} certificates in {folder}", subjects.len()))
@@ -151,7 +151,7 @@ fn make_tokens(args: &CertificatesArgs) -> Result<(), Failure> {
     if bearers.is_empty() {
         return Ok(());
     }
-    let refused = |why: &dyn std::fmt::Display| Failure::refused(why.to_string());
+    let refused = |why: &dyn std::fmt::Display| Failure::error(why.to_string());
     let (key, folder) = (tokens::key(&args.out)?, args.out.join("tokens"));
     std::fs::create_dir_all(&folder).map_err(|why| refused(&why))?;
     for bearer in bearers {
@@ -169,23 +169,23 @@ fn make_secrets_key(folder: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let (_, line) = SecretsKeys::generate();
-    write_key(&path, &format!("{line}\n")).map_err(|error| Failure::refused(error.to_string()))
+    write_key(&path, &format!("{line}\n")).map_err(|error| Failure::error(error.to_string()))
 }
 
 /// Makes them, if one is missing or says less of its holder than it should; says whether.
 pub(super) fn make(folder: &Path, subjects: &[Subject]) -> Result<bool, Failure> {
     make_secrets_key(folder)?;
     let present = |subject: &Subject| {
-        let (certificate, key) = of(folder, &subject.common_name);
+        let (certificate, key) = paths(folder, &subject.common_name);
         let described = std::fs::read_to_string(certificate);
-        let described = described.ok().and_then(|pem| Described::of_pem(&pem).ok());
+        let described = described.ok().and_then(|pem| CertInfo::from_pem(&pem).ok());
         let says = |uri| described.as_ref().is_some_and(|said| said.uris.contains(uri));
         key.exists() && described.is_some() && subject.uris.iter().all(says)
     };
     if ca(folder).exists() && subjects.iter().all(present) {
         return Ok(false);
     }
-    let failed = |error| Failure::refused(format!("cannot make the lab's certificates: {error}"));
+    let failed = |error| Failure::error(format!("cannot make the lab's certificates: {error}"));
     let authority = Authority::generate("higuma lab", CA_VALIDITY).map_err(failed)?;
     let issued = issue(&authority, subjects, VALIDITY)?;
     write_certificate(&ca(folder), authority.certificate_pem()).map_err(failed)?;
@@ -240,7 +240,7 @@ mod tests {
         let secrets = std::fs::read(secrets_keys(&out)).unwrap();
         certificates(&args(&["a=10.0.0.1", "b=b.lab"])).unwrap();
         assert_eq!(std::fs::read(ca(&out)).unwrap(), before);
-        std::fs::remove_file(of(&out, "b").1).unwrap();
+        std::fs::remove_file(paths(&out, "b").1).unwrap();
         certificates(&args(&["a=10.0.0.1", "b=b.lab"])).unwrap();
         assert_ne!(std::fs::read(ca(&out)).unwrap(), before);
         assert_eq!(std::fs::read_dir(&out).unwrap().count(), 6 + 3, "no key of the CA");

@@ -46,7 +46,7 @@ pub(super) async fn stop(record: &Record) -> Result<(), Failure> {
         return Ok(());
     }
     let ids: Vec<_> = left.iter().map(|process| process.pid.to_string()).collect();
-    Err(Failure::refused(format!("still there after SIGKILL: {}", ids.join(", "))))
+    Err(Failure::error(format!("still there after SIGKILL: {}", ids.join(", "))))
 }
 
 async fn end(processes: &[Started]) -> Result<(), Failure> {
@@ -66,5 +66,5 @@ async fn end(processes: &[Started]) -> Result<(), Failure> {
     if wait_gone(processes, KILLED).await {
         return Ok(());
     }
-    Err(Failure::refused("some processes are still there after SIGKILL; see `higuma lab status`"))
+    Err(Failure::error("some processes are still there after SIGKILL; see `higuma lab status`"))
 }

@@ -154,10 +154,10 @@ pub(crate) fn become_leader(argv: &[OsString]) -> Failure {
         return Failure::usage("`lab session` needs a command");
     };
     if let Err(error) = rustix::process::setsid() {
-        return Failure::refused(format!("cannot make a session: {error}"));
+        return Failure::error(format!("cannot make a session: {error}"));
     }
     let error = std::process::Command::new(program).args(arguments).exec();
-    Failure::refused(format!("cannot run {}: {error}", program.display()))
+    Failure::error(format!("cannot run {}: {error}", program.display()))
 }
 
 /// Processes by their own names and those of their workloads, in the order of their start.
@@ -225,10 +225,10 @@ async fn kill(record: &Record, names: &[String], signal: Signal) -> Result<(), F
     }
     let names = names.join(", ");
     if sent.is_empty() {
-        return Err(Failure::refused(format!("{names}: not running; see `higuma lab status`")));
+        return Err(Failure::error(format!("{names}: not running; see `higuma lab status`")));
     }
     if matches!(signal, Signal::Kill) && !process::wait_gone(&sent, down::KILLED).await {
-        return Err(Failure::refused(format!("{names}: still there after SIGKILL")));
+        return Err(Failure::error(format!("{names}: still there after SIGKILL")));
     }
     Ok(())
 }

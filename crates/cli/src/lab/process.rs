@@ -67,7 +67,7 @@ impl Started {
     /// Sends a signal to this process or, if it is gone, to nobody; says which.
     pub(super) fn signal(&self, signal: Signal) -> Result<bool, Failure> {
         let failed = |errno: Errno| {
-            Failure::refused(format!("cannot send a signal to process {}: {errno}", self.pid))
+            Failure::error(format!("cannot send a signal to process {}: {errno}", self.pid))
         };
         let Some(pid) = Pid::from_raw(self.pid) else { return Ok(false) };
         // From here the descriptor means one process, whatever becomes of the id.
@@ -94,7 +94,7 @@ const PASSED_ON: [&str; 3] = ["HIGUMA_LOG", "HIGUMA_ENVOY", "HIGUMA_DATAPLANE_AU
 /// Starts a process, detached from this one's terminal. Its output is appended to its log.
 pub(super) fn start(layout: &Layout, id: &str, plan: &Plan) -> Result<(Started, Child), Failure> {
     let failed = |what: &str, error: std::io::Error| {
-        Failure::refused(format!("cannot start {}: {what}: {error}", plan.name))
+        Failure::error(format!("cannot start {}: {what}: {error}", plan.name))
     };
     let binary = binary().map_err(|error| failed("finding this program", error))?;
     let path = layout.log(&plan.name);
@@ -120,7 +120,7 @@ pub(super) fn start(layout: &Layout, id: &str, plan: &Plan) -> Result<(Started, 
     let pid = i32::try_from(child.id()).expect("invariant: process ids are positive i32");
     // Not yet waited for, so the id is still its own even if it has ended.
     let started = Started::now(pid);
-    Ok((started.ok_or_else(|| Failure::refused("/proc is not readable"))?, child))
+    Ok((started.ok_or_else(|| Failure::error("/proc is not readable"))?, child))
 }
 
 /// Threads that are left of a process.

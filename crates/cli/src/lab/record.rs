@@ -55,7 +55,7 @@ impl Record {
     pub(super) fn new(layout: &Layout) -> Result<Self, Failure> {
         let mut random = [0; 8];
         getrandom::fill(&mut random)
-            .map_err(|error| Failure::refused(format!("no random numbers: {error}")))?;
+            .map_err(|error| Failure::error(format!("no random numbers: {error}")))?;
         Ok(Self {
             format: FORMAT,
             id: hex::encode(random),
@@ -72,7 +72,7 @@ impl Record {
     pub(super) fn load(folder: &Path) -> Result<Self, Failure> {
         Self::find(folder)?.ok_or_else(|| {
             let folder = folder.display();
-            Failure::refused(format!(
+            Failure::error(format!(
                 "there is no lab in {folder}; start one with `higuma lab up`, or give its --dir"
             ))
         })
@@ -81,7 +81,7 @@ impl Record {
     /// As [`load`](Self::load); none if there is none.
     pub(super) fn find(folder: &Path) -> Result<Option<Self>, Failure> {
         let path = folder.join(FILE);
-        let wrong = |why: String| Failure::refused(format!("{}: {why}", path.display()));
+        let wrong = |why: String| Failure::error(format!("{}: {why}", path.display()));
         let text = match higuma_files::read_text(&path, MAX_FILE_BYTES) {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -103,7 +103,7 @@ impl Record {
     }
 
     pub(super) fn layout(&self) -> Result<Layout, Failure> {
-        let base = base(&self.base).map_err(Failure::refused)?;
+        let base = base(&self.base).map_err(Failure::error)?;
         let (folder, replicas) = (self.folder.clone(), self.replicas);
         Ok(Layout { folder, base, globals_only: self.globals_only, replicas })
     }
@@ -138,18 +138,17 @@ impl Record {
 
     pub(super) fn save(&self) -> Result<(), Failure> {
         let (path, aside) = (self.folder.join(FILE), self.folder.join("state.json.new"));
-        let text =
-            serde_json::to_string_pretty(self).map_err(|e| Failure::refused(e.to_string()))?;
+        let text = serde_json::to_string_pretty(self).map_err(|e| Failure::error(e.to_string()))?;
         fs::write(&aside, text)
             .and_then(|()| fs::rename(&aside, &path))
-            .map_err(|error| Failure::refused(format!("cannot write {}: {error}", path.display())))
+            .map_err(|error| Failure::error(format!("cannot write {}: {error}", path.display())))
     }
 
     /// Removes what the lab made, and the folder if nothing else is in it.
     pub(super) fn remove(&self) -> Result<(), Failure> {
         let layout = self.layout()?;
         let failed = |path: &Path, error: std::io::Error| {
-            Failure::refused(format!("cannot remove {}: {error}", path.display()))
+            Failure::error(format!("cannot remove {}: {error}", path.display()))
         };
         for folder in layout.folders() {
             match fs::remove_dir_all(&folder) {

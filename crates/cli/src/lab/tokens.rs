@@ -6,13 +6,13 @@ use std::path::Path;
 use higuma_model::DEFAULT_MESH;
 use higuma_model::spec::SERVICE_TAG;
 use higuma_serve::pki::write_key;
-use higuma_tokens::{DataplaneClaims, INGRESS, ZoneClaims};
+use higuma_tokens::{DataplaneClaims, INGRESS_SCOPE, ZoneClaims};
 
 use super::topology::{Layout, proxies, zones};
 use crate::certificates;
+use crate::commands::validity;
 use crate::failure::Failure;
 use crate::generate::signing_key;
-use crate::verbs::term;
 
 /// How the lab's control planes know its key.
 pub(super) const TOKEN_KEY: &str = "lab";
@@ -38,7 +38,7 @@ impl Bearer<'_> {
     }
 
     pub(super) fn token(self, key: &str) -> Result<String, Failure> {
-        let term = term(VALIDITY)?;
+        let validity = validity(VALIDITY)?;
         let signed = match self {
             Self::Proxy { mesh, name, service } => {
                 let claims = DataplaneClaims {
@@ -48,17 +48,17 @@ impl Bearer<'_> {
                     strict_tags: false,
                     kind: String::new(),
                     workload: String::new(),
-                    term,
+                    validity,
                 };
                 higuma_tokens::sign(&claims, TOKEN_KEY, key.as_bytes())
             }
             Self::Ingresses(zone) => {
-                let scope = vec![INGRESS.to_owned()];
-                let claims = ZoneClaims { zone: zone.to_owned(), scope, term };
+                let scope = vec![INGRESS_SCOPE.to_owned()];
+                let claims = ZoneClaims { zone: zone.to_owned(), scope, validity };
                 higuma_tokens::sign(&claims, TOKEN_KEY, key.as_bytes())
             }
         };
-        signed.map_err(|why| Failure::refused(why.to_string()))
+        signed.map_err(|why| Failure::error(why.to_string()))
     }
 }
 
@@ -66,9 +66,9 @@ impl Bearer<'_> {
 pub(super) fn key(folder: &Path) -> Result<String, Failure> {
     let (key, _) = certificates::signing_key(folder);
     if !key.exists() {
-        return signing_key::make(folder);
+        return signing_key::create(folder);
     }
-    let refused = |why| Failure::refused(format!("cannot read {}: {why}", key.display()));
+    let refused = |why| Failure::error(format!("cannot read {}: {why}", key.display()));
     std::fs::read_to_string(&key).map_err(refused)
 }
 
@@ -78,7 +78,7 @@ pub(super) fn are_there(layout: &Layout) -> bool {
 
 /// Makes a token for each proxy and for each zone's ingresses.
 pub(super) fn make(layout: &Layout) -> Result<(), Failure> {
-    let refused = |why: &dyn std::fmt::Display| Failure::refused(why.to_string());
+    let refused = |why: &dyn std::fmt::Display| Failure::error(why.to_string());
     let key = key(&layout.pki())?;
     std::fs::create_dir_all(layout.proxies()).map_err(|why| refused(&why))?;
     let proxies =

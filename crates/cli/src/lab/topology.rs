@@ -162,7 +162,7 @@ impl Layout {
 
     /// Certificate and key of a process.
     pub(super) fn certificate(&self, name: &str) -> (PathBuf, PathBuf) {
-        certificates::of(&self.pki(), name)
+        certificates::paths(&self.pki(), name)
     }
 
     /// What operators talk to.

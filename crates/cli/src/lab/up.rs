@@ -27,13 +27,13 @@ pub(super) async fn up(layout: Layout) -> Result<(), Failure> {
     let mut record = prepare(&layout)?;
     let raised = tokio::select! {
         raised = raise(&layout, &mut record) => raised,
-        name = interrupted() => Err(Failure::refused(format!("interrupted by {name}"))),
+        name = interrupted() => Err(Failure::error(format!("interrupted by {name}"))),
     };
     if let Err(failure) = raised {
         note("taking down what was started");
         down::stop(&record).await?;
         record.clear()?;
-        if failure.exit != Exit::Closed {
+        if failure.exit != Exit::BrokenPipe {
             let logs = layout.logs();
             note(format!("its logs stay in {}; `higuma lab down` removes them", logs.display()));
         }
@@ -55,7 +55,7 @@ pub(super) async fn start(record: &mut Record, plans: &[Plan]) -> Result<(), Fai
     let dead: Vec<_> =
         plans.iter().filter(|plan| !record.alive().iter().any(|(n, _)| *n == plan.name)).collect();
     if dead.is_empty() {
-        return Err(Failure::refused("running already; see `higuma lab status`"));
+        return Err(Failure::error("running already; see `higuma lab status`"));
     }
     let layout = record.layout()?;
     for plan in &dead {
@@ -85,16 +85,16 @@ fn state(plan: &Plan) -> &'static str {
 /// The folder and the certificates; refuses to disturb a lab that is up, or another's files.
 fn prepare(layout: &Layout) -> Result<Record, Failure> {
     let folder = layout.folder.display();
-    let failed = |error: std::io::Error| Failure::refused(format!("cannot use {folder}: {error}"));
+    let failed = |error: std::io::Error| Failure::error(format!("cannot use {folder}: {error}"));
     let record = match Record::find(&layout.folder)? {
         Some(record) if !record.alive().is_empty() || !process::marked(&record.id).is_empty() => {
-            return Err(Failure::refused(format!(
+            return Err(Failure::error(format!(
                 "the lab in {folder} is up already; see `higuma lab status`, end it with \
                  `higuma lab down`"
             )));
         }
         Some(record) if record.layout()?.base != layout.base => {
-            return Err(Failure::refused(format!(
+            return Err(Failure::error(format!(
                 "the data in {folder} belongs to a lab with other addresses; use its --base, or \
                  remove it with `higuma lab down`"
             )));
@@ -103,7 +103,7 @@ fn prepare(layout: &Layout) -> Result<Record, Failure> {
         None => {
             std::fs::create_dir_all(&layout.folder).map_err(failed)?;
             if std::fs::read_dir(&layout.folder).map_err(failed)?.next().is_some() {
-                return Err(Failure::refused(format!(
+                return Err(Failure::error(format!(
                     "{folder} holds other files: give an empty or new folder as --dir"
                 )));
             }
@@ -138,7 +138,7 @@ fn check_ports(plan: &Plan) -> Result<(), Failure> {
     for port in &plan.ports {
         let addr = SocketAddr::new(plan.address, *port);
         if let Err(error) = TcpListener::bind(addr) {
-            return Err(Failure::refused(format!(
+            return Err(Failure::error(format!(
                 "{} cannot listen on {addr}: {error}; if another lab is up, give this one other \
                  addresses with --base 127.78",
                 plan.name
@@ -176,7 +176,7 @@ fn spawn(layout: &Layout, record: &mut Record, plan: &Plan) -> Result<Child, Fai
 /// Waits until the process answers its probe; a failure shows the end of its log.
 async fn probed(layout: &Layout, plan: &Plan, mut child: Child) -> Result<(), Failure> {
     let http = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(1)).build();
-    let http = http.map_err(|error| Failure::refused(error.to_string()))?;
+    let http = http.map_err(|error| Failure::error(error.to_string()))?;
     let end = Instant::now() + READY;
     let why = loop {
         match child.try_wait() {
@@ -196,7 +196,7 @@ async fn probed(layout: &Layout, plan: &Plan, mut child: Child) -> Result<(), Fa
     };
     let path = layout.log(&plan.name);
     let tail = tail(&path);
-    Err(Failure::refused(format!(
+    Err(Failure::error(format!(
         "{} did not start: {why}\nthe end of {}:\n{tail}",
         plan.name,
         path.display()

@@ -1,4 +1,4 @@
-//! What `-f` names, and the manifests of URLs among it.
+//! Resolution of `-f` arguments, including download of URLs.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,14 +8,14 @@ use reqwest::{Response, Url};
 
 use super::{Source, read};
 
-/// The largest manifest that is fetched: ten transactions of the largest size.
+/// Maximum size of a downloaded manifest: ten maximum-size transactions.
 const MAX_BYTES: usize = 16 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// All of one URL, redirects included.
+/// Total timeout for one URL, including redirects.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_REDIRECTS: usize = 5;
 
-/// A place that documents are read from.
+/// A source of documents.
 #[derive(Debug)]
 pub(crate) enum Input {
     /// `-` is standard input.
@@ -23,61 +23,64 @@ pub(crate) enum Input {
     Fetched(Source),
 }
 
-/// Fetches what is a URL, or says everything that cannot be fetched.
+/// Converts `-f` arguments to inputs, downloading URLs and collecting every error.
 pub(crate) async fn inputs(names: &[String]) -> Result<Vec<Input>, Vec<String>> {
-    let (mut inputs, mut wrong) = (Vec::new(), Vec::new());
+    let (mut inputs, mut errors) = (Vec::new(), Vec::new());
     for name in names {
         if !name.contains("://") {
             inputs.push(Input::Path(name.into()));
             continue;
         }
         if !name.starts_with("http://") && !name.starts_with("https://") {
-            wrong.push(format!("{name:?} can't be fetched: http:// and https:// are supported"));
+            errors.push(format!("cannot fetch {name:?}: only http:// and https:// are supported"));
             continue;
         }
         match fetch(name).await {
             Ok(source) => inputs.push(Input::Fetched(source)),
-            Err(why) => wrong.push(why),
+            Err(reason) => errors.push(reason),
         }
     }
-    if wrong.is_empty() { Ok(inputs) } else { Err(wrong) }
+    if errors.is_empty() { Ok(inputs) } else { Err(errors) }
 }
 
 async fn fetch(text: &str) -> Result<Source, String> {
-    let url = Url::parse(text).map_err(|error| format!("{text:?} is no URL: {error}"))?;
-    // What is shown, and may be logged: no password, and no token of a query.
-    let mut shown = url.clone();
-    shown.set_query(None);
-    shown.set_fragment(None);
-    if shown.set_password(None).is_err() || shown.set_username("").is_err() {
-        return Err(format!("{text:?} names no server"));
+    let url = Url::parse(text).map_err(|error| format!("invalid URL {text:?}: {error}"))?;
+    // The name may be printed or logged, so strip credentials and the query string.
+    let mut redacted = url.clone();
+    redacted.set_query(None);
+    redacted.set_fragment(None);
+    if redacted.set_password(None).is_err() || redacted.set_username("").is_err() {
+        return Err(format!("invalid URL {text:?}: missing host"));
     }
-    let name = shown.to_string();
-    let failed = |why: String| format!("cannot fetch {name}: {why}");
+    let name = redacted.to_string();
+    let fetch_error = |reason: String| format!("failed to fetch {name}: {reason}");
     let client = reqwest::Client::builder()
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(TIMEOUT)
-        .redirect(Policy::custom(follow))
+        .redirect(Policy::custom(redirect_policy))
         .user_agent(concat!("higuma/", env!("CARGO_PKG_VERSION")))
         .build()
-        .map_err(|error| failed(crate::client::call::reason(&error)))?;
-    let why = |error: reqwest::Error| match error.is_timeout() {
-        true => failed(format!("it takes longer than {} s", TIMEOUT.as_secs())),
-        false => failed(crate::client::call::reason(&error)),
+        .map_err(|error| fetch_error(crate::client::call::reason(&error)))?;
+    let reason = |error: reqwest::Error| match error.is_timeout() {
+        true => fetch_error(format!("timed out after {} s", TIMEOUT.as_secs())),
+        false => fetch_error(crate::client::call::reason(&error)),
     };
-    let response = client.get(url).send().await.map_err(why)?;
+    let response = client.get(url).send().await.map_err(reason)?;
     if !response.status().is_success() {
-        return Err(failed(format!("the server answered {}", response.status())));
+        return Err(fetch_error(format!("server returned {}", response.status())));
     }
-    let bytes = body(response, MAX_BYTES).await.map_err(why)?;
-    let bytes = bytes.ok_or_else(|| failed(format!("it is larger than {MAX_BYTES} bytes")))?;
-    read::named(name, bytes)
+    let bytes = read_body(response, MAX_BYTES).await.map_err(reason)?;
+    let bytes = bytes.ok_or_else(|| fetch_error(format!("response exceeds {MAX_BYTES} bytes")))?;
+    read::from_bytes(name, bytes)
 }
 
-/// The body of an answer; none where that is larger than it may be.
-pub(super) async fn body(mut answer: Response, max: usize) -> reqwest::Result<Option<Vec<u8>>> {
+/// Reads a response body. Returns `None` if it exceeds `max` bytes.
+pub(super) async fn read_body(
+    mut response: Response,
+    max: usize,
+) -> reqwest::Result<Option<Vec<u8>>> {
     let mut bytes = Vec::new();
-    while let Some(chunk) = answer.chunk().await? {
+    while let Some(chunk) = response.chunk().await? {
         if bytes.len() + chunk.len() > max {
             return Ok(None);
         }
@@ -86,14 +89,14 @@ pub(super) async fn body(mut answer: Response, max: usize) -> reqwest::Result<Op
     Ok(Some(bytes))
 }
 
-/// A redirect may not lead from TLS to plaintext, and there is an end to them.
-fn follow(attempt: Attempt<'_>) -> reqwest::redirect::Action {
+/// Limits the number of redirects and forbids downgrades from HTTPS to HTTP.
+fn redirect_policy(attempt: Attempt<'_>) -> reqwest::redirect::Action {
     if attempt.previous().len() > MAX_REDIRECTS {
-        return attempt.error(format!("it redirects more than {MAX_REDIRECTS} times"));
+        return attempt.error(format!("more than {MAX_REDIRECTS} redirects"));
     }
     let secure = attempt.previous().last().is_some_and(|url| url.scheme() == "https");
     if secure && attempt.url().scheme() != "https" {
-        return attempt.error("it redirects from https to http");
+        return attempt.error("redirect from https to http is not allowed");
     }
     attempt.follow()
 }
@@ -105,7 +108,7 @@ mod tests {
 
     use super::*;
 
-    /// A server that answers by the path.
+    /// Starts a server whose response depends on the path.
     fn serve() -> String {
         let listener = TcpListener::bind((higuma_testkit::loopback(), 0)).unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -131,7 +134,7 @@ mod tests {
                     "/large" => format!("200 OK\r\n\r\n{}", " ".repeat(MAX_BYTES + 1)),
                     _ => "404 Not Found\r\nContent-Length: 0\r\n\r\n".to_owned(),
                 };
-                // The client of /large leaves in the midst of it.
+                // The client disconnects partway through /large.
                 let _ = write!(
                     stream,
                     "HTTP/1.1 {}",
@@ -143,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn urls_are_fetched_within_bounds_and_shown_without_their_secrets() {
+    async fn fetch_enforces_limits_and_redacts_urls() {
         higuma_serve::install_crypto_provider();
         let server = serve();
         for path in ["mesh.yaml?token=s3cret", "once"] {
@@ -152,19 +155,19 @@ mod tests {
             assert_eq!(source.text, "type: Mesh\nname: default\n");
             assert!(!source.name.contains("s3cret") && !source.name.contains("pass"));
         }
-        for (path, why) in [
-            ("none", "the server answered 404"),
-            ("loop", "redirects more than 5 times"),
-            ("large", "larger than 16777216 bytes"),
+        for (path, reason) in [
+            ("none", "server returned 404"),
+            ("loop", "more than 5 redirects"),
+            ("large", "exceeds 16777216 bytes"),
         ] {
-            let wrong = inputs(&[format!("http://{server}/{path}")]).await.unwrap_err();
-            assert!(wrong[0].contains(why), "{path}: {wrong:?}");
+            let errors = inputs(&[format!("http://{server}/{path}")]).await.unwrap_err();
+            assert!(errors[0].contains(reason), "{path}: {errors:?}");
         }
         let dead = format!("http://{}/", higuma_testkit::free_addr());
         let other = "ftp://example.com/mesh.yaml".to_owned();
-        let wrong = inputs(&[dead, "http://".to_owned(), other]).await.unwrap_err();
-        assert_eq!(wrong.len(), 3);
-        assert!(wrong[0].contains("connection refused"), "{wrong:?}");
-        assert!(wrong[2].contains("http:// and https:// are supported"), "{wrong:?}");
+        let errors = inputs(&[dead, "http://".to_owned(), other]).await.unwrap_err();
+        assert_eq!(errors.len(), 3);
+        assert!(errors[0].contains("connection refused"), "{errors:?}");
+        assert!(errors[2].contains("http:// and https:// are supported"), "{errors:?}");
     }
 }

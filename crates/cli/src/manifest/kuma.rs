@@ -1,4 +1,4 @@
-//! What a running Kuma has, by its REST API.
+//! Client that reads resources from the REST API of a running Kuma control plane.
 
 use std::time::Duration;
 
@@ -7,21 +7,21 @@ use reqwest::redirect::Policy;
 use reqwest::{Client, StatusCode, Url};
 use serde_json::{Value, json};
 
-use super::fetch::body;
+use super::fetch::read_body;
 use super::{Input, Source};
 use crate::client::call::reason;
 use crate::client::trust::{Token, Trust, certificates};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 const MAX_PAGES: usize = 100;
 const MAX_BYTES: usize = 64 << 20;
 
-/// The resources of the Kuma at an address; none where that is no Kuma's REST API, but a file.
+/// Fetches all resources from Kuma. Returns `None` if `address` refers to a file instead.
 ///
 /// # Errors
-/// It is one, and does not answer for some type.
-pub(crate) async fn of_kuma(address: &str, trust: &Trust) -> Result<Option<Input>, String> {
+/// Fails if any resource type cannot be listed.
+pub(crate) async fn fetch_from_kuma(address: &str, trust: &Trust) -> Result<Option<Input>, String> {
     let Some(url) = Url::parse(address).ok().filter(|url| matches!(url.path(), "" | "/")) else {
         return Ok(None);
     };
@@ -30,23 +30,25 @@ pub(crate) async fn of_kuma(address: &str, trust: &Trust) -> Result<Option<Input
     }
     let mut client = Client::builder().timeout(TIMEOUT).no_proxy().redirect(Policy::none());
     if let Some(token) = &trust.token {
-        Token::may_go_to(std::slice::from_ref(&url))?;
+        Token::require_secure_transport(std::slice::from_ref(&url))?;
         client = client.default_headers([(AUTHORIZATION, token.header())].into_iter().collect());
     }
     if let Some(file) = &trust.ca_file {
         client = client.tls_certs_only(certificates(file)?);
     }
     let client = client.build().map_err(|error| reason(&error))?;
-    let kuma = Kuma { url, client };
-    let Some(known) = kuma.get("_resources?").await? else {
+    let kuma = KumaClient { url, client };
+    let Some(types) = kuma.get("_resources?").await? else {
         return Err(format!(
-            "{address} is no Kuma's REST API: it has no /_resources (Kuma 2.9 and later)"
+            "{address} is not a supported Kuma REST API: /_resources not found (requires \
+             Kuma 2.9 or later)"
         ));
     };
     let mut items = Vec::new();
-    for kind in known["resources"].as_array().into_iter().flatten() {
+    for kind in types["resources"].as_array().into_iter().flatten() {
         let path = kind["path"].as_str().unwrap_or_default();
-        // Not by `readOnly`, which Kuma sets for every kind on Kubernetes and in a federated zone.
+        // Do not filter on `readOnly`: Kuma sets it for every kind on Kubernetes and in federated
+        // zones.
         let name = kind["name"].as_str().unwrap_or_default();
         if !name.ends_with("Insight") && name != "Dataplane" && !path.is_empty() {
             items.extend(kuma.list(path).await?);
@@ -57,25 +59,29 @@ pub(crate) async fn of_kuma(address: &str, trust: &Trust) -> Result<Option<Input
     Ok(Some(Input::Fetched(Source { name, text })))
 }
 
-struct Kuma {
+struct KumaClient {
     url: Url,
     client: Client,
 }
 
-impl Kuma {
+impl KumaClient {
     async fn list(&self, path: &str) -> Result<Vec<Value>, String> {
         let (mut items, mut total) = (Vec::new(), None);
         for _ in 0..MAX_PAGES {
-            let page = format!("{path}?size={PAGE}&offset={}&", items.len());
+            let page = format!("{path}?size={PAGE_SIZE}&offset={}&", items.len());
             let page = self.get(&page).await?.unwrap_or_default();
-            let Some(found) = page["items"].as_array() else {
-                return Err(format!("cannot read {path}: Kuma has this type but returned no list"));
+            let Some(page_items) = page["items"].as_array() else {
+                return Err(format!(
+                    "failed to read {path}: Kuma has this type but returned no list"
+                ));
             };
-            items.extend_from_slice(found);
-            let is_last = found.is_empty() || page["next"].is_null();
+            items.extend_from_slice(page_items);
+            let is_last = page_items.is_empty() || page["next"].is_null();
             // Pages use offsets, so a concurrent deletion would make us skip a resource.
-            let now = page["total"].as_u64();
-            if *total.get_or_insert(now) != now || is_last && now > Some(items.len() as u64) {
+            let page_total = page["total"].as_u64();
+            if *total.get_or_insert(page_total) != page_total
+                || is_last && page_total > Some(items.len() as u64)
+            {
                 return Err(format!(
                     "the list of {path} is incomplete or changed while it was read: try again"
                 ));
@@ -84,29 +90,34 @@ impl Kuma {
                 return Ok(items);
             }
         }
-        Err(format!("{path}: there are more than {}", PAGE * MAX_PAGES))
+        Err(format!("{path}: too many resources (maximum {})", PAGE_SIZE * MAX_PAGES))
     }
 
-    /// None where there is no such path.
+    /// Returns `None` if the path is not found.
     async fn get(&self, path: &str) -> Result<Option<Value>, String> {
-        let shown = path.split('?').next().unwrap_or_default();
-        let failed = |why: String| format!("cannot read {}{shown}: {why}", self.url);
-        let url =
-            self.url.join(path.trim_end_matches(['?', '&'])).map_err(|e| failed(e.to_string()))?;
-        let answer = self.client.get(url).send().await.map_err(|e| failed(reason(&e)))?;
-        match answer.status() {
+        let endpoint = path.split('?').next().unwrap_or_default();
+        let read_error = |cause: String| format!("failed to read {}{endpoint}: {cause}", self.url);
+        let url = self
+            .url
+            .join(path.trim_end_matches(['?', '&']))
+            .map_err(|e| read_error(e.to_string()))?;
+        let response = self.client.get(url).send().await.map_err(|e| read_error(reason(&e)))?;
+        match response.status() {
             StatusCode::NOT_FOUND => return Ok(None),
             StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => {
-                let why = "access denied. Pass an administrator's token with --kuma-token-file, or connect from \
+                let cause = "access denied. Pass an administrator's token with --kuma-token-file, or connect from \
                            Kuma's own host";
-                return Err(failed(why.to_owned()));
+                return Err(read_error(cause.to_owned()));
             }
-            status if !status.is_success() => return Err(failed(format!("it answered {status}"))),
+            status if !status.is_success() => {
+                return Err(read_error(format!("server returned {status}")));
+            }
             _ => {}
         }
-        let body = body(answer, MAX_BYTES).await.map_err(|error| failed(reason(&error)))?;
-        let body = body.ok_or_else(|| failed(format!("it is larger than {MAX_BYTES} bytes")))?;
-        serde_json::from_slice(&body).map(Some).map_err(|error| failed(error.to_string()))
+        let body =
+            read_body(response, MAX_BYTES).await.map_err(|error| read_error(reason(&error)))?;
+        let body = body.ok_or_else(|| read_error(format!("response exceeds {MAX_BYTES} bytes")))?;
+        serde_json::from_slice(&body).map(Some).map_err(|error| read_error(error.to_string()))
     }
 }
 
@@ -122,12 +133,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_read_only_kuma_is_read_completely_or_not_at_all() {
+    async fn fetches_all_from_read_only_kuma_or_fails() {
         higuma_serve::install_crypto_provider();
-        let answer = async |Query(query): Query<BTreeMap<String, String>>, request: Request| {
+        let response = async |Query(query): Query<BTreeMap<String, String>>, request: Request| {
             let mesh = |name: &str| json!({"type": "Mesh", "name": name});
             let second = query.get("offset").is_some_and(|offset| offset != "0");
-            let answer = match request.uri().path() {
+            let response = match request.uri().path() {
                 "/_resources" => json!({"resources": [
                     {"name": "Mesh", "path": "meshes", "readOnly": true},
                     {"name": "Secret", "path": "secrets", "readOnly": true},
@@ -136,31 +147,31 @@ mod tests {
                 "/meshes" => json!({"total": 2, "items": [mesh("a")], "next": "http://more"}),
                 "/secrets" if request.headers().contains_key(AUTHORIZATION) => json!({"items": []}),
                 "/secrets" => return StatusCode::FORBIDDEN.into_response(),
-                other => panic!("{other} is asked for"),
+                other => panic!("unexpected request for {other}"),
             };
-            Json(answer).into_response()
+            Json(response).into_response()
         };
         let listener =
             tokio::net::TcpListener::bind((higuma_testkit::loopback(), 0)).await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
-        let server = higuma_serve::HttpServer::new(listener, Router::new().fallback(answer));
+        let server = higuma_serve::HttpServer::new(listener, Router::new().fallback(response));
         let stop = tokio_util::sync::CancellationToken::new();
-        let mut running = tokio::task::JoinSet::new();
-        running.spawn(server.run(stop.clone()));
-        let denied = of_kuma(&address, &Trust::default()).await.unwrap_err();
+        let mut tasks = tokio::task::JoinSet::new();
+        tasks.spawn(server.run(stop.clone()));
+        let denied = fetch_from_kuma(&address, &Trust::default()).await.unwrap_err();
         assert!(denied.contains("--kuma-token-file"), "{denied}");
         let trust = Trust { ca_file: None, token: "admin".to_owned().try_into().ok() };
-        let Some(Input::Fetched(source)) = of_kuma(&address, &trust).await.unwrap() else {
-            panic!("no Kuma")
+        let Some(Input::Fetched(source)) = fetch_from_kuma(&address, &trust).await.unwrap() else {
+            panic!("expected a fetched source")
         };
-        let read: Value = serde_json::from_str(&source.text).unwrap();
+        let list: Value = serde_json::from_str(&source.text).unwrap();
         let names: Vec<_> =
-            read["items"].as_array().unwrap().iter().map(|one| &one["name"]).collect();
+            list["items"].as_array().unwrap().iter().map(|item| &item["name"]).collect();
         assert_eq!(names, ["a", "b"]);
         for file in ["kuma.yaml", "https://example.com/kuma.yaml", "-"] {
-            assert!(of_kuma(file, &trust).await.unwrap().is_none(), "{file}");
+            assert!(fetch_from_kuma(file, &trust).await.unwrap().is_none(), "{file}");
         }
         stop.cancel();
-        running.join_next().await.unwrap().unwrap().unwrap();
+        tasks.join_next().await.unwrap().unwrap().unwrap();
     }
 }

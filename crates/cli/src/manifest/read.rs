@@ -1,20 +1,20 @@
-//! Files, folders and standard input.
+//! Input from files, directories and standard input.
 
 use std::path::{Path, PathBuf};
 
 use super::{Input, Source};
 
-/// One file. A resource is 1 MiB at most, and a file of thousands is generated: split it.
+/// Maximum file size. A resource is at most 1 MiB; larger generated files should be split.
 const MAX_FILE_BYTES: u64 = 64 << 20;
-/// Files of one folder, and of the folders in it.
+/// Maximum number of files in a directory tree.
 const MAX_FILES: usize = 1_000;
-/// Folders in folders: a bound for typing errors such as `-f /`.
+/// Maximum directory depth. Guards against mistakes such as `-f /`.
 const MAX_DEPTH: usize = 16;
 
-/// Reads all, or says everything that cannot be read.
+/// Reads all inputs, collecting every error.
 pub(crate) fn sources(inputs: Vec<Input>) -> Result<Vec<Source>, Vec<String>> {
     let mut sources = Vec::new();
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     for input in inputs {
         let path = match input {
             Input::Fetched(source) => {
@@ -28,17 +28,17 @@ pub(crate) fn sources(inputs: Vec<Input>) -> Result<Vec<Source>, Vec<String>> {
                 for file in files {
                     match source(&file) {
                         Ok(source) => sources.push(source),
-                        Err(why) => wrong.push(why),
+                        Err(error) => errors.push(error),
                     }
                 }
             }
-            Err(why) => wrong.push(why),
+            Err(error) => errors.push(error),
         }
     }
-    if wrong.is_empty() { Ok(sources) } else { Err(wrong) }
+    if errors.is_empty() { Ok(sources) } else { Err(errors) }
 }
 
-/// A folder's manifests, by name; a file is itself.
+/// Returns a directory's manifests sorted by name, or the path itself if it is a file.
 fn expand(path: &Path) -> Result<Vec<PathBuf>, String> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
@@ -47,24 +47,26 @@ fn expand(path: &Path) -> Result<Vec<PathBuf>, String> {
     collect(path, 0, &mut files)?;
     files.sort();
     if files.is_empty() {
-        return Err(format!("{} holds no .yaml, .yml or .json file", path.display()));
+        return Err(format!("{} contains no .yaml, .yml or .json file", path.display()));
     }
     Ok(files)
 }
 
-/// Adds the manifests below a folder. Hidden folders (`.git`) hold none, and links to folders are
-/// not followed: they may lead back.
-fn collect(folder: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), String> {
-    let shown = folder.display();
+/// Collects manifests recursively. Skips hidden directories (`.git`) and symlinks to directories,
+/// which could form a cycle.
+fn collect(dir: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), String> {
+    let name = dir.display();
     if depth > MAX_DEPTH {
-        return Err(format!("folder {shown} is {depth} folders deep; {MAX_DEPTH} is the most"));
+        return Err(format!(
+            "directory {name} is nested {depth} levels deep (maximum {MAX_DEPTH})"
+        ));
     }
-    let failed = |error: std::io::Error| format!("cannot read folder {shown}: {error}");
-    for entry in std::fs::read_dir(folder).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
+    let read_error = |error: std::io::Error| format!("failed to read directory {name}: {error}");
+    for entry in std::fs::read_dir(dir).map_err(read_error)? {
+        let entry = entry.map_err(read_error)?;
         let path = entry.path();
         let hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
-        if entry.file_type().map_err(failed)?.is_dir() {
+        if entry.file_type().map_err(read_error)?.is_dir() {
             if !hidden {
                 collect(&path, depth + 1, files)?;
             }
@@ -75,7 +77,7 @@ fn collect(folder: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), 
             files.push(path);
         }
         if files.len() > MAX_FILES {
-            return Err(format!("{shown} holds more than {MAX_FILES} files"));
+            return Err(format!("{name} contains more than {MAX_FILES} files"));
         }
     }
     Ok(())
@@ -88,16 +90,16 @@ fn source(path: &Path) -> Result<Source, String> {
     } else {
         (path.display().to_string(), higuma_files::read(path, MAX_FILE_BYTES))
     };
-    let bytes = bytes.map_err(|error| format!("cannot read {name}: {error}"))?;
-    named(name, bytes)
+    let bytes = bytes.map_err(|error| format!("failed to read {name}: {error}"))?;
+    from_bytes(name, bytes)
 }
 
-/// A source of these bytes, if they are text.
-pub(super) fn named(name: String, bytes: Vec<u8>) -> Result<Source, String> {
+/// Creates a source from UTF-8 bytes.
+pub(super) fn from_bytes(name: String, bytes: Vec<u8>) -> Result<Source, String> {
     let text = String::from_utf8(bytes).map_err(|error| {
         format!("{name} is not UTF-8 text (byte {})", error.utf8_error().valid_up_to())
     })?;
-    // A byte order mark is no part of the first key.
+    // Strip the byte order mark so that it does not become part of the first key.
     let text = text.strip_prefix('\u{feff}').map_or_else(|| text.clone(), str::to_owned);
     Ok(Source { name, text })
 }
@@ -107,26 +109,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_are_read_with_those_in_them_by_name() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn expands_directories_recursively_in_name_order() {
+        let dir = tempfile::tempdir().expect("tempdir");
         let file = |path: &str| {
-            let path = folder.path().join(path);
-            std::fs::create_dir_all(path.parent().expect("a parent")).expect("a folder");
+            let path = dir.path().join(path);
+            std::fs::create_dir_all(path.parent().expect("parent")).expect("create directory");
             std::fs::write(path, "").expect("written");
         };
         for path in ["b.yaml", "a/z.json", "a/b/c.yml", "a.txt", ".git/x.yaml", "c/README"] {
             file(path);
         }
-        std::os::unix::fs::symlink(folder.path(), folder.path().join("a/again")).expect("a link");
-        let found = expand(folder.path()).expect("files");
+        std::os::unix::fs::symlink(dir.path(), dir.path().join("a/again")).expect("symlink");
+        let found = expand(dir.path()).expect("files");
         let names: Vec<_> =
-            found.iter().map(|path| path.strip_prefix(folder.path()).expect("below")).collect();
+            found.iter().map(|path| path.strip_prefix(dir.path()).expect("below")).collect();
         assert_eq!(names, ["a/b/c.yml", "a/z.json", "b.yaml"].map(Path::new));
-        let none = expand(&folder.path().join("c")).expect_err("none");
-        assert!(none.contains("holds no .yaml"), "{none}");
+        let error = expand(&dir.path().join("c")).expect_err("none");
+        assert!(error.contains("contains no .yaml"), "{error}");
         let deep = (0..20).map(|_| "d").collect::<Vec<_>>().join("/");
         file(&format!("{deep}/x.yaml"));
-        let wrong = expand(folder.path()).expect_err("too deep");
-        assert!(wrong.contains("16 is the most"), "{wrong}");
+        let error = expand(dir.path()).expect_err("too deep");
+        assert!(error.contains("maximum 16"), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! A file's documents, as parts of its text, so that one that cannot be read hides no other.
+//! Splitting of a file into documents, so that one syntax error does not hide the others.
 
 use std::ops::Range;
 
@@ -10,26 +10,26 @@ use super::Source;
 /// One document of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Part {
-    /// In bytes.
+    /// Byte range in the file.
     pub(super) range: Range<usize>,
     pub(super) json: bool,
 }
 
-/// Splits a file. JSON documents follow each other; YAML documents are parted by `---`, which at
-/// the beginning of a line can be nothing else (YAML 1.2.2, section 9.1.4).
+/// Splits a file. JSON documents are concatenated. YAML documents are separated by `---`, which is
+/// unambiguous at the start of a line (YAML 1.2.2, section 9.1.4).
 pub(super) fn documents(source: &Source) -> Vec<Part> {
     let text = &source.text;
-    let must = source.name.ends_with(".json");
-    if (must || text.trim_start().starts_with('{'))
-        && let Some(parts) = json(text, must)
+    let require_json = source.name.ends_with(".json");
+    if (require_json || text.trim_start().starts_with('{'))
+        && let Some(parts) = json(text, require_json)
     {
         return parts;
     }
     yaml(text)
 }
 
-/// None if this is no JSON, unless it must be.
-fn json(text: &str, must: bool) -> Option<Vec<Part>> {
+/// Splits concatenated JSON. Returns `None` for invalid JSON unless `require_json` is set.
+fn json(text: &str, require_json: bool) -> Option<Vec<Part>> {
     let mut parts = Vec::new();
     let mut stream =
         Deserializer::new(IoRead::new(text.as_bytes())).into_iter::<serde::de::IgnoredAny>();
@@ -40,8 +40,8 @@ fn json(text: &str, must: bool) -> Option<Vec<Part>> {
         match next {
             None => return Some(parts),
             Some(Ok(_)) => parts.push(part(stream.byte_offset())),
-            Some(Err(_)) if must => {
-                // The rest is one part, whose parsing says what is wrong.
+            Some(Err(_)) if require_json => {
+                // Return the rest as one part; parsing it reports the error.
                 parts.push(part(text.len()));
                 return Some(parts);
             }
@@ -52,18 +52,18 @@ fn json(text: &str, must: bool) -> Option<Vec<Part>> {
 
 fn yaml(text: &str) -> Vec<Part> {
     let mut parts = Vec::new();
-    let (mut start, mut at, mut content) = (0, 0, false);
+    let (mut start, mut offset, mut content) = (0, 0, false);
     let mut push = |range: Range<usize>| parts.push(Part { range, json: false });
     for line in text.split_inclusive('\n') {
         let marker = |mark: &str| {
             line.strip_prefix(mark)
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '\t', '\r', '\n']))
         };
-        let after = at + line.len();
+        let after = offset + line.len();
         if marker("---") {
             if content {
-                push(start..at);
-                start = at;
+                push(start..offset);
+                start = offset;
             }
             content = true;
         } else if marker("...") {
@@ -74,7 +74,7 @@ fn yaml(text: &str) -> Vec<Part> {
         } else if !line.trim().is_empty() && !line.starts_with(['#', '%']) {
             content = true;
         }
-        at = after;
+        offset = after;
     }
     if content {
         push(start..text.len());
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn yaml_is_parted_by_markers_at_the_beginning_of_a_line() {
+    fn splits_yaml_at_document_markers() {
         for (text, expected) in [
             ("a: 1\n", vec!["a: 1\n"]),
             ("a: 1\n---\nb: 2", vec!["a: 1\n", "---\nb: 2"]),
@@ -109,10 +109,10 @@ mod tests {
     }
 
     #[test]
-    fn json_documents_follow_each_other() {
+    fn splits_concatenated_json() {
         assert_eq!(split("f.json", "{\"a\":1}\n {\"b\":2}\n"), ["{\"a\":1}", "\n {\"b\":2}"]);
         assert_eq!(split("-", "{\"a\":1}{\"b\":2}").len(), 2);
-        // Flow style, which is YAML alone.
+        // Flow style is valid YAML but not JSON.
         assert_eq!(split("f.yaml", "{a: 1}\n"), ["{a: 1}\n"]);
         assert_eq!(split("f.json", "{\"a\":1}\n{\"b\"\n"), ["{\"a\":1}", "\n{\"b\"\n"]);
     }

@@ -1,16 +1,17 @@
-//! Where each field of a document stands, from the events of the same parser that reads it.
+//! Source locations of a document's fields, built from the events of the parser that also decodes
+//! it.
 
 use serde_saphyr::granit_parser::{Event, Marker, Parser, Span};
 
-use super::Place;
+use super::Location;
 
-/// Levels of a document; a resource has about ten.
+/// Maximum nesting depth. A resource has about ten levels.
 const MAX_DEPTH: usize = 128;
 
-/// A value and its place in the file.
+/// A value and its location in the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Node {
-    pub(super) place: Place,
+    pub(super) location: Location,
     pub(super) content: Content,
 }
 
@@ -19,20 +20,20 @@ pub(super) enum Content {
     /// Scalars and aliases.
     Leaf,
     List(Vec<Node>),
-    /// Key, its place, its value.
-    Map(Vec<(String, Place, Node)>),
+    /// Entries as (key, key location, value).
+    Map(Vec<(String, Location, Node)>),
 }
 
-/// One step of Kuma's field paths.
+/// One segment of a Kuma field path.
 #[derive(Debug, PartialEq, Eq)]
-enum Step<'a> {
+enum Segment<'a> {
     Name(&'a str),
     Index(usize),
 }
 
 impl Node {
-    /// Reads one document; `lines_before` is how many lines of the file stand before `text`.
-    /// None if this parser cannot.
+    /// Parses one document that starts after `lines_before` lines of its file. Returns `None` on a
+    /// parse error.
     pub(super) fn read(text: &str, lines_before: usize) -> Option<Self> {
         let mut events = Events { parser: Parser::new_from_str(text), lines_before };
         loop {
@@ -43,26 +44,26 @@ impl Node {
         }
     }
 
-    /// The place of a field's key, and of its value. Of a field that is not there, its nearest
-    /// parent that is.
-    pub(super) fn locate(&self, field: &str) -> (Place, Place) {
-        let (mut node, mut key_place, mut place) = (self, self.place, self.place);
-        for step in steps(field) {
-            let child = match (&node.content, step) {
-                (Content::Map(entries), Step::Name(name)) => {
+    /// Returns the locations of a field's key and value. For a missing field, returns those of its
+    /// nearest existing ancestor.
+    pub(super) fn locate(&self, field: &str) -> (Location, Location) {
+        let (mut node, mut key_location, mut location) = (self, self.location, self.location);
+        for segment in segments(field) {
+            let child = match (&node.content, segment) {
+                (Content::Map(entries), Segment::Name(name)) => {
                     entries.iter().find(|(key, ..)| key == name).map(|(_, key, node)| (key, node))
                 }
-                (Content::List(items), Step::Index(index)) => {
-                    items.get(index).map(|item| (&item.place, item))
+                (Content::List(items), Segment::Index(index)) => {
+                    items.get(index).map(|item| (&item.location, item))
                 }
                 _ => None,
             };
-            let Some((at, child)) = child else { break };
-            (node, key_place) = (child, *at);
-            // Of a map or list, the key says more than its first line does.
-            place = if node.content == Content::Leaf { node.place } else { *at };
+            let Some((position, child)) = child else { break };
+            (node, key_location) = (child, *position);
+            // For a map or list, the key is a more useful location than the first entry.
+            location = if node.content == Content::Leaf { node.location } else { *position };
         }
-        (key_place, place)
+        (key_location, location)
     }
 }
 
@@ -85,7 +86,7 @@ impl<'a> Events<'a> {
         if depth > MAX_DEPTH {
             return None;
         }
-        let place = self.place(span);
+        let location = self.location(span);
         let content = match event {
             Event::Scalar(..) | Event::Alias(_) => Content::Leaf,
             Event::SequenceStart(..) => {
@@ -101,54 +102,54 @@ impl<'a> Events<'a> {
             Event::MappingStart(..) => {
                 let mut entries = Vec::new();
                 loop {
-                    let (key, at) = match self.next()? {
+                    let (key, position) = match self.next()? {
                         (Event::MappingEnd, _) => break,
-                        (Event::Scalar(text, ..), span) => (text.into_owned(), self.place(span)),
+                        (Event::Scalar(text, ..), span) => (text.into_owned(), self.location(span)),
                         _ => return None,
                     };
                     let (event, span) = self.next()?;
-                    entries.push((key, at, self.node(event, span, depth + 1)?));
+                    entries.push((key, position, self.node(event, span, depth + 1)?));
                 }
                 Content::Map(entries)
             }
             _ => return None,
         };
-        Some(Node { place, content })
+        Some(Node { location, content })
     }
 
-    fn place(&self, span: Span) -> Place {
+    fn location(&self, span: Span) -> Location {
         let (start, end): (Marker, Marker) = (span.start, span.end);
         let width = if start.line() == end.line() {
             end.col().saturating_sub(start.col()).max(1)
         } else {
             1
         };
-        Place { line: start.line() + self.lines_before, column: start.col() + 1, width }
+        Location { line: start.line() + self.lines_before, column: start.col() + 1, width }
     }
 }
 
-/// `mtls.backends[0].tags["a.b"]` in steps. What follows no form ends the path.
-fn steps(field: &str) -> Vec<Step<'_>> {
-    let mut steps = Vec::new();
+/// Splits a path such as `mtls.backends[0].tags["a.b"]`, stopping at the first malformed segment.
+fn segments(field: &str) -> Vec<Segment<'_>> {
+    let mut segments = Vec::new();
     let mut rest = field;
     while !rest.is_empty() {
         if let Some(after) = rest.strip_prefix("[\"") {
             let Some((key, after)) = after.split_once("\"]") else { break };
-            steps.push(Step::Name(key));
+            segments.push(Segment::Name(key));
             rest = after;
         } else if let Some(after) = rest.strip_prefix('[') {
             let Some((index, after)) = after.split_once(']') else { break };
             let Ok(index) = index.parse() else { break };
-            steps.push(Step::Index(index));
+            segments.push(Segment::Index(index));
             rest = after;
         } else {
             let end = rest.find(['.', '[']).unwrap_or(rest.len());
-            steps.push(Step::Name(&rest[..end]));
+            segments.push(Segment::Name(&rest[..end]));
             rest = &rest[end..];
         }
         rest = rest.strip_prefix('.').unwrap_or(rest);
     }
-    steps
+    segments
 }
 
 #[cfg(test)]
@@ -169,8 +170,8 @@ empty:
 ";
 
     #[test]
-    fn fields_are_found_where_they_stand() {
-        let tree = Node::read(TEXT, 10).expect("a tree");
+    fn locates_fields() {
+        let tree = Node::read(TEXT, 10).expect("valid YAML");
         for (field, expected) in [
             ("", (11, 1, 1)),
             ("type", (11, 7, 4)),
@@ -178,38 +179,38 @@ empty:
             ("mtls.backends", (15, 3, 8)),
             ("mtls.backends[0]", (16, 5, 1)),
             ("mtls.backends[0].type", (17, 11, 8)),
-            // What is missing is shown at what holds it.
+            // A missing field resolves to its parent.
             ("mtls.backends[0].conf.caCert", (16, 5, 1)),
             ("mtls.backends[7].type", (15, 3, 8)),
             ("labels[\"team.io/a\"]", (19, 14, 1)),
             ("routing.x", (11, 1, 1)),
             ("mtls.backends[x", (15, 3, 8)),
         ] {
-            let (_, place) = tree.locate(field);
-            assert_eq!((place.line, place.column, place.width), expected, "{field}");
+            let (_, location) = tree.locate(field);
+            assert_eq!((location.line, location.column, location.width), expected, "{field}");
         }
     }
 
     #[test]
-    fn comments_move_nothing() {
+    fn comments_do_not_shift_locations() {
         let text = "# a mesh\ntype: Mesh # its type\nmtls:\n  # none\n  enabledBackend: x\n";
-        let (_, place) = Node::read(text, 0).expect("a tree").locate("mtls.enabledBackend");
-        assert_eq!((place.line, place.column), (5, 19));
+        let (_, location) = Node::read(text, 0).expect("valid YAML").locate("mtls.enabledBackend");
+        assert_eq!((location.line, location.column), (5, 19));
     }
 
     #[test]
-    fn keys_are_found_beside_their_values() {
-        let tree = Node::read(TEXT, 0).expect("a tree");
+    fn locates_keys_and_values() {
+        let tree = Node::read(TEXT, 0).expect("valid YAML");
         let (key, value) = tree.locate("mtls.backends[0].type");
         assert_eq!((key.line, key.column, key.width), (7, 5, 4));
         assert_eq!((value.line, value.column, value.width), (7, 11, 8));
     }
 
     #[test]
-    fn paths_are_read_in_steps() {
-        use Step::{Index, Name};
-        assert_eq!(steps("a.b[0].c"), [Name("a"), Name("b"), Index(0), Name("c")]);
-        assert_eq!(steps("s[2].match[\"kuma.io/service\"].x").len(), 5);
-        assert_eq!(steps("a[\"b"), [Name("a")]);
+    fn splits_paths_into_segments() {
+        use Segment::{Index, Name};
+        assert_eq!(segments("a.b[0].c"), [Name("a"), Name("b"), Index(0), Name("c")]);
+        assert_eq!(segments("s[2].match[\"kuma.io/service\"].x").len(), 5);
+        assert_eq!(segments("a[\"b"), [Name("a")]);
     }
 }

@@ -1,70 +1,70 @@
-//! When to ask again, and when to say so.
+//! Retry backoff and log rate limiting.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// After a first failure; a control plane that restarts is back within a second.
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
-/// The longest pause: a zone of 4,000 proxies then makes some 1,000 calls a second at most.
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// Between questions whether the mesh is known now; the answer is cheap.
-const MESH_PAUSE: Duration = Duration::from_secs(2);
-/// Between log lines that say again what is waited for.
-const REPEAT: Duration = Duration::from_secs(10);
+/// A restarting control plane is back within a second.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
+/// Limits a zone with 4,000 proxies to about 1,000 requests per second.
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
+/// Retry interval after a temporary rejection, which is cheap for the control plane.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between repeated log lines for the same reason.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long to pause.
+/// Exponential backoff with jitter.
 #[derive(Debug, Default)]
-pub(crate) struct Pace {
+pub(crate) struct Backoff {
     failures: u32,
 }
 
-impl Pace {
-    /// No replica could answer: 200 ms, doubled to at most 5 s, less up to a half by chance, so
-    /// that the proxies of a zone do not come back all at once.
-    pub(crate) fn failed(&mut self) -> Duration {
-        let doubled = FIRST_PAUSE.saturating_mul(1 << self.failures.min(16));
+impl Backoff {
+    /// Returns the delay after all replicas failed. It doubles from 200 ms to 5 s, minus up to 50%
+    /// jitter so that proxies do not retry in lockstep.
+    pub(crate) fn after_failure(&mut self) -> Duration {
+        let doubled = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(16));
         self.failures = self.failures.saturating_add(1);
-        shortened(doubled.min(LONGEST_PAUSE), chance())
+        with_jitter(doubled.min(MAX_BACKOFF), random_byte())
     }
 
-    /// The control plane answers, and what it waits for takes as long as it takes.
-    pub(crate) fn waiting(&mut self) -> Duration {
+    /// Returns the delay after a temporary rejection, and resets the backoff.
+    pub(crate) fn after_rejection(&mut self) -> Duration {
         self.failures = 0;
-        shortened(MESH_PAUSE, chance())
+        with_jitter(POLL_INTERVAL, random_byte())
     }
 }
 
-/// `chance` of 0 keeps the pause, 255 halves it.
-fn shortened(pause: Duration, chance: u8) -> Duration {
-    pause.mul_f64(1.0 - f64::from(chance) / 510.0)
+/// Shortens `delay`: a `jitter` of 0 keeps it, and 255 halves it.
+fn with_jitter(delay: Duration, jitter: u8) -> Duration {
+    delay.mul_f64(1.0 - f64::from(jitter) / 510.0)
 }
 
-fn chance() -> u8 {
+fn random_byte() -> u8 {
     let mut byte = [0];
-    // Without randomness there is no jitter, which costs smoothness and nothing else.
+    // Jitter only spreads load, so it is safe to omit.
     match getrandom::fill(&mut byte) {
         Ok(()) => byte[0],
         Err(_) => 0,
     }
 }
 
-/// Which reasons for waiting were said already.
+/// Suppresses repeated log lines for the same reason.
 #[derive(Debug, Default)]
-pub(crate) struct Reasons {
+pub(crate) struct LogRateLimiter {
     last: Option<(String, Instant)>,
 }
 
-impl Reasons {
-    /// Whether `reason` is worth a log line: when it is new, and, if it `repeats`, every 10 s.
-    pub(crate) fn worth_a_line(&mut self, reason: &str, repeats: bool, now: Instant) -> bool {
-        let said = self.last.as_ref().is_some_and(|(last, at)| {
-            last == reason && !(repeats && now.duration_since(*at) >= REPEAT)
+impl LogRateLimiter {
+    /// Returns true if `reason` changed and, if `repeats` is set, every 10 s.
+    pub(crate) fn should_log(&mut self, reason: &str, repeats: bool, now: Instant) -> bool {
+        let suppress = self.last.as_ref().is_some_and(|(last, logged_at)| {
+            last == reason && !(repeats && now.duration_since(*logged_at) >= LOG_INTERVAL)
         });
-        if !said {
+        if !suppress {
             self.last = Some((reason.to_owned(), now));
         }
-        !said
+        !suppress
     }
 }
 
@@ -73,29 +73,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_to_a_bound_and_vary() {
-        assert_eq!(shortened(LONGEST_PAUSE, 0), LONGEST_PAUSE);
-        assert_eq!(shortened(LONGEST_PAUSE, 255), LONGEST_PAUSE / 2);
-        let mut pace = Pace::default();
-        let pauses: Vec<_> = (0..40).map(|_| pace.failed()).collect();
-        assert!(pauses[0] <= FIRST_PAUSE, "{pauses:?}");
-        assert!(pauses[39] >= LONGEST_PAUSE / 2 && pauses[39] <= LONGEST_PAUSE, "{pauses:?}");
-        assert!(pauses[8..].iter().any(|pause| *pause != pauses[39]), "{pauses:?}");
-        pace.waiting();
-        assert!(pace.failed() <= FIRST_PAUSE);
+    fn backoff_is_bounded_and_jittered() {
+        assert_eq!(with_jitter(MAX_BACKOFF, 0), MAX_BACKOFF);
+        assert_eq!(with_jitter(MAX_BACKOFF, 255), MAX_BACKOFF / 2);
+        let mut backoff = Backoff::default();
+        let delays: Vec<_> = (0..40).map(|_| backoff.after_failure()).collect();
+        assert!(delays[0] <= INITIAL_BACKOFF, "{delays:?}");
+        assert!(delays[39] >= MAX_BACKOFF / 2 && delays[39] <= MAX_BACKOFF, "{delays:?}");
+        assert!(delays[8..].iter().any(|delay| *delay != delays[39]), "{delays:?}");
+        backoff.after_rejection();
+        assert!(backoff.after_failure() <= INITIAL_BACKOFF);
     }
 
     #[test]
-    fn a_reason_is_said_once_and_a_wait_every_ten_seconds() {
-        let mut reasons = Reasons::default();
+    fn rate_limits_repeated_reasons() {
+        let mut limiter = LogRateLimiter::default();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert!(reasons.worth_a_line("refused", false, at(0)));
-        assert!(!reasons.worth_a_line("refused", false, at(3_600)));
-        assert!(reasons.worth_a_line("no route", false, at(3_601)));
-        assert!(reasons.worth_a_line("Mesh not found", true, at(4_000)));
-        assert!(!reasons.worth_a_line("Mesh not found", true, at(4_009)));
-        assert!(reasons.worth_a_line("Mesh not found", true, at(4_010)));
-        assert!(!reasons.worth_a_line("Mesh not found", true, at(4_019)));
+        assert!(limiter.should_log("refused", false, at(0)));
+        assert!(!limiter.should_log("refused", false, at(3_600)));
+        assert!(limiter.should_log("no route", false, at(3_601)));
+        assert!(limiter.should_log("Mesh not found", true, at(4_000)));
+        assert!(!limiter.should_log("Mesh not found", true, at(4_009)));
+        assert!(limiter.should_log("Mesh not found", true, at(4_010)));
+        assert!(!limiter.should_log("Mesh not found", true, at(4_019)));
     }
 }

@@ -16,7 +16,7 @@ const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptio
 const SERVER_NAMES: &str = "/staticResources/clusters/0/transportSocket/typedConfig\
     /commonTlsContext/validationContext/matchTypedSubjectAltNames";
 
-/// The URI SANs that identify the zone's replicas.
+/// Returns the URI SANs that identify the zone's replicas.
 pub(crate) fn zone_uris(config: &Value) -> Vec<String> {
     let names = config.pointer(SERVER_NAMES).and_then(Value::as_array).into_iter().flatten();
     let uris = names.filter(|name| name["sanType"] == "URI");
@@ -30,15 +30,15 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
     fields.remove("revokedCertificates");
     let address = match admin {
         AdminAddress::Socket(path) => json!({"pipe": {"path": path, "mode": 0o600}}),
-        AdminAddress::Port(at) => {
-            json!({"socketAddress": {"address": at.ip(), "portValue": at.port()}})
+        AdminAddress::Port(addr) => {
+            json!({"socketAddress": {"address": addr.ip(), "portValue": addr.port()}})
         }
     };
     fields.insert("admin".to_owned(), json!({"address": address}));
     if let Some(Value::Object(metadata)) = config.pointer_mut("/node/metadata") {
         metadata.insert("higuma.instance".to_owned(), json!(request.instance));
         metadata.insert("version".to_owned(), json!(request.version).to_string().into());
-        metadata.extend(request.metrics.map(|at| ("higuma.metrics".to_owned(), json!(at))));
+        metadata.extend(request.metrics.map(|addr| ("higuma.metrics".to_owned(), json!(addr))));
     }
     let Some(services) = config.pointer_mut("/dynamicResources/adsConfig/grpcServices") else {
         return;

@@ -1,4 +1,4 @@
-//! Against a control plane that answers what the test says, over TLS.
+//! Bootstrap tests against a scripted control plane over TLS.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::State;
 use higuma_serve::axum::routing::post;
-use higuma_serve::pki::{Authority, Described, Subject};
+use higuma_serve::pki::{Authority, CertInfo, Subject};
 use higuma_serve::{ClientAuth, HttpServer, Transport};
 use http::{HeaderMap, StatusCode};
 use serde_json::json;
@@ -22,65 +22,68 @@ use super::*;
 
 const ZONE: &str = "higuma://cluster/test/zone/east";
 const DAY: Duration = Duration::from_hours(24);
-const LONG: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-type Scripted = (StatusCode, &'static str, String);
+type CannedResponse = (StatusCode, &'static str, String);
 
 #[derive(Clone, Default)]
 struct Script {
     degraded: Arc<AtomicBool>,
-    answers: Arc<Mutex<VecDeque<Scripted>>>,
+    responses: Arc<Mutex<VecDeque<CannedResponse>>>,
     requests: Arc<Mutex<Vec<(HeaderMap, Value)>>>,
 }
 
-async fn answer(
+async fn handle(
     State(script): State<Script>,
     headers: HeaderMap,
     body: String,
 ) -> (StatusCode, [(&'static str, &'static str); 2], String) {
     let body = serde_json::from_str(&body).expect("a JSON body");
     script.requests.lock().expect("lock").push((headers, body));
-    let next = script.answers.lock().expect("lock").pop_front();
-    let (status, media_type, text) = next.expect("an answer for each request");
+    let next = script.responses.lock().expect("lock").pop_front();
+    let (status, media_type, text) = next.expect("a response for each request");
     let degraded = if script.degraded.load(Relaxed) { "true" } else { "false" };
     (status, [("content-type", media_type), ("higuma-degraded", degraded)], text)
 }
 
-/// A control plane with its CA on disk; gone when dropped.
-struct Fake {
+/// A scripted replica with its CA on disk. Stops on drop.
+struct FakeReplica {
     address: String,
     ca: PathBuf,
     serial: String,
     script: Script,
-    _folder: TempDir,
+    _dir: TempDir,
     _server: JoinSet<anyhow::Result<()>>,
 }
 
-impl Fake {
-    async fn start(answers: impl IntoIterator<Item = Scripted>) -> Self {
-        Self::signed_by(&Authority::generate("test", DAY).expect("CA"), answers).await
+impl FakeReplica {
+    async fn start(responses: impl IntoIterator<Item = CannedResponse>) -> Self {
+        Self::signed_by(&Authority::generate("test", DAY).expect("CA"), responses).await
     }
 
-    async fn signed_by(ca: &Authority, answers: impl IntoIterator<Item = Scripted>) -> Self {
+    async fn signed_by(
+        ca: &Authority,
+        responses: impl IntoIterator<Item = CannedResponse>,
+    ) -> Self {
         let ip: IpAddr = higuma_testkit::loopback();
         let subject = Subject { ips: vec![ip], uris: vec![ZONE.to_owned()], ..Subject::default() };
         let issued = ca.issue(&subject, DAY).expect("certificate");
         let pem = ca.certificate_pem();
         let transport = Transport::from_pem(pem, &issued.certificate_pem, &issued.key_pem);
         let tls = transport.expect("transport").rustls_server(ClientAuth::None);
-        let folder = tempfile::tempdir().expect("tempdir");
-        let path = folder.path().join("ca.pem");
+        let dir = tempfile::tempdir().expect("tempdir");
+        let path = dir.path().join("ca.pem");
         std::fs::write(&path, pem).expect("write");
 
         let script = Script::default();
-        script.answers.lock().expect("lock").extend(answers);
-        let router = Router::new().route("/bootstrap", post(answer)).with_state(script.clone());
+        script.responses.lock().expect("lock").extend(responses);
+        let router = Router::new().route("/bootstrap", post(handle)).with_state(script.clone());
         let listener = tokio::net::TcpListener::bind((ip, 0)).await.expect("bind");
         let address = listener.local_addr().expect("address").to_string();
         let mut server = JoinSet::new();
         server.spawn(HttpServer::new(listener, router).tls(tls).run(CancellationToken::new()));
-        let serial = Described::of_pem(&issued.certificate_pem).expect("PEM").serial_text();
-        Self { address, serial, ca: path, script, _folder: folder, _server: server }
+        let serial = CertInfo::from_pem(&issued.certificate_pem).expect("PEM").serial_hex();
+        Self { address, serial, ca: path, script, _dir: dir, _server: server }
     }
 
     fn control_plane(&self, addresses: &[&str]) -> ControlPlane {
@@ -88,16 +91,16 @@ impl Fake {
         ControlPlane::new(&addresses, Some(&self.ca), false, None).expect("control plane")
     }
 
-    async fn fetch(&self) -> (Result<Bootstrap, Refusal>, Vec<Progress>) {
+    async fn fetch(&self) -> (Result<Bootstrap, Rejection>, Vec<Progress>) {
         fetch_from(&self.control_plane(&[&self.address])).await
     }
 }
 
-async fn fetch_from(control_plane: &ControlPlane) -> (Result<Bootstrap, Refusal>, Vec<Progress>) {
-    let mut seen = Vec::new();
+async fn fetch_from(control_plane: &ControlPlane) -> (Result<Bootstrap, Rejection>, Vec<Progress>) {
+    let mut events = Vec::new();
     let request = request(Kind::Dataplane, control_plane);
-    let fetched = fetch(control_plane, &request, |progress| seen.push(progress));
-    (tokio::time::timeout(LONG, fetched).await.expect("an end"), seen)
+    let result = fetch(control_plane, &request, |progress| events.push(progress));
+    (tokio::time::timeout(TIMEOUT, result).await.expect("fetch completes"), events)
 }
 
 fn request(kind: Kind, control_plane: &ControlPlane) -> Request {
@@ -112,11 +115,11 @@ fn request(kind: Kind, control_plane: &ControlPlane) -> Request {
     Request::new(&document, "i-1".to_owned(), Some(admin), control_plane, envoy)
 }
 
-fn ok(config: &Value) -> Scripted {
+fn ok(config: &Value) -> CannedResponse {
     (StatusCode::OK, "application/json; charset=utf-8", config.to_string())
 }
 
-fn problem(status: StatusCode, title: &str) -> Scripted {
+fn problem(status: StatusCode, title: &str) -> CannedResponse {
     let body = json!({
         "type": "/std-errors", "status": status.as_u16(), "title": title, "detail": "the detail",
         "invalid_parameters": [{"field": "networking.address", "reason": "is empty"}],
@@ -125,21 +128,21 @@ fn problem(status: StatusCode, title: &str) -> Scripted {
 }
 
 #[tokio::test]
-async fn the_request_says_who_asks() {
+async fn request_identifies_proxy() {
     let config = json!({"node": {"id": "default.web-1"}});
-    let fake = Fake::start([ok(&config), ok(&config)]).await;
-    let (fetched, _) = fake.fetch().await;
-    assert_eq!(fetched, Ok(Bootstrap { config, from: fake.address.clone() }));
+    let fake = FakeReplica::start([ok(&config), ok(&config)]).await;
+    let (result, _) = fake.fetch().await;
+    assert_eq!(result, Ok(Bootstrap { config, replica: fake.address.clone() }));
 
     let control_plane = fake.control_plane(&[&fake.address]);
     let ingress = request(Kind::ZoneIngress, &control_plane);
-    fetch(&control_plane, &ingress, |_| {}).await.expect("given");
+    fetch(&control_plane, &ingress, |_| {}).await.expect("bootstrap");
 
     let requests = fake.script.requests.lock().expect("lock").clone();
     assert_eq!(requests[0].0["accept"], "application/json");
     assert_eq!(requests[0].0["content-type"], "application/json");
     let time: i64 = requests[0].0["higuma-time"].to_str().unwrap().parse().unwrap();
-    assert!(crate::expiry::now().abs_diff(time / 1000) <= LONG.as_secs(), "{time}");
+    assert!(crate::expiry::now().abs_diff(time / 1000) <= TIMEOUT.as_secs(), "{time}");
     let mut want = json!({
         "mesh": "default", "name": "web-1", "instance": "i-1",
         "dataplane": {"type": "Dataplane", "name": "web-1"},
@@ -159,12 +162,12 @@ async fn the_request_says_who_asks() {
 }
 
 #[tokio::test]
-async fn refusals_end_it_with_the_control_planes_words() {
+async fn rejection_includes_control_plane_message() {
     struct Case {
-        answer: Scripted,
-        says: &'static str,
+        response: CannedResponse,
+        expected: &'static str,
     }
-    let case = |answer, says| Case { answer, says };
+    let case = |response, expected| Case { response, expected };
     let page = (StatusCode::NOT_FOUND, "text/html", "<h1>gone\x1b</h1>".to_owned());
     for case in [
         case(
@@ -178,135 +181,142 @@ async fn refusals_end_it_with_the_control_planes_words() {
         case(problem(StatusCode::BAD_REQUEST, "Bad"), "(400 Bad Request): Bad"),
         case(
             problem(StatusCode::NOT_FOUND, "Not here"),
-            "Not here: the detail\n  networking.address: is empty; is --cp the address of a zone's control plane (port 5678)?",
+            "Not here: the detail\n  networking.address: is empty; check that --cp is the \
+             address of a zone control plane (port 5678)",
         ),
-        case(page, "(404 Not Found): <h1>gone </h1>; is --cp"),
+        case(page, "(404 Not Found): <h1>gone </h1>; check that --cp"),
         case(
             (StatusCode::FORBIDDEN, "text/plain", String::new()),
             "(403 Forbidden): no reason given",
         ),
     ] {
-        let fake = Fake::start([case.answer]).await;
-        let error = fake.fetch().await.0.expect_err(case.says).to_string();
-        assert!(error.contains(case.says), "{error}");
+        let fake = FakeReplica::start([case.response]).await;
+        let error = fake.fetch().await.0.expect_err(case.expected).to_string();
+        assert!(error.contains(case.expected), "{error}");
     }
 }
 
 #[tokio::test]
-async fn what_may_change_is_waited_for() {
-    let fake = Fake::start([
+async fn retries_transient_errors() {
+    let fake = FakeReplica::start([
         problem(StatusCode::INTERNAL_SERVER_ERROR, "Store is full"),
         problem(StatusCode::NOT_FOUND, "Mesh not found"),
         ok(&json!({})),
     ])
     .await;
-    let (fetched, seen) = fake.fetch().await;
-    assert_eq!(fetched.expect("given").config, json!({}));
-    let reasons: Vec<_> = seen
+    let (result, events) = fake.fetch().await;
+    assert_eq!(result.expect("bootstrap").config, json!({}));
+    let reasons: Vec<_> = events
         .iter()
         .filter_map(|progress| match progress {
-            Progress::Waiting(why) | Progress::Rejected(why) => Some(why.as_str()),
-            Progress::Asking => None,
+            Progress::Waiting(reason) | Progress::Rejected(reason) => Some(reason.as_str()),
+            Progress::Requesting => None,
         })
         .collect();
-    let wanted = ["500 Internal Server Error: Store is full", "Mesh not found: the detail"];
-    assert_eq!(reasons.len(), wanted.len(), "{reasons:?}");
-    for (reason, wanted) in reasons.iter().zip(wanted) {
-        assert!(reason.contains(wanted), "{reason}");
+    let expected = ["500 Internal Server Error: Store is full", "Mesh not found: the detail"];
+    assert_eq!(reasons.len(), expected.len(), "{reasons:?}");
+    for (reason, expected) in reasons.iter().zip(expected) {
+        assert!(reason.contains(expected), "{reason}");
     }
 }
 
 #[tokio::test]
-async fn another_replica_answers_for_one_that_is_down_or_not_trusted() {
+async fn skips_down_and_untrusted_replicas() {
     let config = json!({"node": {}});
-    let fake = Fake::start([ok(&config)]).await;
-    let stranger = Fake::start([]).await;
+    let fake = FakeReplica::start([ok(&config)]).await;
+    let other_ca = FakeReplica::start([]).await;
     let down = higuma_testkit::free_addr().to_string();
-    let control_plane = fake.control_plane(&[&down, &stranger.address, &fake.address]);
-    let (fetched, seen) = fetch_from(&control_plane).await;
-    assert_eq!(fetched, Ok(Bootstrap { config, from: fake.address.clone() }));
-    assert_eq!(seen, [Progress::Asking, Progress::Asking, Progress::Asking]);
-    assert!(stranger.script.requests.lock().expect("lock").is_empty(), "it was told too much");
+    let control_plane = fake.control_plane(&[&down, &other_ca.address, &fake.address]);
+    let (result, events) = fetch_from(&control_plane).await;
+    assert_eq!(result, Ok(Bootstrap { config, replica: fake.address.clone() }));
+    assert_eq!(events, [Progress::Requesting, Progress::Requesting, Progress::Requesting]);
+    assert!(
+        other_ca.script.requests.lock().expect("lock").is_empty(),
+        "untrusted replica received a request"
+    );
 }
 
 #[tokio::test]
-async fn nobody_there_is_said_with_each_address() {
-    let fake = Fake::start([]).await;
-    let stranger = Fake::start([]).await;
+async fn reports_error_for_each_replica() {
+    let fake = FakeReplica::start([]).await;
+    let other_ca = FakeReplica::start([]).await;
     let down = higuma_testkit::free_addr().to_string();
-    let control_plane = fake.control_plane(&[&down, &stranger.address]);
+    let control_plane = fake.control_plane(&[&down, &other_ca.address]);
     let request = request(Kind::Dataplane, &control_plane);
-    let (sender, mut watched) = tokio::sync::watch::channel(None);
-    let fetched = fetch(&control_plane, &request, |progress| {
-        if let Progress::Waiting(why) = progress {
-            sender.send_replace(Some(why));
+    let (sender, mut receiver) = tokio::sync::watch::channel(None);
+    let result = fetch(&control_plane, &request, |progress| {
+        if let Progress::Waiting(reason) = progress {
+            sender.send_replace(Some(reason));
         }
     });
-    let said = higuma_testkit::wait_for(&mut watched, "a reason", LONG, Option::is_some);
-    let said = tokio::select! {
-        _ = fetched => panic!("there is nobody"),
-        said = said => said.expect("said").expect("a reason"),
+    let reason = higuma_testkit::wait_for(&mut receiver, "a reason", TIMEOUT, Option::is_some);
+    let reason = tokio::select! {
+        _ = result => panic!("no replica should respond"),
+        reason = reason => reason.expect("progress").expect("a reason"),
     };
-    let parts: Vec<_> = said.split("; ").collect();
-    assert_eq!(parts.len(), 2, "{said}");
-    assert!(parts[0].starts_with(&format!("{down}: ")) && parts[0].contains("refused"), "{said}");
-    let untrusted = parts[1].starts_with(&format!("{}: ", stranger.address));
-    assert!(untrusted && parts[1].contains("certificate"), "{said}");
+    let parts: Vec<_> = reason.split("; ").collect();
+    assert_eq!(parts.len(), 2, "{reason}");
+    assert!(parts[0].starts_with(&format!("{down}: ")) && parts[0].contains("refused"), "{reason}");
+    let untrusted = parts[1].starts_with(&format!("{}: ", other_ca.address));
+    assert!(untrusted && parts[1].contains("certificate"), "{reason}");
 }
 
 #[tokio::test]
-async fn a_degraded_replica_is_used_only_if_no_other_gives_a_verdict() {
+async fn degraded_replica_is_last_resort() {
     let ca = Authority::generate("test", DAY).unwrap();
-    let degraded = Fake::signed_by(&ca, vec![ok(&json!({})); 3]).await;
+    let degraded = FakeReplica::signed_by(&ca, vec![ok(&json!({})); 3]).await;
     degraded.script.degraded.store(true, Relaxed);
     let down = problem(StatusCode::SERVICE_UNAVAILABLE, "Not ready");
-    let rejects = problem(StatusCode::UNAUTHORIZED, "Unauthenticated");
-    let other = Fake::signed_by(&ca, [ok(&json!({})), down, rejects]).await;
+    let rejection = problem(StatusCode::UNAUTHORIZED, "Unauthenticated");
+    let other = FakeReplica::signed_by(&ca, [ok(&json!({})), down, rejection]).await;
     let control_plane = other.control_plane(&[&degraded.address, &other.address]);
-    assert_eq!(fetch_from(&control_plane).await.0.unwrap().from, other.address);
-    assert_eq!(fetch_from(&control_plane).await.0.unwrap().from, degraded.address);
+    assert_eq!(fetch_from(&control_plane).await.0.unwrap().replica, other.address);
+    assert_eq!(fetch_from(&control_plane).await.0.unwrap().replica, degraded.address);
     assert_eq!(fetch_from(&control_plane).await.0.unwrap_err().status, StatusCode::UNAUTHORIZED);
 }
 
 #[tokio::test]
-async fn a_revoked_certificate_is_rejected_on_open_and_new_connections() {
+async fn rejects_revoked_certificate_on_all_connections() {
     let ca = Authority::generate("test", DAY).unwrap();
-    let revoked = Fake::signed_by(&ca, []).await;
+    let revoked = FakeReplica::signed_by(&ca, []).await;
     let lists = [json!([revoked.serial]), json!([])];
     let other =
-        Fake::signed_by(&ca, lists.map(|list| ok(&json!({"revokedCertificates": list})))).await;
+        FakeReplica::signed_by(&ca, lists.map(|list| ok(&json!({"revokedCertificates": list}))))
+            .await;
     let control_plane = other.control_plane(&[&other.address, &revoked.address]);
     let open = control_plane.connect(&revoked.address).await.unwrap();
     for _ in 0..2 {
         control_plane.post(&other.address, "/bootstrap", &json!({})).await.unwrap();
-        tokio::time::timeout(LONG, open.revoked()).await.unwrap();
+        tokio::time::timeout(TIMEOUT, open.revoked()).await.unwrap();
         let error = control_plane.connect(&revoked.address).await.unwrap_err().to_string();
         assert!(error.contains("Revoked"), "{error}");
     }
 }
 
 #[tokio::test]
-async fn a_replica_revokes_by_date_only_certificates_older_than_its_own() {
+async fn revocation_by_date_covers_only_older_certificates() {
     let ca = Authority::generate("test", DAY).unwrap();
-    let old = Fake::signed_by(&ca, []).await;
-    // Certificates are dated to the second.
+    let old = FakeReplica::signed_by(&ca, []).await;
+    // Certificate timestamps have one-second resolution.
     let second = async || crate::expiry::since_epoch().as_secs();
     let issued = second().await;
-    higuma_testkit::poll_until("the next second", LONG, second, |now| *now > issued).await.unwrap();
+    higuma_testkit::poll_until("the next second", TIMEOUT, second, |now| *now > issued)
+        .await
+        .unwrap();
     let list = json!({"revokedCertificates": [], "revokedBefore": i64::MAX});
-    let new = Fake::signed_by(&ca, [ok(&list)]).await;
+    let new = FakeReplica::signed_by(&ca, [ok(&list)]).await;
     let control_plane = new.control_plane(&[&new.address, &old.address]);
     let open = control_plane.connect(&old.address).await.unwrap();
     control_plane.post(&new.address, "/bootstrap", &json!({})).await.unwrap();
-    tokio::time::timeout(LONG, open.revoked()).await.unwrap();
+    tokio::time::timeout(TIMEOUT, open.revoked()).await.unwrap();
     let error = control_plane.connect(&old.address).await.unwrap_err().to_string();
     assert!(error.contains("Revoked"), "{error}");
     control_plane.connect(&new.address).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_discovered_replica_must_have_a_certificate_of_the_zone() {
-    let replica = Fake::start([]).await;
+async fn discovered_replica_requires_zone_certificate() {
+    let replica = FakeReplica::start([]).await;
     let control_plane = replica.control_plane(&["192.0.2.1:5678"]);
     for (uri, trusted) in [("higuma://cluster/test/zone/west", false), (ZONE, true)] {
         control_plane.trust().uris.send_replace(vec![uri.to_owned()]);

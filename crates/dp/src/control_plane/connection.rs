@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use higuma_serve::pki::Described;
+use higuma_serve::pki::CertInfo;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -24,7 +24,7 @@ use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
 
 use super::trust::RevocationList;
-use super::{Answer, ControlPlaneError, Credentials, Trust};
+use super::{ApiResponse, ControlPlaneError, Credentials, Trust};
 use crate::call::CallError;
 use crate::expiry::{self, Expiry};
 use crate::lock;
@@ -38,7 +38,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a connection to a degraded replica is reused. If the address is a load balancer's, a
 /// new connection may reach another replica.
-const DEGRADED_REUSE: Duration = Duration::from_secs(10);
+const MAX_DEGRADED_AGE: Duration = Duration::from_secs(10);
 /// Bounds what is buffered while Envoy is not reading.
 const STREAM_WINDOW_BYTES: u32 = 512 << 10;
 /// A bootstrap is about 10 KiB plus the document, which is at most 1 MiB.
@@ -104,7 +104,7 @@ impl Client {
             Some(connector) => {
                 let tls = connector.connect(name, tcp).await?;
                 let leaf = tls.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                let leaf = leaf.and_then(|leaf| Described::of(leaf).ok());
+                let leaf = leaf.and_then(|leaf| CertInfo::from_der(leaf).ok());
                 (Either::Right(Box::new(tls)), leaf)
             }
         };
@@ -140,7 +140,7 @@ pub(crate) struct Connection {
     sender: SendRequest<Body>,
     authorization: Option<HeaderValue>,
     /// The server certificate; `None` without TLS.
-    certificate: Option<Described>,
+    certificate: Option<CertInfo>,
     trust: Arc<Trust>,
     opened: Instant,
     degraded: AtomicBool,
@@ -149,18 +149,18 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Whether the replica's latest response said that it has no quorum.
+    /// Returns whether the replica's latest response reported a lost quorum.
     pub(crate) fn is_degraded(&self) -> bool {
         self.degraded.load(Relaxed)
     }
 
-    /// Whether a request on this connection got no response.
+    /// Returns whether a request on this connection got no response.
     pub(crate) fn has_failed(&self) -> bool {
         self.failed.load(Relaxed)
     }
 
     fn is_reusable(&self) -> bool {
-        let stale = self.is_degraded() && self.opened.elapsed() > DEGRADED_REUSE;
+        let stale = self.is_degraded() && self.opened.elapsed() > MAX_DEGRADED_AGE;
         !(stale || self.sender.is_closed() || self.has_failed() || self.is_revoked())
     }
 
@@ -195,7 +195,8 @@ impl Connection {
         let request = request.body(body).map_err(|error| CallError::transport(&error))?;
         let response = self.sender.clone().send_request(request).await;
         let response = response.map_err(|error| CallError::transport(&error))?;
-        let degraded = response.headers().get("higuma-degraded").is_some_and(|is| is == "true");
+        let degraded =
+            response.headers().get("higuma-degraded").is_some_and(|value| value == "true");
         self.degraded.store(degraded, Relaxed);
         Ok(response)
     }
@@ -205,22 +206,22 @@ impl Connection {
         &self,
         path: &str,
         body: &impl Serialize,
-    ) -> Result<Answer, CallError> {
+    ) -> Result<ApiResponse, CallError> {
         let body = serde_json::to_vec(body).map_err(|error| CallError::transport(&error))?;
-        let answer = timeout(REQUEST_TIMEOUT, self.exchange(path, body)).await;
-        let answer = answer.unwrap_or(Err(CallError::Timeout));
-        let answer = answer.inspect_err(|_| self.failed.store(true, Relaxed))?;
-        if answer.status == StatusCode::OK
+        let response = timeout(REQUEST_TIMEOUT, self.exchange(path, body)).await;
+        let response = response.unwrap_or(Err(CallError::Timeout));
+        let response = response.inspect_err(|_| self.failed.store(true, Relaxed))?;
+        if response.status == StatusCode::OK
             && !self.is_revoked()
-            && let Ok(listed) = serde_json::from_slice::<RevocationList>(&answer.body)
+            && let Ok(list) = serde_json::from_slice::<RevocationList>(&response.body)
         {
-            let own = self.certificate.as_ref().map_or(0, |server| server.begins);
-            self.trust.revoke(listed.reported_by(own));
+            let not_before = self.certificate.as_ref().map_or(0, |server| server.not_before);
+            self.trust.revoke(list.reported_by(not_before));
         }
-        if self.is_revoked() { Err(CallError::Revoked) } else { Ok(answer) }
+        if self.is_revoked() { Err(CallError::Revoked) } else { Ok(response) }
     }
 
-    async fn exchange(&self, path: &str, body: Vec<u8>) -> Result<Answer, CallError> {
+    async fn exchange(&self, path: &str, body: Vec<u8>) -> Result<ApiResponse, CallError> {
         let response = self.send(path, "application/json", Full::from(body).boxed()).await?;
         let media_type = response.headers().get(header::CONTENT_TYPE);
         let media_type = media_type.and_then(|value| value.to_str().ok()).unwrap_or_default();
@@ -228,6 +229,6 @@ impl Connection {
         let status = response.status();
         let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
         let body = body.map_err(|error| CallError::transport(&*error))?.to_bytes().into();
-        Ok(Answer { status, media_type, body })
+        Ok(ApiResponse { status, media_type, body })
     }
 }

@@ -53,7 +53,7 @@ impl File {
     /// Returns a warning if the file is secret and world-readable.
     fn load(&mut self) -> Result<Option<String>, ControlPlaneError> {
         let exposure = match self.role {
-            Role::Token | Role::Key => higuma_files::exposure(&self.path),
+            Role::Token | Role::Key => higuma_files::check_permissions(&self.path),
             Role::Ca | Role::Certificate => Ok(None),
         };
         let exposure = exposure.map_err(|error| self.invalid(error))?;
@@ -66,18 +66,18 @@ impl File {
     }
 
     fn invalid(&self, error: impl std::fmt::Display) -> ControlPlaneError {
-        let (path, why) = (self.path.clone(), error.to_string());
+        let (path, reason) = (self.path.clone(), error.to_string());
         match self.role {
-            Role::Ca => ControlPlaneError::Ca { path, reason: format!(" ({why})") },
-            Role::Token => ControlPlaneError::Token { path, why },
-            Role::Certificate | Role::Key => ControlPlaneError::Certificate { path, why },
+            Role::Ca => ControlPlaneError::Ca { path, reason: format!(" ({reason})") },
+            Role::Token => ControlPlaneError::Token { path, reason },
+            Role::Certificate | Role::Key => ControlPlaneError::Certificate { path, reason },
         }
     }
 
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, ControlPlaneError> {
         match CertificateDer::pem_slice_iter(&self.bytes).collect::<Result<Vec<_>, _>>() {
-            Ok(found) if found.is_empty() => Err(self.invalid("no certificate found")),
-            Ok(found) => Ok(found),
+            Ok(certs) if certs.is_empty() => Err(self.invalid("no certificate found")),
+            Ok(certs) => Ok(certs),
             Err(_) => Err(self.invalid("malformed PEM")),
         }
     }
@@ -112,7 +112,7 @@ impl Credentials {
         let Some(file) = &self.token else { return Ok(None) };
         let token = file.bytes.trim_ascii();
         if token.is_empty() || !token.iter().all(u8::is_ascii_graphic) {
-            return Err(file.invalid("it must contain one token and nothing else"));
+            return Err(file.invalid("expected exactly one token"));
         }
         let value = HeaderValue::from_bytes(&[b"Bearer ", token].concat());
         let mut value = value.map_err(|error| file.invalid(error))?;
@@ -151,9 +151,9 @@ impl Credentials {
     pub(super) fn expiries(&self) -> Vec<Expiry> {
         let certificate = self.certificate.iter().map(|[certificate, _]| certificate);
         let expiry = |file: &File| {
-            let certificates = expiry::of_certificates(&file.bytes);
+            let certificates = expiry::certificate_validities(&file.bytes);
             let (kind, validity) = match file.role {
-                Role::Token => (expiry::Kind::Token, expiry::of_token(&file.bytes)),
+                Role::Token => (expiry::Kind::Token, expiry::token_validity(&file.bytes)),
                 // During a CA rotation the bundle also contains the outgoing CA.
                 Role::Ca => (expiry::Kind::ControlPlaneCa, certificates.max_by_key(|v| v.end)),
                 _ => (expiry::Kind::ClientCertificate, certificates.min_by_key(|v| v.end)),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use higuma_serve::pki::Described;
+use higuma_serve::pki::CertInfo;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
@@ -25,7 +25,7 @@ pub(crate) struct Trust {
     pub(super) hosts: Vec<ServerName<'static>>,
     /// The zone's URI SANs, from the bootstrap. They identify replicas that are not in `--cp`.
     pub(crate) uris: watch::Sender<Vec<String>>,
-    pub(crate) revoked: watch::Sender<Revoked>,
+    pub(crate) revoked: watch::Sender<Revocations>,
 }
 
 /// The zone's revoked control plane certificates, as `POST /replicas` reports them.
@@ -40,10 +40,10 @@ pub(super) struct RevocationList {
 impl RevocationList {
     /// Limits the list to certificates that are no newer than the reporter's own, so that a stolen
     /// certificate cannot revoke the ones that replace it. `not_before` is in Unix seconds.
-    pub(super) fn reported_by(self, not_before: i64) -> Revoked {
+    pub(super) fn reported_by(self, not_before: i64) -> Revocations {
         let serials = self.revoked_certificates.into_iter().take(MAX_REVOKED);
         let serials = serials.filter(|serial| serial.len() <= MAX_SERIAL_DIGITS);
-        Revoked {
+        Revocations {
             serials: serials.map(|serial| (serial, not_before)).collect(),
             before: self.revoked_before.min(not_before),
         }
@@ -52,7 +52,7 @@ impl RevocationList {
 
 /// The revocations that the agent has accepted. Times are Unix seconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Revoked {
+pub(crate) struct Revocations {
     /// Lowercase hexadecimal serial numbers, each with the `notBefore` of its newest reporter.
     pub(crate) serials: BTreeMap<String, i64>,
     /// Certificates with an earlier `notBefore` are revoked too, including those that the zone
@@ -60,7 +60,7 @@ pub(crate) struct Revoked {
     pub(crate) before: i64,
 }
 
-impl Revoked {
+impl Revocations {
     fn covers(&self, serial: &str, not_before: i64) -> bool {
         not_before < self.before
             || self.serials.get(serial).is_some_and(|reporter| not_before <= *reporter)
@@ -68,12 +68,12 @@ impl Revoked {
 }
 
 impl Trust {
-    pub(super) fn is_revoked(&self, certificate: &Described) -> bool {
-        self.revoked.borrow().covers(&certificate.serial_text(), certificate.begins)
+    pub(super) fn is_revoked(&self, certificate: &CertInfo) -> bool {
+        self.revoked.borrow().covers(&certificate.serial_hex(), certificate.not_before)
     }
 
     /// Adds to the revoked certificates. A replica cannot undo a revocation by omitting it.
-    pub(crate) fn revoke(&self, new: Revoked) {
+    pub(crate) fn revoke(&self, new: Revocations) {
         self.revoked.send_if_modified(|known| {
             let mut serials = known.serials.clone();
             for (serial, reporter) in new.serials {
@@ -84,7 +84,7 @@ impl Trust {
             serials
                 .sort_by_key(|(serial, reporter)| (*reporter, known.serials.contains_key(serial)));
             let serials = serials.into_iter().rev().take(MAX_REVOKED).collect();
-            let merged = Revoked { serials, before: known.before.max(new.before) };
+            let merged = Revocations { serials, before: known.before.max(new.before) };
             std::mem::replace(known, merged) != *known
         });
     }
@@ -116,12 +116,12 @@ impl ServerCertVerifier for Verifier {
         let Self { roots, trust, algorithms } = self;
         let parsed = ParsedCertificate::try_from(leaf)?;
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, algorithms.all)?;
-        let described = Described::of(leaf).map_err(|_| CertificateError::BadEncoding)?;
-        if trust.is_revoked(&described) {
+        let info = CertInfo::from_der(leaf).map_err(|_| CertificateError::BadEncoding)?;
+        if trust.is_revoked(&info) {
             return Err(CertificateError::Revoked.into());
         }
         if trust.hosts.iter().any(|host| verify_server_name(&parsed, host).is_ok())
-            || trust.uris.borrow().iter().any(|uri| described.uris.contains(uri))
+            || trust.uris.borrow().iter().any(|uri| info.uris.contains(uri))
         {
             return Ok(ServerCertVerified::assertion());
         }
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stolen_certificate_can_neither_revoke_its_successor_nor_evict_revocations() {
+    fn stolen_certificate_cannot_revoke_successor_or_evict_entries() {
         let (trust, stolen, renewed) = (Trust::default(), 100, 200);
         let report = |revoked_certificates, reporter| {
             let list = RevocationList { revoked_certificates, revoked_before: 0 };

@@ -12,17 +12,17 @@ networking:
 ";
 
 fn read(text: &str, kind: Kind) -> Result<ProxyDocument, String> {
-    let folder = tempfile::tempdir().expect("tempdir");
-    let path = folder.path().join("web.yaml");
+    let dir = tempfile::tempdir().expect("tempdir");
+    let path = dir.path().join("web.yaml");
     std::fs::write(&path, text).expect("write");
     let read =
         ProxyDocument::read(&path, kind, &Variables::default()).map_err(|error| error.to_string());
-    // The path of every message, as far as it varies.
-    read.map_err(|error| error.replace(&format!("{}/", folder.path().display()), ""))
+    // Strip the temporary directory from error messages.
+    read.map_err(|error| error.replace(&format!("{}/", dir.path().display()), ""))
 }
 
 #[test]
-fn yaml_and_json_are_the_same() {
+fn yaml_and_json_are_equivalent() {
     let yaml = read(WEB, Kind::Dataplane).expect("valid");
     assert_eq!((&*yaml.mesh, &*yaml.name), ("default", "web-1"));
     assert_eq!(yaml.value["mesh"], "default");
@@ -36,7 +36,7 @@ fn yaml_and_json_are_the_same() {
 }
 
 #[test]
-fn an_ingress_is_in_no_mesh() {
+fn ingress_has_no_mesh() {
     let text = "type: ZoneIngress\nname: in-1\nnetworking: {address: 127.0.0.1, port: 10001}\n";
     let ingress = read(text, Kind::ZoneIngress).expect("valid");
     assert_eq!((&*ingress.mesh, &*ingress.name), ("", "in-1"));
@@ -44,20 +44,20 @@ fn an_ingress_is_in_no_mesh() {
 }
 
 #[test]
-fn mistakes_name_the_file_and_the_place() {
+fn errors_name_file_and_location() {
     struct Case {
         text: String,
-        says: &'static str,
+        expected: &'static str,
     }
-    let case = |from: &str, to: &str, says| {
+    let case = |from: &str, to: &str, expected| {
         assert!(WEB.contains(from), "{from}");
-        Case { text: WEB.replacen(from, to, 1), says }
+        Case { text: WEB.replacen(from, to, 1), expected }
     };
     for case in [
         case(
             "web-1",
             "{{ name }}",
-            "web.yaml, line 2: `{{ name }}` has no value: give --dataplane-var name=VALUE",
+            "web.yaml, line 2: `{{ name }}` has no value: set --dataplane-var name=VALUE",
         ),
         case("name: web-1", "name: Web 1", "web.yaml: name: "),
         case("  address: 127.0.0.1\n", "", "web.yaml: networking.address: address can't be empty"),
@@ -68,28 +68,27 @@ fn mistakes_name_the_file_and_the_place() {
             "",
             "networking.inbound[0].tags[\"kuma.io/service\"]: tag has to exist",
         ),
-        case(
-            "type: Dataplane",
-            "type: Mesh",
-            "web.yaml: type: is Mesh, and Dataplane is what runs here",
-        ),
+        case("type: Dataplane", "type: Mesh", "web.yaml: type: expected Dataplane, found Mesh"),
         case("type: Dataplane", "type: Pod", "web.yaml: type: unknown type \"Pod\""),
         case("type: Dataplane\n", "", "web.yaml: type: is missing"),
         case("name: web-1", "name: web-1\nname: web-2", "web.yaml: not valid YAML or JSON: "),
         case("networking:", "networking: {", "web.yaml: not valid YAML or JSON: "),
         Case {
             text: format!("{WEB}---\n{WEB}"),
-            says: "web.yaml: holds 2 documents; write one Dataplane",
+            expected: "web.yaml: expected one Dataplane, found 2 documents",
         },
-        Case { text: String::new(), says: "web.yaml: holds 0 documents; write one Dataplane" },
-        Case { text: "- a\n".to_owned(), says: "web.yaml: a resource is a JSON object" },
+        Case {
+            text: String::new(),
+            expected: "web.yaml: expected one Dataplane, found 0 documents",
+        },
+        Case { text: "- a\n".to_owned(), expected: "web.yaml: a resource is a JSON object" },
         Case {
             text: " ".repeat(MAX_RESOURCE_BYTES + 1),
-            says: "has more bytes than a resource may have",
+            expected: "exceeds the maximum resource size",
         },
     ] {
-        let error = read(&case.text, Kind::Dataplane).expect_err(case.says);
-        assert!(error.starts_with("web.yaml") && error.contains(case.says), "{error}");
+        let error = read(&case.text, Kind::Dataplane).expect_err(case.expected);
+        assert!(error.starts_with("web.yaml") && error.contains(case.expected), "{error}");
     }
     let commented = format!("# like {{{{ name }}}}\n{WEB}");
     assert!(read(&commented, Kind::Dataplane).is_ok());
@@ -97,5 +96,5 @@ fn mistakes_name_the_file_and_the_place() {
     let missing =
         ProxyDocument::read(Path::new("/nowhere/web.yaml"), Kind::Dataplane, &Variables::default());
     let missing = missing.expect_err("no file").to_string();
-    assert!(missing.starts_with("cannot read /nowhere/web.yaml: "), "{missing}");
+    assert!(missing.starts_with("failed to read /nowhere/web.yaml: "), "{missing}");
 }

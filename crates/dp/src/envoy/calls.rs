@@ -1,4 +1,5 @@
-//! Calls that Envoy refused or could not deliver, in words. Envoy writes a line for each (`xds`, `failures`):
+//! Readable messages for denied and failed calls. Envoy logs one line for each, in the format set
+//! by the `xds` crate's `failures` module:
 //!
 //! ```text
 //! [call][out] FLAGS  CODE  DETAILS  CLUSTER  HOST  TRANSPORT_FAILURE  PEER  LISTENER   (separated by tabs)
@@ -10,14 +11,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const PREFIX: &str = "[call][";
-/// Between two lines that say the same.
-const PERIOD: Duration = Duration::from_secs(10);
-/// Different ones in a [`PERIOD`]; a proxy that fails in more ways has said enough.
-const MAX_DIFFERENT: usize = 32;
+/// Minimum interval between identical messages.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Distinct messages per [`LOG_INTERVAL`]. Further ones are dropped.
+const MAX_DISTINCT_MESSAGES: usize = 32;
 
-/// What Envoy says of a call.
+/// A parsed access log line.
 struct Call<'a> {
-    is_ours: bool,
+    is_outbound: bool,
     flags: &'a str,
     details: &'a str,
     cluster: &'a str,
@@ -31,7 +32,7 @@ pub(super) fn is_call(line: &str) -> bool {
     line.starts_with(PREFIX)
 }
 
-/// What became of a call and why; none: the application itself has answered.
+/// Describes a failed call. Returns `None` if the response came from the application.
 pub(super) fn describe(line: &str) -> Option<String> {
     let call = Call::parse(line)?;
     if call.details.contains("rbac_access_denied") {
@@ -40,16 +41,16 @@ pub(super) fn describe(line: &str) -> Option<String> {
             "a call by {peer} to {listener} was denied: no TrafficPermission allows it"
         ));
     }
-    let why = call.why()?;
+    let reason = call.reason()?;
     let outcome =
         if call.flags.contains("UF") { "did not reach the application" } else { "failed" };
-    Some(match (call.is_ours, service(call.peer)) {
-        (true, _) => format!("a call to {} failed: {why}", call.service()),
+    Some(match (call.is_outbound, service(call.peer)) {
+        (true, _) => format!("a call to {} failed: {reason}", call.service()),
         (false, Some(peer)) => {
-            format!("a call by {peer} to {} {outcome}: {why}", call.listener)
+            format!("a call by {peer} to {} {outcome}: {reason}", call.listener)
         }
         (false, None) => {
-            format!("a call to {} {outcome}: {why}", call.listener)
+            format!("a call to {} {outcome}: {reason}", call.listener)
         }
     })
 }
@@ -61,11 +62,11 @@ impl<'a> Call<'a> {
         let [flags, _, details, cluster, host, transport, peer, listener] = fields[..] else {
             return None;
         };
-        let is_ours = direction == "out";
-        Some(Self { is_ours, flags, details, cluster, host, transport, peer, listener })
+        let is_outbound = direction == "out";
+        Some(Self { is_outbound, flags, details, cluster, host, transport, peer, listener })
     }
 
-    /// What was called, without the hash of the tags that were asked for.
+    /// Returns the destination service, without the subset hash.
     fn service(&self) -> &str {
         // A request that cannot be parsed is never routed.
         if self.cluster == "-" {
@@ -74,19 +75,19 @@ impl<'a> Call<'a> {
         self.cluster.split('|').next().unwrap_or(self.cluster)
     }
 
-    fn why(&self) -> Option<String> {
+    fn reason(&self) -> Option<String> {
         let Self { flags, host, transport, details, .. } = self;
-        let has = |flag: &str| flags.split(',').any(|one| one == flag);
-        let why = if has("UH") {
+        let has = |flag: &str| flags.split(',').any(|set| set == flag);
+        let reason = if has("UH") {
             "it has no healthy endpoint".to_owned()
-        } else if let Some((_, names)) = transport.split_once("certificate_SANs_are_") {
-            let other = service(names.trim_start_matches('[')).unwrap_or_else(|| names.to_owned());
+        } else if let Some((_, sans)) = transport.split_once("certificate_SANs_are_") {
+            let other = service(sans.trim_start_matches('[')).unwrap_or_else(|| sans.to_owned());
             format!("{host} has the certificate of another service, {other}")
         } else if transport.contains("Connection_refused") {
             format!("connection refused by {host}")
         } else if has("UF") {
-            let reason = if *transport == "-" { details } else { transport };
-            format!("no connection to {host}: {}", reason.replace('_', " "))
+            let cause = if *transport == "-" { details } else { transport };
+            format!("failed to connect to {host}: {}", cause.replace('_', " "))
         } else if has("UC") {
             format!("the connection to {host} was lost before the response was complete")
         } else if has("UO") {
@@ -100,43 +101,43 @@ impl<'a> Call<'a> {
                 details.trim_end_matches('-')
             )
         } else if has("URX") {
-            format!("{host} could not deliver it, and neither could others")
+            format!("retries exhausted, last attempt to {host}")
         } else if *flags == "-" {
             return None;
         } else {
-            format!("Envoy says {flags}, {details}")
+            format!("response flags {flags}, {details}")
         };
-        Some(why)
+        Some(reason)
     }
 }
 
-/// The service of a certificate with these names.
-fn service(names: &str) -> Option<String> {
-    let (_, identity) = names.split_once("spiffe://")?;
+/// Extracts the service from a certificate's SANs.
+fn service(sans: &str) -> Option<String> {
+    let (_, identity) = sans.split_once("spiffe://")?;
     let identity = identity.split([',', ']']).next()?;
     let (mesh, service) = identity.split_once('/')?;
     Some(format!("{service} of mesh {mesh}"))
 }
 
-/// Which lines were said lately.
+/// Rate limiter for repeated messages.
 #[derive(Debug, Default)]
-pub(super) struct Said(BTreeMap<String, (Instant, u64)>);
+pub(super) struct LogRateLimiter(BTreeMap<String, (Instant, u64)>);
 
-impl Said {
-    /// Whether to say it now, with how often it was left out since the last time.
-    pub(super) fn due(&mut self, text: &str, now: Instant) -> Option<u64> {
-        if let Some((at, left_out)) = self.0.get_mut(text) {
-            if now.duration_since(*at) < PERIOD {
-                *left_out += 1;
+impl LogRateLimiter {
+    /// Returns the number of suppressed repeats if `text` should be logged now.
+    pub(super) fn check(&mut self, text: &str, now: Instant) -> Option<u64> {
+        if let Some((logged_at, suppressed)) = self.0.get_mut(text) {
+            if now.duration_since(*logged_at) < LOG_INTERVAL {
+                *suppressed += 1;
                 return None;
             }
-            *at = now;
-            return Some(std::mem::take(left_out));
+            *logged_at = now;
+            return Some(std::mem::take(suppressed));
         }
-        if self.0.len() >= MAX_DIFFERENT {
-            self.0.retain(|_, (at, _)| now.duration_since(*at) < PERIOD);
+        if self.0.len() >= MAX_DISTINCT_MESSAGES {
+            self.0.retain(|_, (logged_at, _)| now.duration_since(*logged_at) < LOG_INTERVAL);
         }
-        if self.0.len() >= MAX_DIFFERENT {
+        if self.0.len() >= MAX_DISTINCT_MESSAGES {
             return None;
         }
         self.0.insert(text.to_owned(), (now, 0));
@@ -148,9 +149,9 @@ impl Said {
 mod tests {
     use super::*;
 
-    /// As Envoy 1.40 wrote them.
+    /// The lines were captured from Envoy 1.40.
     #[test]
-    fn each_failure_has_its_reason() {
+    fn describes_failures() {
         const WEB: &str = "kuma://kuma.io/zone/east,spiffe://default/web";
         const REFUSED: &str = "delayed_connect_error:_Connection_refused";
         const OTHER: &str = "TLS_error:|268435581:SSL_routines:OPENSSL_internal:CERTIFICATE_VERIFY_FAILED:verify_cert_failed:_SAN_matcher,_certificate_SANs_are_[kuma://version/v1,_spiffe://default/backend]:TLS_error_end";
@@ -199,7 +200,7 @@ mod tests {
                     "-",
                     "127.0.0.1:9000",
                 ],
-                "a call to api failed: 10.1.0.4:80 could not deliver it, and neither could others",
+                "a call to api failed: retries exhausted, last attempt to 10.1.0.4:80",
             ),
             (
                 "out",
@@ -213,7 +214,7 @@ mod tests {
                     "-",
                     "127.0.0.1:9000",
                 ],
-                "a call to api failed: no connection to 10.1.0.4:80: connection timeout",
+                "a call to api failed: failed to connect to 10.1.0.4:80: connection timeout",
             ),
         ] {
             let line = format!("[call][{direction}] {}", fields.join("\t"));
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_is_reached_is_named() {
+    fn names_exceeded_limit() {
         for (flags, details, expected) in [
             ("UO", "overflow-", "a circuit breaker's limit"),
             ("UT", "response_timeout-", "MeshTimeout limit was reached (response_timeout)"),
@@ -235,13 +236,14 @@ mod tests {
     }
 
     #[test]
-    fn the_same_is_said_seldom_and_counted() {
-        let (mut said, start) = (Said::default(), Instant::now());
-        assert_eq!(said.due("a", start), Some(0));
-        assert_eq!((said.due("a", start), said.due("a", start)), (None, None));
-        assert_eq!(said.due("b", start), Some(0), "another reason is not hidden");
-        assert_eq!(said.due("a", start + PERIOD), Some(2));
-        let lines = (0..100).filter(|n| said.due(&n.to_string(), start + PERIOD * 2).is_some());
-        assert_eq!(lines.count(), MAX_DIFFERENT);
+    fn suppresses_and_counts_repeats() {
+        let (mut limiter, start) = (LogRateLimiter::default(), Instant::now());
+        assert_eq!(limiter.check("a", start), Some(0));
+        assert_eq!((limiter.check("a", start), limiter.check("a", start)), (None, None));
+        assert_eq!(limiter.check("b", start), Some(0), "other messages are not suppressed");
+        assert_eq!(limiter.check("a", start + LOG_INTERVAL), Some(2));
+        let lines =
+            (0..100).filter(|n| limiter.check(&n.to_string(), start + LOG_INTERVAL * 2).is_some());
+        assert_eq!(lines.count(), MAX_DISTINCT_MESSAGES);
     }
 }

@@ -1,5 +1,4 @@
-//! Envoy's log lines as ours: read from its stderr, logged at their level, the last ones kept for
-//! the report of its end.
+//! Forwarding of Envoy's stderr to the agent's log. The last lines are kept for the exit report.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,14 +6,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use tokio::time::Instant;
 
-use super::calls::{self, Said};
+use super::calls::{self, LogRateLimiter};
 
-/// Enough for what Envoy says before it ends for a reason of its own.
-const KEPT_LINES: usize = 20;
-/// Envoy's longest lines quote a refused configuration; what is longer is cut into lines.
+/// Enough to capture a fatal error.
+const TAIL_LINES: usize = 20;
+/// Longer lines are split. Envoy's longest lines quote a rejected configuration.
 const MAX_LINE_BYTES: u64 = 16 << 10;
 
-/// The last lines of a log, shared by who writes and who reports.
+/// The last log lines, shared between the reader task and the exit report.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tail(Arc<Mutex<VecDeque<String>>>);
 
@@ -23,9 +22,9 @@ impl Tail {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
     }
 
-    fn add(&self, line: &str) {
+    fn push(&self, line: &str) {
         let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if lines.len() == KEPT_LINES {
+        if lines.len() == TAIL_LINES {
             lines.pop_front();
         }
         lines.push_back(line.to_owned());
@@ -35,34 +34,34 @@ impl Tail {
 /// Logs every line of `stderr` until it is closed.
 pub(super) async fn forward(stderr: impl AsyncRead + Unpin, tail: Tail) {
     let mut reader = BufReader::new(stderr);
-    let (mut bytes, mut said) = (Vec::new(), Said::default());
+    let (mut bytes, mut limiter) = (Vec::new(), LogRateLimiter::default());
     loop {
         bytes.clear();
         match (&mut reader).take(MAX_LINE_BYTES).read_until(b'\n', &mut bytes).await {
             Ok(0) => return,
             Ok(_) => {}
             Err(error) => {
-                tracing::warn!(%error, "Envoy's log cannot be read any more");
+                tracing::warn!(%error, "failed to read Envoy's log");
                 return;
             }
         }
         let text = String::from_utf8_lossy(&bytes);
         let line = text.trim_end();
         if calls::is_call(line) {
-            say(line, &mut said);
+            log_failed_call(line, &mut limiter);
         } else if !line.is_empty() {
-            tail.add(line);
+            tail.push(line);
             emit(&Line::parse(line));
         }
     }
 }
 
-/// A call that failed: nothing that Envoy ends for.
-fn say(line: &str, said: &mut Said) {
+/// Logs a failed call. It never explains an exit, so it is not added to the tail.
+fn log_failed_call(line: &str, limiter: &mut LogRateLimiter) {
     let Some(text) = calls::describe(line) else { return };
-    match said.due(&text, Instant::now()) {
+    match limiter.check(&text, Instant::now()) {
         Some(0) => tracing::warn!("{text}"),
-        Some(left_out) => tracing::warn!(left_out, "{text}"),
+        Some(suppressed) => tracing::warn!(suppressed, "{text}"),
         None => {}
     }
 }
@@ -75,7 +74,8 @@ struct Line<'a> {
 }
 
 impl<'a> Line<'a> {
-    /// `[level][component] message`; anything else (a usage error, a crash's trace) is a warning.
+    /// Parses `[level][component] message`. Anything else, such as a usage error or backtrace, is a
+    /// warning.
     fn parse(line: &'a str) -> Self {
         let parts = || {
             let (level, rest) = line.strip_prefix('[')?.split_once("][")?;
@@ -114,14 +114,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_lines_are_kept_and_long_ones_are_cut() {
+    async fn keeps_tail_and_splits_long_lines() {
         let long = "x".repeat(usize::try_from(MAX_LINE_BYTES).expect("small") + 10);
         let numbered: String = (0..30).map(|n| format!("[info][main] {n}\n\n")).collect();
         let tail = Tail::default();
         forward(format!("{numbered}{long}\nend").as_bytes(), tail.clone()).await;
         let lines = tail.lines();
-        assert_eq!(lines.len(), KEPT_LINES);
+        assert_eq!(lines.len(), TAIL_LINES);
         assert_eq!(lines[0], "[info][main] 13");
-        assert_eq!(lines[KEPT_LINES - 2..], ["x".repeat(10), "end".to_owned()]);
+        assert_eq!(lines[TAIL_LINES - 2..], ["x".repeat(10), "end".to_owned()]);
     }
 }

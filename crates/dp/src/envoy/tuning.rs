@@ -11,12 +11,13 @@ const IPPROTO_TCP: u32 = 6;
 const TCP_RTO_MAX_MS: u32 = 44;
 const RTO_MAX_MS: u32 = 1_000;
 
-/// Whether the kernel has `TCP_RTO_MAX_MS`. Envoy cannot connect at all if a socket option is unknown.
+/// Returns whether the kernel has `TCP_RTO_MAX_MS`. An unknown socket option fails all of Envoy's
+/// connections.
 pub(super) fn kernel_caps_rto() -> bool {
     Path::new("/proc/sys/net/ipv4/tcp_rto_max_ms").exists()
 }
 
-/// The settings as a partial bootstrap, which Envoy merges into the main one.
+/// Returns the settings as a partial bootstrap, which Envoy merges into the main one.
 pub(super) fn overlay(caps_rto: bool) -> Value {
     // By default Envoy closes a connection, with all its streams, once half of 500 requests were cancelled early.
     let runtime = json!({"overload.premature_reset_total_stream_count": i32::MAX});
@@ -35,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_socket_option_is_set_only_if_the_kernel_has_it() {
+    fn sets_socket_option_only_if_supported() {
         for caps_rto in [false, true] {
             assert_eq!(overlay(caps_rto).to_string().contains("socketOptions"), caps_rto);
         }

@@ -1,4 +1,4 @@
-//! Asks the kernel whether a TCP port is listening, without connecting to it (`sock_diag(7)`).
+//! Detection of listening TCP ports through `sock_diag(7)`, without connecting to them.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -11,7 +11,7 @@ const IPPROTO_TCP: u8 = 6;
 /// Size of `struct nlmsghdr` followed by `struct inet_diag_req_v2`.
 const REQUEST_BYTES: u32 = 72;
 
-/// Whether a socket in this network namespace would accept a connection to `address`.
+/// Returns whether a socket in this network namespace would accept a connection to `address`.
 ///
 /// `false` is not conclusive: the address may be on another host or translated by NAT, and a
 /// sandbox may not support the query.
@@ -31,7 +31,7 @@ fn lookup(address: SocketAddr) -> io::Result<bool> {
     Ok(header[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes())
 }
 
-/// A lookup of the socket with this local address and no peer. The kernel resolves it as it would
+/// Encodes a lookup of the socket with this local address and no peer. The kernel resolves it like
 /// an incoming connection, so wildcard and dual-stack listeners match.
 fn request(address: SocketAddr) -> Vec<u8> {
     let (family, ip) = match address.ip() {

@@ -1,4 +1,4 @@
-//! `POST /health`: the zone's control plane learns which applications answer.
+//! Health reports to the zone control plane (`POST /health`).
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -9,23 +9,24 @@ use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::Findings;
+use super::Statuses;
 use crate::ControlPlane;
-use crate::bootstrap::{Pace, Reasons};
+use crate::bootstrap::{Backoff, LogRateLimiter};
 
-/// Between reports of the same: a control plane that restarted meanwhile has what its state says until then.
-const REPEAT: Duration = Duration::from_secs(10);
+/// Interval for resending an unchanged report. Until then, a restarted replica uses its stored
+/// state.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What is known of the application behind one inbound.
+/// The health of one inbound's application.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Finding {
-    /// The inbound's, as the Dataplane has them.
+pub(super) struct InboundHealth {
+    /// The inbound's port and address, as in the Dataplane.
     pub(super) port: u16,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) address: String,
     pub(super) ready: bool,
-    /// Where it was found, if that is not where the Dataplane says.
+    /// The application's address, if it differs from the Dataplane's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) service_address: Option<IpAddr>,
 }
@@ -36,42 +37,42 @@ struct Report<'a> {
     mesh: &'a str,
     name: &'a str,
     instance: &'a str,
-    inbounds: &'a [Finding],
+    inbounds: &'a [InboundHealth],
 }
 
-/// Keeps one replica up with the findings. Each gets them all: which one Envoy turns to is not known here.
-pub(super) async fn tell(
+/// Sends health reports to one replica. Every replica receives them, because any may serve Envoy.
+pub(super) async fn report_loop(
     control_plane: &ControlPlane,
     address: String,
     [mesh, name, instance]: &[String; 3],
-    mut findings: watch::Receiver<Findings>,
+    mut statuses: watch::Receiver<Statuses>,
 ) -> Infallible {
-    let (mut pace, mut reasons) = (Pace::default(), Reasons::default());
-    // A report that names nobody would say that all is well.
-    drop(findings.wait_for(|all| all.iter().any(Option::is_some)).await);
+    let (mut backoff, mut log_limiter) = (Backoff::default(), LogRateLimiter::default());
+    // An empty report would mark every inbound as healthy.
+    drop(statuses.wait_for(|all| all.iter().any(Option::is_some)).await);
     loop {
-        let inbounds: Vec<Finding> =
-            findings.borrow_and_update().iter().flatten().cloned().collect();
+        let inbounds: Vec<InboundHealth> =
+            statuses.borrow_and_update().iter().flatten().cloned().collect();
         let report = Report { mesh, name, instance, inbounds: &inbounds };
-        let pause = match control_plane.post(&address, "/health", &report).await {
-            Ok(answer) if answer.status == StatusCode::OK => {
-                (pace, reasons) = (Pace::default(), Reasons::default());
-                REPEAT
+        let delay = match control_plane.post(&address, "/health", &report).await {
+            Ok(response) if response.status == StatusCode::OK => {
+                (backoff, log_limiter) = (Backoff::default(), LogRateLimiter::default());
+                REPORT_INTERVAL
             }
             failed => {
-                let why =
-                    failed.map_or_else(|why| why.to_string(), |answer| answer.status.to_string());
-                if reasons.worth_a_line(&why, false, Instant::now()) {
+                let error = failed
+                    .map_or_else(|error| error.to_string(), |response| response.status.to_string());
+                if log_limiter.should_log(&error, false, Instant::now()) {
                     tracing::warn!(
                         control_plane = address,
-                        why,
-                        "it does not learn which applications answer; telling it again"
+                        error,
+                        "failed to report application health; retrying"
                     );
                 }
-                pace.failed()
+                backoff.after_failure()
             }
         };
-        // The other end of the channel lives as long as this.
-        drop(timeout(pause, findings.changed()).await);
+        // The sender outlives this task.
+        drop(timeout(delay, statuses.changed()).await);
     }
 }

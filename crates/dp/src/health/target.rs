@@ -1,79 +1,82 @@
-//! Where the applications of a Dataplane are. Pure.
+//! Health check targets, derived from a Dataplane.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use higuma_model::spec::{Inbound, ProbeTerms};
+use higuma_model::spec::{Inbound, ProbeSettings};
 
-use super::judge::Judge;
-use super::report::Finding;
+use super::report::InboundHealth;
+use super::tracker::HealthTracker;
 use crate::ProxyDocument;
 use crate::ports::{Listener, listeners};
 
 /// The application behind one inbound.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
-    /// The inbound's, as the Dataplane has them.
+    /// The inbound's port and address, as in the Dataplane.
     pub(super) port: u16,
     pub(super) address: String,
     pub(super) service: String,
-    /// Where Envoy calls it.
+    /// The address that Envoy connects to.
     pub(super) application: SocketAddr,
-    /// Where it may be if it is not there and nobody has said where it is.
-    pub(super) elsewhere: Vec<SocketAddr>,
-    pub(super) terms: ProbeTerms,
+    /// Loopback addresses to try if `application` is down. Empty if `serviceAddress` is set.
+    pub(super) fallbacks: Vec<SocketAddr>,
+    pub(super) settings: ProbeSettings,
     /// Whether the inbound has a `serviceProbe`.
     pub(super) has_probe: bool,
 }
 
 impl Target {
-    pub(super) fn finding(&self, judge: &Judge) -> Finding {
-        Finding {
+    pub(super) fn health(&self, tracker: &HealthTracker) -> InboundHealth {
+        InboundHealth {
             port: self.port,
             address: self.address.clone(),
-            ready: judge.is_ready(),
-            service_address: judge.found_at(),
+            ready: tracker.is_ready(),
+            service_address: tracker.fallback_address(),
         }
     }
 }
 
-/// One for each inbound that Envoy listens on.
+/// Returns a target for each inbound that has an IP address.
 pub(super) fn targets(document: &ProxyDocument) -> Vec<Target> {
     let Some(dataplane) = document.dataplane() else { return Vec::new() };
-    let own = listeners(document);
+    let envoy_listeners = listeners(document);
     let networking = &dataplane.networking;
     let target = |inbound: &Inbound| {
         let text = [&inbound.address, &networking.address].into_iter().find(|a| !a.is_empty())?;
         let listener: IpAddr = text.parse().ok()?;
-        Some(target(inbound, listener, &own))
+        Some(target(inbound, listener, &envoy_listeners))
     };
     networking.inbound.iter().filter_map(target).collect()
 }
 
-/// As `xds` leads Envoy to it.
-fn target(inbound: &Inbound, listener: IpAddr, own: &[Listener]) -> Target {
+/// Derives the application address in the same way as `xds`.
+fn target(inbound: &Inbound, listener: IpAddr, envoy_listeners: &[Listener]) -> Target {
     let port = if inbound.service_port == 0 { inbound.port } else { inbound.service_port };
     let loopback: [IpAddr; 2] = match listener {
         IpAddr::V4(_) => [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
         IpAddr::V6(_) => [Ipv6Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()],
     };
-    let said = inbound.service_address.parse::<IpAddr>().ok();
-    // Where the proxy has the port of its address, the application has the loopback's.
-    let taken = listener.is_unspecified() || port == inbound.port;
-    let here = if taken { loopback[0] } else { listener };
-    let application = SocketAddr::new(said.unwrap_or(here), port);
-    let places = loopback.map(|ip| SocketAddr::new(ip, port));
-    // What Envoy itself listens on is no application.
-    let free = |place: &SocketAddr| {
-        *place != application && !own.iter().any(|listener| listener.covers(*place))
+    let explicit = inbound.service_address.parse::<IpAddr>().ok();
+    // If the proxy occupies the port on its address, the application must be on loopback.
+    let port_in_use = listener.is_unspecified() || port == inbound.port;
+    let default_ip = if port_in_use { loopback[0] } else { listener };
+    let application = SocketAddr::new(explicit.unwrap_or(default_ip), port);
+    let candidates = loopback.map(|ip| SocketAddr::new(ip, port));
+    // Exclude Envoy's own listeners.
+    let is_free = |addr: &SocketAddr| {
+        *addr != application && !envoy_listeners.iter().any(|listener| listener.covers(*addr))
     };
     Target {
         port: inbound.port,
         address: inbound.address.clone(),
         service: inbound.service().to_owned(),
         application,
-        elsewhere: places.into_iter().filter(|place| said.is_none() && free(place)).collect(),
+        fallbacks: candidates
+            .into_iter()
+            .filter(|addr| explicit.is_none() && is_free(addr))
+            .collect(),
         has_probe: inbound.service_probe.is_some(),
-        terms: inbound.service_probe.as_ref().map(|probe| probe.terms()).unwrap_or_default(),
+        settings: inbound.service_probe.as_ref().map(|probe| probe.settings()).unwrap_or_default(),
     }
 }
 
@@ -86,7 +89,7 @@ mod tests {
 
     use super::*;
 
-    fn of(inbound: Value) -> Target {
+    fn target_for(inbound: Value) -> Target {
         let mut inbound = inbound;
         inbound["tags"] = json!({"kuma.io/service": "api"});
         let networking = json!({"address": "10.1.0.3", "inbound": [inbound],
@@ -98,13 +101,13 @@ mod tests {
     }
 
     #[test]
-    fn an_application_is_where_envoy_calls_it_or_on_the_loopback() {
+    fn derives_application_and_fallback_addresses() {
         struct Case {
             inbound: Value,
             application: &'static str,
-            elsewhere: &'static [&'static str],
+            fallbacks: &'static [&'static str],
         }
-        let case = |inbound, application, elsewhere| Case { inbound, application, elsewhere };
+        let case = |inbound, application, fallbacks| Case { inbound, application, fallbacks };
         let both = &["127.0.0.1:8080", "[::1]:8080"];
         for case in [
             case(json!({"port": 80, "servicePort": 8080}), "10.1.0.3:8080", both),
@@ -125,21 +128,25 @@ mod tests {
                 "127.0.0.1:8080",
                 &["[::1]:8080"],
             ),
-            // An outbound is there.
+            // An outbound occupies 127.0.0.1:9000.
             case(json!({"port": 80, "servicePort": 9000}), "10.1.0.3:9000", &["[::1]:9000"]),
         ] {
-            let target = of(case.inbound.clone());
-            let elsewhere: Vec<_> = target.elsewhere.iter().map(ToString::to_string).collect();
+            let target = target_for(case.inbound.clone());
+            let fallbacks: Vec<_> = target.fallbacks.iter().map(ToString::to_string).collect();
             assert_eq!(target.application.to_string(), case.application, "{}", case.inbound);
-            assert_eq!(elsewhere, case.elsewhere, "{}", case.inbound);
+            assert_eq!(fallbacks, case.fallbacks, "{}", case.inbound);
         }
     }
 
     #[test]
-    fn a_service_probe_is_followed() {
+    fn uses_service_probe_settings() {
         let probe = json!({"interval": "5s", "timeout": "0.5s", "unhealthyThreshold": 7});
-        let terms = of(json!({"port": 80, "servicePort": 81, "serviceProbe": probe})).terms;
-        assert_eq!((terms.interval, terms.timeout.as_millis()), (Duration::from_secs(5), 500));
-        assert_eq!((terms.unhealthy_threshold, terms.healthy_threshold), (7, 1));
+        let settings =
+            target_for(json!({"port": 80, "servicePort": 81, "serviceProbe": probe})).settings;
+        assert_eq!(
+            (settings.interval, settings.timeout.as_millis()),
+            (Duration::from_secs(5), 500)
+        );
+        assert_eq!((settings.unhealthy_threshold, settings.healthy_threshold), (7, 1));
     }
 }

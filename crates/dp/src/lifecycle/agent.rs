@@ -1,4 +1,4 @@
-//! The agent: everything that a proxy's process does on Envoy's behalf at the zone.
+//! The agent's communication with the zone on Envoy's behalf.
 
 use std::sync::{Mutex, OnceLock};
 
@@ -7,9 +7,9 @@ use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::bootstrap::{self, Progress, Refusal, Request};
+use crate::bootstrap::{self, Progress, Rejection, Request};
 use crate::ports::Ports;
-use crate::relay::{Accepted, Relay, Resources, Sockets};
+use crate::relay::{AckTracker, Relay, Resources, Sockets};
 use crate::settings::Settings;
 use crate::state::{Cache, StateDir};
 use crate::status::{Link, Status};
@@ -23,11 +23,11 @@ pub(super) struct Agent {
     state: Option<StateDir>,
     /// See [`Cache::inputs`].
     inputs: String,
-    /// What an earlier process left, until Envoy starts.
+    /// The cache from a previous run, held until Envoy starts.
     cache: Mutex<Option<Cache>>,
     /// The bootstrap that Envoy was started with, as JSON.
     bootstrap: OnceLock<String>,
-    accepted: Mutex<Accepted>,
+    accepted: Mutex<AckTracker>,
 }
 
 impl Agent {
@@ -50,7 +50,7 @@ impl Agent {
                 state.as_ref().and_then(|state| state.load(&inputs, &control_plane, expiry::now())),
             ),
             bootstrap: OnceLock::new(),
-            accepted: Mutex::new(Accepted::new(state.is_some())),
+            accepted: Mutex::new(AckTracker::new(state.is_some())),
             control_plane,
             sockets,
             state,
@@ -58,7 +58,7 @@ impl Agent {
         })
     }
 
-    /// The metrics port that the cached configuration refers to.
+    /// Returns the metrics port that the cached configuration refers to.
     pub(super) fn cached_metrics_port(&self) -> Option<u16> {
         Some(lock(&self.cache).as_ref()?.metrics?.port())
     }
@@ -72,7 +72,7 @@ impl Agent {
     ) -> anyhow::Error {
         tokio::select! {
             never = self.status.report(&self.control_plane, readiness, metrics) => match never {},
-            panic = reload::follow(&self.control_plane, request, &self.status) => {
+            panic = reload::watch_files(&self.control_plane, request, &self.status) => {
                 anyhow::Error::from(panic).context("reloading the credentials failed")
             }
         }
@@ -96,24 +96,24 @@ impl Agent {
         &self,
         request: &Request,
         mut progress: impl FnMut(Progress),
-    ) -> Result<(Value, Option<Resources>), Refusal> {
+    ) -> Result<(Value, Option<Resources>), Rejection> {
         let cache = lock(&self.cache).take();
         let cached = cache.as_ref().and_then(|cache| serde_json::from_str(&cache.bootstrap).ok());
         let (usable, unavailable) = (cached.is_some(), Notify::new());
         let fetch = bootstrap::fetch(&self.control_plane, request, |step| {
             match &step {
-                Progress::Rejected(why) => self.status.set(Link::Rejected(why.clone())),
-                Progress::Waiting(why) if usable && !self.status.is_rejected() => {
-                    self.status.set(Link::Disconnected(why.clone()));
+                Progress::Rejected(reason) => self.status.set(Link::Rejected(reason.clone())),
+                Progress::Waiting(reason) if usable && !self.status.is_rejected() => {
+                    self.status.set(Link::Disconnected(reason.clone()));
                     unavailable.notify_one();
                 }
-                Progress::Waiting(_) | Progress::Asking => {}
+                Progress::Waiting(_) | Progress::Requesting => {}
             }
             progress(step);
         });
         let mut config: Value = tokio::select! {
             fetched = fetch => {
-                let reject = |refusal: &Refusal| self.status.set(Link::Rejected(refusal.what.clone()));
+                let reject = |rejection: &Rejection| self.status.set(Link::Rejected(rejection.message.clone()));
                 let config = fetched.inspect_err(reject)?.config;
                 self.control_plane.trust().uris.send_replace(bootstrap::zone_uris(&config));
                 config

@@ -1,4 +1,4 @@
-//! `POST /leave`: the proxy's name is taken out of the mesh before its Envoy stops.
+//! Deregistration of the proxy before Envoy stops (`POST /leave`).
 
 use std::time::Duration;
 
@@ -7,46 +7,44 @@ use tokio::time::timeout;
 
 use crate::ControlPlane;
 
-/// The control plane answers once the peers have acknowledged that the proxy is gone; one that
-/// cannot must not keep a workload from stopping.
+/// The control plane responds once peers have acknowledged the removal. A slow one must not block
+/// shutdown.
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The body of `POST /leave`.
 #[derive(Debug, Serialize)]
-pub(super) struct Leave<'a> {
+pub(super) struct LeaveRequest<'a> {
     /// Empty for a ZoneIngress.
     pub(super) mesh: &'a str,
     pub(super) name: &'a str,
-    /// As in the bootstrap request: a later proxy of this name is not meant.
+    /// The ID from the bootstrap request, so that a successor with the same name is unaffected.
     pub(super) instance: &'a str,
 }
 
-impl Leave<'_> {
-    /// Tells the replica that serves the stream, or else another. Nobody reached is only logged:
-    /// the end of Envoy's stream says the same, later.
-    pub(super) async fn tell(&self, control_plane: &ControlPlane, first: Option<&str>) {
-        if timeout(LEAVE_TIMEOUT, self.tell_one(control_plane, first)).await.is_err() {
-            tracing::warn!(
-                "the control plane did not confirm within {LEAVE_TIMEOUT:?} that the proxy left; going on"
-            );
+impl LeaveRequest<'_> {
+    /// Notifies the replica that serves the stream, falling back to the others. Failures are only
+    /// logged, because closing Envoy's stream eventually has the same effect.
+    pub(super) async fn send(&self, control_plane: &ControlPlane, first: Option<&str>) {
+        if timeout(LEAVE_TIMEOUT, self.try_replicas(control_plane, first)).await.is_err() {
+            tracing::warn!("leave request timed out after {LEAVE_TIMEOUT:?}; continuing shutdown");
         }
     }
 
-    async fn tell_one(&self, control_plane: &ControlPlane, first: Option<&str>) {
+    async fn try_replicas(&self, control_plane: &ControlPlane, first: Option<&str>) {
         let others = control_plane.addresses();
         let others = others.iter().map(String::as_str);
         for address in first.into_iter().chain(others.filter(|address| Some(*address) != first)) {
             match control_plane.post(address, "/leave", self).await {
-                Ok(answer) if answer.status.is_success() => {
+                Ok(response) if response.status.is_success() => {
                     tracing::info!(control_plane = address, "left the mesh");
                     return;
                 }
-                Ok(answer) => {
-                    let status = answer.status.as_u16();
-                    tracing::warn!(control_plane = address, status, "leaving was not confirmed");
+                Ok(response) => {
+                    let status = response.status.as_u16();
+                    tracing::warn!(control_plane = address, status, "leave request failed");
                 }
                 Err(error) => {
-                    tracing::warn!(control_plane = address, %error, "leaving was not confirmed");
+                    tracing::warn!(control_plane = address, %error, "leave request failed");
                 }
             }
         }

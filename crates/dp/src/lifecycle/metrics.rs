@@ -1,13 +1,13 @@
-//! What a proxy's process counts about itself; Envoy has metrics of its own.
+//! The agent's own metrics. Envoy exports its metrics separately.
 
 use higuma_serve::Metrics;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 
 pub(super) struct ProxyMetrics {
-    /// 1 while the Envoy process lives. It is never restarted in place.
+    /// 1 while the Envoy process is running. It is never restarted in place.
     pub(super) up: Gauge,
-    /// 1 while Envoy serves.
+    /// 1 while Envoy is ready.
     pub(super) ready: Gauge,
     pub(super) bootstrap_requests: Counter,
 }
@@ -21,9 +21,9 @@ impl ProxyMetrics {
         };
         metrics.register(|registry| {
             let registry = registry.sub_registry_with_prefix("higuma_dp");
-            registry.register("envoy_up", "Envoy's process lives", this.up.clone());
-            registry.register("envoy_ready", "Envoy serves", this.ready.clone());
-            let help = "Requests for a bootstrap, answered or not";
+            registry.register("envoy_up", "Whether the Envoy process is running", this.up.clone());
+            registry.register("envoy_ready", "Whether Envoy is ready", this.ready.clone());
+            let help = "Bootstrap requests, including failed ones";
             registry.register("bootstrap_requests", help, this.bootstrap_requests.clone());
         });
         this

@@ -20,25 +20,27 @@ const MAX_BYTES: usize = 32 << 20;
 pub(crate) struct Resources(BTreeMap<String, BTreeMap<String, Arc<[u8]>>>);
 
 impl Resources {
-    /// When each workload certificate, or a CA in its chain, expires.
+    /// Returns the earliest expiry in each workload certificate chain.
     pub(crate) fn certificates(&self) -> Vec<Expiry> {
         let secrets = self.0.get(SECRET).into_iter().flatten();
         let expiries = secrets.filter_map(|(name, resource)| {
             let chain = wire::certificate_chain(resource)?;
-            let validity = expiry::of_certificates(&chain).min_by_key(|validity| validity.end)?;
+            let validity =
+                expiry::certificate_validities(&chain).min_by_key(|validity| validity.end)?;
             Some(Expiry { kind: Kind::WorkloadCertificate, name: name.clone(), validity })
         });
         expiries.collect()
     }
 
-    /// The response to a request, if it needs one. `first` marks the first request of its type.
+    /// Returns the response to a request, if it needs one. `first` marks the first request of its
+    /// type.
     pub(super) fn respond(&self, request: Request, first: bool) -> Option<Response> {
         let Request { type_url, subscribe: mut names, .. } = request;
         if names.is_empty() && !first {
             return None;
         }
-        let none = BTreeMap::new();
-        let stored = self.0.get(&type_url).unwrap_or(&none);
+        let empty = BTreeMap::new();
+        let stored = self.0.get(&type_url).unwrap_or(&empty);
         if names.is_empty() || names.iter().any(|name| name == "*") {
             names = stored.keys().cloned().collect();
         }
@@ -58,12 +60,12 @@ impl Resources {
 struct Subscription {
     /// `None` for a wildcard subscription.
     names: Option<BTreeSet<String>>,
-    /// Responses that Envoy has not answered, by nonce, with their size in bytes.
+    /// Unacknowledged responses by nonce, with their size in bytes.
     pending: BTreeMap<String, (Response, usize)>,
 }
 
 #[derive(Default)]
-pub(crate) struct Accepted {
+pub(crate) struct AckTracker {
     /// Without a cache, only secrets are tracked, for their expiry.
     caching: bool,
     resources: Resources,
@@ -72,12 +74,13 @@ pub(crate) struct Accepted {
     pub(crate) revision: u64,
 }
 
-impl Accepted {
+impl AckTracker {
     pub(crate) fn new(caching: bool) -> Self {
         Self { caching, ..Self::default() }
     }
 
-    /// The configuration to cache; `None` until Envoy has accepted listeners, or if it is too large.
+    /// Returns the configuration to cache, or `None` if it is too large or Envoy has accepted no
+    /// listeners yet.
     pub(crate) fn snapshot(&self) -> Option<Resources> {
         self.resources.0.contains_key(LISTENER).then(|| self.resources.clone())
     }
@@ -92,7 +95,7 @@ impl Accepted {
             return Ok(());
         };
         subscription.pending.insert(response.nonce.clone(), (response, message.len()));
-        let pending = self.subscriptions.values().flat_map(|one| one.pending.values());
+        let pending = self.subscriptions.values().flat_map(|sub| sub.pending.values());
         let stored = self.resources.0.values().flatten().map(|(_, resource)| resource.len());
         if pending.map(|(_, size)| *size).chain(stored).sum::<usize>() > MAX_BYTES {
             tracing::warn!("the configuration exceeds {MAX_BYTES} bytes and is no longer cached");
@@ -153,8 +156,8 @@ impl Accepted {
     /// Catches up with acknowledgements that were lost with the previous stream. Versions that
     /// Envoy has and the agent lacks are masked in the request, so that the zone sends them again.
     fn resume(&mut self, request: &Request, message: &mut Bytes) {
-        let mut none = BTreeMap::new();
-        let stored = self.resources.0.get_mut(&request.type_url).unwrap_or(&mut none);
+        let mut empty = BTreeMap::new();
+        let stored = self.resources.0.get_mut(&request.type_url).unwrap_or(&mut empty);
         stored.retain(|name, _| request.initial_versions.contains_key(name));
         let mut mask = Request::default();
         for (name, version) in &request.initial_versions {
@@ -173,7 +176,7 @@ mod tests {
     use super::*;
 
     impl Resources {
-        /// One SDS secret with this certificate chain.
+        /// Creates one SDS secret with this certificate chain.
         pub(crate) fn with_certificate(pem: &str) -> Self {
             let resource =
                 [2, 1, 2, 2, 2].into_iter().fold(pem.as_bytes().to_vec(), |inner, tag| {
@@ -187,7 +190,7 @@ mod tests {
 
     const TYPE: &str = "example.com/UnknownToTheAgent";
 
-    fn request(accepted: &mut Accepted, edit: impl FnOnce(&mut Request)) -> Request {
+    fn request(accepted: &mut AckTracker, edit: impl FnOnce(&mut Request)) -> Request {
         let mut request = Request { type_url: TYPE.to_owned(), ..Request::default() };
         edit(&mut request);
         let mut message = request.encode_to_vec().into();
@@ -196,7 +199,7 @@ mod tests {
     }
 
     /// Sends `version` of each name, with the version as the nonce.
-    fn send(accepted: &mut Accepted, version: &str, names: &[&str]) {
+    fn send(accepted: &mut AckTracker, version: &str, names: &[&str]) {
         let resource = |name: &&str| Resource { version: version.into(), name: (*name).into() };
         let resources = names.iter().map(|name| resource(name).encode_to_vec().into()).collect();
         let response =
@@ -204,18 +207,18 @@ mod tests {
         accepted.on_response(&response.encode_to_vec().into()).unwrap();
     }
 
-    fn replayed(accepted: &Accepted) -> String {
+    fn replayed(accepted: &AckTracker) -> String {
         let all = Request { type_url: TYPE.to_owned(), ..Request::default() };
         let resources = accepted.resources.respond(all, true).unwrap().resources.into_iter();
         resources
-            .map(|one| Resource::decode(one).unwrap())
-            .map(|one| one.name + &one.version)
+            .map(|resource| Resource::decode(resource).unwrap())
+            .map(|resource| resource.name + &resource.version)
             .collect()
     }
 
     #[test]
-    fn only_acknowledged_and_subscribed_resources_are_kept() {
-        let accepted = &mut Accepted::new(true);
+    fn keeps_only_acked_and_subscribed_resources() {
+        let accepted = &mut AckTracker::new(true);
         request(accepted, |request| request.subscribe = vec!["a".into(), "b".into()]);
         send(accepted, "1", &["a", "b"]);
         assert_eq!(replayed(accepted), "");
@@ -230,8 +233,8 @@ mod tests {
     }
 
     #[test]
-    fn a_resource_whose_ack_was_lost_is_requested_again() {
-        let accepted = &mut Accepted::new(true);
+    fn requests_resource_again_after_lost_ack() {
+        let accepted = &mut AckTracker::new(true);
         request(accepted, |_| {});
         send(accepted, "1", &["a", "b", "removed"]);
         request(accepted, |ack| ack.nonce = "1".into());
@@ -244,8 +247,8 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_configuration_is_not_kept() {
-        let accepted = &mut Accepted::new(true);
+    fn drops_oversized_configuration() {
+        let accepted = &mut AckTracker::new(true);
         request(accepted, |_| {});
         send(accepted, "1", &[&"a".repeat(MAX_BYTES)]);
         request(accepted, |ack| ack.nonce = "1".into());

@@ -1,7 +1,7 @@
-//! Keeps listeners away from ports that another proxy on this host has.
+//! Rejection of listeners whose port another proxy on this host uses.
 //!
-//! Envoy binds with `SO_REUSEPORT`, so it would silently share the connections. The agent rejects
-//! such a listener in Envoy's place, as Envoy does when any other process has the port.
+//! Envoy binds with `SO_REUSEPORT`, so it would silently share the connections. The agent sends the
+//! NACK that Envoy sends when any other process uses the port.
 
 use bytes::Bytes;
 use prost::{DecodeError, Message};

@@ -27,7 +27,7 @@ const MAX_PARENT_BYTES: usize = 107 - 31;
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// After a failed `accept`, for example when the process is out of file descriptors.
-const ACCEPT_RETRY: Duration = Duration::from_secs(1);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 const ADS: &str = "ads.sock";
 
 /// Envoy's ADS stream. Dropping it makes Envoy open a new one.
@@ -53,8 +53,8 @@ impl Sockets {
             .unwrap_or_else(|| "/tmp".into());
         Self::bind_in(&parent).with_context(|| {
             format!(
-                "cannot create a Unix socket in {}; set --work-dir to a writable directory with a \
-                 path of at most {MAX_PARENT_BYTES} bytes",
+                "failed to create a Unix socket in {}; set --work-dir to a writable \
+                 directory with a path of at most {MAX_PARENT_BYTES} bytes",
                 parent.display()
             )
         })
@@ -89,8 +89,8 @@ impl Sockets {
             let socket = match self.listener.accept().await {
                 Ok((socket, _)) => TokioIo::new(socket),
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept Envoy's ADS connection");
-                    tokio::time::sleep(ACCEPT_RETRY).await;
+                    tracing::warn!(%error, "failed to accept Envoy's ADS connection");
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
@@ -127,10 +127,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn sockets_fit_the_path_limit_whatever_the_work_directory() {
+    async fn socket_paths_fit_length_limit() {
         let root = tempfile::tempdir_in("/tmp").unwrap();
-        let room = MAX_PARENT_BYTES - root.path().as_os_str().len() - 1;
-        for (length, fits) in [(room, true), (room + 1, false)] {
+        let max_len = MAX_PARENT_BYTES - root.path().as_os_str().len() - 1;
+        for (length, fits) in [(max_len, true), (max_len + 1, false)] {
             let work_dir = root.path().join("d".repeat(length));
             let sockets = Sockets::bind(Some(&work_dir)).unwrap();
             assert_eq!(sockets.admin().starts_with(&work_dir), fits);

@@ -77,7 +77,8 @@ struct Fields {
     third: Bytes,
 }
 
-/// The PEM certificate chain in an encoded SDS [`Resource`]; empty for other kinds of secret.
+/// Returns the PEM certificate chain in an encoded SDS [`Resource`], which is empty for other
+/// secrets.
 pub(super) fn certificate_chain(resource: &[u8]) -> Option<Bytes> {
     let any = Fields::decode(resource).ok()?.second;
     let secret = Fields::decode(any).ok()?.second;
@@ -87,7 +88,7 @@ pub(super) fn certificate_chain(resource: &[u8]) -> Option<Bytes> {
     Some(if bytes.is_empty() { string } else { bytes })
 }
 
-/// An HTTP body that carries the messages sent to the channel, and then `trailers`.
+/// Creates an HTTP body that carries the messages sent to the channel, and then `trailers`.
 pub(super) fn channel(trailers: Option<HeaderMap>) -> (mpsc::Sender<Bytes>, Body) {
     let (sender, mut receiver) = mpsc::channel::<Bytes>(1);
     let frames =
@@ -114,7 +115,7 @@ impl Reader {
         Self { body, chunk: Bytes::new() }
     }
 
-    /// The next message, or the status that closed the stream. Not cancel safe.
+    /// Returns the next message, or the status that closed the stream. Not cancel safe.
     pub(super) async fn next(&mut self) -> Result<Bytes, Status> {
         let mut prefix = self.read(PREFIX_BYTES).await?;
         let (compressed, length) = (prefix.get_u8(), prefix.get_u32() as usize);

@@ -1,4 +1,4 @@
-//! Prometheus' text format: whether a text is of it, and several as one.
+//! Validation and merging of the Prometheus text format.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -6,52 +6,54 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use super::APPLICATION;
+use super::APPLICATION_LABEL;
 
-/// A name, labels if there are any, a number, and a time if it is said.
+/// A sample line: name, optional labels, value and optional timestamp.
 static SAMPLE: LazyLock<Regex> = LazyLock::new(|| {
     let label = r#"[ \t]*[a-zA-Z_][a-zA-Z0-9_]*[ \t]*=[ \t]*"([^"\\]|\\.)*"[ \t]*"#;
     let name = "[a-zA-Z_:][a-zA-Z0-9_:]*";
     let sample = format!(
         r"^{name}[ \t]*(\{{({label}(,{label})*)?,?[ \t]*\}})?[ \t]*(?P<value>[^ \t]+)([ \t]+-?[0-9]+)?[ \t]*$"
     );
-    Regex::new(&sample).expect("invariant: a literal")
+    Regex::new(&sample).expect("invariant: the regex is valid")
 });
 
-/// A text that Prometheus would not read; with it, it would read nothing of the proxy.
+/// Invalid metrics text, which would make Prometheus reject the proxy's entire scrape.
 #[derive(Debug, thiserror::Error)]
-#[error("line {0} of its answer is no metric")]
-pub(super) struct NotMetrics(usize);
+#[error("invalid metric on line {0}")]
+pub(super) struct InvalidMetrics(usize);
 
-/// Whether all lines are metrics, or say something of them.
-pub(super) fn check(text: &str) -> Result<(), NotMetrics> {
-    let is_fine = |line: &str| {
+/// Checks that every line is a sample, a comment or blank.
+pub(super) fn validate(text: &str) -> Result<(), InvalidMetrics> {
+    let is_valid = |line: &str| {
         line.trim().is_empty()
             || line.starts_with('#')
-            || SAMPLE.captures(line).is_some_and(|found| found["value"].parse::<f64>().is_ok())
+            || SAMPLE
+                .captures(line)
+                .is_some_and(|captures| captures["value"].parse::<f64>().is_ok())
     };
-    match text.lines().position(|line| !is_fine(line)) {
-        Some(at) => Err(NotMetrics(at + 1)),
+    match text.lines().position(|line| !is_valid(line)) {
+        Some(index) => Err(InvalidMetrics(index + 1)),
         None => Ok(()),
     }
 }
 
-/// A label's value as the text format has it.
-pub(super) fn label(text: &str) -> String {
+/// Escapes a label value.
+pub(super) fn escape_label(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
-/// Metrics by family: Prometheus wants those of one name together, and what is said of them once.
+/// Metrics grouped by family. Prometheus requires contiguous samples and no repeated metadata.
 #[derive(Default)]
 pub(super) struct Families {
-    /// In the order in which they came.
+    /// Family names in insertion order.
     order: Vec<String>,
     by_name: BTreeMap<String, Family>,
 }
 
 #[derive(Default)]
 struct Family {
-    about: Vec<String>,
+    metadata: Vec<String>,
     samples: String,
 }
 
@@ -69,18 +71,19 @@ impl Families {
         text
     }
 
-    /// Adds a text of Prometheus' format, its series with the label of an application.
+    /// Adds metrics text, labeling each series with `application` if given.
     pub(super) fn add(&mut self, text: &str, application: Option<&str>) {
         let mut current = String::new();
         for line in text.lines().map(str::trim_end).filter(|line| !line.is_empty()) {
-            if let Some(about) = line.strip_prefix('#') {
-                let mut words = about.split_whitespace();
-                if let (Some("HELP" | "TYPE" | "UNIT"), Some(name)) = (words.next(), words.next()) {
+            if let Some(metadata) = line.strip_prefix('#') {
+                let mut tokens = metadata.split_whitespace();
+                if let (Some("HELP" | "TYPE" | "UNIT"), Some(name)) = (tokens.next(), tokens.next())
+                {
                     name.clone_into(&mut current);
-                    let about = &mut self.family(name).about;
+                    let metadata = &mut self.family(name).metadata;
                     let kind = &line[..line.find(name).unwrap_or(0)];
-                    if !about.iter().any(|known| known.starts_with(kind)) {
-                        about.push(line.to_owned());
+                    if !metadata.iter().any(|known| known.starts_with(kind)) {
+                        metadata.push(line.to_owned());
                     }
                 }
                 continue;
@@ -95,13 +98,16 @@ impl Families {
                 (None, _) => writeln!(samples, "{line}"),
                 (Some(application), Some(labels)) => {
                     let comma = if labels.trim_start().starts_with('}') { "" } else { "," };
-                    writeln!(samples, "{name}{{{APPLICATION}=\"{application}\"{comma}{labels}")
+                    writeln!(
+                        samples,
+                        "{name}{{{APPLICATION_LABEL}=\"{application}\"{comma}{labels}"
+                    )
                 }
                 (Some(application), None) => {
-                    writeln!(samples, "{name}{{{APPLICATION}=\"{application}\"}}{rest}")
+                    writeln!(samples, "{name}{{{APPLICATION_LABEL}=\"{application}\"}}{rest}")
                 }
             };
-            written.expect("invariant: a String takes all");
+            written.expect("invariant: writing to a String cannot fail");
         }
     }
 
@@ -115,7 +121,7 @@ impl Families {
     pub(super) fn text(&self) -> String {
         let mut text = String::new();
         for family in self.order.iter().filter_map(|name| self.by_name.get(name)) {
-            family.about.iter().for_each(|line| text.extend([line, "\n"]));
+            family.metadata.iter().for_each(|line| text.extend([line, "\n"]));
             text.push_str(&family.samples);
         }
         text
@@ -127,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_family_shared_with_envoy_is_declared_once() {
+    fn declares_family_shared_with_envoy_once() {
         let mut families = Families::default();
         families.add("# TYPE shared counter\nshared{a=\"1\"} 1\nown 2\n", None);
         let merged = families.interleave("# TYPE shared counter\nshared{} 3\n") + &families.text();
@@ -135,10 +141,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_metric_is_told_from_what_is() {
-        let fine = "# HELP a A\n# TYPE a counter\n\na 1\na{} 1\na{x=\"1\",y=\"}\\\"\"} 2.5e3 1700000000000\n\
+    fn validates_text_format() {
+        let valid = "# HELP a A\n# TYPE a counter\n\na 1\na{} 1\na{x=\"1\",y=\"}\\\"\"} 2.5e3 1700000000000\n\
                     a_sum{le=\"+Inf\",} NaN\nb:c {x=\"\"} +Inf\n";
-        assert!(check(fine).is_ok(), "{:?}", check(fine));
+        assert!(validate(valid).is_ok(), "{:?}", validate(valid));
         for text in [
             "{\"version\": 1}",
             "<html>",
@@ -151,12 +157,12 @@ mod tests {
             "a 1\nno metric at all",
             "authorization: Bearer x",
         ] {
-            assert!(check(text).is_err(), "{text}");
+            assert!(validate(text).is_err(), "{text}");
         }
     }
 
     #[test]
-    fn metrics_of_several_are_one_text() {
+    fn merges_multiple_sources() {
         let mut families = Families::default();
         families.add("# TYPE envoy_a counter\nenvoy_a{x=\"1\"} 1\n", None);
         let go = "# HELP go_threads Threads\n# TYPE go_threads gauge\ngo_threads 7\n\

@@ -90,17 +90,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_corrupt_truncated_or_writable_file_is_ignored() {
+    fn ignores_corrupt_truncated_or_writable_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("state.bin");
         write(&path, &"value").unwrap();
         let intact = fs::read(&path).unwrap();
-        for at in 0..intact.len() {
+        for i in 0..intact.len() {
             let mut flipped = intact.clone();
-            flipped[at] ^= 1;
-            for damaged in [&flipped[..], &intact[..at]] {
-                fs::write(&path, damaged).unwrap();
-                assert_eq!(read::<String>(&path), None, "byte {at}");
+            flipped[i] ^= 1;
+            for corrupt in [&flipped[..], &intact[..i]] {
+                fs::write(&path, corrupt).unwrap();
+                assert_eq!(read::<String>(&path), None, "byte {i}");
             }
         }
         fs::write(&path, intact).unwrap();

@@ -1,12 +1,12 @@
-//! Real processes: an Envoy under supervision, and the whole process of a proxy. They need the
-//! Envoy that `make setup` installs, and fail without it.
+//! Process-level tests of Envoy supervision and the agent. They require the Envoy that `make setup`
+//! installs.
 
 mod envoy;
 mod run;
 mod support;
 
-/// The step between us and Envoy, in a process of its own; does nothing in an ordinary run.
+/// Subprocess entry point for the exec shim. Does nothing in a normal test run.
 #[test]
-fn becomes_envoy() {
-    support::become_envoy();
+fn exec_envoy_helper() {
+    support::run_exec_shim();
 }

@@ -1,12 +1,12 @@
-//! The whole process of a proxy against a control plane that records what it is told: `run_proxy`
-//! in a process of its own, signals, its diagnostics, and its end.
+//! Tests of `run_proxy` in a subprocess against a recording control plane: signals, diagnostics and
+//! shutdown.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::{self, LONG, role, static_bootstrap, wait_until_gone};
+use crate::support::{self, TIMEOUT, helper_command, static_bootstrap, wait_until_exited};
 use clap::Parser;
 use higuma_dp::{ProxyDocument, RunArgs, Sidecar, run_proxy};
 use higuma_model::Kind;
@@ -24,68 +24,68 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// In a process of its own, for the tests below; does nothing in an ordinary run.
+/// Subprocess entry point for the tests below. Does nothing in a normal test run.
 #[test]
-fn runs_a_proxy() {
+fn proxy_helper() {
     #[derive(Parser)]
     struct Run {
         #[command(flatten)]
         args: RunArgs,
     }
-    let Some(words) = support::words() else { return };
-    let args = Run::parse_from(["run".to_owned()].into_iter().chain(words)).args;
+    let Some(argv) = support::helper_args() else { return };
+    let args = Run::parse_from(["run".to_owned()].into_iter().chain(argv)).args;
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
-    let ended = runtime.block_on(async {
+    let result = runtime.block_on(async {
         let document =
             ProxyDocument::read(&args.dataplane_file, Kind::Dataplane, &args.proxy.variables()?)?;
         let sidecar = Sidecar { health_checks: !args.no_health_checks, ..Sidecar::default() };
         run_proxy(document, args.proxy, support::launcher(), sidecar).await
     });
     drop(runtime);
-    if let Err(error) = ended {
+    if let Err(error) = result {
         eprintln!("error: {error:#}");
         std::process::exit(1);
     }
 }
 
-/// What the control plane answers.
+/// The control plane's canned responses and recorded requests.
 #[derive(Clone)]
-struct Answers {
+struct FakeControlPlane {
     bootstrap: watch::Sender<(StatusCode, Value)>,
-    /// None: it does not answer at all.
+    /// `None` never responds.
     leave: Option<StatusCode>,
     bootstraps: watch::Sender<Vec<Value>>,
     leaves: watch::Sender<Vec<Value>>,
-    /// `inbounds` of what was said last of the applications.
+    /// The `inbounds` of the latest health report.
     health: watch::Sender<Value>,
 }
 
 async fn bootstrap(
-    State(answers): State<Arc<Answers>>,
+    State(fake): State<Arc<FakeControlPlane>>,
     Json(body): Json<Value>,
 ) -> (StatusCode, Json<Value>) {
-    answers.bootstraps.send_modify(|all| all.push(body));
-    let (status, body) = answers.bootstrap.borrow().clone();
+    fake.bootstraps.send_modify(|all| all.push(body));
+    let (status, body) = fake.bootstrap.borrow().clone();
     (status, Json(body))
 }
 
-async fn leave(State(answers): State<Arc<Answers>>, Json(body): Json<Value>) -> StatusCode {
-    answers.leaves.send_modify(|all| all.push(body));
-    match answers.leave {
+async fn leave(State(fake): State<Arc<FakeControlPlane>>, Json(body): Json<Value>) -> StatusCode {
+    fake.leaves.send_modify(|all| all.push(body));
+    match fake.leave {
         Some(status) => status,
         None => std::future::pending().await,
     }
 }
 
-async fn health(State(answers): State<Arc<Answers>>, Json(body): Json<Value>) -> Json<Value> {
-    answers.health.send_replace(body["inbounds"].clone());
+async fn health(State(fake): State<Arc<FakeControlPlane>>, Json(body): Json<Value>) -> Json<Value> {
+    fake.health.send_replace(body["inbounds"].clone());
     Json(json!({}))
 }
 
 struct Run {
-    answers: Arc<Answers>,
+    fake: Arc<FakeControlPlane>,
     process: Child,
-    folder: TempDir,
+    dir: TempDir,
     admin: SocketAddr,
     listener: SocketAddr,
     diagnostics: SocketAddr,
@@ -93,16 +93,15 @@ struct Run {
 }
 
 impl Run {
-    /// A proxy whose control plane does not know its mesh yet.
+    /// Starts a proxy whose mesh the control plane does not know yet.
     async fn start(leave_status: Option<StatusCode>) -> Self {
-        Self::beside(SocketAddr::new(loopback(), 80), leave_status).await
+        Self::start_with_app(SocketAddr::new(loopback(), 80), leave_status).await
     }
 
-    /// The same, on the address of an application.
-    async fn beside(application: SocketAddr, leave_status: Option<StatusCode>) -> Self {
-        let unknown =
-            json!({"title": "Mesh not found", "detail": "mesh default is not known here"});
-        let answers = Arc::new(Answers {
+    /// Like `start`, for an application at the given address.
+    async fn start_with_app(application: SocketAddr, leave_status: Option<StatusCode>) -> Self {
+        let unknown = json!({"title": "Mesh not found", "detail": "mesh default does not exist"});
+        let fake = Arc::new(FakeControlPlane {
             bootstrap: watch::Sender::new((StatusCode::NOT_FOUND, unknown)),
             leave: leave_status,
             bootstraps: watch::Sender::default(),
@@ -113,14 +112,14 @@ impl Run {
             .route("/bootstrap", post(bootstrap))
             .route("/leave", post(leave))
             .route("/health", post(health))
-            .with_state(answers.clone());
+            .with_state(fake.clone());
         let control_plane = TcpListener::bind((loopback(), 0)).await.expect("bind");
         let cp = control_plane.local_addr().expect("address").to_string();
         let mut server = JoinSet::new();
         server.spawn(HttpServer::new(control_plane, router).run(CancellationToken::new()));
 
-        let folder = tempfile::tempdir().expect("tempdir");
-        let file = folder.path().join("web.json");
+        let dir = tempfile::tempdir().expect("tempdir");
+        let file = dir.path().join("web.json");
         let inbound = json!({"port": 8080, "servicePort": application.port(),
             "tags": {"kuma.io/service": "web"}, "serviceProbe": {"interval": "0.1s"}});
         let networking = json!({"address": application.ip(), "inbound": [inbound]});
@@ -128,8 +127,8 @@ impl Run {
         std::fs::write(&file, dataplane.to_string()).expect("write");
         let (admin, diagnostics) = (free_addr(), free_addr());
         let text = |path: &std::path::Path| path.to_str().expect("UTF-8").to_owned();
-        let process = role(
-            "run::runs_a_proxy",
+        let process = helper_command(
+            "run::proxy_helper",
             &[
                 "--plaintext",
                 "--drain-time=1s",
@@ -138,35 +137,37 @@ impl Run {
                 &format!("--envoy={}", text(&support::binary().await.path)),
                 &format!("--admin={admin}"),
                 &format!("--diagnostics={diagnostics}"),
-                &format!("--work-dir={}", text(&folder.path().join("work"))),
+                &format!("--work-dir={}", text(&dir.path().join("work"))),
             ],
         );
         let mut process = Command::from(process);
         let process = process.stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
         let process = process.spawn().expect("spawn");
         let listener = free_addr();
-        Self { answers, process, folder, admin, listener, diagnostics, _server: server }
+        Self { fake, process, dir, admin, listener, diagnostics, _server: server }
     }
 
-    /// Gives the bootstrap and waits until the process is ready.
-    async fn ready(&self) {
+    /// Serves the bootstrap and waits until the proxy is ready.
+    async fn make_ready(&self) {
         let config = static_bootstrap(self.admin, self.listener);
-        self.answers.bootstrap.send_replace((StatusCode::OK, config));
+        self.fake.bootstrap.send_replace((StatusCode::OK, config));
         self.wait_for_ready(|(status, _)| *status == 200).await;
     }
 
-    /// Status and body of `/ready`; 0 while nobody answers.
-    async fn wait_for_ready(&self, wanted: impl FnMut(&(u16, String)) -> bool) {
+    /// Polls `/ready` until its status and body match. The status is 0 while it is unreachable.
+    async fn wait_for_ready(&self, predicate: impl FnMut(&(u16, String)) -> bool) {
         let probe = || async {
-            let Ok(answer) = get(self.diagnostics, "/ready").await else {
+            let Ok(response) = get(self.diagnostics, "/ready").await else {
                 return (0, String::new());
             };
-            answer
+            response
         };
-        poll_until("an answer of /ready", LONG, probe, wanted).await.expect("answered");
+        poll_until("a matching /ready response", TIMEOUT, probe, predicate)
+            .await
+            .expect("readiness");
     }
 
-    async fn envoy(&self) -> u32 {
+    async fn envoy_pid(&self) -> u32 {
         let (_, body) = get(self.diagnostics, "/metrics").await.expect("metrics");
         assert!(body.contains("higuma_dp_envoy_up 1\n"), "{body}");
         assert!(body.contains("higuma_dp_envoy_ready 1\n"), "{body}");
@@ -177,38 +178,42 @@ impl Run {
             std::fs::read_to_string(path).expect("CONFIG_PROC_CHILDREN")
         });
         let children: String = children.collect();
-        children.trim().parse().unwrap_or_else(|_| panic!("one child, not `{children}`"))
+        children.trim().parse().unwrap_or_else(|_| panic!("expected one child, found `{children}`"))
     }
 
     fn pid(&self) -> u32 {
-        self.process.id().expect("not waited for")
+        self.process.id().expect("process is not reaped")
     }
 
     fn signal(&self, name: &str) {
         support::signal(self.pid(), name);
     }
 
-    async fn left(&self) -> Vec<Value> {
-        let mut leaves = self.answers.leaves.subscribe();
-        wait_for(&mut leaves, "a leave", LONG, |all| !all.is_empty()).await.expect("left")
+    async fn wait_for_leave(&self) -> Vec<Value> {
+        let mut leaves = self.fake.leaves.subscribe();
+        wait_for(&mut leaves, "a leave request", TIMEOUT, |all| !all.is_empty())
+            .await
+            .expect("left")
     }
 
-    /// Waits until this is what it says of its application.
-    async fn says(&self, finding: Value) {
-        let mut health = self.answers.health.subscribe();
-        let wanted = json!([finding]);
-        wait_for(&mut health, "a report", LONG, |said| *said == wanted).await.expect("reported");
+    /// Waits until the proxy reports this inbound health.
+    async fn wait_for_health(&self, inbound: Value) {
+        let mut health = self.fake.health.subscribe();
+        let expected = json!([inbound]);
+        wait_for(&mut health, "a report", TIMEOUT, |reported| *reported == expected)
+            .await
+            .expect("reported");
     }
 
-    /// Its status and what it said; its Envoys and its files must be gone.
-    async fn end(self, envoy: Option<u32>) -> (ExitStatus, String) {
-        let output = tokio::time::timeout(LONG, self.process.wait_with_output());
-        let output = output.await.expect("it ends").expect("status");
+    /// Returns the exit status and stderr, and asserts that no Envoy or files are leaked.
+    async fn wait_for_exit(self, envoy: Option<u32>) -> (ExitStatus, String) {
+        let output = tokio::time::timeout(TIMEOUT, self.process.wait_with_output());
+        let output = output.await.expect("process exits").expect("status");
         if let Some(envoy) = envoy {
-            wait_until_gone(envoy).await;
+            wait_until_exited(envoy).await;
         }
-        let left = std::fs::read_dir(self.folder.path().join("work")).map_or(0, Iterator::count);
-        assert_eq!(left, 0, "files are left");
+        let leftover = std::fs::read_dir(self.dir.path().join("work")).map_or(0, Iterator::count);
+        assert_eq!(leftover, 0, "leaked files");
         (output.status, String::from_utf8_lossy(&output.stderr).into_owned())
     }
 }
@@ -216,132 +221,135 @@ impl Run {
 async fn get(address: SocketAddr, path: &str) -> Result<(u16, String), reqwest::Error> {
     higuma_serve::install_crypto_provider();
     let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build()?;
-    let answer = client.get(format!("http://{address}{path}")).send().await?;
-    Ok((answer.status().as_u16(), answer.text().await?))
+    let response = client.get(format!("http://{address}{path}")).send().await?;
+    Ok((response.status().as_u16(), response.text().await?))
 }
 
 #[tokio::test]
-async fn it_waits_for_its_mesh_serves_and_leaves_in_order() {
+async fn waits_for_mesh_serves_and_leaves_gracefully() {
     let run = Run::start(Some(StatusCode::NO_CONTENT)).await;
-    let waiting = "no bootstrap yet: Mesh not found: mesh default is not known here";
+    let waiting = "no bootstrap yet: Mesh not found: mesh default does not exist";
     run.wait_for_ready(|(status, body)| *status == 503 && body.contains(waiting)).await;
-    run.ready().await;
-    let envoy = run.envoy().await;
+    run.make_ready().await;
+    let envoy = run.envoy_pid().await;
 
     run.signal("TERM");
-    let leaves = run.left().await;
-    // Diagnostics tell of the leave until Envoy is gone.
-    run.wait_for_ready(|(status, body)| *status == 503 && body.contains("it is leaving")).await;
-    let bootstraps = run.answers.bootstraps.borrow().clone();
-    let asked = bootstraps.last().expect("asked");
-    assert_eq!(asked["dataplane"]["networking"]["inbound"][0]["port"], 8080);
-    let want = json!({"mesh": "default", "name": "web-1", "instance": asked["instance"]});
+    let leaves = run.wait_for_leave().await;
+    // Diagnostics report the shutdown until Envoy exits.
+    run.wait_for_ready(|(status, body)| *status == 503 && body.contains("leaving the mesh")).await;
+    let bootstraps = run.fake.bootstraps.borrow().clone();
+    let request = bootstraps.last().expect("a request");
+    assert_eq!(request["dataplane"]["networking"]["inbound"][0]["port"], 8080);
+    let want = json!({"mesh": "default", "name": "web-1", "instance": request["instance"]});
     assert_eq!(leaves, [want]);
-    let (status, said) = run.end(Some(envoy)).await;
-    assert!(status.success(), "{said}");
+    let (status, stderr) = run.wait_for_exit(Some(envoy)).await;
+    assert!(status.success(), "{stderr}");
 }
 
 #[tokio::test]
-async fn a_leave_that_is_not_confirmed_does_not_keep_it() {
+async fn failed_leave_does_not_block_shutdown() {
     let run = Run::start(Some(StatusCode::SERVICE_UNAVAILABLE)).await;
-    run.ready().await;
-    let envoy = run.envoy().await;
+    run.make_ready().await;
+    let envoy = run.envoy_pid().await;
     run.signal("INT");
-    run.left().await;
-    let (status, said) = run.end(Some(envoy)).await;
-    assert!(status.success(), "{said}");
+    run.wait_for_leave().await;
+    let (status, stderr) = run.wait_for_exit(Some(envoy)).await;
+    assert!(status.success(), "{stderr}");
 }
 
 #[tokio::test]
-async fn a_second_signal_ends_it_at_once() {
+async fn second_signal_exits_immediately() {
     let run = Run::start(None).await;
-    run.ready().await;
-    let envoy = run.envoy().await;
+    run.make_ready().await;
+    let envoy = run.envoy_pid().await;
     run.signal("TERM");
-    run.left().await;
-    let begun = std::time::Instant::now();
+    run.wait_for_leave().await;
+    let started = std::time::Instant::now();
     run.signal("TERM");
-    let (status, said) = run.end(Some(envoy)).await;
-    assert!(begun.elapsed() < Duration::from_secs(4), "it waited for its leave");
+    let (status, stderr) = run.wait_for_exit(Some(envoy)).await;
+    assert!(started.elapsed() < Duration::from_secs(4), "waited for the leave response");
     assert_eq!(status.code(), Some(1));
-    assert!(said.contains("stopped by a second SIGTERM"), "{said}");
+    assert!(stderr.contains("stopped by a second SIGTERM"), "{stderr}");
 }
 
 #[tokio::test]
-async fn a_signal_while_it_waits_ends_it() {
+async fn exits_on_signal_during_bootstrap() {
     let run = Run::start(None).await;
     run.wait_for_ready(|(status, body)| *status == 503 && body.contains("Mesh not found")).await;
     run.signal("TERM");
-    let answers = run.answers.clone();
-    let (status, said) = run.end(None).await;
-    assert!(status.success(), "{said}");
-    assert!(answers.leaves.borrow().is_empty(), "nothing was there to leave");
+    let fake = run.fake.clone();
+    let (status, stderr) = run.wait_for_exit(None).await;
+    assert!(status.success(), "{stderr}");
+    assert!(fake.leaves.borrow().is_empty(), "the proxy was never registered");
 }
 
 #[tokio::test]
-async fn it_says_whether_its_application_answers() {
+async fn reports_application_health() {
     let application = std::net::TcpListener::bind((loopback(), 0)).expect("bind");
     let address = application.local_addr().expect("address");
-    let run = Run::beside(address, None).await;
-    run.ready().await;
-    run.says(json!({"port": 8080, "ready": true})).await;
+    let run = Run::start_with_app(address, None).await;
+    run.make_ready().await;
+    run.wait_for_health(json!({"port": 8080, "ready": true})).await;
     drop(application);
-    run.says(json!({"port": 8080, "ready": false})).await;
-    let again = std::net::TcpListener::bind(address).expect("bind");
-    run.says(json!({"port": 8080, "ready": true})).await;
-    drop(again);
+    run.wait_for_health(json!({"port": 8080, "ready": false})).await;
+    let restarted = std::net::TcpListener::bind(address).expect("bind");
+    run.wait_for_health(json!({"port": 8080, "ready": true})).await;
+    drop(restarted);
     run.signal("KILL");
 }
 
 #[tokio::test]
-async fn an_application_on_the_loopback_address_is_found() {
+async fn detects_application_on_loopback() {
     let application = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("bind");
     let port = application.local_addr().expect("address").port();
-    let run = Run::beside(SocketAddr::new(loopback(), port), None).await;
-    run.ready().await;
+    let run = Run::start_with_app(SocketAddr::new(loopback(), port), None).await;
+    run.make_ready().await;
     let found = json!({"port": 8080, "ready": true, "serviceAddress": "127.0.0.1"});
-    run.says(found).await;
+    run.wait_for_health(found).await;
     run.signal("KILL");
 }
 
 #[tokio::test]
-async fn two_proxies_do_not_share_a_port_but_one_follows_another_that_drains() {
+async fn port_is_exclusive_until_predecessor_drains() {
     let application = SocketAddr::new(loopback(), 80);
-    let first = Run::beside(application, None).await;
-    first.ready().await;
-    let (status, said) = Run::beside(application, None).await.end(None).await;
+    let first = Run::start_with_app(application, None).await;
+    first.make_ready().await;
+    let (status, stderr) = Run::start_with_app(application, None).await.wait_for_exit(None).await;
     assert_eq!(status.code(), Some(1));
-    let taken = format!("error: port 8080 of {} (networking.inbound[0].port)", application.ip());
-    assert!(said.contains(&taken) && said.contains("another proxy on this host"), "{said}");
+    let conflict = format!("error: port 8080 of {} (networking.inbound[0].port)", application.ip());
+    assert!(
+        stderr.contains(&conflict) && stderr.contains("another proxy on this host"),
+        "{stderr}"
+    );
 
     first.signal("TERM");
-    first.left().await;
-    let successor = Run::beside(application, None).await;
-    successor.ready().await;
+    first.wait_for_leave().await;
+    let successor = Run::start_with_app(application, None).await;
+    successor.make_ready().await;
     for run in [first, successor] {
         run.signal("KILL");
     }
 }
 
 #[tokio::test]
-async fn a_refused_name_ends_it() {
+async fn exits_on_name_conflict() {
     let run = Run::start(None).await;
-    let taken = json!({"title": "Name in use", "detail": "a live proxy is called web-1"});
-    run.answers.bootstrap.send_replace((StatusCode::CONFLICT, taken));
-    let (status, said) = run.end(None).await;
+    let conflict = json!({"title": "Name in use", "detail": "web-1 is already running"});
+    run.fake.bootstrap.send_replace((StatusCode::CONFLICT, conflict));
+    let (status, stderr) = run.wait_for_exit(None).await;
     assert_eq!(status.code(), Some(1));
-    let refused = "error: the control plane refuses this proxy (409 Conflict): Name in use: a live \
-                   proxy is called web-1";
-    assert!(said.contains(refused), "{said}");
+    let expected = "error: the control plane rejected this proxy (409 Conflict): Name in use: web-1 is \
+         already running";
+    assert!(stderr.contains(expected), "{stderr}");
 }
 
 #[tokio::test]
-async fn the_end_of_its_envoy_is_its_own() {
+async fn exits_when_envoy_exits() {
     let run = Run::start(None).await;
-    run.ready().await;
-    let envoy = run.envoy().await;
+    run.make_ready().await;
+    let envoy = run.envoy_pid().await;
     support::signal(envoy, "KILL");
-    let (status, said) = run.end(Some(envoy)).await;
+    let (status, stderr) = run.wait_for_exit(Some(envoy)).await;
     assert_eq!(status.code(), Some(1));
-    assert!(said.contains("error: Envoy ended (signal: 9 (SIGKILL))"), "{said}");
+    assert!(stderr.contains("error: Envoy exited (signal: 9 (SIGKILL))"), "{stderr}");
 }

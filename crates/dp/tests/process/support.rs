@@ -1,4 +1,4 @@
-//! A real Envoy for tests, and roles: this test binary run again as another program.
+//! Test support: a real Envoy, and helper subprocesses that re-execute this test binary.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -6,53 +6,53 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::Parser;
-use higuma_dp::envoy::{Binary, Start};
+use higuma_dp::envoy::{Binary, StartOptions};
 use higuma_dp::{Envoy, ExecEnvoyArgs, Launcher, exec_envoy};
 use higuma_testkit::poll_until;
 use serde_json::{Value, json};
 
-/// For anything that takes a second on an idle machine.
-pub(crate) const LONG: Duration = Duration::from_secs(60);
-/// Comes before the process id on the output of a role that started an Envoy.
+/// Generous timeout for steps that take a second on an idle machine.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+/// Prefix of the line on which a helper prints Envoy's PID.
 pub(crate) const STARTED: &str = "started envoy ";
 
-/// The Envoy that the project is tested with. A test without it fails: it would prove nothing.
+/// Returns the Envoy used for tests. Panics if it is missing, so that tests cannot pass vacuously.
 pub(crate) async fn binary() -> Binary {
     let installed = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.tools/envoy-1.40.0/envoy");
     let path = std::env::var_os("HIGUMA_ENVOY").map_or_else(|| installed.into(), PathBuf::from);
     Binary::find(Some(&path)).await.unwrap_or_else(|error| panic!("run `make setup`: {error}"))
 }
 
-/// The words after `--`, if this process plays a role.
-pub(crate) fn words() -> Option<Vec<String>> {
-    let mut words = std::env::args().skip_while(|word| word != "--");
-    words.next().map(|_| words.collect())
+/// Returns the arguments after `--`, if this process is a helper.
+pub(crate) fn helper_args() -> Option<Vec<String>> {
+    let mut args = std::env::args().skip_while(|arg| arg != "--");
+    args.next().map(|_| args.collect())
 }
 
-/// This test binary as the test `name`, which finds `words`: the test harness takes them for
-/// names of more tests.
-pub(crate) fn role(name: &str, words: &[&str]) -> Command {
-    let mut command = Command::new(std::env::current_exe().expect("own path"));
-    command.args([name, "--exact", "--nocapture", "--"]).args(words);
+/// Returns a command that runs the test `name` with `args`, which the harness treats as extra test
+/// filters.
+pub(crate) fn helper_command(name: &str, args: &[&str]) -> Command {
+    let mut command = Command::new(std::env::current_exe().expect("current exe"));
+    command.args([name, "--exact", "--nocapture", "--"]).args(args);
     command
 }
 
-/// The way to [`exec_envoy`] through the test `becomes_envoy`.
+/// Returns a launcher that calls [`exec_envoy`] through the `exec_envoy_helper` test.
 pub(crate) fn launcher() -> Launcher {
-    let program = std::env::current_exe().expect("own path");
-    Launcher::new(program, ["becomes_envoy", "--exact", "--nocapture"])
+    let exe = std::env::current_exe().expect("current exe");
+    Launcher::new(exe, ["exec_envoy_helper", "--exact", "--nocapture"])
 }
 
-/// The body of the test `becomes_envoy`: does nothing in an ordinary run.
-pub(crate) fn become_envoy() {
+/// Implements `exec_envoy_helper`. Does nothing in a normal test run.
+pub(crate) fn run_exec_shim() {
     #[derive(Parser)]
     struct Exec {
         #[command(flatten)]
         args: ExecEnvoyArgs,
     }
-    if let Some(words) = words() {
-        let words = ["exec-envoy".to_owned(), "--".to_owned()].into_iter().chain(words);
-        let error = exec_envoy(&Exec::parse_from(words).args);
+    if let Some(args) = helper_args() {
+        let args = ["exec-envoy".to_owned(), "--".to_owned()].into_iter().chain(args);
+        let error = exec_envoy(&Exec::parse_from(args).args);
         panic!("{error:?}");
     }
 }
@@ -64,7 +64,7 @@ pub(crate) fn start(
     work_dir: Option<&Path>,
     drain_time: Duration,
 ) -> Envoy {
-    let start = Start {
+    let options = StartOptions {
         binary,
         launcher: &launcher(),
         bootstrap,
@@ -74,10 +74,10 @@ pub(crate) fn start(
         log_level: "warning",
         work_dir,
     };
-    Envoy::start(&start).expect("started")
+    Envoy::start(&options).expect("started")
 }
 
-/// A bootstrap with a listener that answers everything by itself.
+/// Returns a bootstrap with a listener that responds directly to every request.
 pub(crate) fn static_bootstrap(admin: SocketAddr, listener: SocketAddr) -> Value {
     let address = |address: SocketAddr| json!({"socket_address": {"address": address.ip(), "port_value": address.port()}});
     let connection_manager = json!({
@@ -103,23 +103,23 @@ pub(crate) fn static_bootstrap(admin: SocketAddr, listener: SocketAddr) -> Value
     })
 }
 
-/// Whether the process runs. One that ended and that nobody waited for does not.
+/// Returns whether the process is running. Zombies do not count.
 pub(crate) fn is_alive(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit_once(") ").map(|(_, rest)| rest.starts_with(['Z', 'X']));
     state == Some(false)
 }
 
-pub(crate) async fn wait_until_gone(pid: u32) {
+pub(crate) async fn wait_until_exited(pid: u32) {
     let alive = || std::future::ready(is_alive(pid));
-    poll_until(&format!("the end of process {pid}"), LONG, alive, |alive| !alive)
+    poll_until(&format!("process {pid} to exit"), TIMEOUT, alive, |alive| !alive)
         .await
-        .expect("gone");
+        .expect("exit");
 }
 
 pub(crate) async fn wait_until_ready(envoy: &Envoy) {
     let probe = || envoy.admin().ready(envoy.is_dynamic());
-    let ready = poll_until("a ready Envoy", LONG, probe, Result::is_ok).await;
+    let ready = poll_until("a ready Envoy", TIMEOUT, probe, Result::is_ok).await;
     assert_eq!(ready, Ok(Ok(())));
 }
 

@@ -1,10 +1,8 @@
-//! What an operator asks of a zone that does not follow its global: to look at what the global has,
-//! and to follow it from there.
+//! Adoption of a global control plane by a fenced zone.
 //!
-//! Looking is a stream of its own, which takes the list and leaves. Adopting goes by way of the
-//! zone's own connection: the zone says that it stands where the offer was made; only when the
-//! global answers that this is in its history the offer is written, in one transaction, and the
-//! stream goes on from it.
+//! A preview fetches the full list on a separate stream. Adoption uses the zone's main connection:
+//! the zone resumes from the plan's position. If the global confirms that this position is in its
+//! history, the zone writes the plan in one transaction and continues the stream from there.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,229 +13,245 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::ClientState;
 use super::dial::Dialer;
-use super::down::QUEUED;
-use crate::adoption::Offer;
+use super::down::QUEUE_CAPACITY;
+use crate::adoption::AdoptionPlan;
 use crate::batch::{Batch, Position};
 use crate::hello::{self, Hello};
 use crate::wire::Direction;
 use crate::{Action, Receiver};
 
-/// How long one node may be silent while it lists what it has.
-const LOOK_PATIENCE: Duration = Duration::from_secs(5);
+/// Maximum time between two messages of a preview.
+const PREVIEW_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long one node may take to list all of it.
-const LOOK_LIMIT: Duration = Duration::from_secs(30);
+/// Maximum duration of a preview from one node.
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long an adoption may take: every node tried once, and the zone's own disk.
-const ADOPT_PATIENCE: Duration = Duration::from_secs(30);
+/// Maximum duration of an adoption, covering one attempt per node and the local write.
+const ADOPT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why there is no offer.
+/// An error from previewing an adoption.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum LookError {
-    #[error("this zone has followed no global yet: it takes the first that it reaches")]
-    Nothing,
-    #[error("no node of the global says what it has:{}", list(.0))]
+pub enum PreviewError {
+    #[error("this zone has never synced and will accept the first global control plane it reaches")]
+    NeverSynced,
+    #[error("failed to list resources from any global node:{}", format_errors(.0))]
     Unreachable(Vec<String>),
 }
 
-/// Why an offer was not adopted. Nothing was changed, unless it says that this is not known.
+/// An error from adopting a plan. Nothing was changed unless the error is `Unknown`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdoptError {
-    #[error(
-        "what was looked at last is not what is to be adopted: look at the difference again and \
-         decide anew"
-    )]
-    NotShown,
-    #[error("the global is no longer the one that was shown: {0}. Look at the difference again")]
-    Another(String),
-    #[error("the zone can't write it: {0}")]
-    Unwritten(String),
-    #[error("no node of the global goes on from what was shown: {0}")]
+    #[error("the requested position does not match the latest preview; preview the changes again")]
+    NotPreviewed,
+    #[error("the global control plane changed since the preview: {0}; preview the changes again")]
+    GlobalChanged(String),
+    #[error("failed to write to the zone's store: {0}")]
+    WriteFailed(String),
+    #[error("failed to resume from the previewed position on any global node: {0}")]
     Unreachable(String),
-    #[error("it is not known yet whether it is adopted: look at the zone's state")]
+    #[error("the outcome of the adoption is unknown; check the zone's status")]
     Unknown,
 }
 
-fn list(whys: &[String]) -> String {
-    whys.iter().map(|why| format!("\n  {why}")).collect()
+fn format_errors(errors: &[String]) -> String {
+    errors.iter().map(|error| format!("\n  {error}")).collect()
 }
 
-/// What is asked of the zone's own connection.
-pub(super) struct Order {
-    pub(super) offer: Arc<Offer>,
-    pub(super) answer: oneshot::Sender<Result<(), AdoptError>>,
-    /// Connections that did not get as far as writing it.
-    pub(super) tries: usize,
+/// A request to adopt a plan over the zone's main connection.
+pub(super) struct AdoptRequest {
+    pub(super) plan: Arc<AdoptionPlan>,
+    pub(super) reply: oneshot::Sender<Result<(), AdoptError>>,
+    /// Number of connections that failed before the plan was written.
+    pub(super) attempts: usize,
 }
 
-impl Order {
-    pub(super) fn new(offer: Arc<Offer>) -> (Self, oneshot::Receiver<Result<(), AdoptError>>) {
-        let (answer, answered) = oneshot::channel();
-        (Self { offer, answer, tries: 0 }, answered)
+impl AdoptRequest {
+    pub(super) fn new(
+        plan: Arc<AdoptionPlan>,
+    ) -> (Self, oneshot::Receiver<Result<(), AdoptError>>) {
+        let (reply, outcome) = oneshot::channel();
+        (Self { plan, reply, attempts: 0 }, outcome)
     }
 
-    /// Whoever asked may be gone: then the log says it.
-    pub(super) fn refuse(self, why: AdoptError) {
-        tracing::warn!(%why, "the global is not adopted");
-        self.answer.send(Err(why)).ok();
+    /// Fails the request. Also logs the error, since the caller may have disconnected.
+    pub(super) fn reject(self, error: AdoptError) {
+        tracing::warn!(%error, "adoption failed");
+        self.reply.send(Err(error)).ok();
     }
 }
 
-/// Who looks, and what a look needs.
+/// Client that fetches adoption plans from the global.
 #[derive(Clone)]
-pub(super) struct Looker {
+pub(super) struct Previewer {
     pub(super) zone: Arc<str>,
     pub(super) pinned: Option<ClusterId>,
     pub(super) snapshots: watch::Receiver<Arc<Snapshot>>,
 }
 
-/// The operator's end of a zone's client.
+/// Handle for admin operations on a zone's KDS client.
 pub struct Adoption {
-    looker: Looker,
+    previewer: Previewer,
     states: watch::Receiver<ClientState>,
-    orders: mpsc::Sender<Order>,
-    /// One operator at a time.
-    desk: Mutex<Desk>,
+    requests: mpsc::Sender<AdoptRequest>,
+    /// The lock serializes previews and adoptions.
+    inner: Mutex<AdoptionState>,
 }
 
-struct Desk {
+struct AdoptionState {
     dialer: Dialer,
-    /// What was offered last: it alone can be adopted.
-    offered: Option<Arc<Offer>>,
-    /// What was adopted last, for whoever asks again because the answer was lost.
-    adopted: Option<Arc<Offer>>,
+    /// The latest preview. Only this plan can be adopted.
+    previewed: Option<Arc<AdoptionPlan>>,
+    /// The last adopted plan, which makes retries idempotent.
+    adopted: Option<Arc<AdoptionPlan>>,
 }
 
 impl Adoption {
     pub(super) fn new(
-        looker: Looker,
+        previewer: Previewer,
         states: watch::Receiver<ClientState>,
         dialer: Dialer,
-    ) -> (Self, mpsc::Receiver<Order>) {
-        let (orders, queue) = mpsc::channel(1);
-        let desk = Mutex::new(Desk { dialer, offered: None, adopted: None });
-        (Self { looker, states, orders, desk }, queue)
+    ) -> (Self, mpsc::Receiver<AdoptRequest>) {
+        let (requests, queue) = mpsc::channel(1);
+        let inner = Mutex::new(AdoptionState { dialer, previewed: None, adopted: None });
+        (Self { previewer, states, requests, inner }, queue)
     }
 
-    /// How the zone stands to its global.
+    /// Returns the current connection state.
     pub fn state(&self) -> ClientState {
         self.states.borrow().clone()
     }
 
-    /// Asks the global what it has, and says what would change here.
+    /// Lists the global's resources and returns the changes that adoption would make.
     ///
     /// # Errors
-    /// No node answers, or there is nothing to compare with.
-    pub async fn look(&self) -> Result<Arc<Offer>, LookError> {
-        let mut desk = self.desk.lock().await;
-        desk.offered = None;
-        // What a followed global lacks is gone; a refused one may just not know it.
-        let keeps = matches!(self.state(), ClientState::Fenced { .. });
-        let offer = Arc::new(self.looker.look(&mut desk.dialer, keeps).await?);
-        desk.offered = Some(offer.clone());
-        Ok(offer)
+    /// Fails if no node responds or the zone has never synced.
+    pub async fn preview(&self) -> Result<Arc<AdoptionPlan>, PreviewError> {
+        let mut inner = self.inner.lock().await;
+        inner.previewed = None;
+        // Absence means deletion only if the zone already trusts this global.
+        let retain_foreign = matches!(self.state(), ClientState::Fenced { .. });
+        let plan = Arc::new(self.previewer.preview(&mut inner.dialer, retain_foreign).await?);
+        inner.previewed = Some(plan.clone());
+        Ok(plan)
     }
 
-    /// How the zone stands to its global, as it changes.
+    /// Subscribes to the connection state.
     pub fn states(&self) -> watch::Receiver<ClientState> {
         self.states.clone()
     }
 
-    /// Follows the global from where it stood at the last look, which must be `named`.
+    /// Applies the latest preview, which must be at `position`, and resumes syncing from there.
     ///
     /// # Errors
-    /// Another look was taken since, the global is another one by now, or nothing can be written.
-    pub async fn adopt(&self, named: Position) -> Result<Arc<Offer>, AdoptError> {
-        let mut desk = self.desk.lock().await;
-        let is_named = |offer: &&Arc<Offer>| offer.position == named;
-        let Some(offer) = desk.offered.as_ref().filter(is_named).cloned() else {
-            let done = desk.adopted.as_ref().filter(is_named);
-            return done.cloned().ok_or(AdoptError::NotShown);
+    /// Fails if there is a newer preview, the global's history has changed, or the write fails.
+    pub async fn adopt(&self, position: Position) -> Result<Arc<AdoptionPlan>, AdoptError> {
+        let mut inner = self.inner.lock().await;
+        let matches_position = |plan: &&Arc<AdoptionPlan>| plan.position == position;
+        let Some(plan) = inner.previewed.as_ref().filter(matches_position).cloned() else {
+            let done = inner.adopted.as_ref().filter(matches_position);
+            return done.cloned().ok_or(AdoptError::NotPreviewed);
         };
-        let (order, answered) = Order::new(offer.clone());
-        if self.orders.send(order).await.is_err() {
-            return Err(AdoptError::Unwritten("it is stopping".to_owned()));
+        let (request, outcome) = AdoptRequest::new(plan.clone());
+        if self.requests.send(request).await.is_err() {
+            return Err(AdoptError::WriteFailed("the zone is shutting down".to_owned()));
         }
-        let answered = tokio::time::timeout(ADOPT_PATIENCE, answered).await;
-        answered.map_err(|_| AdoptError::Unknown)?.map_err(|_| AdoptError::Unknown)??;
-        desk.offered = None;
-        desk.adopted = Some(offer.clone());
-        Ok(offer)
+        let outcome = tokio::time::timeout(ADOPT_TIMEOUT, outcome).await;
+        outcome.map_err(|_| AdoptError::Unknown)?.map_err(|_| AdoptError::Unknown)??;
+        inner.previewed = None;
+        inner.adopted = Some(plan.clone());
+        Ok(plan)
     }
 }
 
-impl Looker {
-    /// Asks one node after the other.
-    pub(super) async fn look(&self, dialer: &mut Dialer, keeps: bool) -> Result<Offer, LookError> {
+impl Previewer {
+    /// Tries each node in turn.
+    pub(super) async fn preview(
+        &self,
+        dialer: &mut Dialer,
+        retain_foreign: bool,
+    ) -> Result<AdoptionPlan, PreviewError> {
         if self.snapshots.borrow().upstream().is_none() {
-            return Err(LookError::Nothing);
+            return Err(PreviewError::NeverSynced);
         }
-        let mut whys = Vec::new();
+        let mut errors = Vec::new();
         for _ in 0..dialer.len() {
             let address = dialer.next();
-            let why = match tokio::time::timeout(LOOK_LIMIT, self.ask(dialer, keeps)).await {
-                Ok(Ok(offer)) => return Ok(offer),
-                Ok(Err(why)) => why,
-                Err(_) => format!("all that it has did not come within {} s", LOOK_LIMIT.as_secs()),
+            let error = match tokio::time::timeout(
+                PREVIEW_TIMEOUT,
+                self.preview_node(dialer, retain_foreign),
+            )
+            .await
+            {
+                Ok(Ok(plan)) => return Ok(plan),
+                Ok(Err(error)) => error,
+                Err(_) => format!("listing timed out after {} s", PREVIEW_TIMEOUT.as_secs()),
             };
-            whys.push(format!("{address}: {why}"));
+            errors.push(format!("{address}: {error}"));
         }
-        Err(LookError::Unreachable(whys))
+        Err(PreviewError::Unreachable(errors))
     }
 
-    async fn ask(&self, dialer: &Dialer, keeps: bool) -> Result<Offer, String> {
-        let channel = soon(dialer.connect()).await?.map_err(|ended| ended.to_string())?;
-        let mut receiver = Receiver::looking(Direction::ToZone(self.zone.clone()), self.pinned);
-        let (requests, queue) = mpsc::channel(QUEUED);
-        let gone = |_| "the connection is gone".to_owned();
+    async fn preview_node(
+        &self,
+        dialer: &Dialer,
+        retain_foreign: bool,
+    ) -> Result<AdoptionPlan, String> {
+        let channel =
+            with_idle_timeout(dialer.connect()).await?.map_err(|error| error.to_string())?;
+        let mut receiver = Receiver::for_preview(Direction::ToZone(self.zone.clone()), self.pinned);
+        let (requests, queue) = mpsc::channel(QUEUE_CAPACITY);
+        let closed = |_| "connection closed".to_owned();
         for request in receiver.subscriptions() {
-            requests.send(request).await.map_err(gone)?;
+            requests.send(request).await.map_err(closed)?;
         }
         let mut call = tonic::Request::new(ReceiverStream::new(queue));
         let store = self.snapshots.borrow().cluster();
         Hello::write(&self.zone, Some(store), None, call.metadata_mut());
-        let said = |status: tonic::Status| format!("{}: {}", status.code(), status.message());
+        let describe = |status: tonic::Status| format!("{}: {}", status.code(), status.message());
         let mut service = super::sync_service(channel);
-        let answer = soon(service.global_to_zone_sync(call)).await?.map_err(said)?;
-        hello::peer(answer.metadata()).map_err(said)?;
-        let mut responses = answer.into_inner();
-        let mut listed: Option<Batch> = None;
-        while let Some(response) = soon(responses.message()).await?.map_err(said)? {
+        let response =
+            with_idle_timeout(service.global_to_zone_sync(call)).await?.map_err(describe)?;
+        hello::read_position(response.metadata()).map_err(describe)?;
+        let mut responses = response.into_inner();
+        let mut merged: Option<Batch> = None;
+        while let Some(response) =
+            with_idle_timeout(responses.message()).await?.map_err(describe)?
+        {
             let local = self.snapshots.borrow().clone();
             let actions = receiver.receive(response, &local).map_err(|error| error.to_string())?;
             for action in actions {
                 match action {
-                    Action::Reply(request) => requests.send(*request).await.map_err(gone)?,
+                    Action::Reply(request) => requests.send(*request).await.map_err(closed)?,
                     Action::Apply(batch) => {
-                        let batch = match listed.take() {
-                            Some(before) => before.and_then(batch),
+                        let batch = match merged.take() {
+                            Some(previous) => previous.merge(batch),
                             None => batch,
                         };
                         let reply = receiver.applied();
                         if receiver.is_caught_up() {
-                            let offer = Offer::new(batch, &local, keeps);
-                            return offer.ok_or_else(|| "it names no position".to_owned());
+                            let plan = AdoptionPlan::new(batch, &local, retain_foreign);
+                            return plan.ok_or_else(|| "no sync position available".to_owned());
                         }
-                        listed = Some(batch);
+                        merged = Some(batch);
                         if let Some(request) = reply {
-                            requests.send(request).await.map_err(gone)?;
+                            requests.send(request).await.map_err(closed)?;
                         }
                     }
-                    // It wants to know what is here, which is of another history.
-                    Action::Accepted if listed.is_some() => {
-                        return Err("it changed too much while it listed what it has".to_owned());
+                    // The global requested an inventory, but the local state belongs to another
+                    // history.
+                    Action::Accepted if merged.is_some() => {
+                        return Err("too many changes during the listing".to_owned());
                     }
                     Action::Fenced(fence) => return Err(fence.to_string()),
-                    Action::Accepted | Action::Moved(_) => {}
+                    Action::Accepted | Action::Advanced(_) => {}
                 }
             }
         }
-        Err("it closed the stream".to_owned())
+        Err("stream closed by the global node".to_owned())
     }
 }
 
-/// The next thing that a global says.
-async fn soon<T>(answer: impl Future<Output = T>) -> Result<T, String> {
-    let answer = tokio::time::timeout(LOOK_PATIENCE, answer).await;
-    answer.map_err(|_| format!("no answer within {} s", LOOK_PATIENCE.as_secs()))
+async fn with_idle_timeout<T>(response: impl Future<Output = T>) -> Result<T, String> {
+    let response = tokio::time::timeout(PREVIEW_IDLE_TIMEOUT, response).await;
+    response.map_err(|_| format!("no response within {} s", PREVIEW_IDLE_TIMEOUT.as_secs()))
 }

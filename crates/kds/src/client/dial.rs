@@ -1,4 +1,4 @@
-//! Which node to connect to, how, and how long to wait between tries.
+//! Node selection, connection setup and reconnect backoff.
 
 use std::io;
 use std::sync::Arc;
@@ -12,85 +12,84 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use super::Ended;
-use crate::server::{KEEPALIVE, KEEPALIVE_TIMEOUT};
+use super::Disconnect;
+use crate::server::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 
-/// A node that does not take a connection in this time is passed over.
+/// Time allowed to connect before trying the next node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Where an address names no port.
-const HTTPS: u16 = 443;
+const DEFAULT_TLS_PORT: u16 = 443;
 
-/// Pauses between tries: the first is short, since another node most likely serves; the last
-/// bounds how late a zone notices that its global is back.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LAST_PAUSE: Duration = Duration::from_secs(5);
+/// Backoff bounds. The first delay is short because another node is probably available. The maximum
+/// bounds how long a zone takes to notice that the global has recovered.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// An address of the global that cannot be used.
+/// A missing or invalid global address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BadAddress {
-    #[error("no address of the global is given: name at least one, host:port")]
+pub enum AddressError {
+    #[error("no global address configured: expected at least one host:port")]
     None,
-    #[error("global address {address:?}: {why}")]
-    Unusable { address: String, why: String },
+    #[error("invalid global address {address:?}: {reason}")]
+    Invalid { address: String, reason: String },
 }
 
 #[derive(Clone)]
 pub(super) struct Dialer {
     endpoints: Vec<Endpoint>,
     tls: Option<Arc<ClientConfig>>,
-    at: usize,
+    index: usize,
 }
 
 impl Dialer {
     pub(super) fn new(
         addresses: &[String],
         tls: Option<Arc<ClientConfig>>,
-    ) -> Result<Self, BadAddress> {
-        let endpoints: Result<Vec<Endpoint>, BadAddress> = addresses
+    ) -> Result<Self, AddressError> {
+        let endpoints: Result<Vec<Endpoint>, AddressError> = addresses
             .iter()
             .map(|address| {
                 endpoint(address, tls.is_some())
-                    .map_err(|why| BadAddress::Unusable { address: address.clone(), why })
+                    .map_err(|reason| AddressError::Invalid { address: address.clone(), reason })
             })
             .collect();
         let endpoints = endpoints?;
         if endpoints.is_empty() {
-            return Err(BadAddress::None);
+            return Err(AddressError::None);
         }
-        // Zones start at different nodes, so that one node does not serve them all.
-        let at = random() as usize % endpoints.len();
-        Ok(Self { endpoints, tls, at })
+        // Start at a random node to spread zones across the cluster.
+        let index = random() as usize % endpoints.len();
+        Ok(Self { endpoints, tls, index })
     }
 
     pub(super) fn len(&self) -> usize {
         self.endpoints.len()
     }
 
-    /// Moves on to the next node, and names it.
+    /// Advances to the next node and returns its address.
     pub(super) fn next(&mut self) -> String {
-        self.at = (self.at + 1) % self.endpoints.len();
-        let uri = self.endpoints[self.at].uri().to_string();
+        self.index = (self.index + 1) % self.endpoints.len();
+        let uri = self.endpoints[self.index].uri().to_string();
         if self.tls.is_some() { uri.replacen("http:", "https:", 1) } else { uri }
     }
 
-    pub(super) async fn connect(&self) -> Result<Channel, Ended> {
-        let endpoint = &self.endpoints[self.at];
+    pub(super) async fn connect(&self) -> Result<Channel, Disconnect> {
+        let endpoint = &self.endpoints[self.index];
         let connected = match self.tls.clone() {
             None => plain(endpoint).await,
             Some(config) => {
-                let encrypt = tower::service_fn(move |uri| encrypted(config.clone(), uri));
-                endpoint.connect_with_connector(encrypt).await
+                let connector = tower::service_fn(move |uri| connect_tls(config.clone(), uri));
+                endpoint.connect_with_connector(connector).await
             }
         };
         connected.map_err(|error| {
-            let mut why = error.to_string();
+            let mut reason = error.to_string();
             let mut source = std::error::Error::source(&error);
             while let Some(cause) = source {
-                why = format!("{why}: {cause}");
+                reason = format!("{reason}: {cause}");
                 source = cause.source();
             }
-            Ended::Broken(why)
+            Disconnect::Failed(reason)
         })
     }
 }
@@ -98,21 +97,21 @@ impl Dialer {
 #[cfg(feature = "simulation")]
 use crate::simulated::connect as plain;
 
-/// A connection without TLS.
+/// Connects without TLS.
 #[cfg(not(feature = "simulation"))]
 async fn plain(endpoint: &Endpoint) -> Result<Channel, tonic::transport::Error> {
     endpoint.connect().await
 }
 
-/// A connection whose other end is verified by what `config` trusts at this moment.
-async fn encrypted(
+/// Connects with TLS and verifies the server against the current roots of `config`.
+async fn connect_tls(
     config: Arc<ClientConfig>,
     uri: Uri,
 ) -> io::Result<TokioIo<TlsStream<TcpStream>>> {
-    let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
+    let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidInput, reason);
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
     let name = ServerName::try_from(host.clone()).map_err(|error| invalid(error.to_string()))?;
-    let port = uri.port_u16().unwrap_or(HTTPS);
+    let port = uri.port_u16().unwrap_or(DEFAULT_TLS_PORT);
     let stream = TcpStream::connect((host.as_str(), port)).await?;
     stream.set_nodelay(true)?;
     Ok(TokioIo::new(TlsConnector::from(config).connect(name, stream).await?))
@@ -123,18 +122,20 @@ fn endpoint(address: &str, tls: bool) -> Result<Endpoint, String> {
         Some(("grpcs" | "https", rest)) => (true, rest),
         Some(("grpc" | "http", rest)) => (false, rest),
         Some((scheme, _)) => {
-            return Err(format!("scheme {scheme} is none of grpcs, https, grpc and http"));
+            return Err(format!(
+                "unsupported scheme {scheme}: expected grpcs, https, grpc or http"
+            ));
         }
         None => (tls, address),
     };
     match (encrypted, tls) {
         (true, false) => {
-            return Err("it is encrypted, but no CA to verify it with is given".to_owned());
+            return Err("the scheme requires TLS, but no CA is configured".to_owned());
         }
-        (false, true) => return Err("it is plain, but TLS is configured".to_owned()),
+        (false, true) => return Err("the scheme is plaintext, but TLS is configured".to_owned()),
         (true, true) | (false, false) => {}
     }
-    // tonic refuses `https` where somebody else encrypts, so it is only the origin.
+    // tonic rejects `https` with a custom TLS connector, so use that scheme only for the origin.
     let endpoint = Endpoint::from_shared(format!("http://{rest}"));
     let endpoint = endpoint.map_err(|error| error.to_string())?;
     let endpoint = if encrypted {
@@ -145,32 +146,32 @@ fn endpoint(address: &str, tls: bool) -> Result<Endpoint, String> {
     };
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(KEEPALIVE)
+        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true))
 }
 
-/// Doubling pauses with jitter.
+/// Exponential backoff with jitter.
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
-    tries: u32,
+    attempts: u32,
 }
 
 impl Backoff {
     pub(super) fn next(&mut self) -> Duration {
-        let pause = pause(self.tries, random());
-        self.tries = self.tries.saturating_add(1);
-        pause
+        let delay = backoff_delay(self.attempts, random());
+        self.attempts = self.attempts.saturating_add(1);
+        delay
     }
 }
 
-/// Between half and all of the doubled pause, so that zones do not come back in step.
-fn pause(tries: u32, random: u32) -> Duration {
-    let whole = FIRST_PAUSE.saturating_mul(1 << tries.min(16)).min(LAST_PAUSE);
-    whole.mul_f64(0.5 + 0.5 * f64::from(random) / f64::from(u32::MAX))
+/// Returns 50% to 100% of the exponential delay, so that zones do not reconnect in lockstep.
+fn backoff_delay(attempts: u32, random: u32) -> Duration {
+    let ceiling = INITIAL_BACKOFF.saturating_mul(1 << attempts.min(16)).min(MAX_BACKOFF);
+    ceiling.mul_f64(0.5 + 0.5 * f64::from(random) / f64::from(u32::MAX))
 }
 
-/// Without randomness all zones would move in step, which only costs speed.
+/// Falls back to 0 if the RNG fails. Losing jitter only affects performance.
 fn random() -> u32 {
     getrandom::u32().unwrap_or_default()
 }
@@ -180,15 +181,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_within_bounds() {
-        assert_eq!(pause(0, 0), FIRST_PAUSE / 2);
-        assert_eq!(pause(0, u32::MAX), FIRST_PAUSE);
-        assert_eq!(pause(2, u32::MAX), FIRST_PAUSE * 4);
-        assert_eq!(pause(u32::MAX, u32::MAX), LAST_PAUSE);
+    fn backoff_doubles_within_bounds() {
+        assert_eq!(backoff_delay(0, 0), INITIAL_BACKOFF / 2);
+        assert_eq!(backoff_delay(0, u32::MAX), INITIAL_BACKOFF);
+        assert_eq!(backoff_delay(2, u32::MAX), INITIAL_BACKOFF * 4);
+        assert_eq!(backoff_delay(u32::MAX, u32::MAX), MAX_BACKOFF);
     }
 
     #[test]
-    fn addresses_say_whether_they_are_encrypted() {
+    fn scheme_must_match_tls_config() {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -201,9 +202,9 @@ mod tests {
             ("global-1:5685", Some(tls.clone()), Ok("https://global-1:5685/")),
             ("grpc://global-1:5685", None, Ok("http://global-1:5685/")),
             ("grpcs://global-1:5685", Some(tls.clone()), Ok("https://global-1:5685/")),
-            ("grpcs://global-1:5685", None, Err("no CA to verify it")),
-            ("http://global-1:5685", Some(tls.clone()), Err("plain, but TLS")),
-            ("ftp://global-1:5685", None, Err("scheme ftp is none of")),
+            ("grpcs://global-1:5685", None, Err("no CA is configured")),
+            ("http://global-1:5685", Some(tls.clone()), Err("plaintext, but TLS")),
+            ("ftp://global-1:5685", None, Err("unsupported scheme ftp")),
             ("a b", None, Err("a b")),
         ] {
             match (Dialer::new(&[address.to_owned()], tls), expected) {
@@ -211,11 +212,11 @@ mod tests {
                 (Err(error), Err(text)) => {
                     assert!(error.to_string().contains(text), "{address}: {error}");
                 }
-                (found, expected) => {
-                    panic!("{address}: {:?}, expected {expected:?}", found.map(|mut d| d.next()))
+                (actual, expected) => {
+                    panic!("{address}: {:?}, expected {expected:?}", actual.map(|mut d| d.next()))
                 }
             }
         }
-        assert_eq!(Dialer::new(&[], None).err(), Some(BadAddress::None));
+        assert_eq!(Dialer::new(&[], None).err(), Some(AddressError::None));
     }
 }

@@ -1,4 +1,4 @@
-//! A control plane without any state takes back what its zone owns: another one had it, and is gone.
+//! Recovery of zone-owned resources from the global when a zone starts with an empty store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,47 +8,50 @@ use tonic::Code;
 use tonic::codec::CompressionEncoding;
 use tonic::transport::Channel;
 
-use super::Ended;
+use super::Disconnect;
 use crate::hello::Hello;
-use crate::inbox::ZoneEnd;
+use crate::inbox::ClientInbox;
 use crate::proto::higuma::kds::v1::OwnedRequest;
 use crate::proto::higuma::kds::v1::owned_client::OwnedClient;
 use crate::server::MAX_MESSAGE_BYTES;
 use crate::wire::{self, Direction};
 
-/// How long one node may take for all of it: some 100 MB, with this end's disk.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Time allowed to fetch and store all resources from one node, sized for about 100 MB.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) async fn take_back(
+pub(super) async fn recover(
     zone: &Arc<str>,
     store: ClusterId,
-    end: &dyn ZoneEnd,
+    inbox: &dyn ClientInbox,
     channel: Channel,
-) -> Result<(), Ended> {
-    let taken = tokio::time::timeout(PATIENCE, take(zone, store, end, channel)).await;
-    taken.unwrap_or_else(|_| {
-        let seconds = PATIENCE.as_secs();
-        Err(Ended::Broken(format!("it did not give back what this zone owns within {seconds} s")))
+) -> Result<(), Disconnect> {
+    let result =
+        tokio::time::timeout(RECOVERY_TIMEOUT, fetch_and_store(zone, store, inbox, channel)).await;
+    result.unwrap_or_else(|_| {
+        let seconds = RECOVERY_TIMEOUT.as_secs();
+        Err(Disconnect::Failed(format!(
+            "recovery of zone-owned resources timed out after {seconds} s"
+        )))
     })
 }
 
-async fn take(
+async fn fetch_and_store(
     zone: &Arc<str>,
     store: ClusterId,
-    end: &dyn ZoneEnd,
+    inbox: &dyn ClientInbox,
     channel: Channel,
-) -> Result<(), Ended> {
+) -> Result<(), Disconnect> {
     let mut client = OwnedClient::new(channel)
         .accept_compressed(CompressionEncoding::Gzip)
         .max_decoding_message_size(MAX_MESSAGE_BYTES);
     let mut call = tonic::Request::new(OwnedRequest {});
     Hello::write(zone, Some(store), None, call.metadata_mut());
-    let answer = match client.list(call).await {
-        // A global of an earlier version, which lets no store take the place of another.
+    let response = match client.list(call).await {
+        // Older globals do not support replacing a zone's store.
         Err(status) if status.code() == Code::Unimplemented => return Ok(()),
-        answer => answer?,
+        response => response?,
     };
-    let (mut lists, mut taken) = (answer.into_inner(), 0);
+    let (mut lists, mut recovered) = (response.into_inner(), 0);
     let direction = Direction::ToGlobal(zone.clone());
     while let Some(list) = lists.message().await? {
         let kind = list.type_url.parse::<Kind>().ok();
@@ -58,16 +61,16 @@ async fn take(
             match wire::decode(&direction, kind, entry) {
                 Ok(resource) => owned.push(resource),
                 Err(reason) => {
-                    tracing::warn!(%kind, name = entry.name, reason, "it can't be taken back");
+                    tracing::warn!(%kind, name = entry.name, reason, "failed to recover resource");
                 }
             }
         }
-        taken += owned.len();
-        let written = end.take_back(owned).await;
-        written.map_err(|error| Ended::Broken(error.to_string()))?;
+        recovered += owned.len();
+        let result = inbox.recover_owned(owned).await;
+        result.map_err(|error| Disconnect::Failed(error.to_string()))?;
     }
-    if taken > 0 {
-        tracing::info!(taken, "the global gave back what this zone owns");
+    if recovered > 0 {
+        tracing::info!(recovered, "recovered zone-owned resources from the global");
     }
     Ok(())
 }

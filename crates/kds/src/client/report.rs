@@ -1,4 +1,4 @@
-//! A zone's reports of progress: on change, and before the global would miss them.
+//! Progress reports from a zone, sent on change and periodically.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -12,17 +12,16 @@ use crate::hello::Hello;
 use crate::inbox::ZoneReport;
 use crate::proto::higuma::kds::v1::report_client::ReportClient;
 
-/// Reports are no faster than this, however often progress changes: the newest says it all.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Minimum delay between reports. Changes are coalesced because only the latest report matters.
+const MIN_REPORT_DELAY: Duration = Duration::from_millis(100);
 
-/// Where the global names no interval, or could not be asked.
-const INTERVAL: Duration = Duration::from_secs(5);
+/// Interval used when the global has not specified one.
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Bounds on what a global asks for.
-const SHORTEST: Duration = Duration::from_secs(1);
-const LONGEST: Duration = Duration::from_secs(60);
+/// Bounds on the interval that the global can request.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A call that hangs is given up and made anew.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(
@@ -37,21 +36,21 @@ pub(super) async fn run(
         Hello::write(zone, None, None, call.metadata_mut());
         call.set_timeout(CALL_TIMEOUT);
         let interval = match client.send(call).await {
-            Ok(received) => {
-                let asked = Duration::from_millis(received.into_inner().interval_ms.into());
-                // At two thirds, so that one lost report is no missed one.
-                (asked * 2 / 3).clamp(SHORTEST, LONGEST)
+            Ok(response) => {
+                let requested = Duration::from_millis(response.into_inner().interval_ms.into());
+                // Report at two thirds of the interval to leave a margin for lost reports.
+                (requested * 2 / 3).clamp(MIN_INTERVAL, MAX_INTERVAL)
             }
             Err(status) if status.code() == Code::Unimplemented => {
                 return futures::future::pending().await;
             }
             Err(status) => {
-                tracing::debug!(%status, "report of progress failed");
-                INTERVAL
+                tracing::debug!(%status, "failed to send progress report");
+                DEFAULT_INTERVAL
             }
         };
-        tokio::time::sleep(PAUSE).await;
-        // A closed channel says nothing new ever: then only the interval counts.
+        tokio::time::sleep(MIN_REPORT_DELAY).await;
+        // If the channel is closed, report on the interval only.
         let changed = async {
             if reports.changed().await.is_err() {
                 futures::future::pending::<()>().await;

@@ -1,4 +1,4 @@
-//! A zone's ZoneToGlobalSync stream: what the zone owns goes to the global.
+//! Client side of the ZoneToGlobalSync stream, which sends zone-owned resources to the global.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -9,42 +9,46 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-use super::Ended;
-use super::down::QUEUED;
+use super::Disconnect;
+use super::down::QUEUE_CAPACITY;
 use crate::hello::{self, Hello};
 use crate::inbox::Inbox;
 use crate::wire::Direction;
 use crate::{SendError, Sender, StreamState};
 
-/// How long after a failed proof the next is asked for, while the stream is held.
-const PROOF_RETRY: Duration = Duration::from_secs(2);
+/// Delay before retrying a failed read index request while the stream is held.
+const READ_INDEX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// `caught_up`: set once the global has taken what was here.
+/// Runs the stream. Sets `caught_up` once the global has acknowledged the zone's state.
 pub(super) async fn run(
     zone: &Arc<str>,
     mut snapshots: watch::Receiver<Arc<Snapshot>>,
     inbox: &dyn Inbox,
     channel: Channel,
     caught_up: &mut bool,
-) -> Result<Infallible, Ended> {
-    let (responses, queue) = mpsc::channel(QUEUED);
+) -> Result<Infallible, Disconnect> {
+    let (responses, queue) = mpsc::channel(QUEUE_CAPACITY);
     let mut call = tonic::Request::new(ReceiverStream::new(queue));
     let snapshot = snapshots.borrow_and_update().clone();
-    let own = crate::batch::position_of(&snapshot);
-    Hello::write(zone, Some(own.cluster), Some(own), call.metadata_mut());
-    let answer = super::sync_service(channel).zone_to_global_sync(call).await?;
-    let cursor = hello::peer(answer.metadata())?;
-    let mut requests = answer.into_inner();
+    let position = crate::batch::position_of(&snapshot);
+    Hello::write(zone, Some(position.cluster), Some(position), call.metadata_mut());
+    let response = super::sync_service(channel).zone_to_global_sync(call).await?;
+    let cursor = hello::read_position(response.metadata())?;
+    let mut requests = response.into_inner();
     let mut sender = Sender::new(Direction::ToGlobal(zone.clone()), snapshot, cursor);
     loop {
         if let StreamState::Fenced(reason) = sender.state() {
-            return Err(Ended::Refused(format!("the global takes nothing from here: {reason}")));
+            return Err(Disconnect::Rejected(format!(
+                "the global control plane rejects updates from this zone: {reason}"
+            )));
         }
         for response in sender.advance()? {
             let sent = responses.send(response).await;
-            sent.map_err(|_| Ended::Broken("the connection to the global is gone".to_owned()))?;
+            sent.map_err(|_| {
+                Disconnect::Failed("connection to the global node closed".to_owned())
+            })?;
         }
-        let held = sender.wants_proof();
+        let needs_read_index = sender.needs_read_index();
         tokio::select! {
             request = requests.message() => match request? {
                 Some(request) => {
@@ -52,33 +56,33 @@ pub(super) async fn run(
                     sender.receive(&request)?;
                     *caught_up |= sending && matches!(sender.state(), StreamState::Applied(_));
                 }
-                None => return Err(Ended::Broken("the global closed the stream".to_owned())),
+                None => return Err(Disconnect::Failed("stream closed by the global node".to_owned())),
             },
             changed = snapshots.changed() => {
-                changed.map_err(|_| Ended::Broken("this zone is stopping".to_owned()))?;
+                changed.map_err(|_| Disconnect::Failed("the zone is shutting down".to_owned()))?;
                 let snapshot = snapshots.borrow_and_update().clone();
-                sender.offer(snapshot)?;
+                sender.update(snapshot)?;
             }
-            proved = prove(inbox), if held => {
-                if let Some(version) = proved {
-                    sender.proved(version);
+            index = read_index(inbox), if needs_read_index => {
+                if let Some(version) = index {
+                    sender.set_read_index(version);
                 }
             }
         }
     }
 }
 
-/// A proof, or a pause before the next try.
-async fn prove(inbox: &dyn Inbox) -> Option<u64> {
-    let proved = inbox.proof().await;
-    if proved.is_none() {
-        tokio::time::sleep(PROOF_RETRY).await;
+/// Requests a read index. Sleeps for the retry delay on failure.
+async fn read_index(inbox: &dyn Inbox) -> Option<u64> {
+    let index = inbox.read_index().await;
+    if index.is_none() {
+        tokio::time::sleep(READ_INDEX_RETRY_DELAY).await;
     }
-    proved
+    index
 }
 
-impl From<SendError> for Ended {
+impl From<SendError> for Disconnect {
     fn from(error: SendError) -> Self {
-        Self::Broken(error.to_string())
+        Self::Failed(error.to_string())
     }
 }

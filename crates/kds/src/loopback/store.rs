@@ -1,4 +1,4 @@
-//! A store that is enough of one for batches.
+//! A minimal in-memory store for KDS tests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,41 +8,43 @@ use tokio::sync::{mpsc, watch};
 
 use crate::Hello;
 use crate::batch::Batch;
-use crate::inbox::{Denied, Flow, Inbox, InboxError, ZoneEnd, ZoneEvent, ZoneReport, Zones};
+use crate::inbox::{
+    AdmissionError, ClientInbox, Flow, Inbox, InboxError, ZoneEvent, ZoneReport, Zones,
+};
 use crate::testing::{History, write};
 
-/// Far longer than anything here takes on a busy machine; a failure shows the last state.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+/// A generous timeout that allows for busy machines.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A control plane's store, and what it is told about streams.
+/// A fake store that also records stream events and reports.
 pub(super) struct Store {
     pub(super) state: watch::Sender<Arc<Snapshot>>,
     pub(super) events: mpsc::UnboundedSender<ZoneEvent>,
     pub(super) reports: watch::Sender<Option<ZoneReport>>,
-    /// Streams that it lets no zone open.
-    pub(super) denies: &'static [Flow],
-    /// Whether it reaches its cluster.
-    pub(super) proves: bool,
+    /// Stream directions that are rejected for all zones.
+    pub(super) denied_flows: &'static [Flow],
+    /// Whether read index requests succeed.
+    pub(super) has_quorum: bool,
 }
 
 impl Store {
     pub(super) fn new(state: Arc<Snapshot>) -> (Arc<Self>, mpsc::UnboundedReceiver<ZoneEvent>) {
-        let (events, happened) = mpsc::unbounded_channel();
+        let (events, receiver) = mpsc::unbounded_channel();
         let store = Self {
             state: watch::channel(state).0,
             events,
             reports: watch::channel(None).0,
-            denies: &[],
-            proves: true,
+            denied_flows: &[],
+            has_quorum: true,
         };
-        (Arc::new(store), happened)
+        (Arc::new(store), receiver)
     }
 
     pub(super) fn put(&self, kind: Kind, name: &str, owner: Owner, audience: Audience) {
         self.state.send_modify(|state| {
-            let mut history = History::continuing(state.clone());
+            let mut history = History::from_state(state.clone());
             history.put(kind, name, owner, audience);
-            *state = history.now();
+            *state = history.latest();
         });
     }
 
@@ -50,10 +52,10 @@ impl Store {
         self.state.borrow().iter().cloned().collect()
     }
 
-    pub(super) async fn until(&self, what: &str, done: impl Fn(&Snapshot) -> bool) {
+    pub(super) async fn wait_until(&self, description: &str, done: impl Fn(&Snapshot) -> bool) {
         let mut states = self.state.subscribe();
-        let waited = tokio::time::timeout(PATIENCE, states.wait_for(|state| done(state)));
-        assert!(waited.await.is_ok(), "{what}: {:?}", self.contents());
+        let wait = tokio::time::timeout(TIMEOUT, states.wait_for(|state| done(state)));
+        assert!(wait.await.is_ok(), "{description}: {:?}", self.contents());
     }
 }
 
@@ -64,18 +66,18 @@ impl Inbox for Store {
         Ok(())
     }
 
-    async fn proof(&self) -> Option<u64> {
-        self.proves.then(|| self.state.borrow().version())
+    async fn read_index(&self) -> Option<u64> {
+        self.has_quorum.then(|| self.state.borrow().version())
     }
 }
 
 #[tonic::async_trait]
-impl ZoneEnd for Store {
+impl ClientInbox for Store {
     async fn revoke(&self, _: higuma_model::ZoneRevocations) -> Result<(), InboxError> {
         Ok(())
     }
 
-    async fn take_back(&self, owned: Vec<Resource>) -> Result<(), InboxError> {
+    async fn recover_owned(&self, owned: Vec<Resource>) -> Result<(), InboxError> {
         self.state.send_modify(|state| {
             let mut next = (**state).clone();
             let modified_at = next.version() + 1;
@@ -90,14 +92,14 @@ impl ZoneEnd for Store {
 
 #[tonic::async_trait]
 impl Zones for Store {
-    async fn admit(&self, flow: Flow, hello: &Hello) -> Result<(), Denied> {
-        if self.denies.contains(&flow) {
-            return Err(Denied { zone: hello.zone.clone(), why: "it is disabled".to_owned() });
+    async fn admit(&self, flow: Flow, hello: &Hello) -> Result<(), AdmissionError> {
+        if self.denied_flows.contains(&flow) {
+            return Err(AdmissionError { zone: hello.zone.clone(), reason: "disabled".to_owned() });
         }
         Ok(())
     }
 
-    fn may_stay(&self, _: &Hello, _: &Snapshot) -> Result<(), Denied> {
+    fn check_admitted(&self, _: &Hello, _: &Snapshot) -> Result<(), AdmissionError> {
         Ok(())
     }
 

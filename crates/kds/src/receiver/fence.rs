@@ -1,4 +1,4 @@
-//! When a receiver refuses to follow its sender at all.
+//! Conditions under which a receiver stops syncing from its sender.
 
 use std::collections::BTreeMap;
 
@@ -8,85 +8,91 @@ use crate::batch::Position;
 use crate::proto::higuma::commit::ResumeMode;
 use crate::wire::Direction;
 
-/// An inventory's answer that removes more of a kind than both of these is taken for a sender that
-/// lost its state: an operator's real clean-up of that size while the stream was away is rare, and
-/// costs one command.
-const MANY: usize = 50;
-const MANY_PERCENT: usize = 20;
+/// An inventory sync that removes more resources of one kind than both thresholds suggests that the
+/// sender lost its state. Legitimate cleanups of that size during a disconnect are rare, and one
+/// command confirms them.
+const MASS_REMOVAL_COUNT: usize = 50;
+const MASS_REMOVAL_PERCENT: usize = 20;
 
-/// Why this end follows nothing from that sender, and what mends it.
+/// The reason a receiver is fenced. Each message includes the remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Fence {
     #[error(
-        "the sender is cluster {got}, but what is here came from cluster {have}: correct the \
-         address, or let the zone follow the other cluster with `higuma zone adopt`"
+        "the sender is cluster {sender}, but the local data came from cluster {local}; \
+         correct the address, or switch clusters with `higuma zone adopt`"
     )]
-    AnotherCluster { have: ClusterId, got: ClusterId },
+    ClusterMismatch { local: ClusterId, sender: ClusterId },
     #[error(
-        "the sender is cluster {got}, which was restored from this zone's as of version {restored}, and \
-         version {} was followed here. The zone keeps what it has until the policies there are the \
-         same, or until `higuma zone adopt`", have.version
+        "the sender is cluster {sender}, restored from a backup at version {restored}, but \
+         this zone has synced version {}. The zone keeps its data until the policies match \
+         or you run `higuma zone adopt`", have.version
     )]
-    OlderBackup { have: Position, got: ClusterId, restored: u64 },
-    #[error("the sender is cluster {got}, but this end is pinned to {pinned}: correct either")]
-    NotPinned { pinned: ClusterId, got: ClusterId },
+    OlderBackup { local: Position, sender: ClusterId, restored: u64 },
     #[error(
-        "the sender's history up to version {} is not the one that was followed here: it was \
-         restored or formed anew. The zone keeps what it has until `higuma zone adopt`", have.version
+        "the sender is cluster {sender}, but this zone is pinned to {pinned}; correct the \
+         address or the pinned ID"
     )]
-    AnotherHistory { have: Position },
+    PinMismatch { pinned: ClusterId, sender: ClusterId },
     #[error(
-        "the sender's cluster is at version {got}, behind version {} that was followed here: it \
-         was rolled back. The zone keeps what it has until `higuma zone adopt`", have.version
+        "the sender's history up to version {} differs from the synced history: the cluster \
+         was restored or recreated. The zone keeps its data until you run `higuma zone \
+         adopt`", have.version
     )]
-    RolledBack { have: Position, got: u64 },
+    HistoryMismatch { local: Position },
     #[error(
-        "the sender would remove {removed} of {of} {kind} resources after a long absence. The \
-         zone keeps them until `higuma zone adopt`"
+        "the sender's cluster is at version {sender}, behind the synced version {}: it was \
+         rolled back. The zone keeps its data until you run `higuma zone adopt`", have.version
     )]
-    MassRemoval { kind: Kind, removed: usize, of: usize },
+    RolledBack { local: Position, sender: u64 },
+    #[error(
+        "the sender would remove {removed} of {total} {kind} resources after a long \
+         disconnect. The zone keeps them until you run `higuma zone adopt`"
+    )]
+    MassRemoval { kind: Kind, removed: usize, total: usize },
 }
 
 impl Fence {
-    /// Whether the sender may have the policies that are here, however old its state is.
-    pub(crate) fn is_worth_a_look(&self) -> bool {
+    /// Returns whether the fence is lifted automatically if the sender has the same policies.
+    pub(crate) fn may_auto_adopt(&self) -> bool {
         matches!(self, Self::OlderBackup { .. })
     }
 }
 
-/// What a sender says of itself when a stream opens.
+/// The contents of the sender's opening commit.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Opening {
     pub(super) at: Position,
     pub(super) mode: ResumeMode,
-    /// The cluster that its own goes on from, and up to which version of that one.
+    /// The sender's predecessor cluster and the last version inherited from it.
     pub(super) predecessor: Option<(ClusterId, u64)>,
 }
 
-/// Whether an opening is of another history than the one at `own`.
-pub(super) fn judge(
-    own: Option<Position>,
+/// Returns a fence if the opening is incompatible with `position` or the pinned cluster.
+pub(super) fn check(
+    position: Option<Position>,
     pinned: Option<ClusterId>,
     opening: Opening,
 ) -> Option<Fence> {
     let Opening { at, mode, predecessor } = opening;
     if let Some(pinned) = pinned.filter(|pinned| *pinned != at.cluster) {
-        return Some(Fence::NotPinned { pinned, got: at.cluster });
+        return Some(Fence::PinMismatch { pinned, sender: at.cluster });
     }
-    let have = own?;
-    if have.cluster != at.cluster {
-        match predecessor.filter(|(cluster, _)| *cluster == have.cluster) {
-            None => return Some(Fence::AnotherCluster { have: have.cluster, got: at.cluster }),
-            Some((_, restored)) if have.version > restored => {
-                return Some(Fence::OlderBackup { have, got: at.cluster, restored });
+    let local = position?;
+    if local.cluster != at.cluster {
+        match predecessor.filter(|(cluster, _)| *cluster == local.cluster) {
+            None => {
+                return Some(Fence::ClusterMismatch { local: local.cluster, sender: at.cluster });
+            }
+            Some((_, restored)) if local.version > restored => {
+                return Some(Fence::OlderBackup { local, sender: at.cluster, restored });
             }
             Some(_) => {}
         }
     }
     match mode {
-        ResumeMode::RolledBack => Some(Fence::RolledBack { have, got: at.version }),
-        // A list means that the sender does not know the position that it was told.
-        ResumeMode::Foreign | ResumeMode::List => Some(Fence::AnotherHistory { have }),
+        ResumeMode::RolledBack => Some(Fence::RolledBack { local, sender: at.version }),
+        // A full list means that the sender does not recognize the receiver's position.
+        ResumeMode::Foreign | ResumeMode::List => Some(Fence::HistoryMismatch { local }),
         ResumeMode::None | ResumeMode::Resume | ResumeMode::Inventory => None,
     }
 }
@@ -100,10 +106,12 @@ pub(super) fn mass_removal(
     for key in removed {
         *by_kind.entry(key.kind()).or_default() += 1;
     }
-    by_kind.into_iter().filter(|(_, removed)| *removed > MANY).find_map(|(kind, removed)| {
-        let synced = local.of_kind(kind).filter(|r| direction.may_write(&r.owner));
-        let of = synced.count();
-        let many = removed * 100 > of * MANY_PERCENT;
-        many.then_some(Fence::MassRemoval { kind, removed, of })
-    })
+    by_kind.into_iter().filter(|(_, removed)| *removed > MASS_REMOVAL_COUNT).find_map(
+        |(kind, removed)| {
+            let synced = local.of_kind(kind).filter(|r| direction.may_write(&r.owner));
+            let total = synced.count();
+            let exceeded = removed * 100 > total * MASS_REMOVAL_PERCENT;
+            exceeded.then_some(Fence::MassRemoval { kind, removed, total })
+        },
+    )
 }

@@ -1,4 +1,4 @@
-//! A batch while it comes in, and the judgement of what is in it.
+//! Staging and validation of incoming batches.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -11,47 +11,47 @@ use crate::batch::{MAX_BATCH_BYTES, MAX_REASON_CHARS, Verdict};
 use crate::messages::{self, Request, Response};
 use crate::wire::{self, Direction, split_entry_name};
 
-/// Bytes staged before the stream is given up: what a sender may put in a batch, and the framing.
+/// Maximum staged size before the stream is aborted: a full batch plus framing.
 const MAX_STAGED_BYTES: usize = 2 * MAX_BATCH_BYTES;
 
 /// Charged for each staged item, so that empty ones are not free. Half of what a sender charges.
 const ITEM_BYTES: usize = 64;
 
-/// Responses of types, by type name, waiting for their Commit.
+/// Per-type responses that are waiting for their Commit.
 #[derive(Debug, Default)]
-pub(crate) struct Staged {
+pub(crate) struct StagedBatch {
     /// Entries stay encoded until the commit: decoded, they can be many times larger.
     by_type: BTreeMap<String, (Vec<Vec<u8>>, Vec<String>)>,
     bytes: usize,
 }
 
-/// What of a batch is to be written, and what is refused.
+/// The accepted changes and rejected resources of a batch.
 #[derive(Debug, Default)]
-pub(crate) struct Judged {
+pub(crate) struct ValidatedBatch {
     pub(crate) upserts: Vec<Resource>,
     pub(crate) removed: Vec<Key>,
-    pub(crate) refused: Vec<Verdict>,
+    pub(crate) rejected: Vec<Verdict>,
 }
 
-/// What it says of a resource that a batch does not name it.
+/// Treatment of local resources that are missing from a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Absence {
-    /// Nothing: removals are named.
-    SaysNothing,
-    /// The sender has it not, unless it has nothing of the kind: absence is not deletion.
-    Removes,
-    /// The sender has it not. For a difference that an operator sees before it is written.
-    RemovesAll,
+pub(crate) enum PruneMode {
+    /// Keep them. Removals are explicit.
+    Never,
+    /// Remove them, unless the batch has no resources of that kind.
+    UnlessEmpty,
+    /// Remove them. Used for adoption previews.
+    Always,
 }
 
-/// Subscriptions that name every synced resource here and its version at its owner.
-/// With `digests` what they say, too.
+/// Builds subscriptions that list every synced resource with its owner's version and, if `digests`
+/// is set, a digest of its spec.
 pub(crate) fn inventory(direction: &Direction, local: &Snapshot, digests: bool) -> Vec<Request> {
     let kinds = direction.kinds().iter();
     kinds.map(|kind| inventory_of(direction, *kind, local, digests)).collect()
 }
 
-/// The same of one kind.
+/// Builds the inventory subscription for one kind.
 pub(super) fn inventory_of(
     direction: &Direction,
     kind: Kind,
@@ -59,19 +59,19 @@ pub(super) fn inventory_of(
     digests: bool,
 ) -> Request {
     let synced = local.of_kind(kind).filter(|r| direction.may_write(&r.owner));
-    let said = |r: &Resource| match digests {
+    let version_tag = |r: &Resource| match digests {
         true => format!("{}/{:016x}", r.version, digest(&r.spec)),
         false => r.version.to_string(),
     };
     let versions: HashMap<String, String> =
-        synced.map(|r| (format!("{}.{}", r.key.name(), r.key.mesh()), said(r))).collect();
+        synced.map(|r| (format!("{}.{}", r.key.name(), r.key.mesh()), version_tag(r))).collect();
     Request {
         initial_resource_versions: versions,
         ..messages::subscription(direction, kind.name())
     }
 }
 
-impl Staged {
+impl StagedBatch {
     pub(crate) fn add(&mut self, response: Response) -> Result<(), ReceiveError> {
         let items = 1 + response.resources.len() + response.removed_resources.len();
         self.bytes += response.encoded_len() + items * ITEM_BYTES;
@@ -85,20 +85,21 @@ impl Staged {
     }
 
     pub(crate) fn entries(&self) -> u32 {
-        let count: usize = self.by_type.values().map(|(put, gone)| put.len() + gone.len()).sum();
+        let count: usize =
+            self.by_type.values().map(|(upserts, removed)| upserts.len() + removed.len()).sum();
         u32::try_from(count).unwrap_or(u32::MAX)
     }
 
-    /// Decodes and checks every entry. A refused one keeps its last accepted value; nothing that
-    /// another owner has here is overwritten or removed.
-    pub(crate) fn judge(
+    /// Decodes and validates every entry. A rejected resource keeps its last accepted value.
+    /// Resources of other owners are never overwritten or removed.
+    pub(crate) fn validate(
         mut self,
         direction: &Direction,
         local: &Snapshot,
-        absence: Absence,
-    ) -> Judged {
-        let mut judged = Judged::default();
-        if absence == Absence::RemovesAll {
+        prune_mode: PruneMode,
+    ) -> ValidatedBatch {
+        let mut validated = ValidatedBatch::default();
+        if prune_mode == PruneMode::Always {
             for kind in direction.kinds() {
                 self.by_type.entry(kind.name().to_owned()).or_default();
             }
@@ -107,79 +108,83 @@ impl Staged {
             let entries = entries.iter().map(|entry| Entry::decode(&entry[..]).unwrap_or_default());
             let kind = type_url.parse::<Kind>().ok().filter(|k| direction.kinds().contains(k));
             let Some(kind) = kind else {
-                judged.refuse_type(&type_url, entries);
+                validated.reject_type(&type_url, entries);
                 continue;
             };
-            let before = judged.refused.len();
-            let mut named = BTreeSet::new();
+            let rejected_before = validated.rejected.len();
+            let mut listed = BTreeSet::new();
             for entry in entries {
-                named.extend(split_entry_name(kind, &entry.name));
-                match accepted(direction, kind, &entry, local) {
+                listed.extend(split_entry_name(kind, &entry.name));
+                match validate_entry(direction, kind, &entry, local) {
                     Ok(resource) => {
-                        named.insert(resource.key.clone());
-                        judged.upserts.push(resource);
+                        listed.insert(resource.key.clone());
+                        validated.upserts.push(resource);
                     }
-                    Err(reason) => judged.refuse(kind.name(), &entry, &reason),
+                    Err(reason) => validated.reject(kind.name(), &entry, &reason),
                 }
             }
             let removed = names.iter().filter_map(|name| split_entry_name(kind, name).ok());
-            judged.removed.extend(removed.filter(|key| may_remove(direction, key, local)));
-            // A refused entry may have a name that says nothing: then none is missing for sure.
-            let removes = match absence {
-                Absence::SaysNothing => false,
-                Absence::Removes => !named.is_empty(),
-                Absence::RemovesAll => true,
+            validated.removed.extend(removed.filter(|key| may_remove(direction, key, local)));
+            // A rejected entry may have an invalid name, so do not prune a kind that has
+            // rejections.
+            let prune = match prune_mode {
+                PruneMode::Never => false,
+                PruneMode::UnlessEmpty => !listed.is_empty(),
+                PruneMode::Always => true,
             };
-            if removes && judged.refused.len() == before {
-                let here = local.of_kind(kind).filter(|r| direction.may_write(&r.owner));
-                let absent = here.filter(|r| !named.contains(&r.key)).map(|r| r.key.clone());
-                judged.removed.extend(absent);
+            if prune && validated.rejected.len() == rejected_before {
+                let existing = local.of_kind(kind).filter(|r| direction.may_write(&r.owner));
+                let absent = existing.filter(|r| !listed.contains(&r.key)).map(|r| r.key.clone());
+                validated.removed.extend(absent);
             }
         }
-        judged
+        validated
     }
 }
 
-impl Judged {
-    fn refuse(&mut self, type_name: &str, entry: &Entry, reason: &str) {
+impl ValidatedBatch {
+    fn reject(&mut self, type_name: &str, entry: &Entry, reason: &str) {
         let (name, mesh) = entry.name.rsplit_once('.').unwrap_or((&entry.name, ""));
-        let short = |text: &str| text.chars().take(MAX_REASON_CHARS).collect::<String>();
-        self.refused.push(Verdict {
-            r#type: short(type_name),
-            mesh: short(mesh),
-            name: short(name),
-            version: short(&entry.version),
-            reason: short(reason),
+        let truncate = |text: &str| text.chars().take(MAX_REASON_CHARS).collect::<String>();
+        self.rejected.push(Verdict {
+            r#type: truncate(type_name),
+            mesh: truncate(mesh),
+            name: truncate(name),
+            version: truncate(&entry.version),
+            reason: truncate(reason),
         });
     }
 
-    fn refuse_type(&mut self, type_name: &str, entries: impl Iterator<Item = Entry>) {
+    fn reject_type(&mut self, type_name: &str, entries: impl Iterator<Item = Entry>) {
         for entry in entries {
-            self.refuse(type_name, &entry, "this type is not received here");
+            self.reject(type_name, &entry, "unsupported resource type");
         }
     }
 }
 
-fn accepted(
+fn validate_entry(
     direction: &Direction,
     kind: Kind,
     entry: &Entry,
     local: &Snapshot,
 ) -> Result<Resource, String> {
     let resource = wire::decode(direction, kind, entry)?;
-    // What an inventory and a removal name is the entry's name: it must be the resource's.
-    let named = format!("{}.{}", resource.key.name(), resource.key.mesh());
-    if entry.name != named {
-        return Err(format!("the entry is named {:?} but holds {named:?}", entry.name));
+    // Inventories and removals refer to the entry name, so it must match the resource.
+    let expected_name = format!("{}.{}", resource.key.name(), resource.key.mesh());
+    if entry.name != expected_name {
+        return Err(format!(
+            "entry name {:?} does not match resource name {expected_name:?}",
+            entry.name
+        ));
     }
     match local.get(&resource.key) {
-        Some(here) if !direction.may_write(&here.owner) => {
-            Err(format!("the name is taken here by a resource of {}", here.owner))
+        Some(existing) if !direction.may_write(&existing.owner) => {
+            Err(format!("name conflicts with a resource owned by {}", existing.owner))
         }
         _ => Ok(resource),
     }
 }
 
 fn may_remove(direction: &Direction, key: &Key, local: &Snapshot) -> bool {
-    local.get(key).is_none_or(|here| direction.may_write(&here.owner))
+    local.get(key).is_none_or(|existing| direction.may_write(&existing.owner))
 }

@@ -6,7 +6,7 @@ use super::*;
 use crate::testing::{CLUSTER, History, copy, key, to_west, view, write};
 use crate::{SendError, Sender, StreamState};
 
-/// A sender and a receiver with nothing between them.
+/// A directly connected sender and receiver.
 struct Link {
     sender: Sender,
     receiver: Receiver,
@@ -18,7 +18,7 @@ struct Link {
 impl Link {
     fn open(global: &History, local: Arc<Snapshot>) -> Self {
         let position = local.upstream();
-        let sender = Sender::new(to_west(), global.now(), position);
+        let sender = Sender::new(to_west(), global.latest(), position);
         let receiver = Receiver::new(to_west(), position, None);
         let mut link = Self { sender, receiver, local, fenced: None, batches: Vec::new() };
         for request in link.receiver.subscriptions() {
@@ -27,7 +27,7 @@ impl Link {
         link
     }
 
-    /// Runs until neither end has anything to say.
+    /// Exchanges messages until both sides are idle.
     fn settle(&mut self) -> Result<(), SendError> {
         loop {
             let responses = self.sender.advance()?;
@@ -52,7 +52,7 @@ impl Link {
                     self.sender.receive(&reply).unwrap();
                 }
                 Action::Fenced(fence) => self.fenced = Some(fence),
-                Action::Accepted | Action::Moved(_) => {}
+                Action::Accepted | Action::Advanced(_) => {}
             }
         }
     }
@@ -69,22 +69,22 @@ fn global() -> History {
     global
 }
 
-/// A zone that follows `global`.
+/// Returns a zone that is synced with `global`.
 fn synced(global: &History) -> Arc<Snapshot> {
     let mut link = Link::open(global, fresh());
     link.settle().unwrap();
-    assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &global.now()));
+    assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &global.latest()));
     link.local
 }
 
 #[test]
-fn a_fresh_zone_trusts_the_first_global() {
+fn new_zone_trusts_first_global() {
     let zone = synced(&global());
-    assert_eq!(zone.upstream(), Some(crate::batch::position_of(&global().now())));
+    assert_eq!(zone.upstream(), Some(crate::batch::position_of(&global().latest())));
 }
 
 #[test]
-fn a_resumed_zone_gets_the_difference_and_deletions_by_name() {
+fn resume_sends_only_changes_and_removals() {
     let mut global = global();
     let zone = synced(&global);
     global.policy("b");
@@ -93,55 +93,59 @@ fn a_resumed_zone_gets_the_difference_and_deletions_by_name() {
     link.settle().unwrap();
     let [batch] = link.batches.as_slice() else { panic!("{:?}", link.batches) };
     assert_eq!((batch.upserts.len(), batch.removed.len()), (1, 1), "{batch:?}");
-    assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &global.now()));
+    assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &global.latest()));
 }
 
 #[test]
-fn another_history_fences_and_changes_nothing() {
+fn different_history_fences_without_changes() {
     let zone = synced(&global());
     let mut other_epoch = History::new(CLUSTER);
     other_epoch.epoch(66);
     other_epoch.policy("z");
     let mut cases = vec![
         ("another cluster", History::new(ClusterId(4)), "is cluster 0000"),
-        ("an empty cluster of that id", History::new(CLUSTER), ""),
-        ("another epoch", other_epoch, "restored or formed anew"),
+        ("an empty cluster with the same ID", History::new(CLUSTER), ""),
+        ("another epoch", other_epoch, "restored or recreated"),
     ];
-    for (why, other, text) in &mut cases {
+    for (case, other, text) in &mut cases {
         other.policy("x");
         other.policy("y");
-        if *why == "an empty cluster of that id" {
+        if *case == "an empty cluster with the same ID" {
             *other = History::new(CLUSTER);
         }
         let mut link = Link::open(other, zone.clone());
         link.settle().unwrap();
-        if link.sender.wants_proof() {
-            link.sender.proved(other.now().version());
+        if link.sender.needs_read_index() {
+            link.sender.set_read_index(other.latest().version());
             link.settle().unwrap();
             *text = "rolled back";
         }
-        let fence = link.fenced.unwrap_or_else(|| panic!("{why}: not fenced"));
-        assert!(fence.to_string().contains(*text), "{why}: {fence}");
-        assert_eq!(link.local, zone, "{why}: nothing changed");
-        assert_eq!(link.sender.state(), StreamState::Fenced(fence.to_string()), "{why}: both say");
+        let fence = link.fenced.unwrap_or_else(|| panic!("{case}: not fenced"));
+        assert!(fence.to_string().contains(*text), "{case}: {fence}");
+        assert_eq!(link.local, zone, "{case}: nothing changed");
+        assert_eq!(
+            link.sender.state(),
+            StreamState::Fenced(fence.to_string()),
+            "{case}: sender state"
+        );
     }
 }
 
 #[test]
-fn a_pinned_cluster_is_the_only_one() {
+fn accepts_only_pinned_cluster() {
     let mut link = Link::open(&global(), fresh());
     link.receiver = Receiver::new(to_west(), None, Some(ClusterId(4)));
     link.settle().unwrap();
-    assert!(matches!(link.fenced, Some(Fence::NotPinned { .. })), "{:?}", link.fenced);
+    assert!(matches!(link.fenced, Some(Fence::PinMismatch { .. })), "{:?}", link.fenced);
 }
 
 #[test]
-fn an_empty_list_deletes_nothing() {
+fn empty_list_deletes_nothing() {
     let zone = synced(&global());
-    // Adopted: the zone forgot its position, and the new global has nothing.
+    // The zone has discarded its position, and the new global is empty.
     let mut link = Link::open(&History::new(ClusterId(4)), zone.clone());
     link.receiver = Receiver::new(to_west(), None, None);
-    link.sender = Sender::new(to_west(), History::new(ClusterId(4)).now(), None);
+    link.sender = Sender::new(to_west(), History::new(ClusterId(4)).latest(), None);
     link.receiver.subscriptions().iter().for_each(|r| link.sender.receive(r).unwrap());
     link.settle().unwrap();
     assert_eq!(copy(&to_west(), &link.local), copy(&to_west(), &zone));
@@ -149,25 +153,25 @@ fn an_empty_list_deletes_nothing() {
 }
 
 #[test]
-fn an_adopted_list_replaces_what_it_names_kinds_of() {
+fn full_list_replaces_only_listed_kinds() {
     let zone = synced(&global());
     let mut other = History::new(ClusterId(4));
     other.policy("b");
     let mut link = Link::open(&other, zone);
     link.receiver = Receiver::new(to_west(), None, None);
-    link.sender = Sender::new(to_west(), other.now(), None);
+    link.sender = Sender::new(to_west(), other.latest(), None);
     link.receiver.subscriptions().iter().for_each(|r| link.sender.receive(r).unwrap());
     link.settle().unwrap();
-    let mut expected = view(&to_west(), &other.now());
+    let mut expected = view(&to_west(), &other.latest());
     expected.insert(key(Kind::Mesh, "default"), 3);
     assert_eq!(copy(&to_west(), &link.local), expected, "no mesh was listed, so none is deleted");
 }
 
 #[test]
-fn one_bad_resource_costs_itself() {
+fn invalid_resource_does_not_block_batch() {
     let mut global = global();
     let zone = synced(&global);
-    global.bad_mesh("default");
+    global.put_invalid_mesh("default");
     global.policy("b");
     let mut link = Link::open(&global, zone.clone());
     link.settle().unwrap();
@@ -176,29 +180,29 @@ fn one_bad_resource_costs_itself() {
     assert!(verdict.reason.contains("mtls.backends[0].type"), "{verdict:?}");
     let mesh = key(Kind::Mesh, "default");
     assert_eq!(link.local.get(&mesh), zone.get(&mesh), "the last accepted value stays");
-    assert_eq!(link.local.len(), zone.len() + 1, "the rest applied");
-    assert_eq!(link.local.upstream().unwrap().version, global.now().version());
+    assert_eq!(link.local.len(), zone.len() + 1, "the other resources are applied");
+    assert_eq!(link.local.upstream().unwrap().version, global.latest().version());
 
     global.put(Kind::Mesh, "default", Owner::Global, Audience::AllZones);
-    link.sender.offer(global.now()).unwrap();
+    link.sender.update(global.latest()).unwrap();
     link.settle().unwrap();
-    assert_eq!(link.sender.verdicts(), [], "mended");
-    assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &global.now()));
+    assert_eq!(link.sender.verdicts(), [], "fixed");
+    assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &global.latest()));
 }
 
 #[test]
-fn what_others_own_here_is_neither_taken_nor_removed() {
+fn protects_resources_of_other_owners() {
     let mut zone = History::new(ClusterId(0xfee1));
     zone.put(Kind::Mesh, "default", Owner::zone("west"), Audience::None);
-    let mut link = Link::open(&global(), zone.now());
+    let mut link = Link::open(&global(), zone.latest());
     link.settle().unwrap();
     let [verdict] = link.sender.verdicts() else { panic!("{:?}", link.sender.verdicts()) };
-    assert_eq!(verdict.reason, "the name is taken here by a resource of zone west");
+    assert_eq!(verdict.reason, "name conflicts with a resource owned by zone west");
     assert_eq!(link.local.get(&key(Kind::Mesh, "default")).unwrap().owner, Owner::zone("west"));
 }
 
 #[test]
-fn an_inventory_gets_what_it_lacks_and_loses_what_is_gone() {
+fn inventory_sync_adds_and_removes_resources() {
     let mut global = global();
     global.policy("gone");
     let zone = synced(&global);
@@ -209,19 +213,19 @@ fn an_inventory_gets_what_it_lacks_and_loses_what_is_gone() {
     link.settle().unwrap();
     let [batch] = link.batches.as_slice() else { panic!("{:?}", link.batches) };
     assert_eq!((batch.upserts.len(), batch.removed.len()), (1, 1), "{batch:?}");
-    assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &global.now()));
+    assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &global.latest()));
 }
 
 #[test]
-fn an_inventory_that_would_lose_most_fences() {
+fn inventory_sync_fences_on_mass_removal() {
     let mut global = global();
     (0..60).for_each(|n| global.policy(&format!("p{n}")));
     let zone = synced(&global);
     (0..51).for_each(|n| global.delete(Kind::TrafficPermission, &format!("p{n}")));
-    let mut within = Link::open(&global, zone.clone());
-    within.settle().unwrap();
-    assert_eq!(within.fenced, None, "deletions that the history holds never fence");
-    assert_eq!(copy(&to_west(), &within.local), view(&to_west(), &global.now()));
+    let mut incremental = Link::open(&global, zone.clone());
+    incremental.settle().unwrap();
+    assert_eq!(incremental.fenced, None, "deletions with tombstones never fence");
+    assert_eq!(copy(&to_west(), &incremental.local), view(&to_west(), &global.latest()));
 
     global.pass_horizon();
     let mut link = Link::open(&global, zone.clone());
@@ -232,10 +236,10 @@ fn an_inventory_that_would_lose_most_fences() {
 }
 
 #[test]
-fn a_sender_that_breaks_the_protocol_is_told_off() {
+fn rejects_protocol_violations() {
     use crate::batch::position_of;
     use crate::proto::higuma::commit::Step;
-    let state = global().now();
+    let state = global().latest();
     let zone = synced(&global());
     let at = position_of(&state);
     let send = |receiver: &mut Receiver, commit: Commit| {
@@ -254,71 +258,71 @@ fn a_sender_that_breaks_the_protocol_is_told_off() {
         Commit { from, entries, ..Commit::at(position, Step::Batch) }
     };
     let older = Position { version: at.version - 1, ..at };
-    for (why, commit) in [
-        ("a batch that builds elsewhere", batch(at.version + 2, at.version + 1, 0)),
-        ("a batch that goes back", batch(at.version - 1, at.version, 0)),
-        ("a batch that lost a message", batch(at.version + 1, at.version, 1)),
-        ("a mark that goes back", Commit::at(older, Step::Mark)),
-        ("a step of the future", Commit { step: 77, ..Commit::at(at, Step::Mark) }),
-        ("no cluster", Commit { cluster_id: "x".to_owned(), ..Commit::at(at, Step::Mark) }),
+    for (case, commit) in [
+        ("batch with the wrong base", batch(at.version + 2, at.version + 1, 0)),
+        ("batch that moves backward", batch(at.version - 1, at.version, 0)),
+        ("batch with a missing entry", batch(at.version + 1, at.version, 1)),
+        ("mark that moves backward", Commit::at(older, Step::Mark)),
+        ("unknown step", Commit { step: 77, ..Commit::at(at, Step::Mark) }),
+        ("invalid cluster ID", Commit { cluster_id: "x".to_owned(), ..Commit::at(at, Step::Mark) }),
     ] {
         let error = send(&mut opened(), commit).unwrap_err();
-        assert!(matches!(error, ReceiveError::Protocol(_)), "{why}: {error}");
+        assert!(matches!(error, ReceiveError::Protocol(_)), "{case}: {error}");
     }
     for mode in [ResumeMode::Resume, ResumeMode::Inventory, ResumeMode::None] {
         let mut opening = Commit::at(older, Step::Opening);
         opening.mode = mode.into();
         let mut receiver = Receiver::new(to_west(), Some(at), None);
-        assert!(send(&mut receiver, opening.clone()).is_err(), "{mode:?} from behind");
+        assert!(send(&mut receiver, opening.clone()).is_err(), "{mode:?} at an older version");
         let mut receiver = Receiver::new(to_west(), None, None);
-        assert!(send(&mut receiver, opening).is_err(), "{mode:?} that nobody asked for");
+        assert!(send(&mut receiver, opening).is_err(), "{mode:?} without a position");
     }
     let mut receiver = Receiver::new(to_west(), Some(at), None);
     assert!(send(&mut receiver, batch(at.version + 1, at.version, 0)).is_err(), "not opened");
     send(&mut opened(), batch(at.version + 1, at.version, 0)).unwrap();
 }
 
-/// Cluster 4, which goes on from what `global` is now.
+/// Returns cluster 4, a successor of `global` at its current version.
 fn successor(global: &History) -> History {
-    let mut next = History::continuing(global.now());
-    next.change(|state| *state = state.succeeded_by(ClusterId(4)));
+    let mut next = History::from_state(global.latest());
+    next.change(|state| *state = state.to_successor(ClusterId(4)));
     next
 }
 
 #[test]
-fn a_zone_follows_a_cluster_that_goes_on_from_its_own() {
+fn zone_syncs_from_successor_cluster() {
     let mut global = global();
     let behind = synced(&global);
     global.policy("b");
     global.delete(Kind::TrafficPermission, "a");
-    let level = synced(&global);
+    let current = synced(&global);
     let mut next = successor(&global);
     next.epoch(44);
-    for zone in [&behind, &level] {
-        // Nothing to write yet for the second: its position moves by a mark.
+    for zone in [&behind, &current] {
+        // The second zone has no changes to write, so a mark advances its position.
         let mut link = Link::open(&next, zone.clone());
         link.settle().unwrap();
         assert_eq!(link.fenced, None);
-        assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &next.now()));
+        assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &next.latest()));
         assert_eq!(link.receiver.position().map(|at| at.cluster), Some(ClusterId(4)));
     }
     next.policy("c");
-    for zone in [behind, level] {
-        let followed = zone.upstream();
+    for zone in [behind, current] {
+        let upstream = zone.upstream();
         let mut link = Link::open(&next, zone);
         link.settle().unwrap();
         let [batch] = link.batches.as_slice() else { panic!("{:?}", link.batches) };
-        assert_eq!(batch.replaces, followed, "in its place, and only there");
-        assert_eq!(link.local.upstream(), Some(crate::batch::position_of(&next.now())));
-        assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &next.now()));
-        let mut again = Link::open(&next, link.local);
-        again.settle().unwrap();
-        assert_eq!((again.fenced, again.batches), (None, vec![]));
+        assert_eq!(batch.replaces, upstream, "the batch replaces the old position");
+        assert_eq!(link.local.upstream(), Some(crate::batch::position_of(&next.latest())));
+        assert_eq!(copy(&to_west(), &link.local), view(&to_west(), &next.latest()));
+        let mut reopened = Link::open(&next, link.local);
+        reopened.settle().unwrap();
+        assert_eq!((reopened.fenced, reopened.batches), (None, vec![]));
     }
 }
 
 #[test]
-fn a_zone_that_has_seen_more_than_the_successor_has_fences() {
+fn zone_ahead_of_successor_fences() {
     let mut global = global();
     let mut next = successor(&global);
     next.epoch(44);
@@ -328,42 +332,37 @@ fn a_zone_that_has_seen_more_than_the_successor_has_fences() {
     fork.policy("f");
     global.policy("lost");
     global.policy("lost-too");
-    let another = {
+    let second_successor = {
         let mut other = successor(&global);
-        other.change(|state| *state = state.succeeded_by(ClusterId(5)));
+        other.change(|state| *state = state.to_successor(ClusterId(5)));
         other
     };
-    for (why, next, zone, expected) in [
-        ("ahead of it", &next, synced(&global), "was restored from this zone's as of version 3"),
-        (
-            "of another epoch there",
-            &another,
-            synced(&fork),
-            "is not the one that was followed here",
-        ),
+    for (case, next, zone, expected) in [
+        ("ahead of the successor", &next, synced(&global), "restored from a backup at version 3"),
+        ("different epoch", &second_successor, synced(&fork), "differs from the synced history"),
     ] {
         let mut link = Link::open(next, zone.clone());
         link.settle().unwrap();
-        let fence = link.fenced.expect(why);
-        assert!(fence.to_string().contains(expected), "{why}: {fence}");
-        assert_eq!((link.local, link.batches), (zone, vec![]), "{why}");
+        let fence = link.fenced.expect(case);
+        assert!(fence.to_string().contains(expected), "{case}: {fence}");
+        assert_eq!((link.local, link.batches), (zone, vec![]), "{case}");
     }
 }
 
 #[test]
-fn a_successor_is_no_other_end_of_a_pin_and_says_nothing_before_it_knows() {
+fn successor_fails_pin_check_and_waits_for_state() {
     let global = global();
     let zone = synced(&global);
     let next = successor(&global);
     let mut link = Link::open(&next, zone.clone());
     link.receiver = Receiver::new(to_west(), zone.upstream(), Some(CLUSTER));
     link.settle().unwrap();
-    assert!(matches!(link.fenced, Some(Fence::NotPinned { .. })), "{:?}", link.fenced);
+    assert!(matches!(link.fenced, Some(Fence::PinMismatch { .. })), "{:?}", link.fenced);
 
-    // A node of it that has not got the state yet.
+    // A successor node that has not received the state yet.
     let mut sender = Sender::new(to_west(), Snapshot::new(ClusterId(4)).into(), zone.upstream());
     assert_eq!(sender.advance().unwrap(), vec![]);
     assert_eq!(sender.state(), StreamState::Held);
-    sender.offer(next.now()).unwrap();
+    sender.update(next.latest()).unwrap();
     assert_eq!(sender.advance().unwrap().len(), 1);
 }

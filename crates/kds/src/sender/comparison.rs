@@ -1,56 +1,56 @@
-//! Whether a receiver has what it is to have: it says so, digests included, and gets what differs.
+//! On-demand consistency check. The receiver sends digests, and the sender repairs any differences.
 
 use super::Sender;
-use super::contents::Difference;
+use super::contents::Diff;
 use super::phase::Phase;
 
-/// How what a receiver has compared with what it is to have. What differed was sent.
+/// The result of comparing a receiver's actual and expected resources. Differences were repaired.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Compared {
-    /// Resources that it is to have.
+pub struct ComparisonResult {
+    /// Number of expected resources.
     pub resources: usize,
-    /// Those that it lacked or had otherwise, and those that it had and should not.
+    /// Number of missing, modified and unexpected resources.
     pub differing: usize,
-    /// The first of these.
+    /// Description of the first difference.
     pub first: Option<String>,
 }
 
-/// Whether both ends are to be compared, or were.
+/// State of a comparison.
 #[derive(Debug, Default)]
 pub(super) enum Comparison {
     #[default]
     None,
-    Wanted,
-    UnderWay,
-    Done(Compared),
+    Requested,
+    InProgress,
+    Done(ComparisonResult),
 }
 
 impl Comparison {
-    pub(super) fn is_under_way(&self) -> bool {
-        matches!(self, Self::UnderWay)
+    pub(super) fn is_in_progress(&self) -> bool {
+        matches!(self, Self::InProgress)
     }
 
-    /// Whether one was wanted, which is under way then.
-    pub(super) fn begins(&mut self) -> bool {
-        let wanted = matches!(self, Self::Wanted);
-        if wanted {
-            *self = Self::UnderWay;
+    /// Starts a requested comparison. Returns whether there was one.
+    pub(super) fn start_if_requested(&mut self) -> bool {
+        let requested = matches!(self, Self::Requested);
+        if requested {
+            *self = Self::InProgress;
         }
-        wanted
+        requested
     }
 }
 
 impl Sender {
-    /// Has the receiver say what it has, sends what differs, and tells of it by [`compared`](Self::compared).
+    /// Requests a comparison. [`take_comparison`](Self::take_comparison) returns the result.
     pub fn compare(&mut self) {
-        self.comparison = Comparison::Wanted;
+        self.comparison = Comparison::Requested;
     }
 
-    /// What came of a comparison, once the receiver has all that it lacked.
-    pub fn compared(&mut self) -> Option<Compared> {
-        let follows = matches!(self.phase, Phase::Following { .. });
+    /// Takes the comparison result once the receiver has applied all repairs.
+    pub fn take_comparison(&mut self) -> Option<ComparisonResult> {
+        let is_streaming = matches!(self.phase, Phase::Streaming { .. });
         match std::mem::take(&mut self.comparison) {
-            Comparison::Done(compared) if follows => Some(compared),
+            Comparison::Done(result) if is_streaming => Some(result),
             other => {
                 self.comparison = other;
                 None
@@ -58,13 +58,13 @@ impl Sender {
         }
     }
 
-    /// Notes what a comparison that is under way found.
-    pub(super) fn note(&mut self, difference: &Difference) {
-        if self.comparison.is_under_way() {
-            self.comparison = Comparison::Done(Compared {
+    /// Records the result if a comparison is in progress.
+    pub(super) fn record_comparison(&mut self, diff: &Diff) {
+        if self.comparison.is_in_progress() {
+            self.comparison = Comparison::Done(ComparisonResult {
                 resources: self.scope().count(&self.snapshot),
-                differing: difference.len(),
-                first: difference.first(),
+                differing: diff.len(),
+                first: diff.first(),
             });
         }
     }

@@ -1,10 +1,10 @@
-//! Where a sender is with its receiver.
+//! Phases of the sender state machine.
 
 use std::sync::Arc;
 
 use higuma_model::Snapshot;
 
-use super::contents::{Difference, Inventory};
+use super::contents::{Diff, Inventory};
 use crate::proto::higuma::commit::ResumeMode;
 
 #[derive(Debug)]
@@ -18,34 +18,34 @@ pub(super) enum Phase {
         from: u64,
         inventory: Option<Inventory>,
     },
-    /// A list was cut: what it had up to `from` is there, what it had as of version `listed` is not.
-    Relisting {
+    /// A list taken at version `listed` was split, and has been sent up to `from`.
+    ContinuingList {
         from: u64,
         listed: u64,
     },
-    /// A part of a version was sent.
-    Within(Unsent),
-    /// `told`: the receiver knows its position on this stream. `before`: what it has, exactly.
-    Following {
+    /// A version has been partially sent.
+    MidVersion(PendingDiff),
+    /// `announced` is set once a position was sent. `before` is the exact synced state, if known.
+    Streaming {
         at: u64,
-        told: bool,
+        announced: bool,
         before: Option<Arc<Snapshot>>,
     },
     InFlight {
         nonce: String,
-        then: Box<Self>,
+        next: Box<Self>,
     },
     Fenced {
         reason: String,
     },
 }
 
-/// What is to be sent after version `from`, as it was in one state.
+/// The changes after version `from` that remain to be sent, computed from `state`.
 #[derive(Debug)]
-pub(super) struct Unsent {
+pub(super) struct PendingDiff {
     pub(super) from: u64,
-    pub(super) difference: Difference,
+    pub(super) diff: Diff,
     pub(super) state: Arc<Snapshot>,
-    /// The version whose list it is part of.
+    /// The version at which the list was taken.
     pub(super) listed: u64,
 }

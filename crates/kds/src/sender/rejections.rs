@@ -12,7 +12,7 @@ use crate::batch::{MAX_VERDICTS, Verdict};
 #[derive(Debug, Default)]
 pub(super) struct Rejections {
     verdicts: Vec<Verdict>,
-    /// There may be more than are listed.
+    /// Whether there may be unlisted rejections.
     truncated: bool,
 }
 
@@ -21,11 +21,11 @@ impl Rejections {
         self.verdicts.extend(verdicts);
         self.truncated |= self.verdicts.len() >= MAX_VERDICTS;
         // Other zones' ingresses must not displace policies.
-        self.verdicts.sort_by_key(|one| one.r#type == Kind::ZoneIngress.name());
+        self.verdicts.sort_by_key(|verdict| verdict.r#type == Kind::ZoneIngress.name());
         self.verdicts.truncate(MAX_VERDICTS);
     }
 
-    /// Drops those that a batch replaces or removes. Its NACK adds any that are rejected again.
+    /// Drops rejections of resources that `batch` replaces or removes. Its NACK may add them again.
     pub(super) fn supersede(&mut self, batch: &Contents) {
         if self.verdicts.is_empty() {
             return;
@@ -33,30 +33,30 @@ impl Rejections {
         for (kind, (entries, removed)) in &batch.by_kind {
             let names = entries.iter().map(|entry| &entry.name).chain(removed);
             let names: BTreeSet<_> = names.filter_map(|name| name.rsplit_once('.')).collect();
-            self.verdicts.retain(|one| {
-                one.r#type != kind.name()
-                    || !names.contains(&(one.name.as_str(), one.mesh.as_str()))
+            self.verdicts.retain(|verdict| {
+                verdict.r#type != kind.name()
+                    || !names.contains(&(verdict.name.as_str(), verdict.mesh.as_str()))
             });
         }
     }
 }
 
 impl Sender {
-    /// The resources whose current version the receiver rejected on this stream; at most [`MAX_VERDICTS`].
+    /// Returns up to [`MAX_VERDICTS`] resources whose current version was rejected on this stream.
     pub fn verdicts(&self) -> &[Verdict] {
         &self.rejections.verdicts
     }
 
-    /// The version of which the receiver has everything except [`verdicts`](Self::verdicts). `None` while
-    /// a change is being sent.
+    /// Returns the version that the receiver has fully applied, except for
+    /// [`verdicts`](Self::verdicts). Returns `None` while a change is being sent.
     pub(crate) fn acknowledged(&self) -> Option<u64> {
         match self.phase {
-            Phase::Following { at, before: Some(_), .. } => Some(at),
+            Phase::Streaming { at, before: Some(_), .. } => Some(at),
             _ => None,
         }
     }
 
-    /// Whether all listed rejections are resolved, but unlisted ones may remain.
+    /// Returns whether all listed rejections are resolved, but unlisted ones may remain.
     pub(crate) fn has_only_unlisted_rejections(&self) -> bool {
         self.rejections.truncated && self.rejections.verdicts.is_empty()
     }

@@ -1,32 +1,32 @@
-//! What a sender says of its stream.
+//! Stream states and errors reported by the sender.
 
 use crate::batch::MAX_BATCH_BYTES;
 
-/// How far a stream is, for whoever shows it.
+/// Progress of a stream, for status reporting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StreamState {
     /// This node lags behind the receiver and waits to catch up.
     Held,
     Opening,
     Sending,
-    /// Everything up to here is acknowledged: durably applied.
+    /// The receiver has durably applied all changes up to this version.
     Applied(u64),
-    /// The receiver follows another history and says so.
+    /// The receiver rejected the sender's history for this reason.
     Fenced(String),
 }
 
-/// Why a stream ends at this end. Reopening it is always safe.
+/// An error that closes the stream. It is always safe to reopen it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     #[error(
-        "what was written at version {version} takes {bytes} bytes in {entries} entries, but a batch \
-         holds {MAX_BATCH_BYTES}: write less at once"
+        "version {version} has {bytes} bytes in {entries} entries, which exceeds the batch \
+         limit of {MAX_BATCH_BYTES} bytes; use smaller transactions"
     )]
     TooLarge { version: u64, bytes: usize, entries: u32 },
-    #[error("the inventory is too large: it may take at most {0} bytes")]
+    #[error("inventory is too large: the limit is {0} bytes")]
     InventoryTooLarge(usize),
-    #[error("this node's history was replaced while the stream was open: open it anew")]
-    Replaced,
-    #[error("the peer broke the protocol: {0}")]
+    #[error("this node's history was replaced while the stream was open; reconnect")]
+    HistoryReplaced,
+    #[error("protocol violation by the peer: {0}")]
     Protocol(&'static str),
 }

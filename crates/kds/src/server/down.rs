@@ -1,4 +1,4 @@
-//! A GlobalToZoneSync stream: the sender's core between a zone's requests and this node's state.
+//! Server side of the GlobalToZoneSync stream, which drives a `Sender`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,62 +7,63 @@ use futures::stream::{self, BoxStream, StreamExt};
 use higuma_model::ZoneRevocations;
 use tonic::{Status, Streaming};
 
-use super::{Global, Presence, stopping};
+use super::{StreamGuard, SyncService, shutting_down};
 use crate::batch::Verdict;
 use crate::hello::Hello;
-use crate::inbox::{Compare, ZoneStream, Zones};
+use crate::inbox::{CompareTrigger, StreamEvent, Zones};
 use crate::messages::{Request, Response};
 use crate::wire::Direction;
 use crate::{SendError, Sender, StreamState};
 
-/// How long after a failed proof the next is asked for, while a stream is held.
-const PROOF_RETRY: Duration = Duration::from_secs(2);
+/// Delay before retrying a failed read index request while the stream is held.
+const READ_INDEX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-struct Down {
-    global: Global,
-    presence: Presence,
+struct ToZoneStream {
+    global: SyncService,
+    guard: StreamGuard,
     requests: Streaming<Request>,
     sender: Sender,
-    /// How many times the zone had been revoked when the stream opened.
+    /// The zone's revocation count when the stream opened.
     revocations: u64,
     out: VecDeque<Response>,
-    told: Option<StreamState>,
+    last_state: Option<StreamState>,
     /// The rejections that were last published.
     rejected: Vec<Verdict>,
-    compare: Compare,
-    over: bool,
+    compare: CompareTrigger,
+    closed: bool,
 }
 
 pub(super) fn stream(
-    mut global: Global,
+    mut global: SyncService,
     hello: Hello,
     revocations: u64,
-    presence: Presence,
+    guard: StreamGuard,
     requests: Streaming<Request>,
 ) -> BoxStream<'static, Result<Response, Status>> {
     let direction = Direction::ToZone(hello.zone);
     let snapshot = global.snapshots.borrow_and_update().clone();
-    let sender = Sender::new(direction, snapshot, hello.position).of_followed(hello.followed);
-    let (out, compare) = (VecDeque::new(), Compare::default());
-    presence.tell(ZoneStream::Comparable(compare.clone()));
-    let down = Down {
+    let sender =
+        Sender::new(direction, snapshot, hello.position).with_synced_kinds(hello.synced_kinds);
+    let (out, compare) = (VecDeque::new(), CompareTrigger::default());
+    guard.emit(StreamEvent::Comparable(compare.clone()));
+    let down = ToZoneStream {
         global,
-        presence,
+        guard,
         requests,
         sender,
         revocations,
         out,
-        told: None,
+        last_state: None,
         rejected: Vec::new(),
         compare,
-        over: false,
+        closed: false,
     };
-    stream::unfold(down, Down::next).boxed()
+    stream::unfold(down, ToZoneStream::next).boxed()
 }
 
-impl Down {
+impl ToZoneStream {
     async fn next(mut self) -> Option<(Result<Response, Status>, Self)> {
-        while !self.over {
+        while !self.closed {
             if let Some(response) = self.out.pop_front() {
                 return Some((Ok(response), self));
             }
@@ -70,11 +71,11 @@ impl Down {
                 Ok(true) => {}
                 Ok(false) => return None,
                 Err(status) => {
-                    self.over = true;
-                    self.global.complaints.say(
-                        &self.presence.hello.zone,
+                    self.closed = true;
+                    self.global.log_limiter.warn(
+                        &self.guard.hello.zone,
                         &status,
-                        "stream to zone ends",
+                        "stream to zone closed",
                     );
                     return Some((Err(status), self));
                 }
@@ -83,22 +84,22 @@ impl Down {
         None
     }
 
-    /// Sends what there is to send, or waits for an input. False: the zone has left.
+    /// Queues pending responses or waits for input. Returns `false` if the zone disconnected.
     async fn step(&mut self) -> Result<bool, Status> {
-        self.global.still_admitted(&self.presence.hello)?;
-        let zone = &self.presence.hello.zone;
-        if ZoneRevocations::of(&self.global.snapshots.borrow(), zone).times != self.revocations {
+        self.global.check_admitted(&self.guard.hello)?;
+        let zone = &self.guard.hello.zone;
+        if ZoneRevocations::load(&self.global.snapshots.borrow(), zone).times != self.revocations {
             // The zone learns of revocations from the response headers.
             return Err(Status::unavailable("the zone's revocation list changed: reconnect"));
         }
         self.out.extend(self.sender.advance()?);
-        self.tell();
+        self.publish_state();
         if !self.out.is_empty() {
             return Ok(true);
         }
-        let (held, zones) = (self.sender.wants_proof(), self.global.zones.clone());
+        let (needs_read_index, zones) = (self.sender.needs_read_index(), self.global.zones.clone());
         tokio::select! {
-            () = self.global.stop.cancelled() => return Err(stopping()),
+            () = self.global.stop.cancelled() => return Err(shutting_down()),
             request = self.requests.message() => match request? {
                 Some(request) => {
                     self.sender.receive(&request)?;
@@ -107,14 +108,14 @@ impl Down {
                 None => return Ok(false),
             },
             changed = self.global.snapshots.changed() => {
-                changed.map_err(|_| stopping())?;
+                changed.map_err(|_| shutting_down())?;
                 let snapshot = self.global.snapshots.borrow_and_update().clone();
-                self.sender.offer(snapshot)?;
+                self.sender.update(snapshot)?;
             }
-            () = self.compare.asked() => self.sender.compare(),
-            proved = prove(&*zones), if held => {
-                if let Some(version) = proved {
-                    self.sender.proved(version);
+            () = self.compare.requested() => self.sender.compare(),
+            index = read_index(&*zones), if needs_read_index => {
+                if let Some(version) = index {
+                    self.sender.set_read_index(version);
                 }
             }
         }
@@ -128,34 +129,34 @@ impl Down {
         }
         if self.rejected != self.sender.verdicts() {
             self.rejected = self.sender.verdicts().to_vec();
-            self.presence.tell(ZoneStream::Refused(self.rejected.clone()));
+            self.guard.emit(StreamEvent::Rejected(self.rejected.clone()));
         }
-        self.presence.tell(ZoneStream::Acknowledged(version));
+        self.guard.emit(StreamEvent::Acknowledged(version));
         Ok(())
     }
 
-    /// What is new about how far the zone is.
-    fn tell(&mut self) {
+    /// Publishes comparison results and state changes.
+    fn publish_state(&mut self) {
         let sender = &mut self.sender;
-        if let Some(compared) = sender.compared() {
-            self.presence.tell(ZoneStream::Compared(compared));
+        if let Some(result) = sender.take_comparison() {
+            self.guard.emit(StreamEvent::Compared(result));
         }
         let state = sender.state();
-        if self.told.as_ref() == Some(&state) {
+        if self.last_state.as_ref() == Some(&state) {
             return;
         }
-        self.presence.tell(ZoneStream::State(state.clone()));
-        self.told = Some(state);
+        self.guard.emit(StreamEvent::State(state.clone()));
+        self.last_state = Some(state);
     }
 }
 
-/// A proof, or a pause before the next try.
-async fn prove(zones: &dyn Zones) -> Option<u64> {
-    let proved = zones.proof().await;
-    if proved.is_none() {
-        tokio::time::sleep(PROOF_RETRY).await;
+/// Requests a read index. Sleeps for the retry delay on failure.
+async fn read_index(zones: &dyn Zones) -> Option<u64> {
+    let index = zones.read_index().await;
+    if index.is_none() {
+        tokio::time::sleep(READ_INDEX_RETRY_DELAY).await;
     }
-    proved
+    index
 }
 
 impl From<SendError> for Status {
@@ -164,7 +165,7 @@ impl From<SendError> for Status {
             SendError::TooLarge { .. } | SendError::InventoryTooLarge(_) => {
                 Self::resource_exhausted(error.to_string())
             }
-            SendError::Replaced => Self::aborted(error.to_string()),
+            SendError::HistoryReplaced => Self::aborted(error.to_string()),
             SendError::Protocol(_) => Self::invalid_argument(error.to_string()),
         }
     }

@@ -1,4 +1,4 @@
-//! The global's services beside the two streams.
+//! The Report and Owned gRPC services.
 
 use std::sync::Arc;
 
@@ -15,37 +15,37 @@ use crate::proto::higuma::kds::v1::report_server::Report;
 use crate::proto::higuma::kds::v1::{OwnedRequest, ReportReceived};
 use crate::wire::{self, Direction};
 
-/// When the next report is due at the latest.
-const INTERVAL_SECONDS: u32 = 10;
+/// Maximum interval between a zone's reports.
+const REPORT_INTERVAL_SECONDS: u32 = 10;
 
-/// Laggards that one report names: enough to see a pattern, bounded for whoever keeps them.
+/// Maximum number of lagging proxies kept per report: enough to show a pattern.
 pub(crate) const MAX_LAGGARDS: usize = 16;
 
-/// Far more than a Raft group has.
+/// Maximum number of replicas kept per report, far above any Raft group size.
 const MAX_REPLICAS: usize = 64;
 
 /// Limits on the credential notices that the global keeps in memory for each zone.
 const MAX_NOTICES: usize = 256;
 const MAX_NOTICE_BYTES: usize = 2 << 10;
 
-/// Bytes of resources in one message of what a zone owns. It becomes one transaction of the zone, and
-/// one batch when that sends it up again.
+/// Maximum size of the resources in one Owned message. The zone writes each message in one
+/// transaction and syncs it back as one batch.
 const MAX_OWNED_BYTES: usize = 1 << 20;
 
-/// Takes reports of progress.
-pub(super) struct Reports {
+/// Service that receives progress reports.
+pub(super) struct ReportService {
     pub(super) snapshots: watch::Receiver<Arc<Snapshot>>,
     pub(super) zones: Arc<dyn Zones>,
 }
 
-/// Tells a zone what it owns.
-pub(super) struct OwnedResources {
+/// Service that lists a zone's own resources for recovery.
+pub(super) struct OwnedService {
     pub(super) snapshots: watch::Receiver<Arc<Snapshot>>,
     pub(super) zones: Arc<dyn Zones>,
 }
 
 #[tonic::async_trait]
-impl Owned for OwnedResources {
+impl Owned for OwnedService {
     type ListStream = BoxStream<'static, Result<List, Status>>;
 
     async fn list(
@@ -54,10 +54,10 @@ impl Owned for OwnedResources {
     ) -> Result<Response<Self::ListStream>, Status> {
         let hello = Hello::read(request.metadata())?;
         let admission = self.zones.admit(Flow::ToZone, &hello).await;
-        admission.map_err(|denied| Status::permission_denied(denied.to_string()))?;
+        admission.map_err(|error| Status::permission_denied(error.to_string()))?;
         let direction = Direction::ToGlobal(hello.zone);
         let snapshot = self.snapshots.borrow().clone();
-        let lists = parts(&direction, &snapshot).into_iter().map(move |part| {
+        let lists = owned_chunks(&direction, &snapshot).into_iter().map(move |part| {
             let kind = part.first().map_or("", |resource| resource.key.kind().name());
             let entries = part.iter().map(|resource| wire::encode_for_owner(resource));
             let resources = entries.collect::<Result<_, _>>();
@@ -68,8 +68,9 @@ impl Owned for OwnedResources {
     }
 }
 
-/// What a zone owns, each part of one kind and within [`MAX_OWNED_BYTES`], but for a resource that is larger.
-fn parts(direction: &Direction, snapshot: &Snapshot) -> Vec<Vec<Arc<Resource>>> {
+/// Splits a zone's resources into single-kind chunks of at most [`MAX_OWNED_BYTES`]. A larger
+/// resource gets its own chunk.
+fn owned_chunks(direction: &Direction, snapshot: &Snapshot) -> Vec<Vec<Arc<Resource>>> {
     let mut parts = Vec::<Vec<Arc<Resource>>>::new();
     for kind in direction.kinds() {
         let mut bytes = usize::MAX;
@@ -88,15 +89,15 @@ fn parts(direction: &Direction, snapshot: &Snapshot) -> Vec<Vec<Arc<Resource>>> 
 }
 
 #[tonic::async_trait]
-impl Report for Reports {
+impl Report for ReportService {
     async fn send(&self, request: Request<ZoneReport>) -> Result<Response<ReportReceived>, Status> {
         let hello = Hello::read(request.metadata())?;
-        let stays = self.zones.may_stay(&hello, &self.snapshots.borrow());
-        stays.map_err(|denied| Status::permission_denied(denied.to_string()))?;
+        let admission = self.zones.check_admitted(&hello, &self.snapshots.borrow());
+        admission.map_err(|error| Status::permission_denied(error.to_string()))?;
         let mut report = request.into_inner();
         if report.zone != *hello.zone {
             return Err(Status::invalid_argument(format!(
-                "zone {} reports about zone {:?}; a zone reports about itself",
+                "zone {} cannot send a report for zone {:?}",
                 hello.zone, report.zone
             )));
         }
@@ -110,6 +111,6 @@ impl Report for Reports {
         report.credentials.truncate(MAX_NOTICES);
         report.credentials.shrink_to_fit();
         self.zones.report(report);
-        Ok(Response::new(ReportReceived { interval_ms: INTERVAL_SECONDS * 1000 }))
+        Ok(Response::new(ReportReceived { interval_ms: REPORT_INTERVAL_SECONDS * 1000 }))
     }
 }

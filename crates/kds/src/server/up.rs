@@ -1,49 +1,57 @@
-//! A ZoneToGlobalSync stream: the receiver's core between a zone's batches and the inbox.
+//! Server side of the ZoneToGlobalSync stream, which drives a `Receiver`.
 
 use std::collections::VecDeque;
 
 use futures::stream::{self, BoxStream, StreamExt};
 use tonic::{Status, Streaming};
 
-use super::{Global, Presence, stopping, unwritten};
+use super::{StreamGuard, SyncService, inbox_status, shutting_down};
 use crate::batch::{Batch, Position};
 use crate::hello::Hello;
 use crate::messages::{Request, Response};
 use crate::wire::Direction;
 use crate::{Action, ReceiveError, Receiver};
 
-struct Up {
-    global: Global,
-    presence: Presence,
+struct ToGlobalStream {
+    global: SyncService,
+    guard: StreamGuard,
     responses: Streaming<Response>,
     receiver: Receiver,
     out: VecDeque<Request>,
-    /// Ends the stream once `out` is sent.
-    last: Option<Status>,
-    over: bool,
+    /// The status that closes the stream once `out` is flushed.
+    final_status: Option<Status>,
+    closed: bool,
 }
 
 pub(super) fn stream(
-    global: Global,
+    global: SyncService,
     hello: Hello,
     cursor: Option<Position>,
-    presence: Presence,
+    guard: StreamGuard,
     responses: Streaming<Response>,
 ) -> BoxStream<'static, Result<Request, Status>> {
     let direction = Direction::ToGlobal(hello.zone);
     let receiver = Receiver::new(direction, cursor, None);
     let out = receiver.subscriptions().into();
-    let up = Up { global, presence, responses, receiver, out, last: None, over: false };
-    stream::unfold(up, Up::next).boxed()
+    let up = ToGlobalStream {
+        global,
+        guard,
+        responses,
+        receiver,
+        out,
+        final_status: None,
+        closed: false,
+    };
+    stream::unfold(up, ToGlobalStream::next).boxed()
 }
 
-impl Up {
+impl ToGlobalStream {
     async fn next(mut self) -> Option<(Result<Request, Status>, Self)> {
-        while !self.over {
+        while !self.closed {
             if let Some(request) = self.out.pop_front() {
                 return Some((Ok(request), self));
             }
-            let status = match self.last.take() {
+            let status = match self.final_status.take() {
                 Some(status) => status,
                 None => match self.step().await {
                     Ok(true) => continue,
@@ -51,20 +59,25 @@ impl Up {
                     Err(status) => status,
                 },
             };
-            self.over = true;
-            self.global.complaints.say(&self.presence.hello.zone, &status, "stream from zone ends");
+            self.closed = true;
+            self.global.log_limiter.warn(
+                &self.guard.hello.zone,
+                &status,
+                "stream from zone closed",
+            );
             return Some((Err(status), self));
         }
         None
     }
 
-    /// Takes one message, and writes the batch that it completes. False: the zone has left.
+    /// Handles one message and writes any completed batch. Returns `false` if the zone
+    /// disconnected.
     async fn step(&mut self) -> Result<bool, Status> {
-        self.global.still_admitted(&self.presence.hello)?;
+        self.global.check_admitted(&self.guard.hello)?;
         let response = tokio::select! {
-            () = self.global.stop.cancelled() => return Err(stopping()),
+            () = self.global.stop.cancelled() => return Err(shutting_down()),
             changed = self.global.snapshots.changed() => {
-                return changed.map(|()| true).map_err(|_| stopping());
+                return changed.map(|()| true).map_err(|_| shutting_down());
             }
             response = self.responses.message() => response?,
         };
@@ -78,17 +91,17 @@ impl Up {
                     self.out.extend(self.receiver.applied());
                 }
                 Action::Fenced(fence) => {
-                    self.last = Some(Status::failed_precondition(fence.to_string()));
+                    self.final_status = Some(Status::failed_precondition(fence.to_string()));
                 }
-                Action::Accepted | Action::Moved(_) => {}
+                Action::Accepted | Action::Advanced(_) => {}
             }
         }
         Ok(true)
     }
 }
 
-async fn write(global: &Global, batch: Batch) -> Result<(), Status> {
-    global.zones.apply(batch).await.map_err(|error| unwritten(&error))
+async fn write(global: &SyncService, batch: Batch) -> Result<(), Status> {
+    global.zones.apply(batch).await.map_err(|error| inbox_status(&error))
 }
 
 impl From<ReceiveError> for Status {

@@ -1,4 +1,4 @@
-//! One resource, encoded and decoded.
+//! Encoding and decoding of a single resource.
 
 use std::collections::HashMap;
 
@@ -8,21 +8,21 @@ use envoy_types::pb::google::protobuf::value::Kind as Field;
 use envoy_types::pb::google::protobuf::{self, Any, Struct};
 use higuma_model::resource::labels;
 use higuma_model::spec::{Dataplane, Mesh, TrafficPermission, TrafficRoute, ZONE_TAG, ZoneIngress};
-use higuma_model::{Author, Kind, Labels, Owner, Resource, Spec, Timestamp, UnreadableSpec};
+use higuma_model::{Author, Kind, Labels, Owner, Resource, Spec, SpecDecodeError, Timestamp};
 use prost::Message;
 use serde_json::Value;
 
-use super::rules::{Direction, abridged, checked_key};
+use super::rules::{Direction, checked_key, truncate};
 use crate::proto::kuma::mesh::v1alpha1::{KumaResource, kuma_resource::Meta};
 use crate::spec::{self, SpecError};
 
-/// The `Any` that holds a resource.
+/// Type URL of the `Any` that wraps a resource.
 const KUMA_RESOURCE: &str = "type.googleapis.com/kuma.mesh.v1alpha1.KumaResource";
 
-/// The key in an entry's metadata under which Higuma's fields stand.
+/// Metadata key for Higuma's fields.
 const METADATA: &str = "higuma";
 
-/// A resource as the receiver gets it.
+/// Encodes a resource with the name and labels that the receiver will store.
 pub(crate) fn encode(
     direction: &Direction,
     resource: &Resource,
@@ -30,16 +30,17 @@ pub(crate) fn encode(
     let key = &resource.key;
     let name = direction.wire_name(key, &resource.owner);
     let mut labels = resource.labels.clone();
-    let mut stamp = |label: &str, value: &str| labels.insert(label.to_owned(), value.to_owned());
+    let mut set_label =
+        |label: &str, value: &str| labels.insert(label.to_owned(), value.to_owned());
     if name != key.name() {
-        stamp(labels::DISPLAY_NAME, key.name());
+        set_label(labels::DISPLAY_NAME, key.name());
     }
     match direction {
-        Direction::ToZone(_) => stamp(labels::ORIGIN, "global"),
-        Direction::ToGlobal(_) => stamp(labels::ORIGIN, "zone"),
+        Direction::ToZone(_) => set_label(labels::ORIGIN, "global"),
+        Direction::ToGlobal(_) => set_label(labels::ORIGIN, "zone"),
     };
     if let Owner::Zone(zone) = &resource.owner {
-        stamp(labels::ZONE, zone);
+        set_label(labels::ZONE, zone);
     }
     let status = match (direction, &resource.status) {
         (Direction::ToGlobal(_), Some(status)) => {
@@ -50,8 +51,8 @@ pub(crate) fn encode(
     entry(resource, name, labels, status)
 }
 
-/// What a zone owns, as the global has it and that zone gets it back: under the name that it gave. It is
-/// decoded as what comes from the zone.
+/// Encodes the global's copy of a zone-owned resource under its original name, for recovery. The
+/// zone decodes it with the zone-to-global rules.
 pub(crate) fn encode_for_owner(resource: &Resource) -> Result<discovery::Resource, SpecError> {
     let mut labels = resource.labels.clone();
     labels.remove(labels::DISPLAY_NAME);
@@ -60,7 +61,7 @@ pub(crate) fn encode_for_owner(resource: &Resource) -> Result<discovery::Resourc
     entry(resource, resource.display_name().to_owned(), labels, status)
 }
 
-/// `name` is the resource's at the receiver's end.
+/// Builds an entry. `name` is the resource's name at the receiver.
 fn entry(
     resource: &Resource,
     name: String,
@@ -84,8 +85,8 @@ fn entry(
     })
 }
 
-/// A received entry as a resource of this end. `modified_at` is 0 until it is written here, and
-/// `version` is 0 where the sender (Kuma's) has none. `Err` says why it is refused.
+/// Decodes an entry, or returns the rejection reason. `modified_at` is 0 until the resource is
+/// stored, and `version` is 0 if the entry has no numeric version, as in Kuma.
 pub(crate) fn decode(
     direction: &Direction,
     kind: Kind,
@@ -93,7 +94,7 @@ pub(crate) fn decode(
 ) -> Result<Resource, String> {
     let any = entry.resource.as_ref().ok_or("the entry is empty")?;
     if any.type_url != KUMA_RESOURCE {
-        return Err(format!("the entry holds a {}", abridged(&any.type_url)));
+        return Err(format!("unexpected entry type {}", truncate(&any.type_url)));
     }
     let kuma = KumaResource::decode(&*any.value).map_err(|error| error.to_string())?;
     let meta = kuma.meta.ok_or("the entry has no name")?;
@@ -107,11 +108,11 @@ pub(crate) fn decode(
     let bytes = kuma.spec.map(|spec| spec.value).unwrap_or_default();
     let mut spec = spec::from_bytes(kind, &bytes).map_err(|error| error.to_string())?;
     if let (Direction::ToGlobal(zone), Spec::Json(json)) = (direction, &spec) {
-        spec = in_zone(kind, json, zone)?;
+        spec = enforce_zone(kind, json, zone)?;
     }
     let status = match (direction, kuma.status) {
         (Direction::ToGlobal(_), Some(status)) => {
-            let text = String::from_utf8(status.value).map_err(|_| "the status is no text")?;
+            let text = String::from_utf8(status.value).map_err(|_| "status is not valid UTF-8")?;
             Some(text.into())
         }
         _ => None,
@@ -129,24 +130,24 @@ pub(crate) fn decode(
         spec,
         status,
     };
-    check_typed(&resource).map_err(|error| error.why)?;
+    check_typed(&resource).map_err(|error| error.reason)?;
     Ok(resource)
 }
 
-/// Whether this version reads the spec that came: what it does not, it refuses by name.
-fn check_typed(resource: &Resource) -> Result<(), UnreadableSpec> {
+/// Checks that this version can decode the spec. Errors name the unsupported field.
+fn check_typed(resource: &Resource) -> Result<(), SpecDecodeError> {
     match resource.key.kind() {
         Kind::Mesh => resource.decode::<Mesh>().map(drop),
         Kind::ZoneIngress => resource.decode::<ZoneIngress>().map(drop),
         Kind::Dataplane => resource.decode::<Dataplane>().map(drop),
         Kind::TrafficPermission => resource.decode::<TrafficPermission>().map(drop),
         Kind::TrafficRoute => resource.decode::<TrafficRoute>().map(drop),
-        // `spec` has read it, or says nothing of it.
+        // Other kinds need no validation beyond that in `spec`.
         _ => Ok(()),
     }
 }
 
-/// Kuma has no owner on the wire: there the zone's label of a zone's kind names it.
+/// Returns the entry's owner. Without owner metadata, falls back to the zone label, as Kuma does.
 fn owner(
     direction: &Direction,
     kind: Kind,
@@ -164,36 +165,36 @@ fn owner(
         },
     };
     if !direction.may_write(&owner) {
-        return Err(format!("it belongs to {owner}, which is this one"));
+        return Err(format!("resource is owned by the receiver, {owner}"));
     }
     Ok(owner)
 }
 
-/// What a zone sends is of that zone, whatever it says (Kuma's mapping at the global).
-fn in_zone(kind: Kind, json: &str, zone: &str) -> Result<Spec, String> {
+/// Overwrites the zone fields and tags with the sending zone, as Kuma's global does.
+fn enforce_zone(kind: Kind, json: &str, zone: &str) -> Result<Spec, String> {
     let mut fields: Value = serde_json::from_str(json).map_err(|error| error.to_string())?;
     match kind {
         Kind::ZoneIngress => {
             fields["zone"] = zone.into();
-            restamp_each(fields.pointer_mut("/availableServices"), zone);
+            set_zone_tags(fields.pointer_mut("/availableServices"), zone);
         }
         Kind::Dataplane => {
-            restamp_each(fields.pointer_mut("/networking/inbound"), zone);
-            restamp(fields.pointer_mut("/networking/gateway"), zone);
+            set_zone_tags(fields.pointer_mut("/networking/inbound"), zone);
+            set_zone_tag(fields.pointer_mut("/networking/gateway"), zone);
         }
         _ => {}
     }
     spec::canonical(kind, fields).map_err(|error| error.to_string())
 }
 
-fn restamp_each(list: Option<&mut Value>, zone: &str) {
+fn set_zone_tags(list: Option<&mut Value>, zone: &str) {
     for item in list.and_then(Value::as_array_mut).into_iter().flatten() {
-        restamp(Some(item), zone);
+        set_zone_tag(Some(item), zone);
     }
 }
 
-/// Sets the zone's tag where there is one.
-fn restamp(tagged: Option<&mut Value>, zone: &str) {
+/// Overwrites the zone tag if it is present.
+fn set_zone_tag(tagged: Option<&mut Value>, zone: &str) {
     let tag = tagged.and_then(|tagged| tagged.get_mut("tags")?.get_mut(ZONE_TAG));
     if let Some(value) = tag {
         *value = zone.into();

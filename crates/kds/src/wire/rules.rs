@@ -1,20 +1,20 @@
-//! What goes which way, under which name.
+//! Rules for which resources sync in each direction, and under which names.
 
 use std::sync::{Arc, LazyLock};
 
 use higuma_model::resource::labels;
 use higuma_model::{
-    Audience, Changes, Key, Kind, KindInfo, Labels, Owner, Reach, Resource, Scope, Snapshot,
+    Audience, Changes, Key, Kind, KindInfo, Labels, Owner, Resource, Scope, Snapshot, SyncScope,
     hashed_name,
 };
 
-/// Kuma's bound on a name: that of a DNS name.
+/// Maximum name length. As in Kuma, this is the DNS name limit.
 pub const MAX_NAME_BYTES: usize = 253;
 
-/// Turns syncing of one resource off (`disabled`); Kuma's.
+/// Kuma label that excludes a resource from syncing when set to `disabled`.
 const KDS_SYNC: &str = "kuma.io/kds-sync";
 
-/// Which way resources go, and the zone at the zone's end.
+/// The direction of a stream, with the name of its zone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Direction {
     ToZone(Arc<str>),
@@ -22,11 +22,12 @@ pub enum Direction {
 }
 
 impl Direction {
-    /// The kinds that travel this way. A kind that is in neither list never travels.
+    /// Returns the kinds that sync in this direction.
     pub fn kinds(&self) -> &'static [Kind] {
         static TO_ZONES: LazyLock<Vec<Kind>> =
-            LazyLock::new(|| kinds(|info| info.reach != Reach::Nobody));
-        static TO_GLOBAL: LazyLock<Vec<Kind>> = LazyLock::new(|| kinds(|info| info.rises));
+            LazyLock::new(|| kinds(|info| info.sync_scope != SyncScope::NoZones));
+        static TO_GLOBAL: LazyLock<Vec<Kind>> =
+            LazyLock::new(|| kinds(|info| info.syncs_to_global));
         match self {
             Self::ToZone(_) => &TO_ZONES,
             Self::ToGlobal(_) => &TO_GLOBAL,
@@ -39,26 +40,28 @@ impl Direction {
         }
     }
 
-    /// Whether this zone is where it goes.
-    pub(crate) fn receives(&self, zone: &str) -> bool {
+    /// Returns whether `zone` is the receiver.
+    pub(crate) fn is_to_zone(&self, zone: &str) -> bool {
         matches!(self, Self::ToZone(receiver) if **receiver == *zone)
     }
 
-    /// Whether the sender's end tells about what `owner` owns. Nothing returns to its owner.
-    pub fn concerns(&self, kind: Kind, owner: &Owner) -> bool {
+    /// Returns whether this stream covers `kind` and `owner`. Resources never sync back to their
+    /// owner.
+    pub fn is_relevant(&self, kind: Kind, owner: &Owner) -> bool {
         self.kinds().contains(&kind) && self.may_write(owner)
     }
 
-    /// Whether the receiver gets this resource of the sender's state. Of a zone that is disabled others get
-    /// nothing, and a zone gets nothing of meshes that it may not serve.
+    /// Returns whether the receiver should get this resource. A disabled zone's resources are not
+    /// sent to other zones, and a zone receives only the meshes that it may serve.
     pub fn sends(&self, resource: &Resource, state: &Snapshot) -> bool {
         let synced = resource.labels.get(KDS_SYNC).is_none_or(|value| value != "disabled");
         let audience = match self {
             Self::ToZone(zone) => resource.audience.includes(zone),
             Self::ToGlobal(_) => true,
         };
-        let concerns = synced && audience && self.concerns(resource.key.kind(), &resource.owner);
-        concerns
+        let is_relevant =
+            synced && audience && self.is_relevant(resource.key.kind(), &resource.owner);
+        is_relevant
             && match (self, &resource.owner) {
                 (Self::ToZone(_), Owner::Zone(owner)) => !state.is_disabled(owner),
                 (Self::ToZone(zone), Owner::Global) => {
@@ -68,17 +71,22 @@ impl Direction {
             }
     }
 
-    /// Whether the changes may affect a zone in a way that they do not show: an edit of a Zone, or a removal, which does
-    /// not record its audience. A batch always follows, even an empty one, so that the zone confirms them in its report.
+    /// Returns whether the changes may affect a zone indirectly: a Zone edit, or a removal, which
+    /// does not record its audience. These always produce a batch, even an empty one, so that the
+    /// zone confirms them in its report.
     pub fn forces_batch(&self, changes: &Changes) -> bool {
-        let edits_zone =
-            |one: &Arc<Resource>| one.key.kind() == Kind::Zone && one.modified != one.created;
+        let edits_zone = |resource: &Arc<Resource>| {
+            resource.key.kind() == Kind::Zone && resource.modified != resource.created
+        };
         matches!(self, Self::ToZone(_))
             && (changes.upserts.iter().any(edits_zone)
-                || changes.removed.iter().any(|(key, gone)| self.concerns(key.kind(), &gone.owner)))
+                || changes
+                    .removed
+                    .iter()
+                    .any(|(key, tombstone)| self.is_relevant(key.kind(), &tombstone.owner)))
     }
 
-    /// Whether what this owner owns may come from the sender's end.
+    /// Returns whether the sender may write resources of `owner`.
     pub fn may_write(&self, owner: &Owner) -> bool {
         match (self, owner) {
             (Self::ToZone(zone), Owner::Zone(owner)) => zone != owner,
@@ -87,16 +95,16 @@ impl Direction {
         }
     }
 
-    /// Who else gets a copy of what was received.
+    /// Returns the audience to which a received resource is forwarded.
     pub(super) fn audience(&self, kind: Kind, owner: &Owner) -> Audience {
         match self {
-            Self::ToGlobal(_) if kind == Kind::ZoneIngress => Audience::AllBut(owner.clone()),
+            Self::ToGlobal(_) if kind == Kind::ZoneIngress => Audience::AllExcept(owner.clone()),
             Self::ToGlobal(_) | Self::ToZone(_) => Audience::None,
         }
     }
 
-    /// The name of a resource at the receiver's end. It depends on key and owner alone, so that a
-    /// removal names what the put named.
+    /// Returns a resource's name at the receiver. It depends only on key and owner, so that upserts
+    /// and removals use the same name.
     pub(super) fn wire_name(&self, key: &Key, owner: &Owner) -> String {
         let mut labels = Labels::new();
         match (self, owner) {
@@ -113,7 +121,7 @@ impl Direction {
     }
 }
 
-/// The mesh that a resource is in, or is.
+/// Returns the resource's mesh, or its own name if it is a Mesh.
 pub(crate) fn mesh_of(key: &Key) -> Option<&str> {
     match (key.kind(), key.kind().scope()) {
         (Kind::Mesh, _) => Some(key.name()),
@@ -122,55 +130,58 @@ pub(crate) fn mesh_of(key: &Key) -> Option<&str> {
     }
 }
 
-fn kinds(are: impl Fn(&KindInfo) -> bool) -> Vec<Kind> {
-    Kind::ALL.into_iter().filter(|kind| are(kind.info())).collect()
+fn kinds(predicate: impl Fn(&KindInfo) -> bool) -> Vec<Kind> {
+    Kind::ALL.into_iter().filter(|kind| predicate(kind.info())).collect()
 }
 
-/// How a discovery response names an entry: name, dot, mesh.
+/// Returns the entry name used in discovery responses: `<name>.<mesh>`.
 pub fn entry_name(direction: &Direction, key: &Key, owner: &Owner) -> String {
     format!("{}.{}", direction.wire_name(key, owner), key.mesh())
 }
 
-/// Why a name stands for no resource.
+/// An invalid entry or resource name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BadName {
-    #[error("entry {0:?} is not of the form <name>.<mesh>")]
+pub enum NameError {
+    #[error("invalid entry name {0:?}: expected <name>.<mesh>")]
     Entry(String),
-    #[error("a {0} is of no mesh, but names one")]
-    OfNoMesh(Kind),
-    #[error("{what} {text:?} is not 1 to {MAX_NAME_BYTES} of a-z, 0-9, '-', '_' and '.'")]
-    Illegal { what: &'static str, text: String },
+    #[error("{0} is not mesh-scoped, but the entry specifies a mesh")]
+    UnexpectedMesh(Kind),
+    #[error(
+        "invalid {field} {text:?}: expected 1 to {MAX_NAME_BYTES} characters from a-z, 0-9, \
+         '-', '_' and '.'"
+    )]
+    Invalid { field: &'static str, text: String },
 }
 
-/// The receiver's key that an entry's name stands for.
+/// Parses an entry name into the receiver's key.
 ///
 /// # Errors
-/// It stands for none.
-pub fn split_entry_name(kind: Kind, name: &str) -> Result<Key, BadName> {
+/// Fails if the name is malformed or does not match the kind's scope.
+pub fn split_entry_name(kind: Kind, name: &str) -> Result<Key, NameError> {
     let split = name.rsplit_once('.');
-    let (name, mesh) = split.ok_or_else(|| BadName::Entry(abridged(name)))?;
+    let (name, mesh) = split.ok_or_else(|| NameError::Entry(truncate(name)))?;
     checked_key(kind, mesh, name)
 }
 
-pub(super) fn checked_key(kind: Kind, mesh: &str, name: &str) -> Result<Key, BadName> {
+pub(super) fn checked_key(kind: Kind, mesh: &str, name: &str) -> Result<Key, NameError> {
     check_name("name", name)?;
     match (kind.scope(), mesh) {
         (Scope::Global, "") => {}
-        (Scope::Global, _) => return Err(BadName::OfNoMesh(kind)),
+        (Scope::Global, _) => return Err(NameError::UnexpectedMesh(kind)),
         (Scope::Mesh, mesh) => check_name("mesh", mesh)?,
     }
     Ok(Key::new(kind, mesh, name))
 }
 
-fn check_name(what: &'static str, name: &str) -> Result<(), BadName> {
-    let letter = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || b"-._".contains(&c);
-    if name.is_empty() || name.len() > MAX_NAME_BYTES || !name.bytes().all(letter) {
-        return Err(BadName::Illegal { what, text: abridged(name) });
+fn check_name(field: &'static str, name: &str) -> Result<(), NameError> {
+    let is_valid_char = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || b"-._".contains(&c);
+    if name.is_empty() || name.len() > MAX_NAME_BYTES || !name.bytes().all(is_valid_char) {
+        return Err(NameError::Invalid { field, text: truncate(name) });
     }
     Ok(())
 }
 
-/// Enough of a peer's text to find it by, not enough to fill a log.
-pub(super) fn abridged(text: &str) -> String {
+/// Truncates peer-supplied text so that it cannot flood the log.
+pub(super) fn truncate(text: &str) -> String {
     text.chars().take(80).collect()
 }

@@ -33,9 +33,9 @@ fn resource(kind: Kind, name: &str, owner: Owner, json: &str) -> Resource {
     }
 }
 
-/// Each kind's spec stands beside the bytes of its `KumaResource`; `UPDATE_GOLDEN=1` rewrites.
+/// Checks each kind's spec against its golden `KumaResource` bytes. `UPDATE_GOLDEN=1` updates them.
 #[test]
-fn every_kind_has_its_golden_both_ways() {
+fn every_kind_round_trips_through_golden() {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("testdata");
     for (kind, case) in [
         (Kind::Mesh, "mesh"),
@@ -76,13 +76,14 @@ fn every_kind_has_its_golden_both_ways() {
         assert_eq!(received.created, sent.created, "{case}: created");
         assert_eq!(received.modified, sent.modified, "{case}: modified");
         assert_eq!(received.owner, owner, "{case}: owner");
-        let again = encode(&direction, &Resource { key: sent.key.clone(), ..received }).unwrap();
-        assert_eq!(again.resource, entry.resource, "{case}: encoded again");
+        let reencoded =
+            encode(&direction, &Resource { key: sent.key.clone(), ..received }).unwrap();
+        assert_eq!(reencoded.resource, entry.resource, "{case}: encoded again");
     }
 }
 
 #[test]
-fn names_and_labels_are_kumas() {
+fn names_and_labels_match_kuma() {
     let own = Owner::zone("east");
     let dataplane =
         r#"{"networking":{"inbound":[{"tags":{"kuma.io/service":"a","kuma.io/zone":"x"}}]}}"#;
@@ -125,7 +126,7 @@ fn names_and_labels_are_kumas() {
         let entry = encode(&case.direction, &case.resource).unwrap();
         assert_eq!(entry.name, case.name);
         let kuma = KumaResource::decode(&*entry.resource.unwrap().value).unwrap();
-        let found: Vec<(&str, &str)> = kuma
+        let actual: Vec<(&str, &str)> = kuma
             .meta
             .as_ref()
             .unwrap()
@@ -133,14 +134,14 @@ fn names_and_labels_are_kumas() {
             .iter()
             .map(|(key, value)| (key.as_str(), value.as_str()))
             .collect();
-        assert_eq!(found, case.labels, "{}", case.name);
+        assert_eq!(actual, case.labels, "{}", case.name);
         let key = split_entry_name(case.resource.key.kind(), case.name).unwrap();
         assert_eq!(key.name(), kuma.meta.unwrap().name);
     }
 }
 
 #[test]
-fn what_a_zone_sends_is_of_that_zone() {
+fn zone_cannot_impersonate_another_zone() {
     let ingress = r#"{"availableServices":[{"tags":{"kuma.io/zone":"liar"}},{"tags":{"a":"b"}}]}"#;
     let dataplane = concat!(
         r#"{"networking":{"gateway":{"tags":{"kuma.io/zone":"liar"}},"#,
@@ -167,13 +168,17 @@ fn what_a_zone_sends_is_of_that_zone() {
         assert_eq!(received.spec, Spec::Json(expected.into()));
         assert_eq!(received.owner, Owner::zone("east"));
         assert_eq!(received.labels.get(labels::ZONE).map(String::as_str), Some("east"));
-        let shared = matches!(received.audience, Audience::AllBut(_));
-        assert_eq!(shared, kind == Kind::ZoneIngress, "only ingresses go on to other zones");
+        let shared = matches!(received.audience, Audience::AllExcept(_));
+        assert_eq!(
+            shared,
+            kind == Kind::ZoneIngress,
+            "only ingresses are forwarded to other zones"
+        );
     }
 }
 
 #[test]
-fn what_is_sent_to_whom() {
+fn filters_by_direction_owner_and_audience() {
     let sent = |direction: &Direction, kind, owner, audience, label: Option<&str>| {
         let mut resource = resource(kind, "one", owner, "{}");
         resource.audience = audience;
@@ -181,15 +186,15 @@ fn what_is_sent_to_whom() {
         direction.sends(&resource, &higuma_model::Snapshot::new(higuma_model::ClusterId(1)))
     };
     let (all, none) = (|| Audience::AllZones, || Audience::None);
-    let but = |zone| Audience::AllBut(Owner::zone(zone));
+    let all_but = |zone| Audience::AllExcept(Owner::zone(zone));
     let down = to_zone();
     assert!(sent(&down, Kind::Mesh, Owner::Global, all(), None));
     assert!(!sent(&down, Kind::Mesh, Owner::Global, none(), None));
     assert!(!sent(&down, Kind::Mesh, Owner::Global, all(), Some("disabled")));
-    assert!(sent(&down, Kind::ZoneIngress, Owner::zone("east"), but("east"), None));
-    assert!(!sent(&down, Kind::ZoneIngress, Owner::zone("west"), but("west"), None));
-    assert!(!sent(&down, Kind::ZoneIngress, Owner::zone("west"), all(), None), "never back");
-    assert!(!sent(&down, Kind::Zone, Owner::Global, all(), None), "this kind never travels");
+    assert!(sent(&down, Kind::ZoneIngress, Owner::zone("east"), all_but("east"), None));
+    assert!(!sent(&down, Kind::ZoneIngress, Owner::zone("west"), all_but("west"), None));
+    assert!(!sent(&down, Kind::ZoneIngress, Owner::zone("west"), all(), None), "own resource");
+    assert!(!sent(&down, Kind::Zone, Owner::Global, all(), None), "this kind is never synced");
     let up = to_global();
     assert!(sent(&up, Kind::Dataplane, Owner::zone("east"), none(), None));
     assert!(!sent(&up, Kind::ZoneIngress, Owner::zone("west"), none(), None), "a copy");
@@ -197,42 +202,52 @@ fn what_is_sent_to_whom() {
 }
 
 #[test]
-fn refusals_say_why() {
+fn rejections_include_reason() {
     let entry = |kind, json: &str| {
         let mut entry = encode(&to_zone(), &resource(kind, "one", Owner::Global, json)).unwrap();
         entry.version = "hash".to_owned();
         entry
     };
-    let refused = |kind, entry: &_| decode(&to_zone(), kind, entry).unwrap_err();
+    let rejection = |kind, entry: &_| decode(&to_zone(), kind, entry).unwrap_err();
 
     let vault = r#"{"mtls":{"backends":[{"name":"v","type":"vault"}]}}"#;
-    let why = refused(Kind::Mesh, &entry(Kind::Mesh, vault));
-    assert!(why.contains("mtls.backends[0].type"), "{why}");
+    let reason = rejection(Kind::Mesh, &entry(Kind::Mesh, vault));
+    assert!(reason.contains("mtls.backends[0].type"), "{reason}");
 
-    let why = refused(Kind::TrafficRoute, &entry(Kind::Mesh, "{}"));
-    assert_eq!(why, r#"mesh "" is not 1 to 253 of a-z, 0-9, '-', '_' and '.'"#);
+    let reason = rejection(Kind::TrafficRoute, &entry(Kind::Mesh, "{}"));
+    assert_eq!(
+        reason,
+        r#"invalid mesh "": expected 1 to 253 characters from a-z, 0-9, '-', '_' and '.'"#
+    );
 
     let mut broken = entry(Kind::Mesh, "{}");
     broken.resource.as_mut().unwrap().value = vec![0xff];
-    assert!(refused(Kind::Mesh, &broken).contains("decode"), "{}", refused(Kind::Mesh, &broken));
+    assert!(
+        rejection(Kind::Mesh, &broken).contains("decode"),
+        "{}",
+        rejection(Kind::Mesh, &broken)
+    );
     broken.resource = None;
-    assert_eq!(refused(Kind::Mesh, &broken), "the entry is empty");
+    assert_eq!(rejection(Kind::Mesh, &broken), "the entry is empty");
 
     let own = resource(Kind::ZoneIngress, "zi", Owner::zone("west"), "{}");
     let entry = encode(&to_zone(), &own).unwrap();
-    assert_eq!(refused(Kind::ZoneIngress, &entry), "it belongs to zone west, which is this one");
+    assert_eq!(
+        rejection(Kind::ZoneIngress, &entry),
+        "resource is owned by the receiver, zone west"
+    );
     assert!(
         split_entry_name(Kind::Mesh, "default").unwrap_err().to_string().contains("<name>.<mesh>")
     );
 }
 
-/// A newer sender's fields are no reason to refuse.
+/// Fields from a newer sender must not cause a rejection.
 #[test]
-fn unknown_fields_pass() {
+fn accepts_unknown_fields() {
     let mut entry = encode(&to_zone(), &resource(Kind::Mesh, "m", Owner::Global, "{}")).unwrap();
     let any = entry.resource.as_mut().unwrap();
     let mut kuma = KumaResource::decode(&*any.value).unwrap();
-    // Field 900, a varint: of no message here.
+    // Field 900, a varint that no known message defines.
     kuma.spec.as_mut().unwrap().value = vec![0xa0, 0x38, 0x01];
     any.value = kuma.encode_to_vec();
     any.value.extend([0xa0, 0x38, 0x01]);

@@ -1,27 +1,27 @@
-//! Deleting resources, and what goes with them.
+//! Admission of deletions, including dependent resources.
 
-use super::secret::is_operators;
-use super::{Admission, Admitted, Precondition, Rejection};
+use super::secret::check_not_reserved;
+use super::{Admission, AdmittedChange, Precondition, Rejection};
 use crate::transaction::{Check, Operation};
 use crate::{Key, Kind};
 
-/// Dataplanes that a message names: enough to know whose they are.
-const MAX_NAMED: usize = 5;
+/// Maximum number of Dataplanes listed in an error message.
+const MAX_LISTED_DATAPLANES: usize = 5;
 
 impl Admission<'_> {
-    /// Whether a resource may be deleted here, and the transaction that does it.
+    /// Admits the deletion of a resource.
     pub fn delete(
         &self,
         key: &Key,
         precondition: Option<Precondition>,
-    ) -> Result<Admitted, Rejection> {
-        self.role.takes(key.kind())?;
+    ) -> Result<AdmittedChange, Rejection> {
+        self.role.check_writable(key.kind())?;
         if key.kind() == Kind::Secret {
-            is_operators(key)?;
+            check_not_reserved(key)?;
         }
-        self.meets(key, precondition)?;
-        self.exists(key)?;
-        self.own(key)?;
+        self.check_precondition(key, precondition)?;
+        self.check_exists(key)?;
+        self.check_owner(key)?;
         let mut transaction = self.transaction(precondition.map(|p| (key, p)));
         match key.kind() {
             Kind::Mesh => {
@@ -31,7 +31,7 @@ impl Admission<'_> {
             }
             Kind::Zone => {
                 self.delete_zone(key, &mut transaction)?;
-                self.owns_nothing(key)?;
+                self.check_no_owned_resources(key)?;
             }
             Kind::Dataplane => {
                 let insight = Key::new(Kind::DataplaneInsight, key.mesh(), key.name());
@@ -39,22 +39,25 @@ impl Admission<'_> {
             }
             _ => transaction.operations.push(Operation::Delete(key.clone())),
         }
-        Ok(Admitted::of(transaction))
+        Ok(AdmittedChange::from_transaction(transaction))
     }
 
     fn delete_mesh(&self, key: &Key) -> Result<(Check, Operation), Rejection> {
-        let mut left = self.snapshot.in_mesh(Kind::Dataplane, key.name()).peekable();
-        if left.peek().is_some() {
-            let named: Vec<_> =
-                left.by_ref().take(MAX_NAMED).map(|left| left.display_name()).collect();
-            let more = match left.count() {
+        let mut remaining = self.snapshot.in_mesh(Kind::Dataplane, key.name()).peekable();
+        if remaining.peek().is_some() {
+            let names: Vec<_> = remaining
+                .by_ref()
+                .take(MAX_LISTED_DATAPLANES)
+                .map(|remaining| remaining.display_name())
+                .collect();
+            let more = match remaining.count() {
                 0 => String::new(),
                 more => format!(" and {more} more"),
             };
             let reason = format!(
                 "unable to delete mesh, there are still some dataplanes attached: {}{more}. Stop \
                  their `higuma dp run` first",
-                named.join(", ")
+                names.join(", ")
             );
             return Err(Rejection::invalid("mesh", reason));
         }

@@ -1,9 +1,10 @@
-//! Whether a change may be made, and the transaction that makes it.
+//! Admission control: validates a change against the current state and builds its transaction.
 //!
-//! Decides on one Snapshot for one control plane; draws nothing and reads no clock. What a decision rests
-//! on becomes the transaction's checks, so that it holds where the transaction is applied or is
-//! made again; what the caller demanded becomes its demands.
+//! Admission reads one `Snapshot` and uses no clock or randomness. The state it relied on becomes
+//! the transaction's checks, and admission runs again if one of them fails at apply time. The
+//! caller's conditions become the transaction's preconditions.
 
+mod batch;
 mod ca;
 mod delete;
 mod put;
@@ -11,49 +12,48 @@ mod role;
 mod secret;
 #[cfg(test)]
 mod tests;
-mod together;
 mod zone;
 
 use crate::resource::{Owner, Timestamp};
-use crate::transaction::{Check, RequestId, Terms, Transaction};
+use crate::transaction::{Check, RequestId, Transaction, WriteOptions};
 use crate::violation::Violation;
 use crate::{Key, Loopback, Operation, Snapshot};
 
+pub use batch::TransactionBuilder;
 pub use ca::{
-    Made, Need, ca_certificate_key, ca_private_key_key, ca_revocations_key, ca_secret,
+    CaRequest, CaSource, ca_certificate_key, ca_private_key_key, ca_revocations_key, ca_secret,
     ca_spares_key, zone_ca_key, zone_ca_prefix,
 };
 pub use role::Role;
-pub use secret::is_kept_inside;
-pub use together::Together;
+pub use secret::is_internal_secret;
 pub use zone::owned_by;
 
-/// Bytes of one resource: name, labels and canonical spec. Under what a transaction and a batch
-/// between control planes take, so that what is accepted also travels.
+/// Maximum size of a resource's name, labels and canonical spec. It is below the transaction and
+/// KDS batch limits, so every accepted resource can be replicated and synced.
 pub const MAX_RESOURCE_BYTES: usize = 1 << 20;
 
-/// Of those, what an ingress says of the services behind it takes at most; the rest is its own.
-pub const MAX_OFFERED_BYTES: usize = MAX_RESOURCE_BYTES / 4 * 3;
+/// The part of [`MAX_RESOURCE_BYTES`] reserved for a zone ingress's `availableServices`.
+pub const MAX_AVAILABLE_SERVICES_BYTES: usize = MAX_RESOURCE_BYTES / 4 * 3;
 
-/// What a decision is made with.
+/// The inputs to an admission decision.
 #[derive(Debug, Clone, Copy)]
 pub struct Admission<'a> {
     pub snapshot: &'a Snapshot,
     pub role: &'a Role,
     pub id: RequestId,
     pub now: Timestamp,
-    /// Unknown fields are findings instead of warnings.
+    /// Whether unknown fields are violations instead of warnings.
     pub strict: bool,
-    /// The caller says that a mesh may lose its mTLS.
+    /// Whether the caller confirmed that a mesh's mTLS may be disabled.
     pub disable_mtls: bool,
-    /// Whether proxies may be on loopback addresses here.
+    /// Whether proxies may advertise loopback addresses.
     pub loopback: Loopback,
 }
 
-/// What the caller demands of the resource as it is (RFC 9110, conditional requests).
+/// A caller's condition on the current resource (RFC 9110, conditional requests).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Precondition {
-    /// `If-Match: "<version>"`: its `modified_at`.
+    /// `If-Match: "<version>"`, compared with `modified_at`.
     Version(u64),
     /// `If-Match: *`
     Exists,
@@ -61,45 +61,45 @@ pub enum Precondition {
     Absent,
 }
 
-/// A change that may be made.
+/// A change that passed admission.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Admitted {
-    /// None: what is stored is identical already.
+pub struct AdmittedChange {
+    /// `None` if the stored resource is already identical.
     pub transaction: Option<Transaction>,
-    /// Whether the resource is new, as far as this Snapshot knows.
+    /// Whether the resource did not exist in the snapshot.
     pub created: bool,
     pub warnings: Vec<String>,
-    /// What the caller adds to the transaction before it writes it.
-    pub needs: Vec<Need>,
+    /// The CAs that the caller must add to the transaction before writing it.
+    pub ca_requests: Vec<CaRequest>,
 }
 
-/// Why a change may not be made.
+/// The reason why admission rejected a change.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
-    #[error("Resource is not valid: {}", list(.0))]
+    #[error("Resource is not valid: {}", join_violations(.0))]
     Invalid(Vec<Violation>),
-    /// The kind is written elsewhere, or by the control plane alone.
+    /// The kind is managed on another control plane or is internal.
     #[error("{detail}")]
-    NotHere { detail: String },
+    ReadOnly { detail: String },
     #[error("mesh {0} does not exist; create it first")]
     MeshNotFound(String),
     #[error("{0} does not exist")]
     NotFound(Key),
-    /// `have` is the resource's `modified_at`, if it exists.
+    /// A precondition failed. `current` is the resource's `modified_at`, if it exists.
     #[error("{key} {}", have.map_or("does not exist".to_owned(), |v| format!("is at version {v}")))]
-    Precondition { key: Key, have: Option<u64> },
+    Precondition { key: Key, current: Option<u64> },
     #[error("{key} belongs to {owner}; change it there")]
-    Foreign { key: Key, owner: Owner },
+    NotOwner { key: Key, owner: Owner },
 }
 
-fn as_seen(snapshot: &Snapshot, key: &Key) -> Check {
+fn unchanged_check(snapshot: &Snapshot, key: &Key) -> Check {
     match snapshot.get(key) {
         Some(resource) => Check::Unchanged { key: key.clone(), modified_at: resource.modified_at },
         None => Check::Absent(key.clone()),
     }
 }
 
-fn list(violations: &[Violation]) -> String {
+fn join_violations(violations: &[Violation]) -> String {
     violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
@@ -111,50 +111,54 @@ impl Rejection {
 
 impl Admission<'_> {
     fn transaction(&self, precondition: Option<(&Key, Precondition)>) -> Transaction {
-        let demands = precondition.map(|(key, precondition)| precondition.demand(key));
+        let preconditions = precondition.map(|(key, precondition)| precondition.into_check(key));
         Transaction {
             id: self.id,
             at: self.now,
             writer: self.role.owner(),
-            demands: demands.into_iter().collect(),
+            preconditions: preconditions.into_iter().collect(),
             checks: Vec::new(),
             operations: Vec::new(),
-            terms: Terms::default(),
+            options: WriteOptions::default(),
         }
     }
 
-    /// Says of a resource that it is as it is, and changes nothing: for a request that is to be
-    /// remembered all the same.
-    pub fn note(&self, key: &Key) -> Transaction {
+    /// Builds a transaction that only checks that the resource is unchanged, for a no-op request
+    /// whose result must still be recorded.
+    pub fn noop_transaction(&self, key: &Key) -> Transaction {
         let mut transaction = self.transaction(None);
-        transaction.checks.push(as_seen(self.snapshot, key));
+        transaction.checks.push(unchanged_check(self.snapshot, key));
         transaction
     }
 
-    /// Fails what can be told to fail already. A version that this Snapshot has not reached yet
-    /// is left to where the transaction is applied.
-    fn meets(&self, key: &Key, precondition: Option<Precondition>) -> Result<(), Rejection> {
-        let have = self.snapshot.get(key).map(|resource| resource.modified_at);
+    /// Fails early if the precondition does not hold. A version newer than the snapshot is checked
+    /// at apply time instead.
+    fn check_precondition(
+        &self,
+        key: &Key,
+        precondition: Option<Precondition>,
+    ) -> Result<(), Rejection> {
+        let current = self.snapshot.get(key).map(|resource| resource.modified_at);
         let met = match precondition {
             None => true,
-            Some(Precondition::Version(wanted)) => {
-                have == Some(wanted) || wanted > self.snapshot.version()
+            Some(Precondition::Version(expected)) => {
+                current == Some(expected) || expected > self.snapshot.version()
             }
-            Some(Precondition::Exists) => have.is_some(),
-            Some(Precondition::Absent) => have.is_none(),
+            Some(Precondition::Exists) => current.is_some(),
+            Some(Precondition::Absent) => current.is_none(),
         };
-        if met { Ok(()) } else { Err(Rejection::Precondition { key: key.clone(), have }) }
+        if met { Ok(()) } else { Err(Rejection::Precondition { key: key.clone(), current }) }
     }
 
-    /// That a resource is as this Snapshot has it.
-    fn as_seen(&self, key: &Key) -> Check {
-        as_seen(self.snapshot, key)
+    /// Returns a check that the resource has not changed since the snapshot.
+    fn unchanged_check(&self, key: &Key) -> Check {
+        unchanged_check(self.snapshot, key)
     }
 
-    fn own(&self, key: &Key) -> Result<(), Rejection> {
+    fn check_owner(&self, key: &Key) -> Result<(), Rejection> {
         match self.snapshot.get(key) {
             Some(resource) if resource.owner != self.role.owner() => {
-                Err(Rejection::Foreign { key: key.clone(), owner: resource.owner.clone() })
+                Err(Rejection::NotOwner { key: key.clone(), owner: resource.owner.clone() })
             }
             _ => Ok(()),
         }
@@ -162,7 +166,7 @@ impl Admission<'_> {
 }
 
 impl Precondition {
-    fn demand(self, key: &Key) -> Check {
+    fn into_check(self, key: &Key) -> Check {
         let key = key.clone();
         match self {
             Self::Version(modified_at) => Check::Unchanged { key, modified_at },
@@ -172,21 +176,21 @@ impl Precondition {
     }
 }
 
-impl Admitted {
-    /// A deletion, or what else makes nothing new.
-    fn of(transaction: Transaction) -> Self {
+impl AdmittedChange {
+    /// Wraps a transaction that creates no resource, such as a deletion.
+    fn from_transaction(transaction: Transaction) -> Self {
         let transaction = Some(transaction);
-        Self { transaction, created: false, warnings: Vec::new(), needs: Vec::new() }
+        Self { transaction, created: false, warnings: Vec::new(), ca_requests: Vec::new() }
     }
 
-    /// Adds the certificate and key of a CA that was [needed](Self::needs), as PEM. One that is not needed
-    /// changes nothing.
+    /// Adds the PEM certificate and key of a [requested](Self::ca_requests) CA to the transaction.
+    /// Does nothing if the CA was not requested.
     pub fn provide_ca(&mut self, mesh: &str, backend: &str, cert_pem: &[u8], key_pem: &[u8]) {
-        let is_it = |need: &Need| (&*need.mesh, &*need.backend) == (mesh, backend);
-        let Some(at) = self.needs.iter().position(is_it) else { return };
+        let matches = |request: &CaRequest| (&*request.mesh, &*request.backend) == (mesh, backend);
+        let Some(index) = self.ca_requests.iter().position(matches) else { return };
         let Some(transaction) = &mut self.transaction else { return };
-        let need = self.needs.remove(at);
-        let secrets = ca::secrets(&need, cert_pem, key_pem);
+        let request = self.ca_requests.remove(index);
+        let secrets = ca::secrets(&request, cert_pem, key_pem);
         transaction.operations.extend(secrets.map(Operation::Put));
     }
 }

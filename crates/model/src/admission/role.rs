@@ -1,28 +1,28 @@
-//! A control plane's role: which kinds are written there, and what it adds to them.
+//! Control plane roles: the kinds that each can write and the fields that it computes.
 
 use std::sync::Arc;
 
 use serde::Serialize;
 
 use super::Rejection;
-use crate::kind::{Author, Reach, Scope};
+use crate::kind::{Author, Scope, SyncScope};
 use crate::resource::{Audience, Labels, Owner, labels};
 use crate::schema::canonical_spec;
 use crate::spec::{Dataplane, SERVICE_TAG, Tags, ZONE_TAG, ZoneIngress};
 use crate::violation::{Violation, Violations, path};
 use crate::{Draft, Key, Kind, KindSpec, Spec};
 
-/// A control plane's part in the system.
+/// The role of a control plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
     Global,
-    /// A zone that follows a global.
+    /// A zone that syncs with a global control plane.
     Zone(Arc<str>),
-    /// A zone by itself: operators write here what a global would hold.
+    /// A zone without a global control plane. Operators write meshes and policies to it directly.
     Standalone(Arc<str>),
 }
 
-/// Kuma refuses a name whose synced copy `<zone>.<name>` would be longer.
+/// Kuma's limit on the length of a synced name, `<zone>.<name>`.
 const MAX_SYNCED_NAME_BYTES: usize = 253;
 
 impl Role {
@@ -33,13 +33,13 @@ impl Role {
         }
     }
 
-    /// The owner of what is written here.
+    /// Returns the owner of resources written on this control plane.
     pub fn owner(&self) -> Owner {
         self.zone().map_or(Owner::Global, |zone| Owner::Zone(zone.clone()))
     }
 
-    /// A resource that the control plane itself writes here: an insight, a Zone, the services of
-    /// an ingress. It computes what admission computes of a document.
+    /// Builds the draft of a resource that the control plane itself writes, such as an insight.
+    /// Labels and audience are computed as in admission.
     pub fn draft<T: KindSpec + Serialize>(
         &self,
         mesh: &str,
@@ -50,48 +50,48 @@ impl Role {
         Ok(self.draft_with(key, &Labels::new(), canonical_spec(spec)?))
     }
 
-    pub(crate) fn draft_with(&self, key: Key, given: &Labels, spec: Spec) -> Draft {
+    pub(crate) fn draft_with(&self, key: Key, user_labels: &Labels, spec: Spec) -> Draft {
         let audience = self.audience(key.kind());
-        let labels = self.labels(&key, given, &spec);
+        let labels = self.labels(&key, user_labels, &spec);
         Draft { key, audience, labels, spec, status: None }
     }
 
-    /// Refuses a kind that is not written here.
-    pub fn takes(&self, kind: Kind) -> Result<(), Rejection> {
-        let refused = |detail: String| Err(Rejection::NotHere { detail });
+    /// Rejects a kind that users cannot write on this control plane.
+    pub fn check_writable(&self, kind: Kind) -> Result<(), Rejection> {
+        let reject = |detail: String| Err(Rejection::ReadOnly { detail });
         match (self, kind.info().author) {
-            (_, Author::ControlPlane) => refused(format!(
-                "{kind} is written by the control plane itself, on no one's request"
-            )),
-            (Self::Global, Author::Zone) => refused(belongs_to_a_zone(kind)),
-            (Self::Zone(zone), Author::Operator | Author::Both) => refused(format!(
-                "{kind} is written at the global control plane: apply it there, and zone {zone} \
-                 gets it from there"
+            (_, Author::ControlPlane) => {
+                reject(format!("{kind} is read-only and managed by the control plane"))
+            }
+            (Self::Global, Author::Zone) => reject(zone_only_message(kind)),
+            (Self::Zone(zone), Author::Operator | Author::Both) => reject(format!(
+                "{kind} is managed on the global control plane: apply it there and it will \
+                 sync to zone {zone}"
             )),
             (Self::Standalone(_), Author::Operator) if kind == Kind::Zone => {
-                refused("a zone without a global control plane has no Zone resources".to_owned())
+                reject("a zone without a global control plane has no Zone resources".to_owned())
             }
             _ => Ok(()),
         }
     }
 
     fn audience(&self, kind: Kind) -> Audience {
-        match kind.info().reach {
-            Reach::AllZones => Audience::AllZones,
-            Reach::OtherZones => Audience::AllBut(self.owner()),
-            Reach::Nobody => Audience::None,
+        match kind.info().sync_scope {
+            SyncScope::AllZones => Audience::AllZones,
+            SyncScope::OtherZones => Audience::AllExcept(self.owner()),
+            SyncScope::NoZones => Audience::None,
         }
     }
 
-    /// The labels given and the computed ones (Kuma's meta rules, "computed on write").
-    fn labels(&self, key: &Key, given: &Labels, spec: &Spec) -> Labels {
-        let mut all = given.clone();
+    /// Merges the user's labels with those that Kuma computes on write.
+    fn labels(&self, key: &Key, user_labels: &Labels, spec: &Spec) -> Labels {
+        let mut all = user_labels.clone();
         let mut set = |label: &str, value: &str| all.insert(label.to_owned(), value.to_owned());
         if key.kind().scope() == Scope::Mesh {
             set(labels::MESH, key.mesh());
         }
         if let Some(zone) = self.zone()
-            && is_from_zones(key.kind())
+            && is_zone_owned(key.kind())
         {
             set(labels::ORIGIN, "zone");
             set(labels::ZONE, zone);
@@ -103,56 +103,63 @@ impl Role {
         all
     }
 
-    /// The rules of labels and names that depend on the role.
-    pub(super) fn check(&self, key: &Key, given: &Labels, violations: &mut Violations) {
+    /// Validates the label and name rules that depend on the role.
+    pub(super) fn check(&self, key: &Key, user_labels: &Labels, violations: &mut Violations) {
         let field = |label: &str| path::key("labels", label);
-        let from_here = self.zone().filter(|_| is_from_zones(key.kind()));
-        if let Some(origin) = given.get(labels::ORIGIN) {
-            let legal: &[&str] = match self {
+        let origin_zone = self.zone().filter(|_| is_zone_owned(key.kind()));
+        if let Some(origin) = user_labels.get(labels::ORIGIN) {
+            let allowed: &[&str] = match self {
                 Self::Global => &["global"],
-                _ if from_here.is_some() => &["zone"],
+                _ if origin_zone.is_some() => &["zone"],
                 _ => &["global", "zone"],
             };
-            if !legal.contains(&origin.as_str()) {
-                let reason = format!("the origin label must be set to '{}'", legal.join("' or '"));
+            if !allowed.contains(&origin.as_str()) {
+                let reason =
+                    format!("the origin label must be set to '{}'", allowed.join("' or '"));
                 violations.add(field(labels::ORIGIN), reason);
             }
         }
-        match (given.get(labels::ZONE), self.zone()) {
-            (Some(zone), Some(own)) if **zone != **own => {
-                violations.add(field(labels::ZONE), format!("must be {own}, the zone it is in"));
+        match (user_labels.get(labels::ZONE), self.zone()) {
+            (Some(zone), Some(local)) if **zone != **local => {
+                violations.add(field(labels::ZONE), format!("must match the local zone ({local})"));
             }
             (Some(_), None) => {
-                violations
-                    .add(field(labels::ZONE), "is set by the zone that a resource comes from");
+                violations.add(field(labels::ZONE), "is set by the zone that owns the resource");
             }
             _ => {}
         }
-        let mesh = given.get(labels::MESH);
+        let mesh = user_labels.get(labels::MESH);
         if key.kind().scope() == Scope::Mesh && mesh.is_some_and(|mesh| mesh != key.mesh()) {
-            violations.add(field(labels::MESH), format!("must be {}, its mesh", key.mesh()));
+            violations.add(
+                field(labels::MESH),
+                format!("must match the resource's mesh ({})", key.mesh()),
+            );
         }
-        if let Some(zone) = from_here
+        if let Some(zone) = origin_zone
             && zone.len() + 1 + key.name().len() >= MAX_SYNCED_NAME_BYTES
         {
             violations.add("name", "the length of the name must be shorter");
         }
     }
 
-    /// Writes the zone's name where the zone's control plane is the one to say it.
-    pub fn stamp(&self, dataplane: &mut Dataplane) {
+    /// Sets the zone tag on the Dataplane's inbounds and gateway.
+    pub fn set_zone_tag(&self, dataplane: &mut Dataplane) {
         let Some(zone) = self.zone() else { return };
         let networking = &mut dataplane.networking;
         let inbound = networking.inbound.iter_mut().map(|inbound| &mut inbound.tags);
         let gateway = networking.gateway.iter_mut().map(|gateway| &mut gateway.tags);
-        let stamp = |tags: &mut Tags| tags.insert(ZONE_TAG.to_owned(), zone.to_string());
+        let set_zone_tag = |tags: &mut Tags| tags.insert(ZONE_TAG.to_owned(), zone.to_string());
         for tags in inbound.chain(gateway).filter(|tags| tags.contains_key(SERVICE_TAG)) {
-            stamp(tags);
+            set_zone_tag(tags);
         }
     }
 
-    /// As [`stamp`](Self::stamp), and keeps what the control plane computed about an ingress.
-    pub(super) fn stamp_ingress(&self, ingress: &mut ZoneIngress, stored: Option<ZoneIngress>) {
+    /// Sets the ingress's zone and preserves its stored `availableServices`.
+    pub(super) fn set_ingress_fields(
+        &self,
+        ingress: &mut ZoneIngress,
+        stored: Option<ZoneIngress>,
+    ) {
         if let Some(zone) = self.zone() {
             ingress.zone = zone.to_string();
         }
@@ -160,16 +167,19 @@ impl Role {
     }
 }
 
-fn belongs_to_a_zone(kind: Kind) -> String {
-    let how = match kind {
-        Kind::Dataplane => "a Dataplane comes with its proxy (`higuma dp run --dataplane-file …`)",
-        _ => "it comes with its proxy (`higuma ingress run`)",
+fn zone_only_message(kind: Kind) -> String {
+    let command = match kind {
+        Kind::Dataplane => "`higuma dp run --dataplane-file …`",
+        _ => "`higuma ingress run`",
     };
-    format!("{kind} belongs to a zone: {how} at the zone's control plane")
+    format!(
+        "{kind} belongs to a zone: its proxy registers it with the zone control plane \
+         ({command})"
+    )
 }
 
-/// Whether resources of a kind come from zones: what a zone's author writes and what it sees.
-fn is_from_zones(kind: Kind) -> bool {
+/// Returns whether resources of this kind originate in zones.
+fn is_zone_owned(kind: Kind) -> bool {
     matches!(kind, Kind::Dataplane | Kind::DataplaneInsight | Kind::ZoneIngress)
 }
 

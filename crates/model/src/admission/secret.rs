@@ -1,29 +1,30 @@
-//! Secrets that operators write, and those that the control plane keeps to itself.
+//! Admission of user Secrets and protection of internal ones.
 
 use std::sync::Arc;
 
-use super::ca::{ca_certificate_key, ca_private_key_key, is_made_from};
+use super::ca::{ca_certificate_key, ca_private_key_key, is_derived_from};
 use super::{Admission, Rejection};
 use crate::spec::Mesh;
 use crate::{Key, Kind, ReservedSecret, SecretBytes, Snapshot, Spec};
 
-/// Whether the control plane made a secret: nobody else writes it, and nobody is shown it.
-pub fn is_kept_inside(key: &Key) -> bool {
-    key.kind() == Kind::GlobalSecret || ReservedSecret::of(key.mesh(), key.name()).is_some()
+/// Returns whether a secret is internal to the control plane. Users can neither read nor write it.
+pub fn is_internal_secret(key: &Key) -> bool {
+    key.kind() == Kind::GlobalSecret || ReservedSecret::from_name(key.mesh(), key.name()).is_some()
 }
 
-/// Refuses names of the control plane's own.
-pub(super) fn is_operators(key: &Key) -> Result<(), Rejection> {
-    if !is_kept_inside(key) {
+/// Rejects names that are reserved for the control plane.
+pub(super) fn check_not_reserved(key: &Key) -> Result<(), Rejection> {
+    if !is_internal_secret(key) {
         return Ok(());
     }
-    let reason = "is reserved for the control plane. Use `higuma token revoke` to revoke tokens, `higuma token \
-                  rotate-key` to change their keys, and `higuma import` to take over Kuma's CA";
+    let reason = "is reserved for the control plane. Use `higuma token revoke` to revoke tokens, \
+         `higuma token rotate-key` to rotate signing keys, and `higuma import` to import \
+         Kuma's CA";
     Err(Rejection::invalid("name", reason))
 }
 
-/// What a Secret holds.
-pub(super) fn bytes<'a>(state: &'a Snapshot, key: &Key) -> Option<&'a Arc<[u8]>> {
+/// Returns the content of a Secret.
+pub(super) fn secret_bytes<'a>(state: &'a Snapshot, key: &Key) -> Option<&'a Arc<[u8]>> {
     match &state.get(key)?.spec {
         Spec::Secret(secret) => Some(&secret.bytes),
         Spec::Json(_) => None,
@@ -31,22 +32,22 @@ pub(super) fn bytes<'a>(state: &'a Snapshot, key: &Key) -> Option<&'a Arc<[u8]>>
 }
 
 impl Admission<'_> {
-    /// Refuses names of the control plane's own, and another content for a CA that is in use.
+    /// Rejects reserved names and changes to the Secrets of a CA that is in use.
     pub(super) fn check_secret(&self, key: &Key, new: &SecretBytes) -> Result<(), Rejection> {
-        is_operators(key)?;
+        check_not_reserved(key)?;
         let mesh = self.snapshot.get(&Key::mesh_resource(key.mesh()));
         let mesh = mesh.and_then(|mesh| mesh.decode::<Mesh>().ok()).and_then(|mesh| mesh.mtls);
         for backend in mesh.iter().flat_map(|mtls| &mtls.backends) {
-            let Some((certificate, private)) = backend.provided() else { continue };
-            for (secret, made) in [
+            let Some((certificate, private_key)) = backend.provided_secrets() else { continue };
+            for (secret, ca_key) in [
                 (certificate, ca_certificate_key(key.mesh(), &backend.name)),
-                (private, ca_private_key_key(key.mesh(), &backend.name)),
+                (private_key, ca_private_key_key(key.mesh(), &backend.name)),
             ] {
-                let in_use = self.snapshot.get(&made).filter(|_| secret == key.name());
-                if in_use.is_some_and(|in_use| !is_made_from(in_use, &new.bytes)) {
+                let in_use = self.snapshot.get(&ca_key).filter(|_| secret == key.name());
+                if in_use.is_some_and(|in_use| !is_derived_from(in_use, &new.bytes)) {
                     let reason = format!(
-                        "belongs to the CA {} of mesh {}, which stays as it is while it is in use: write another \
-                         Secret, and add a backend that names it",
+                        "cannot be changed while the CA {} of mesh {} uses it: create a new \
+                         Secret and add a backend that references it",
                         backend.name,
                         key.mesh()
                     );

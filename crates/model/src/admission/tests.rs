@@ -12,7 +12,7 @@ use crate::{Document, Draft, Kind, Labels, Resource, Spec};
 const ID: RequestId = RequestId { at: Timestamp(5), random: 9 };
 
 fn admission<'a>(snapshot: &'a Snapshot, role: &'a Role) -> Admission<'a> {
-    let (strict, disable_mtls, loopback) = (false, false, Loopback::Refused);
+    let (strict, disable_mtls, loopback) = (false, false, Loopback::Denied);
     Admission { snapshot, role, id: ID, now: Timestamp(7), strict, disable_mtls, loopback }
 }
 
@@ -20,25 +20,25 @@ fn east() -> Role {
     Role::Zone("east".into())
 }
 
-fn put(snapshot: &Snapshot, role: &Role, document: Document) -> Result<Admitted, Rejection> {
+fn put(snapshot: &Snapshot, role: &Role, document: Document) -> Result<AdmittedChange, Rejection> {
     admission(snapshot, role).put(document, None)
 }
 
-fn draft(admitted: &Admitted) -> &Draft {
+fn draft(admitted: &AdmittedChange) -> &Draft {
     match &admitted.transaction.as_ref().unwrap().operations[0] {
         Operation::Put(draft) => draft,
         other => panic!("{other:?}"),
     }
 }
 
-fn spec(admitted: &Admitted) -> Value {
+fn spec(admitted: &AdmittedChange) -> Value {
     match &draft(admitted).spec {
         Spec::Json(json) => serde_json::from_str(json).unwrap(),
         Spec::Secret(_) => panic!("secret"),
     }
 }
 
-fn checks(admitted: &Admitted) -> &[Check] {
+fn checks(admitted: &AdmittedChange) -> &[Check] {
     &admitted.transaction.as_ref().unwrap().checks
 }
 
@@ -66,10 +66,10 @@ fn invalid(rejection: Rejection) -> Vec<(String, String)> {
 }
 
 #[test]
-fn a_policy_needs_its_mesh_and_goes_to_all_zones() {
+fn policy_requires_mesh_and_syncs_to_all_zones() {
     let empty = testing::snapshot([]);
-    let refused = put(&empty, &Role::Global, allow_all().document()).unwrap_err();
-    assert_eq!(refused, Rejection::MeshNotFound("default".to_owned()));
+    let rejection = put(&empty, &Role::Global, allow_all().document()).unwrap_err();
+    assert_eq!(rejection, Rejection::MeshNotFound("default".to_owned()));
 
     let snapshot = testing::snapshot([default_mesh()]);
     let admitted = put(&snapshot, &Role::Global, allow_all().document()).unwrap();
@@ -78,7 +78,7 @@ fn a_policy_needs_its_mesh_and_goes_to_all_zones() {
     let transaction = admitted.transaction.as_ref().unwrap();
     assert_eq!((transaction.id, transaction.at), (ID, Timestamp(7)));
     assert_eq!(transaction.writer, Owner::Global);
-    assert_eq!(transaction.demands, []);
+    assert_eq!(transaction.preconditions, []);
     assert_eq!(draft(&admitted).audience, Audience::AllZones);
     assert_eq!(
         draft(&admitted).labels,
@@ -87,24 +87,24 @@ fn a_policy_needs_its_mesh_and_goes_to_all_zones() {
 }
 
 #[test]
-fn a_mesh_loses_its_mtls_only_where_that_is_meant() {
+fn disabling_mtls_requires_confirmation() {
     let encrypted = testing::mesh("default").mtls("ca-1").resource(Owner::Global, 1);
     let snapshot = testing::snapshot([encrypted]);
     let plain = || testing::mesh("default").document();
-    let refused = invalid(put(&snapshot, &Role::Global, plain()).unwrap_err());
-    assert_eq!(refused[0].0, "mtls");
-    let meant = Admission { disable_mtls: true, ..admission(&snapshot, &Role::Global) };
-    assert!(meant.put(plain(), None).unwrap().transaction.is_some());
-    // Somebody may turn it on meanwhile.
+    let rejection = invalid(put(&snapshot, &Role::Global, plain()).unwrap_err());
+    assert_eq!(rejection[0].0, "mtls");
+    let confirmed = Admission { disable_mtls: true, ..admission(&snapshot, &Role::Global) };
+    assert!(confirmed.put(plain(), None).unwrap().transaction.is_some());
+    // Another client may enable mTLS concurrently.
     let snapshot = testing::snapshot([default_mesh()]);
-    let labelled = testing::mesh("default").label("a", "b").document();
-    let admitted = put(&snapshot, &Role::Global, labelled).unwrap();
-    let as_seen = Check::Unchanged { key: Key::mesh_resource("default"), modified_at: 1 };
-    assert!(checks(&admitted).contains(&as_seen), "{:?}", checks(&admitted));
+    let labeled = testing::mesh("default").label("a", "b").document();
+    let admitted = put(&snapshot, &Role::Global, labeled).unwrap();
+    let unchanged = Check::Unchanged { key: Key::mesh_resource("default"), modified_at: 1 };
+    assert!(checks(&admitted).contains(&unchanged), "{:?}", checks(&admitted));
 }
 
 #[test]
-fn an_identical_write_is_no_entry() {
+fn identical_write_is_noop() {
     let stored = allow_all().resource(Owner::Global, 2);
     let snapshot = testing::snapshot([default_mesh(), stored]);
     let admitted = put(&snapshot, &Role::Global, allow_all().document()).unwrap();
@@ -116,58 +116,58 @@ fn an_identical_write_is_no_entry() {
 }
 
 #[test]
-fn kinds_have_their_places() {
+fn rejects_kinds_not_writable_in_role() {
     let zone = east();
-    let alone = Role::Standalone("east".into());
-    let from = |kind: &str| Document::parse(json!({"type": kind, "name": "n"})).unwrap();
+    let standalone = Role::Standalone("east".into());
+    let document = |kind: &str| Document::parse(json!({"type": kind, "name": "n"})).unwrap();
     struct Case<'a>(&'a Role, &'a str, &'a str);
     for Case(role, kind, detail) in [
         Case(
             &Role::Global,
             "Dataplane",
-            "Dataplane belongs to a zone: a Dataplane comes with its proxy (`higuma dp run \
-             --dataplane-file …`) at the zone's control plane",
+            "Dataplane belongs to a zone: its proxy registers it with the zone control \
+             plane (`higuma dp run --dataplane-file …`)",
         ),
         Case(
             &Role::Global,
             "ZoneIngress",
-            "ZoneIngress belongs to a zone: it comes with its proxy (`higuma ingress run`) at the \
-             zone's control plane",
+            "ZoneIngress belongs to a zone: its proxy registers it with the zone control \
+             plane (`higuma ingress run`)",
         ),
         Case(
             &zone,
             "Mesh",
-            "Mesh is written at the global control plane: apply it there, and zone east gets it \
-             from there",
+            "Mesh is managed on the global control plane: apply it there and it will sync \
+             to zone east",
         ),
         Case(
             &zone,
             "TrafficPermission",
-            "TrafficPermission is written at the global control plane: apply it there, and zone \
-             east gets it from there",
+            "TrafficPermission is managed on the global control plane: apply it there and \
+             it will sync to zone east",
         ),
-        Case(&alone, "Zone", "a zone without a global control plane has no Zone resources"),
+        Case(&standalone, "Zone", "a zone without a global control plane has no Zone resources"),
         Case(
             &Role::Global,
             "GlobalSecret",
-            "GlobalSecret is written by the control plane itself, on no one's request",
+            "GlobalSecret is read-only and managed by the control plane",
         ),
         Case(
             &zone,
             "DataplaneInsight",
-            "DataplaneInsight is written by the control plane itself, on no one's request",
+            "DataplaneInsight is read-only and managed by the control plane",
         ),
     ] {
         let snapshot = testing::snapshot([default_mesh()]);
-        let expected = Rejection::NotHere { detail: detail.to_owned() };
-        assert_eq!(put(&snapshot, role, from(kind)).unwrap_err(), expected);
-        let key = from(kind).key();
+        let expected = Rejection::ReadOnly { detail: detail.to_owned() };
+        assert_eq!(put(&snapshot, role, document(kind)).unwrap_err(), expected);
+        let key = document(kind).key();
         assert_eq!(admission(&snapshot, role).delete(&key, None).unwrap_err(), expected);
     }
 }
 
 #[test]
-fn a_standalone_zone_takes_operators_and_proxies() {
+fn standalone_zone_accepts_policies_and_proxies() {
     let role = Role::Standalone("east".into());
     let admitted = put(&testing::snapshot([]), &role, testing::mesh("default").document()).unwrap();
     let transaction = admitted.transaction.as_ref().unwrap();
@@ -178,9 +178,9 @@ fn a_standalone_zone_takes_operators_and_proxies() {
 }
 
 #[test]
-fn a_zone_stamps_its_proxies() {
+fn zone_sets_tags_and_labels_on_proxies() {
     let snapshot = testing::snapshot([default_mesh()]);
-    let document = web().tag("kuma.io/zone", "lie").document();
+    let document = web().tag("kuma.io/zone", "spoofed").document();
     let admitted = admission(&snapshot, &east()).register(document).unwrap();
     let inbound = &spec(&admitted)["networking"]["inbound"][0];
     assert_eq!(inbound["tags"], json!({"kuma.io/service": "web", "kuma.io/zone": "east"}));
@@ -202,20 +202,23 @@ fn a_zone_stamps_its_proxies() {
 }
 
 #[test]
-fn only_a_proxy_registers() {
+fn register_accepts_only_proxy_kinds() {
     let snapshot = testing::snapshot([default_mesh()]);
-    let refused = admission(&snapshot, &Role::Standalone("e".into()))
+    let rejection = admission(&snapshot, &Role::Standalone("e".into()))
         .register(testing::mesh("m").document())
         .unwrap_err();
-    assert_eq!(refused.to_string(), "a proxy comes with a Dataplane or ZoneIngress, not a Mesh");
+    assert_eq!(
+        rejection.to_string(),
+        "a proxy must register a Dataplane or ZoneIngress, not a Mesh"
+    );
 }
 
 #[test]
-fn an_ingress_keeps_what_was_computed_about_it() {
-    let ingress = || testing::zone_ingress("in").zone("lie").advertised("10.0.0.1", 10001);
+fn ingress_update_preserves_available_services() {
+    let ingress = || testing::zone_ingress("in").zone("spoofed").advertised("10.0.0.1", 10001);
     let admitted = put(&testing::snapshot([]), &east(), ingress().document()).unwrap();
     assert_eq!(spec(&admitted)["zone"], "east");
-    assert_eq!(draft(&admitted).audience, Audience::AllBut(Owner::zone("east")));
+    assert_eq!(draft(&admitted).audience, Audience::AllExcept(Owner::zone("east")));
     assert_eq!(draft(&admitted).labels[labels::PROXY_TYPE], "zoneingress");
     let key = ingress().document().key();
     assert_eq!(checks(&admitted), [Check::Absent(key.clone())]);
@@ -231,21 +234,21 @@ fn an_ingress_keeps_what_was_computed_about_it() {
     assert_eq!(checks(&admitted), [Check::Unchanged { key, modified_at: 4 }]);
     assert_eq!(
         admitted.warnings,
-        ["availableServices: is computed by the control plane; what was sent is left out"]
+        ["availableServices: is computed by the control plane and was ignored"]
     );
 }
 
 #[test]
-fn labels_follow_the_place() {
+fn validates_labels_against_role() {
     struct Case<'a> {
         role: Role,
         label: (&'a str, &'a str),
-        finding: Option<(&'a str, &'a str)>,
+        violation: Option<(&'a str, &'a str)>,
     }
-    let case = |role, label, finding| Case { role, label, finding };
+    let case = |role, label, violation| Case { role, label, violation };
     let origin = "labels[\"kuma.io/origin\"]";
     let zone = "labels[\"kuma.io/zone\"]";
-    for Case { role, label, finding } in [
+    for Case { role, label, violation } in [
         case(Role::Global, (labels::ORIGIN, "global"), None),
         case(
             Role::Global,
@@ -255,12 +258,12 @@ fn labels_follow_the_place() {
         case(
             Role::Global,
             (labels::ZONE, "east"),
-            Some((zone, "is set by the zone that a resource comes from")),
+            Some((zone, "is set by the zone that owns the resource")),
         ),
         case(
             Role::Global,
             (labels::MESH, "x"),
-            Some(("labels[\"kuma.io/mesh\"]", "must be default, its mesh")),
+            Some(("labels[\"kuma.io/mesh\"]", "must match the resource's mesh (default)")),
         ),
         case(east(), (labels::ORIGIN, "zone"), None),
         case(
@@ -269,7 +272,7 @@ fn labels_follow_the_place() {
             Some((origin, "the origin label must be set to 'zone'")),
         ),
         case(east(), (labels::ZONE, "east"), None),
-        case(east(), (labels::ZONE, "west"), Some((zone, "must be east, the zone it is in"))),
+        case(east(), (labels::ZONE, "west"), Some((zone, "must match the local zone (east)"))),
     ] {
         let snapshot = testing::snapshot([default_mesh()]);
         let document = match role {
@@ -277,20 +280,20 @@ fn labels_follow_the_place() {
             _ => web().label(label.0, label.1).document(),
         };
         let result = put(&snapshot, &role, document).map_err(invalid).map(|_| ());
-        let expected = finding.map(|(field, reason)| vec![(field.to_owned(), reason.to_owned())]);
+        let expected = violation.map(|(field, reason)| vec![(field.to_owned(), reason.to_owned())]);
         assert_eq!(result.err(), expected, "{label:?} at {role:?}");
     }
 }
 
 #[test]
-fn what_names_a_resource_elsewhere_is_fixed() {
+fn display_name_is_immutable() {
     let named = |name: &str| allow_all().label(labels::DISPLAY_NAME, name);
     let snapshot = testing::snapshot([default_mesh(), named("a").resource(Owner::Global, 2)]);
     let expected =
         [("labels[\"kuma.io/display-name\"]".to_owned(), "cannot be changed".to_owned())];
     for changed in [named("b"), allow_all()] {
-        let refused = put(&snapshot, &Role::Global, changed.document()).unwrap_err();
-        assert_eq!(invalid(refused), expected);
+        let rejection = put(&snapshot, &Role::Global, changed.document()).unwrap_err();
+        assert_eq!(invalid(rejection), expected);
     }
     let admitted = put(&snapshot, &Role::Global, named("a").label("x", "y").document()).unwrap();
     let key = allow_all().document().key();
@@ -298,19 +301,19 @@ fn what_names_a_resource_elsewhere_is_fixed() {
 }
 
 #[test]
-fn all_findings_at_once() {
+fn reports_multiple_violations() {
     let document = Document::parse(json!({
         "type": "TrafficPermission", "name": "Bad", "mesh": "default",
         "labels": {"kuma.io/origin": "zone"}, "sources": 5, "destinations": [],
     }));
     let snapshot = testing::snapshot([default_mesh()]);
-    let found = invalid(put(&snapshot, &Role::Global, document.unwrap()).unwrap_err());
-    let fields: Vec<_> = found.iter().map(|(field, _)| field.as_str()).collect();
+    let violations = invalid(put(&snapshot, &Role::Global, document.unwrap()).unwrap_err());
+    let fields: Vec<_> = violations.iter().map(|(field, _)| field.as_str()).collect();
     assert_eq!(fields, ["name", "sources", "destinations", "labels[\"kuma.io/origin\"]"]);
 }
 
 #[test]
-fn unknown_fields_warn_or_are_refused() {
+fn unknown_fields_warn_unless_strict() {
     let document = Document::parse(json!({
         "type": "Mesh", "name": "m", "networking": {"outbound": {"colour": 1}}, "shape": 2,
     }));
@@ -320,17 +323,17 @@ fn unknown_fields_warn_or_are_refused() {
     assert_eq!(
         admitted.warnings,
         [
-            "shape: is no field of Mesh; it was left out",
-            "networking.outbound.colour: is no field of Mesh; it was left out",
+            "shape: is not a field of Mesh and was ignored",
+            "networking.outbound.colour: is not a field of Mesh and was ignored",
         ]
     );
     let strict = Admission { strict: true, ..admission(&snapshot, &Role::Global) };
-    let found = invalid(strict.put(document, None).unwrap_err());
+    let violations = invalid(strict.put(document, None).unwrap_err());
     assert_eq!(
-        found,
+        violations,
         [
-            ("shape".to_owned(), "is no field of Mesh".to_owned()),
-            ("networking.outbound.colour".to_owned(), "is no field of Mesh".to_owned()),
+            ("shape".to_owned(), "is not a field of Mesh".to_owned()),
+            ("networking.outbound.colour".to_owned(), "is not a field of Mesh".to_owned()),
         ]
     );
 }
@@ -352,7 +355,7 @@ fn preconditions() {
     for Case { snapshot, precondition, expected } in [
         case(&with, Precondition::Version(2), Ok(unchanged(2))),
         case(&with, Precondition::Version(1), Err(Some(2))),
-        // This node is behind what the caller has seen: the state machine decides.
+        // This node lags behind the caller, so the state machine checks the precondition.
         case(&with, Precondition::Version(3), Ok(unchanged(3))),
         case(&with, Precondition::Exists, Ok(Check::Exists(key.clone()))),
         case(&with, Precondition::Absent, Err(Some(2))),
@@ -361,80 +364,84 @@ fn preconditions() {
         case(&without, Precondition::Absent, Ok(Check::Absent(key.clone()))),
     ] {
         let result = admission(snapshot, &Role::Global).put(changed(), Some(precondition));
-        let shown = format!("{precondition:?}, {} resources", snapshot.len());
+        let context = format!("{precondition:?}, {} resources", snapshot.len());
         match expected {
-            Ok(demand) => {
-                assert_eq!(result.unwrap().transaction.unwrap().demands, [demand], "{shown}");
+            Ok(check) => {
+                assert_eq!(
+                    result.unwrap().transaction.unwrap().preconditions,
+                    [check],
+                    "{context}"
+                );
             }
-            Err(have) => {
-                let expected = Rejection::Precondition { key: key.clone(), have };
-                assert_eq!(result.unwrap_err(), expected, "{shown}");
+            Err(current) => {
+                let expected = Rejection::Precondition { key: key.clone(), current };
+                assert_eq!(result.unwrap_err(), expected, "{context}");
             }
         }
     }
-    // Identical, but the demand is not decided yet.
+    // The write is identical, but its precondition cannot be checked yet.
     let ahead = Some(Precondition::Version(3));
     let admitted = admission(&with, &Role::Global).put(allow_all().document(), ahead).unwrap();
     assert!(admitted.transaction.is_some());
 }
 
 #[test]
-fn a_resource_of_another_owner_is_left_alone() {
+fn rejects_change_by_non_owner() {
     let stored = web().resource(Owner::zone("west"), 2);
     let key = stored.key.clone();
     let snapshot = testing::snapshot([default_mesh(), stored]);
-    let foreign = Rejection::Foreign { key: key.clone(), owner: Owner::zone("west") };
-    assert_eq!(put(&snapshot, &east(), web().document()).unwrap_err(), foreign);
-    assert_eq!(admission(&snapshot, &east()).delete(&key, None).unwrap_err(), foreign);
+    let not_owner = Rejection::NotOwner { key: key.clone(), owner: Owner::zone("west") };
+    assert_eq!(put(&snapshot, &east(), web().document()).unwrap_err(), not_owner);
+    assert_eq!(admission(&snapshot, &east()).delete(&key, None).unwrap_err(), not_owner);
 }
 
 #[test]
-fn a_name_leaves_room_for_its_zone() {
+fn name_limit_includes_zone_prefix() {
     let name = "a".repeat(248);
     let snapshot = testing::snapshot([default_mesh()]);
     let document = testing::dataplane(&name).tag("kuma.io/service", "web").inbound(8080);
-    let found = invalid(put(&snapshot, &east(), document.document()).unwrap_err());
+    let violations = invalid(put(&snapshot, &east(), document.document()).unwrap_err());
     let reason = "the length of the name must be shorter";
-    assert_eq!(found, [("name".to_owned(), reason.to_owned())]);
+    assert_eq!(violations, [("name".to_owned(), reason.to_owned())]);
 }
 
 #[test]
-fn a_resource_fits_one_entry() {
+fn rejects_oversized_resource() {
     let mut policy = allow_all();
     let long = "v".repeat(250);
     for _ in 0..4_000 {
         policy = policy.source(&[("team", &long)]);
     }
     let snapshot = testing::snapshot([default_mesh()]);
-    let found = invalid(put(&snapshot, &Role::Global, policy.document()).unwrap_err());
-    assert_eq!(found.len(), 1);
-    assert!(found[0].1.ends_with("at most 1048576 are taken"), "{found:?}");
+    let violations = invalid(put(&snapshot, &Role::Global, policy.document()).unwrap_err());
+    assert_eq!(violations.len(), 1);
+    assert!(violations[0].1.ends_with("at most 1048576 are allowed"), "{violations:?}");
 }
 
-/// An ingress that was told of many services comes back after a restart.
+/// An ingress with many available services must be able to register again after a restart.
 #[test]
-fn an_ingress_is_measured_without_what_it_offers() {
+fn ingress_size_excludes_available_services() {
     let long = "v".repeat(250);
     let ingress = || testing::zone_ingress("in").address("10.0.0.1", 10001);
-    let mut offers = ingress().zone("east");
-    for at in 0..2_400 {
-        let service = format!("{at:04}-{long}");
-        offers = offers.available("default", &[("kuma.io/service", &service)], 1);
+    let mut stored = ingress().zone("east");
+    for i in 0..2_400 {
+        let service = format!("{i:04}-{long}");
+        stored = stored.available("default", &[("kuma.io/service", &service)], 1);
     }
-    let snapshot = testing::snapshot([offers.resource(Owner::zone("east"), 3)]);
+    let snapshot = testing::snapshot([stored.resource(Owner::zone("east"), 3)]);
     let with_labels = |count: usize| {
-        let labels = (0..count).map(|at| (format!("l-{at}"), "x".repeat(60)));
-        let labelled = labels.fold(ingress(), |ingress, (key, value)| ingress.label(&key, &value));
-        put(&snapshot, &east(), labelled.document())
+        let labels = (0..count).map(|i| (format!("l-{i}"), "x".repeat(60)));
+        let labeled = labels.fold(ingress(), |ingress, (key, value)| ingress.label(&key, &value));
+        put(&snapshot, &east(), labeled.document())
     };
     let admitted = with_labels(0).unwrap();
-    assert_eq!(admitted.transaction, None, "what is offered stays as it is");
-    let found = invalid(with_labels(5_000).unwrap_err());
-    assert!(found[0].1.ends_with("at most 262144 are taken"), "{found:?}");
+    assert_eq!(admitted.transaction, None, "available services are preserved");
+    let violations = invalid(with_labels(5_000).unwrap_err());
+    assert!(violations[0].1.ends_with("at most 262144 are allowed"), "{violations:?}");
 }
 
 #[test]
-fn what_the_control_plane_writes_itself() {
+fn drafts_control_plane_resources() {
     let subscription = DiscoverySubscription {
         id: "1".to_owned(),
         connect_time: Some("2026-01-01T00:00:00Z".to_owned()),
@@ -459,7 +466,7 @@ fn what_the_control_plane_writes_itself() {
 }
 
 #[test]
-fn a_mesh_says_which_proxies_may_join() {
+fn enforces_mesh_constraints() {
     let mut mesh = json!({"type": "Mesh", "name": "default", "constraints": {"dataplaneProxy": {
         "requirements": [{"tags": {"team": "*", "kuma.io/zone": "east"}}, {"tags": {"free": "yes"}}],
         "restrictions": [{"tags": {"legacy": "*"}}]}}});
@@ -474,17 +481,17 @@ fn a_mesh_says_which_proxies_may_join() {
         let proxy = tags.iter().fold(web(), |proxy, (key, value)| proxy.tag(key, value));
         put(state, &east(), proxy.document()).map_err(invalid).map(drop)
     };
-    assert!(join(&constrained, &[("team", "a")]).is_ok(), "the zone's tag counts");
+    assert!(join(&constrained, &[("team", "a")]).is_ok(), "the computed zone tag is matched");
     assert!(join(&constrained, &[("free", "yes")]).is_ok());
-    for (tags, says) in [
+    for (tags, expected) in [
         (
             &[("free", "no")][..],
-            "its mesh takes only proxies with kuma.io/zone=east,team=* or free=yes",
+            "the mesh only allows proxies with kuma.io/zone=east,team=* or free=yes",
         ),
-        (&[("team", "a"), ("legacy", "1")], "its mesh takes no proxy with legacy=*"),
+        (&[("team", "a"), ("legacy", "1")], "the mesh does not allow proxies with legacy=*"),
     ] {
-        let found = join(&constrained, tags).unwrap_err();
-        assert_eq!(found, [("networking.inbound[0].tags".to_owned(), says.to_owned())]);
+        let violations = join(&constrained, tags).unwrap_err();
+        assert_eq!(violations, [("networking.inbound[0].tags".to_owned(), expected.to_owned())]);
     }
     mesh["constraints"] = json!({});
     assert!(join(&state(&mesh), &[]).is_ok());

@@ -8,7 +8,7 @@ fn violation(field: &str, reason: &str) -> Violation {
 }
 
 #[test]
-fn an_envelope_is_sorted_from_the_spec() {
+fn separates_envelope_from_spec() {
     let document = Document::parse(json!({
         "type": "TrafficPermission", "mesh": "m", "name": "n", "labels": {"team": "a"},
         "creationTime": "2020-01-01T00:00:00Z", "modificationTime": 7, "kri": "x",
@@ -21,21 +21,21 @@ fn an_envelope_is_sorted_from_the_spec() {
 }
 
 #[test]
-fn the_mesh_of_a_document() {
+fn defaults_mesh_by_scope() {
     let parse = |value: Value| Document::parse(value).map(|document| document.mesh);
     assert_eq!(parse(json!({"type": "TrafficPermission", "name": "n"})).unwrap(), "default");
     assert_eq!(parse(json!({"type": "Mesh", "name": "n"})).unwrap(), "");
     assert_eq!(
         parse(json!({"type": "Mesh", "name": "n", "mesh": "m"})).unwrap_err(),
-        [violation("mesh", "a Mesh is in no mesh")],
+        [violation("mesh", "must not be set: Mesh is not mesh-scoped")],
     );
-    let expected = Expected { kind: Kind::TrafficPermission, mesh: "other", name: "n" };
+    let expected = ExpectedKey { kind: Kind::TrafficPermission, mesh: "other", name: "n" };
     let document = json!({"type": "TrafficPermission", "name": "n"});
     assert_eq!(Document::parse_at(document, expected).unwrap().mesh, "other");
 }
 
 #[test]
-fn wrong_envelopes() {
+fn rejects_invalid_envelopes() {
     struct Case {
         document: Value,
         violations: Vec<Violation>,
@@ -43,18 +43,15 @@ fn wrong_envelopes() {
     for Case { document, violations } in [
         Case {
             document: json!([]),
-            violations: vec![violation("", "a resource is a JSON object")],
+            violations: vec![violation("", "a resource must be a JSON object")],
         },
         Case {
             document: json!({"name": "n"}),
-            violations: vec![violation("type", "is missing; it names the kind of resource")],
+            violations: vec![violation("type", "is missing; set it to the resource type")],
         },
         Case {
             document: json!({"type": "MeshTrace", "name": "n"}),
-            violations: vec![violation(
-                "type",
-                "this version of Higuma does not have Kuma's MeshTrace yet",
-            )],
+            violations: vec![violation("type", "Higuma does not support Kuma's MeshTrace yet")],
         },
         Case {
             document: json!({"type": "Mesh", "name": 5, "labels": {"a": 1, "b": "x", "c": null}}),
@@ -68,18 +65,18 @@ fn wrong_envelopes() {
             document: json!({"type": "Mesh", "name": "n", "labels": [], "spec": {}}),
             violations: vec![
                 violation("labels", "must be an object"),
-                violation("spec", "the fields of a Mesh stand at the top level, not under spec"),
+                violation("spec", "the fields of a Mesh must be at the top level, not under spec"),
             ],
         },
     ] {
-        let shown = document.to_string();
-        assert_eq!(Document::parse(document).unwrap_err(), violations, "{shown}");
+        let input = document.to_string();
+        assert_eq!(Document::parse(document).unwrap_err(), violations, "{input}");
     }
 }
 
 #[test]
-fn a_document_agrees_with_its_url() {
-    let expected = Expected { kind: Kind::TrafficPermission, mesh: "m", name: "n" };
+fn document_must_match_url() {
+    let expected = ExpectedKey { kind: Kind::TrafficPermission, mesh: "m", name: "n" };
     let document = json!({"type": "TrafficRoute", "mesh": "x", "name": "y"});
     assert_eq!(
         Document::parse_at(document, expected).unwrap_err(),
@@ -96,7 +93,7 @@ fn a_document_agrees_with_its_url() {
 }
 
 #[test]
-fn a_resource_is_rendered_as_kumas_rest_api_does() {
+fn renders_kuma_rest_format() {
     let mut resource = testing::traffic_permission("n")
         .source(&[("kuma.io/service", "*")])
         .destination(&[("kuma.io/service", "web")])
@@ -114,7 +111,7 @@ fn a_resource_is_rendered_as_kumas_rest_api_does() {
 }
 
 #[test]
-fn a_secret_shows_its_bytes_only_when_asked() {
+fn renders_secret_data_only_on_request() {
     let secret = testing::secret("m", "s", b"top", Owner::Global, 1);
     assert!(!render(&secret).to_string().contains("data"));
     assert_eq!(render_secret(&secret)["data"], "dG9w");

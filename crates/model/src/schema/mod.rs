@@ -1,9 +1,8 @@
-//! The fields of Kuma's proto messages, and the canonical JSON of a spec.
+//! Schemas of Kuma's protobuf messages, and conversion of specs to canonical JSON.
 //!
-//! One table per message lists *all* of Kuma's fields, and says which of them this version has.
-//! Reading a spec against its table refuses wrong types and fields that are not here yet, sets
-//! unknown fields apart, and writes canonical proto3 JSON: fields by their proto number, maps by
-//! key, defaults dropped. What a field means is none of its business (see `validate`).
+//! Each schema lists *all* of Kuma's fields and marks the supported ones. Canonicalization rejects
+//! wrong types and unsupported fields, collects unknown fields, and emits proto3 JSON with fields
+//! ordered by number, maps ordered by key and defaults omitted. Semantic checks are in `validate`.
 
 mod policies;
 mod proxies;
@@ -21,48 +20,50 @@ use serde_json::{Map, Value};
 use crate::violation::{Violation, Violations};
 use crate::{Kind, KindSpec, Spec};
 
-/// Elements of one list or map. A spec of 1 MiB holds no more that mean something; the bound
-/// keeps a hostile document from making many more objects than bytes.
+/// Maximum number of elements in a list or map. No legitimate 1 MiB spec needs more, and the limit
+/// bounds the allocations that a malicious document can cause.
 pub(crate) const MAX_ELEMENTS: usize = 16_384;
 
-/// Bytes of one text value: names, tags and addresses are far below; PEM never comes this way.
+/// Maximum length of a string. Names, tags and addresses are far shorter, and PEM is in Secrets.
 pub(crate) const MAX_TEXT_BYTES: usize = 65_536;
 
-/// Levels of a free-form object (`google.protobuf.Struct`). The tables themselves are finite.
+/// Maximum nesting depth of a `google.protobuf.Struct`. The schemas themselves are not recursive.
 pub(crate) const MAX_DEPTH: usize = 16;
 
-/// Who a spec comes from, and so what it may contain.
+/// The source of a spec, which determines the fields it may contain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
-    /// A user: fields that are not here yet, or that only the control plane writes, are findings.
+    /// A user. Unsupported fields are violations, and computed fields are ignored.
     Operator,
     /// This control plane.
     ControlPlane,
-    /// Another control plane, perhaps a Kuma: its fields that are not here yet are kept, since
-    /// they are no reason to refuse a resource that its owner admitted.
+    /// Another control plane, possibly Kuma. Unsupported fields are preserved, because the owner
+    /// has already admitted the resource.
     Peer,
 }
 
 /// One field of a proto message.
 pub(crate) struct Field {
-    /// The field's number in the message; canonical JSON is in this order.
+    /// The protobuf field number, which determines the order in canonical JSON.
     pub(crate) number: u32,
-    /// The name in the `.proto` file; JSON takes it and its camelCase form, and writes the latter.
+    /// The name in the `.proto` file. Input may use it or its camelCase form; output uses
+    /// camelCase.
     pub(crate) name: &'static str,
     pub(crate) shape: Shape,
     pub(crate) support: Support,
-    /// What to say where the field is missing; without it the field may be absent.
+    /// The violation to report if the field is missing, or `None` if it is optional.
     pub(crate) required: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Support {
-    Here,
-    /// Refused from operators unless it has its default value. A message that is there is no
-    /// default, whatever it holds: an inbound with `health: {}` is not ready.
-    NotYet,
-    /// As `NotYet`, for a message that asks for nothing while it is blank: `tracing: {}`.
-    NotYetUnlessBlank,
+    Supported,
+    /// Rejected in user input unless it has its default value. An empty message is not a default:
+    /// an inbound with `health: {}` is not ready.
+    Unsupported,
+    /// Like `Unsupported`, but accepts an empty message that has no effect, such as `rootChain:
+    /// {}`.
+    UnsupportedUnlessBlank,
     /// Written by the control plane; dropped, with a warning, when an operator sends it.
     Computed,
 }
@@ -72,27 +73,27 @@ pub(crate) enum Shape {
     Text,
     Bool,
     Uint32,
-    /// uint32 of which only 1 to 65535 mean something.
+    /// A uint32 in the range 1 to 65535.
     Port,
-    /// In JSON a string of digits.
+    /// Encoded in JSON as a string of digits.
     Uint64,
     Double,
     Duration,
     Timestamp,
     /// `google.protobuf.Struct`.
     Struct,
-    /// Names by number, and those that are not here yet.
+    /// An enum with its value names, indexed by number, and the unsupported ones among them.
     Enum {
         names: &'static [&'static str],
-        not_yet: &'static [&'static str],
+        unsupported: &'static [&'static str],
     },
     /// A string that names a plugin in Kuma.
     Plugin {
-        here: &'static [&'static str],
-        /// What only Kong Mesh has.
-        kongs: &'static [&'static str],
+        supported: &'static [&'static str],
+        /// Plugins that only Kong Mesh has.
+        kong_only: &'static [&'static str],
     },
-    /// A wrapper: its default is a value of its own.
+    /// A wrapper type, which distinguishes the default value from an absent one.
     Optional(&'static Self),
     Message(&'static [Field]),
     List(&'static Self),
@@ -100,56 +101,56 @@ pub(crate) enum Shape {
     Map(&'static Self),
 }
 
-/// A spec that was read against its table.
+/// The result of canonicalizing a spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Canonical {
+pub struct CanonicalSpec {
     /// Canonical proto3 JSON, as an object.
     pub spec: Value,
-    /// Paths of fields that Kuma's message does not have; they were left out.
+    /// Paths of dropped fields that Kuma's message does not define.
     pub unknown: Vec<String>,
-    /// Paths of computed fields that an operator sent; they were left out.
+    /// Paths of computed fields that were dropped from user input.
     pub ignored: Vec<String>,
 }
 
-/// Reads a spec of a kind against its table. All findings at once.
-pub fn canonicalise(
+/// Canonicalizes a spec against its kind's schema and collects all violations.
+pub fn canonicalize(
     kind: Kind,
     spec: &Map<String, Value>,
     source: Source,
-) -> Result<Canonical, Vec<Violation>> {
-    let (canonical, violations) = read(kind, spec, source);
+) -> Result<CanonicalSpec, Vec<Violation>> {
+    let (canonical, violations) = canonicalize_partial(kind, spec, source);
     violations.into_result()?;
     Ok(canonical)
 }
 
-/// As [`canonicalise`], with what could be read next to the findings.
-pub(crate) fn read(
+/// Canonicalizes as much of a spec as possible and returns it together with the violations.
+pub(crate) fn canonicalize_partial(
     kind: Kind,
     spec: &Map<String, Value>,
     source: Source,
-) -> (Canonical, Violations) {
-    let mut walk = walk::Walk::new(source);
-    let object = walk.message(table(kind), spec, "");
+) -> (CanonicalSpec, Violations) {
+    let mut walker = walk::Walker::new(source);
+    let object = walker.message(schema_for(kind), spec, "");
     let spec = Value::Object(object);
-    (Canonical { spec, unknown: walk.unknown, ignored: walk.ignored }, walk.violations)
+    (CanonicalSpec { spec, unknown: walker.unknown, ignored: walker.ignored }, walker.violations)
 }
 
-/// The stored form of a typed spec that the control plane itself writes.
+/// Encodes a typed spec that the control plane writes into its stored form.
 pub fn canonical_spec<T: KindSpec + Serialize>(spec: &T) -> Result<Spec, Vec<Violation>> {
-    let unreadable = |why: String| vec![Violation::new("", why)];
-    let value = serde_json::to_value(spec).map_err(|error| unreadable(error.to_string()))?;
+    let violation = |reason: String| vec![Violation::new("", reason)];
+    let value = serde_json::to_value(spec).map_err(|error| violation(error.to_string()))?;
     let Value::Object(fields) = value else {
-        return Err(unreadable(format!("a {} is not an object", T::KIND)));
+        return Err(violation(format!("a {} is not an object", T::KIND)));
     };
-    let canonical = canonicalise(T::KIND, &fields, Source::ControlPlane)?;
+    let canonical = canonicalize(T::KIND, &fields, Source::ControlPlane)?;
     match canonical.unknown.first() {
-        Some(field) => Err(vec![Violation::new(field, "is no field of Kuma's message")]),
+        Some(field) => Err(vec![Violation::new(field, "is not a field of Kuma's message")]),
         None => Ok(Spec::Json(canonical.spec.to_string().into())),
     }
 }
 
 impl Field {
-    /// The name in JSON: underscores dropped, the letter after each in upper case.
+    /// Returns the camelCase JSON name.
     pub(crate) fn json_name(&self) -> Cow<'static, str> {
         if !self.name.contains('_') {
             return Cow::Borrowed(self.name);
@@ -175,16 +176,16 @@ impl Field {
     }
 }
 
-const fn here(number: u32, name: &'static str, shape: Shape) -> Field {
-    Field { number, name, shape, support: Support::Here, required: None }
+const fn field(number: u32, name: &'static str, shape: Shape) -> Field {
+    Field { number, name, shape, support: Support::Supported, required: None }
 }
 
-const fn not_yet(number: u32, name: &'static str, shape: Shape) -> Field {
-    Field { number, name, shape, support: Support::NotYet, required: None }
+const fn unsupported(number: u32, name: &'static str, shape: Shape) -> Field {
+    Field { number, name, shape, support: Support::Unsupported, required: None }
 }
 
-const fn not_yet_unless_blank(number: u32, name: &'static str, shape: Shape) -> Field {
-    Field { number, name, shape, support: Support::NotYetUnlessBlank, required: None }
+const fn unsupported_unless_blank(number: u32, name: &'static str, shape: Shape) -> Field {
+    Field { number, name, shape, support: Support::UnsupportedUnlessBlank, required: None }
 }
 
 const fn computed(number: u32, name: &'static str, shape: Shape) -> Field {
@@ -194,13 +195,13 @@ const fn computed(number: u32, name: &'static str, shape: Shape) -> Field {
 /// `map<string, string>`.
 const TAGS: Shape = Shape::Map(&Shape::Text);
 
-fn table(kind: Kind) -> &'static [Field] {
+fn schema_for(kind: Kind) -> &'static [Field] {
     match kind {
         Kind::Mesh => system::MESH,
         Kind::Zone => system::ZONE,
         Kind::ZoneInsight => system::ZONE_INSIGHT,
         Kind::ZoneStatus => system::ZONE_STATUS,
-        // Its bytes never become JSON; `document` reads `data` by itself.
+        // Secret data is never stored as JSON. `validate` decodes `data` separately.
         Kind::Secret | Kind::GlobalSecret => &[],
         Kind::Dataplane => proxies::DATAPLANE,
         Kind::DataplaneInsight => proxies::DATAPLANE_INSIGHT,
@@ -210,7 +211,7 @@ fn table(kind: Kind) -> &'static [Field] {
         Kind::Vip => system::VIP,
         Kind::MtlsProgress => system::MTLS_PROGRESS,
         Kind::Presence => system::PRESENCE,
-        // Policies with a targetRef are read by their own kind.
+        // Each targetRef policy has its own parser.
         _ => &[],
     }
 }

@@ -1,13 +1,13 @@
-//! Scalars of proto3 JSON: what is read, and the one form that is written.
+//! Parsing and canonicalization of proto3 JSON scalars.
 
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::walk::shown;
+use super::walk::display_value;
 
-/// What stands where something else is expected.
-pub(super) fn found(value: &Value) -> &'static str {
+/// Describes the JSON type of a value for error messages.
+pub(super) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "a bool",
@@ -22,59 +22,64 @@ pub(super) fn text(value: &Value) -> Result<Value, String> {
     match value {
         Value::String(_) => Ok(value.clone()),
         Value::Bool(_) | Value::Number(_) => {
-            // Not the value itself: it was read already, so `1.10` would be shown as 1.1.
-            Err(format!("must be a string, not {}; put it in quotes", found(value)))
+            // Do not echo the parsed value: `1.10` would be shown as 1.1.
+            Err(format!("must be a string, not {}; put it in quotes", type_name(value)))
         }
-        _ => Err(format!("must be a string, not {}", found(value))),
+        _ => Err(format!("must be a string, not {}", type_name(value))),
     }
 }
 
-/// A type that a plugin has in Kuma.
-pub(super) fn plugin(here: &[&str], kongs: &[&str], value: &Value) -> Result<Value, String> {
-    let (name, taken) = (text(value)?, here.join(" or "));
+/// Parses a Kuma plugin type.
+pub(super) fn plugin(
+    supported: &[&str],
+    kong_only: &[&str],
+    value: &Value,
+) -> Result<Value, String> {
+    let (name, expected) = (text(value)?, supported.join(" or "));
     match name.as_str().unwrap_or_default() {
-        known if known.is_empty() || here.contains(&known) => Ok(name),
-        kong if kongs.contains(&kong) => {
-            Err(format!("{kong:?} is a type of Kong Mesh; here there is {taken}"))
+        known if known.is_empty() || supported.contains(&known) => Ok(name),
+        kong if kong_only.contains(&kong) => {
+            Err(format!("{kong:?} is a Kong Mesh type; expected {expected}"))
         }
-        _ => Err(format!("must be {taken}, not {}", shown(value))),
+        _ => Err(format!("must be {expected}, not {}", display_value(value))),
     }
 }
 
 pub(super) fn boolean(value: &Value) -> Result<Value, String> {
     match value {
         Value::Bool(_) => Ok(value.clone()),
-        _ => Err(format!("must be true or false, not {}", found(value))),
+        _ => Err(format!("must be true or false, not {}", type_name(value))),
     }
 }
 
 pub(super) fn uint32(value: &Value) -> Result<Value, String> {
-    let number = whole(value).and_then(|number| u32::try_from(number).ok());
+    let number = parse_integer(value).and_then(|number| u32::try_from(number).ok());
     number.map(Value::from).ok_or_else(|| {
-        format!("must be a whole number from 0 to {}, not {}", u32::MAX, shown(value))
+        format!("must be an integer from 0 to {}, not {}", u32::MAX, display_value(value))
     })
 }
 
 pub(super) fn port(value: &Value) -> Result<Value, String> {
-    // 0 is the default, so absent; where a port must be there is for `validate` to say.
-    let number = whole(value).and_then(|number| u16::try_from(number).ok());
+    // 0 means unset. `validate` checks whether the port is required.
+    let number = parse_integer(value).and_then(|number| u16::try_from(number).ok());
     number.map(Value::from).ok_or_else(|| "port must be in the range [1, 65535]".to_owned())
 }
 
 pub(super) fn uint64(value: &Value) -> Result<Value, String> {
-    let number = whole(value).map(|number| Value::from(number.to_string()));
-    number.ok_or_else(|| format!("must be a whole number of 64 bits, not {}", shown(value)))
+    let number = parse_integer(value).map(|number| Value::from(number.to_string()));
+    number
+        .ok_or_else(|| format!("must be an unsigned 64-bit integer, not {}", display_value(value)))
 }
 
-/// Above 2^53 a double no longer tells whole numbers apart.
-const EXACT: f64 = 9_007_199_254_740_992.0;
+/// 2^53, above which an `f64` cannot represent every integer.
+const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
-/// A whole number, also as a string of digits or with an empty fraction.
-fn whole(value: &Value) -> Option<u64> {
+/// Parses an unsigned integer. Also accepts a string of digits or a zero fraction.
+fn parse_integer(value: &Value) -> Option<u64> {
     match value {
         Value::Number(number) => number.as_u64().or_else(|| {
             let double = number.as_f64()?;
-            let exact = double.fract() == 0.0 && (0.0..=EXACT).contains(&double);
+            let exact = double.fract() == 0.0 && (0.0..=MAX_EXACT_INTEGER).contains(&double);
             exact.then(|| format!("{double:.0}").parse().ok()).flatten()
         }),
         Value::String(digits) if digits.bytes().all(|c| c.is_ascii_digit()) => digits.parse().ok(),
@@ -88,9 +93,9 @@ pub(super) fn double(value: &Value) -> Result<Value, String> {
         Value::String(text) => text.parse().ok().filter(|number: &f64| number.is_finite()),
         _ => None,
     };
-    let number = number.ok_or_else(|| format!("must be a number, not {}", found(value)))?;
-    // Whole numbers without a fraction, as proto3 JSON writes them.
-    if number.fract() == 0.0 && number.abs() <= EXACT {
+    let number = number.ok_or_else(|| format!("must be a number, not {}", type_name(value)))?;
+    // Proto3 JSON writes integral values without a fraction.
+    if number.fract() == 0.0 && number.abs() <= MAX_EXACT_INTEGER {
         return Ok(Value::from(number as i64));
     }
     Ok(Value::from(number))
@@ -100,43 +105,47 @@ pub(super) fn enumeration(names: &[&str], value: &Value) -> Result<Value, String
     let name = match value {
         Value::String(name) => names.iter().find(|known| *known == name),
         Value::Number(number) => {
-            number.as_u64().and_then(|at| names.get(usize::try_from(at).ok()?))
+            number.as_u64().and_then(|index| names.get(usize::try_from(index).ok()?))
         }
         _ => None,
     };
-    let name =
-        name.ok_or_else(|| format!("must be one of {}, not {}", names.join(", "), shown(value)));
+    let name = name.ok_or_else(|| {
+        format!("must be one of {}, not {}", names.join(", "), display_value(value))
+    });
     Ok(Value::from(*name?))
 }
 
-/// Seconds with up to nine decimals and an `s`; written with 0, 3, 6 or 9 of them.
+/// Parses seconds with up to nine decimals and an `s` suffix. Emits 0, 3, 6 or 9 decimals.
 pub(super) fn duration(value: &Value) -> Result<Value, String> {
-    let read = || {
+    let parse = || {
         let text = value.as_str()?.strip_suffix('s')?;
         let (sign, text) = text.strip_prefix('-').map_or(("", text), |text| ("-", text));
         let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
         let digits = |part: &str| part.bytes().all(|c| c.is_ascii_digit());
-        let whole: u64 = seconds.parse().ok().filter(|_| digits(seconds))?;
-        // 10,000 years: the bound of google.protobuf.Duration.
-        if whole > 315_576_000_000 || fraction.len() > 9 || !digits(fraction) {
+        let secs: u64 = seconds.parse().ok().filter(|_| digits(seconds))?;
+        // `google.protobuf.Duration` is limited to 10,000 years.
+        if secs > 315_576_000_000 || fraction.len() > 9 || !digits(fraction) {
             return None;
         }
         let fraction = fraction.trim_end_matches('0');
         let width = fraction.len().div_ceil(3) * 3;
-        let sign = if whole == 0 && width == 0 { "" } else { sign };
+        let sign = if secs == 0 && width == 0 { "" } else { sign };
         let point = if width == 0 { "" } else { "." };
-        Some(format!("{sign}{whole}{point}{fraction:0<width$}s"))
+        Some(format!("{sign}{secs}{point}{fraction:0<width$}s"))
     };
     let reason = || {
-        format!("must be a duration in seconds such as \"10s\" or \"0.250s\", not {}", shown(value))
+        format!(
+            "must be a duration in seconds such as \"10s\" or \"0.250s\", not {}",
+            display_value(value)
+        )
     };
-    read().map(Value::from).ok_or_else(reason)
+    parse().map(Value::from).ok_or_else(reason)
 }
 
-/// RFC 3339, written in UTC.
+/// Parses an RFC 3339 time and normalizes it to UTC.
 pub(super) fn timestamp(value: &Value) -> Result<Value, String> {
     let reason =
-        || format!("must be a time such as \"2026-01-31T12:00:00Z\", not {}", shown(value));
+        || format!("must be a time such as \"2026-01-31T12:00:00Z\", not {}", display_value(value));
     let text = value.as_str().ok_or_else(reason)?;
     let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|_| reason())?;
     let time = time.to_offset(time::UtcOffset::UTC);

@@ -1,4 +1,4 @@
-mod in_force;
+mod coverage;
 mod property;
 
 use serde_json::json;
@@ -7,15 +7,15 @@ use super::*;
 use crate::resource::{Owner, Timestamp};
 use crate::{Audience, Document, Key, Labels, Resource, render};
 
-fn read_as(kind: Kind, source: Source, spec: &Value) -> Result<Canonical, Vec<Violation>> {
-    canonicalise(kind, spec.as_object().unwrap(), source)
+fn read_as(kind: Kind, source: Source, spec: &Value) -> Result<CanonicalSpec, Vec<Violation>> {
+    canonicalize(kind, spec.as_object().unwrap(), source)
 }
 
-fn bytes(kind: Kind, spec: &Value) -> String {
+fn to_canonical(kind: Kind, spec: &Value) -> String {
     read_as(kind, Source::Operator, spec).unwrap().spec.to_string()
 }
 
-fn findings(kind: Kind, spec: &Value) -> Vec<(String, String)> {
+fn violations_for(kind: Kind, spec: &Value) -> Vec<(String, String)> {
     let violations = read_as(kind, Source::Operator, spec).unwrap_err();
     violations.into_iter().map(|v| (v.field, v.reason)).collect()
 }
@@ -31,7 +31,7 @@ fn canonical_json() {
     for Case { kind, spec, canonical } in [
         case(Kind::Mesh, json!({}), "{}"),
         case(Kind::Mesh, json!({"mtls": null, "skipCreatingInitialPolicies": []}), "{}"),
-        // A message that is there is not a default, whatever it holds.
+        // A message is kept even if all of its fields have default values.
         case(
             Kind::Mesh,
             json!({"routing": {"localityAwareLoadBalancing": false}}),
@@ -73,22 +73,22 @@ fn canonical_json() {
             r#"{"subscriptions":[{"connectTime":"2026-01-01T00:00:00.5Z","status":{"total":{"responsesSent":"7"}}}]}"#,
         ),
     ] {
-        assert_eq!(bytes(kind, &spec), canonical, "{spec}");
+        assert_eq!(to_canonical(kind, &spec), canonical, "{spec}");
     }
 }
 
-/// A spec with one finding: its field and reason.
+/// A spec with the field and reason of its only violation.
 struct Case(Kind, Value, &'static str, &'static str);
 
-fn finds(cases: impl IntoIterator<Item = Case>) {
+fn assert_violations(cases: impl IntoIterator<Item = Case>) {
     for Case(kind, spec, field, reason) in cases {
-        assert_eq!(findings(kind, &spec), [(field.to_owned(), reason.to_owned())], "{spec}");
+        assert_eq!(violations_for(kind, &spec), [(field.to_owned(), reason.to_owned())], "{spec}");
     }
 }
 
 #[test]
-fn wrong_types_in_a_mesh() {
-    finds([
+fn rejects_wrong_types_in_mesh() {
+    assert_violations([
         Case(Kind::Mesh, json!({"mtls": []}), "mtls", "must be an object, not a list"),
         Case(
             Kind::Mesh,
@@ -131,7 +131,7 @@ fn wrong_types_in_a_mesh() {
             Kind::Mesh,
             json!({"mtls": {"backends": [{"name": "c", "type": "vault"}]}}),
             "mtls.backends[0].type",
-            "\"vault\" is a type of Kong Mesh; here there is builtin or provided",
+            "\"vault\" is a Kong Mesh type; expected builtin or provided",
         ),
         Case(
             Kind::Mesh,
@@ -143,14 +143,14 @@ fn wrong_types_in_a_mesh() {
             Kind::Mesh,
             json!({"mtls": {"backends": [{"name": "c"}]}}),
             "mtls.backends[0].type",
-            "is missing; here there is builtin or provided",
+            "is missing; expected builtin or provided",
         ),
     ]);
 }
 
 #[test]
-fn wrong_types_elsewhere() {
-    finds([
+fn rejects_wrong_types_in_other_kinds() {
+    assert_violations([
         Case(
             Kind::Dataplane,
             json!({"networking": {"inbound": [{}, {"port": 65536}]}}),
@@ -167,13 +167,13 @@ fn wrong_types_elsewhere() {
             Kind::TrafficRoute,
             json!({"conf": {"split": [{"weight": -1}]}}),
             "conf.split[0].weight",
-            "must be a whole number from 0 to 4294967295, not -1",
+            "must be an integer from 0 to 4294967295, not -1",
         ),
         Case(
             Kind::TrafficRoute,
             json!({"conf": {"split": [{"weight": 1.5}]}}),
             "conf.split[0].weight",
-            "must be a whole number from 0 to 4294967295, not 1.5",
+            "must be an integer from 0 to 4294967295, not 1.5",
         ),
         Case(
             Kind::DataplaneInsight,
@@ -186,100 +186,106 @@ fn wrong_types_elsewhere() {
             json!({"mTLS": {"issued_backend": "a"}, "m_tls": {}, "subscriptions": [
                 {"control_plane_instance_id": "a", "controlPlaneInstanceId": "a"}]}),
             "subscriptions[0].controlPlaneInstanceId",
-            "is given twice, also as control_plane_instance_id",
+            "is specified twice, also as control_plane_instance_id",
         ),
     ]);
 }
 
-const FIELD: &str = "this version of Higuma does not have this field yet";
+const UNSUPPORTED_FIELD: &str = "Higuma does not support this field yet";
 
-/// One finding, which may go on with what to write instead; and the same spec is kept from another control plane.
-fn not_here_yet(cases: impl IntoIterator<Item = Case>) {
+/// Asserts that each spec is accepted from a peer but yields one violation for a user. A hint may
+/// follow the expected reason.
+fn assert_unsupported(cases: impl IntoIterator<Item = Case>) {
     for case in cases {
-        let kept = read_as(case.0, Source::Peer, &case.1).unwrap().spec.to_string();
-        assert_ne!(kept, "{}", "{}", case.1);
-        let found = findings(case.0, &case.1);
-        let [(field, reason)] = &found[..] else { panic!("{}: {found:?}", case.1) };
-        assert!(field == case.2 && reason.starts_with(case.3), "{}: {found:?}", case.1);
+        let from_peer = read_as(case.0, Source::Peer, &case.1).unwrap().spec.to_string();
+        assert_ne!(from_peer, "{}", "{}", case.1);
+        let violations = violations_for(case.0, &case.1);
+        let [(field, reason)] = &violations[..] else { panic!("{}: {violations:?}", case.1) };
+        assert!(field == case.2 && reason.starts_with(case.3), "{}: {violations:?}", case.1);
     }
 }
 
 #[test]
-fn fields_of_a_mesh_that_are_not_here_yet() {
-    not_here_yet([
-        Case(Kind::Mesh, json!({"routing": {"zoneEgress": true}}), "routing.zoneEgress", FIELD),
+fn rejects_unsupported_mesh_fields() {
+    assert_unsupported([
+        Case(
+            Kind::Mesh,
+            json!({"routing": {"zoneEgress": true}}),
+            "routing.zoneEgress",
+            UNSUPPORTED_FIELD,
+        ),
         Case(
             Kind::Mesh,
             json!({"meshServices": {"mode": "Exclusive"}}),
             "meshServices.mode",
-            "this version of Higuma does not have \"Exclusive\" yet",
+            "Higuma does not support \"Exclusive\" yet",
         ),
     ]);
 }
 
 #[test]
-fn fields_of_a_ca_that_are_not_here_yet() {
+fn rejects_unsupported_ca_fields() {
     let backend = |extra: Value| {
         let mut backend = json!({"name": "c", "type": "builtin"});
         backend.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         json!({"mtls": {"backends": [backend]}})
     };
-    not_here_yet([Case(
+    assert_unsupported([Case(
         Kind::Mesh,
         backend(json!({"dpCert": {"requestTimeout": "10s"}})),
         "mtls.backends[0].dpCert.requestTimeout",
-        FIELD,
+        UNSUPPORTED_FIELD,
     )]);
 }
 
 #[test]
-fn other_fields_that_are_not_here_yet() {
-    not_here_yet([
+fn rejects_unsupported_dataplane_and_route_fields() {
+    assert_unsupported([
         Case(
             Kind::Dataplane,
             json!({"networking": {"transparentProxying": {"redirectPortInbound": 15006}}}),
             "networking.transparentProxying",
-            FIELD,
+            UNSUPPORTED_FIELD,
         ),
         Case(
             Kind::Dataplane,
             json!({"networking": {"gateway": {"type": "BUILTIN"}}}),
             "networking.gateway.type",
-            "this version of Higuma does not have \"BUILTIN\" yet",
+            "Higuma does not support \"BUILTIN\" yet",
         ),
         Case(
             Kind::Dataplane,
             json!({"networking": {"inbound": [{"state": "Ignored"}]}}),
             "networking.inbound[0].state",
-            "this version of Higuma does not have \"Ignored\" yet",
+            "Higuma does not support \"Ignored\" yet",
         ),
         Case(
             Kind::Dataplane,
             json!({"networking": {"outbound": [{"backendRef": {"kind": "MeshService"}}]}}),
             "networking.outbound[0].backendRef",
-            FIELD,
+            UNSUPPORTED_FIELD,
         ),
         Case(
             Kind::TrafficRoute,
             json!({"conf": {"loadBalancer": {"leastRequest": {"choiceCount": 2}}}}),
             "conf.loadBalancer.leastRequest",
-            FIELD,
+            UNSUPPORTED_FIELD,
         ),
-        Case(Kind::TrafficRoute, json!({"conf": {"http": [{}]}}), "conf.http", FIELD),
+        Case(Kind::TrafficRoute, json!({"conf": {"http": [{}]}}), "conf.http", UNSUPPORTED_FIELD),
     ]);
 }
 
 #[test]
-fn a_wrong_element_keeps_its_place() {
+fn invalid_element_preserves_list_indexes() {
     let spec = json!({"networking": {"inbound": [5, {"port": 80}]}});
     let (canonical, violations) =
-        read(Kind::Dataplane, spec.as_object().unwrap(), Source::Operator);
+        canonicalize_partial(Kind::Dataplane, spec.as_object().unwrap(), Source::Operator);
     assert_eq!(canonical.spec, json!({"networking": {"inbound": [{}, {"port": 80}]}}));
     assert_eq!(violations.into_vec().len(), 1);
 }
 
 #[test]
-fn unknown_fields_are_set_apart() {
+fn collects_unknown_fields() {
     let spec = json!({"mtls": {"Enabled\u{7}": 1, "backends": [
         {"name": "c", "type": "builtin", "x": 1}]}, "y": {}});
     let canonical = read_as(Kind::Mesh, Source::Operator, &spec).unwrap();
@@ -288,32 +294,35 @@ fn unknown_fields_are_set_apart() {
 }
 
 #[test]
-fn hostile_documents_are_bounded() {
+fn enforces_size_and_depth_limits() {
     let many: Vec<Value> = (0..=MAX_ELEMENTS).map(Value::from).collect();
     let spec = json!({"skipCreatingInitialPolicies": many});
-    let reason = "has 16385 elements; at most 16384 are taken".to_owned();
-    assert_eq!(findings(Kind::Mesh, &spec), [("skipCreatingInitialPolicies".to_owned(), reason)]);
+    let reason = "has 16385 elements; at most 16384 are allowed".to_owned();
+    assert_eq!(
+        violations_for(Kind::Mesh, &spec),
+        [("skipCreatingInitialPolicies".to_owned(), reason)]
+    );
 
     let spec = json!({"skipCreatingInitialPolicies": vec![1; 200]});
-    let found = findings(Kind::Mesh, &spec);
-    assert_eq!(found.len(), 101);
-    assert_eq!(found[100].1, "100 more problems are not listed");
+    let violations = violations_for(Kind::Mesh, &spec);
+    assert_eq!(violations.len(), 101);
+    assert_eq!(violations[100].1, "100 more problems are not listed");
 
     let long = "x".repeat(MAX_TEXT_BYTES + 1);
-    let found = findings(Kind::Mesh, &json!({"mtls": {"enabledBackend": long}}));
-    assert_eq!(found[0].1, "has 65537 bytes; at most 65536 are taken");
+    let violations = violations_for(Kind::Mesh, &json!({"mtls": {"enabledBackend": long}}));
+    assert_eq!(violations[0].1, "has 65537 bytes; at most 65536 are allowed");
 
     let mut deep = json!(1);
     for _ in 0..MAX_DEPTH {
         deep = json!({"a": deep});
     }
     let spec = json!({"metadata": deep});
-    let found = read_as(Kind::DataplaneInsight, Source::Peer, &spec).unwrap_err();
-    assert_eq!(found[0].reason, "is nested deeper than 16 levels");
+    let violations = read_as(Kind::DataplaneInsight, Source::Peer, &spec).unwrap_err();
+    assert_eq!(violations[0].reason, "is nested deeper than 16 levels");
 }
 
 #[test]
-fn durations_have_one_form() {
+fn canonicalizes_durations() {
     for (text, canonical) in [
         ("10s", Some("10s")),
         ("0.25s", Some("0.250s")),
@@ -330,13 +339,13 @@ fn durations_have_one_form() {
         ("1.0000000001s", None),
         ("315576000001s", None),
     ] {
-        let read = scalar::duration(&json!(text)).ok();
-        assert_eq!(read, canonical.map(Value::from), "{text}");
+        let actual = scalar::duration(&json!(text)).ok();
+        assert_eq!(actual, canonical.map(Value::from), "{text}");
     }
 }
 
 #[test]
-fn doubles_read_back_as_they_were() {
+fn doubles_round_trip() {
     let sampling = |number: Value| json!({"tracing": {"backends": [{"sampling": number}]}});
     for (number, canonical) in [
         (json!(1.0), "1"),
@@ -344,7 +353,7 @@ fn doubles_read_back_as_they_were() {
         (json!(-1.0), "-1"),
         (json!(-0.0), "0"),
         (json!(1e300), "1e+300"),
-        // Needs serde_json's exact reading of floats.
+        // Requires serde_json's exact float parsing.
         (json!(-477_888_063.323_381_96), "-477888063.32338196"),
     ] {
         let once = read_as(Kind::Mesh, Source::Peer, &sampling(number)).unwrap().spec.to_string();
@@ -355,8 +364,8 @@ fn doubles_read_back_as_they_were() {
 }
 
 #[test]
-fn the_tables_are_in_order_and_unambiguous() {
-    fn fields(fields: &'static [Field]) {
+fn schemas_are_sorted_and_unambiguous() {
+    fn check_fields(fields: &'static [Field]) {
         let numbers: Vec<_> = fields.iter().map(|field| field.number).collect();
         assert!(numbers.is_sorted() && numbers.windows(2).all(|w| w[0] != w[1]), "{numbers:?}");
         let mut names: Vec<_> = fields
@@ -369,17 +378,20 @@ fn the_tables_are_in_order_and_unambiguous() {
             .collect();
         names.sort_unstable();
         assert!(names.windows(2).all(|w| w[0] != w[1]), "{names:?}");
-        fields.iter().for_each(|field| shape(&field.shape));
+        fields.iter().for_each(|field| check_shape(&field.shape));
     }
-    fn shape(of: &'static Shape) {
-        match of {
-            Shape::Message(of) => fields(of),
-            Shape::List(of) | Shape::Map(of) | Shape::Optional(of) => shape(of),
-            Shape::Enum { names, not_yet } => {
-                assert!(not_yet.iter().all(|name| names[1..].contains(name)), "{not_yet:?}");
+    fn check_shape(inner: &'static Shape) {
+        match inner {
+            Shape::Message(inner) => check_fields(inner),
+            Shape::List(inner) | Shape::Map(inner) | Shape::Optional(inner) => check_shape(inner),
+            Shape::Enum { names, unsupported } => {
+                assert!(
+                    unsupported.iter().all(|name| names[1..].contains(name)),
+                    "{unsupported:?}"
+                );
             }
             _ => {}
         }
     }
-    Kind::ALL.into_iter().for_each(|kind| fields(table(kind)));
+    Kind::ALL.into_iter().for_each(|kind| check_fields(schema_for(kind)));
 }

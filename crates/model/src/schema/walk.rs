@@ -1,251 +1,258 @@
-//! Reads a JSON object against a table.
+//! Traversal of a JSON object against a schema.
 
 use serde_json::{Map, Value};
 
-use super::scalar::{self, found};
+use super::scalar::{self, type_name};
 use super::{Field, MAX_DEPTH, MAX_ELEMENTS, MAX_TEXT_BYTES, Shape, Source, Support};
-use crate::violation::{MAX_VIOLATIONS, Violations, path, quoted};
+use crate::violation::{MAX_VIOLATIONS, Violations, excerpt, path};
 
-const NOT_YET: &str = "this version of Higuma does not have";
+const UNSUPPORTED: &str = "Higuma does not support";
 
-/// What to write in place of a field or a value that is not here yet.
-fn instead(name: &str) -> &'static str {
+/// Returns a message suffix that suggests an alternative to an unsupported field or value.
+fn alternative(name: &str) -> &'static str {
     match name {
         "transparent_proxying" => {
-            ": list the services that the application calls in networking.outbound, or give `dp run` --bind-outbounds"
+            ": list the services that the application calls in networking.outbound, or pass \
+             --bind-outbounds to `dp run`"
         }
         "requestTimeout" | "request_timeout" => {
-            ": the CA is the control plane's own, and needs none"
+            ": the CA runs inside the control plane and needs no timeout"
         }
-        "backendRef" => ": name the service by tags, with its kuma.io/service",
-        "BUILTIN" => ": run a gateway of your own, with type DELEGATED",
+        "backendRef" => ": select the service with the kuma.io/service tag",
+        "BUILTIN" => ": run your own gateway with type DELEGATED",
         "Everywhere" | "ReachableBackends" | "Exclusive" => {
-            ": services are named by kuma.io/service, as with \"Disabled\""
+            ": services are identified by kuma.io/service, as in mode \"Disabled\""
         }
-        "http" => ": split by weights, or send by tags, in split and destination",
-        "least_request" | "ring_hash" | "random" | "maglev" => ": roundRobin is here",
+        "http" => ": use split to route by weight, or destination to route by tags",
+        "least_request" | "ring_hash" | "random" | "maglev" => ": use roundRobin",
         _ => "",
     }
 }
 
-pub(super) struct Walk {
+pub(super) struct Walker {
     source: Source,
-    /// Inside a field that is not here yet: it is the finding, its parts are not.
-    within_not_yet: bool,
+    /// Set while visiting an unsupported field, so that its children are not reported as well.
+    in_unsupported_field: bool,
     pub(super) violations: Violations,
     pub(super) unknown: Vec<String>,
     pub(super) ignored: Vec<String>,
 }
 
-impl Walk {
+impl Walker {
     pub(super) fn new(source: Source) -> Self {
         Self {
             source,
-            within_not_yet: false,
+            in_unsupported_field: false,
             violations: Violations::default(),
             unknown: Vec::new(),
             ignored: Vec::new(),
         }
     }
 
-    /// The canonical form of a message's fields.
+    /// Canonicalizes the fields of a message.
     pub(super) fn message(
         &mut self,
         fields: &'static [Field],
         object: &Map<String, Value>,
-        at: &str,
+        path: &str,
     ) -> Map<String, Value> {
         for name in object.keys() {
             let known = |field: &Field| field.name == name || field.json_name() == *name;
             if !fields.iter().any(known) && self.unknown.len() < MAX_VIOLATIONS {
-                self.unknown.push(path::field(at, name));
+                self.unknown.push(path::field(path, name));
             }
         }
-        debug_assert!(fields.is_sorted_by_key(|field| field.number), "table of {at:?}");
+        debug_assert!(
+            fields.is_sorted_by_key(|field| field.number),
+            "schema of {path:?} is not sorted"
+        );
         let mut canonical = Map::new();
         for field in fields {
             let json_name = field.json_name();
-            let at = path::field(at, &json_name);
-            let given = self.given(field, &json_name, object, &at);
-            let Some(value) = given.and_then(|value| self.field(field, value, &at)) else {
-                if let (None, Some(reason)) = (given, field.required) {
-                    self.violations.add(&at, reason);
+            let path = path::field(path, &json_name);
+            let input = self.lookup(field, &json_name, object, &path);
+            let Some(value) = input.and_then(|value| self.field(field, value, &path)) else {
+                if let (None, Some(reason)) = (input, field.required) {
+                    self.violations.add(&path, reason);
                 }
                 continue;
             };
             if !field.shape.is_default(&value) {
                 canonical.insert(json_name.into_owned(), value);
             } else if let Some(reason) = field.required {
-                self.violations.add(&at, reason);
+                self.violations.add(&path, reason);
             }
         }
         canonical
     }
 
-    /// The value under either of the field's names; `null` is as good as absent (proto3 JSON).
-    fn given<'v>(
+    /// Looks up a field by either of its names. As in proto3 JSON, `null` means absent.
+    fn lookup<'v>(
         &mut self,
         field: &Field,
         json_name: &str,
         object: &'v Map<String, Value>,
-        at: &str,
+        path: &str,
     ) -> Option<&'v Value> {
         let camel = object.get(json_name);
         let original = if json_name == field.name { None } else { object.get(field.name) };
         if camel.is_some() && original.is_some() {
-            self.violations.add(at, format!("is given twice, also as {}", field.name));
+            self.violations.add(path, format!("is specified twice, also as {}", field.name));
         }
         camel.or(original).filter(|value| !value.is_null())
     }
 
-    fn field(&mut self, field: &'static Field, value: &Value, at: &str) -> Option<Value> {
-        let operator = self.source == Source::Operator && !self.within_not_yet;
+    fn field(&mut self, field: &'static Field, value: &Value, path: &str) -> Option<Value> {
+        let operator = self.source == Source::Operator && !self.in_unsupported_field;
         match field.support {
             Support::Computed if operator => {
-                self.ignored.push(at.to_owned());
+                self.ignored.push(path.to_owned());
                 None
             }
-            Support::NotYet | Support::NotYetUnlessBlank
-                if self.source != Source::Peer && !self.within_not_yet =>
+            Support::Unsupported | Support::UnsupportedUnlessBlank
+                if self.source != Source::Peer && !self.in_unsupported_field =>
             {
-                self.within_not_yet = true;
-                let value = self.value(&field.shape, value, at);
-                self.within_not_yet = false;
-                let asks = |value: &Value| match field.support {
-                    Support::NotYetUnlessBlank => !field.shape.is_blank(value),
+                self.in_unsupported_field = true;
+                let value = self.value(&field.shape, value, path);
+                self.in_unsupported_field = false;
+                let is_set = |value: &Value| match field.support {
+                    Support::UnsupportedUnlessBlank => !field.shape.is_blank(value),
                     _ => !field.shape.is_default(value),
                 };
-                // What is refused is still there for the rules that look at the whole.
-                let value = value.filter(asks)?;
-                let reason = format!("{NOT_YET} this field yet{}", instead(field.name));
-                self.violations.add(at, reason);
+                // Keep the rejected value, because cross-field validation needs it.
+                let value = value.filter(is_set)?;
+                let reason = format!("{UNSUPPORTED} this field yet{}", alternative(field.name));
+                self.violations.add(path, reason);
                 Some(value)
             }
-            _ => self.value(&field.shape, value, at),
+            _ => self.value(&field.shape, value, path),
         }
     }
 
-    /// The canonical form of a value, defaults included; none where it is of the wrong type.
-    fn value(&mut self, shape: &'static Shape, value: &Value, at: &str) -> Option<Value> {
+    /// Canonicalizes a value without dropping defaults. Returns `None` if it is invalid.
+    fn value(&mut self, shape: &'static Shape, value: &Value, path: &str) -> Option<Value> {
         match shape {
-            Shape::Optional(shape) => self.value(shape, value, at),
+            Shape::Optional(shape) => self.value(shape, value, path),
             Shape::Message(fields) => {
-                let object = self.object(value, at)?;
-                Some(Value::Object(self.message(fields, object, at)))
+                let object = self.object(value, path)?;
+                Some(Value::Object(self.message(fields, object, path)))
             }
-            Shape::List(element) => self.list(element, value, at),
-            Shape::Map(element) => self.map(element, value, at),
+            Shape::List(element) => self.list(element, value, path),
+            Shape::Map(element) => self.map(element, value, path),
             Shape::Struct => {
-                let object = self.object(value, at)?;
-                self.free(&Value::Object(object.clone()), at, MAX_DEPTH)
+                let object = self.object(value, path)?;
+                self.free_form(&Value::Object(object.clone()), path, MAX_DEPTH)
             }
-            Shape::Enum { names, not_yet } => {
-                let name = self.scalar(scalar::enumeration(names, value), at)?;
-                self.available(name, not_yet, at)
+            Shape::Enum { names, unsupported } => {
+                let name = self.scalar(scalar::enumeration(names, value), path)?;
+                self.check_supported(name, unsupported, path)
             }
-            Shape::Plugin { here, kongs } => self.scalar(scalar::plugin(here, kongs, value), at),
+            Shape::Plugin { supported, kong_only } => {
+                self.scalar(scalar::plugin(supported, kong_only, value), path)
+            }
             Shape::Text => {
-                let text = self.scalar(scalar::text(value), at)?;
-                self.bounded(text.as_str().map_or(0, str::len), MAX_TEXT_BYTES, "bytes", at)?;
+                let text = self.scalar(scalar::text(value), path)?;
+                self.check_limit(text.as_str().map_or(0, str::len), MAX_TEXT_BYTES, "bytes", path)?;
                 Some(text)
             }
-            Shape::Bool => self.scalar(scalar::boolean(value), at),
-            Shape::Uint32 => self.scalar(scalar::uint32(value), at),
-            Shape::Port => self.scalar(scalar::port(value), at),
-            Shape::Uint64 => self.scalar(scalar::uint64(value), at),
-            Shape::Double => self.scalar(scalar::double(value), at),
-            Shape::Duration => self.scalar(scalar::duration(value), at),
-            Shape::Timestamp => self.scalar(scalar::timestamp(value), at),
+            Shape::Bool => self.scalar(scalar::boolean(value), path),
+            Shape::Uint32 => self.scalar(scalar::uint32(value), path),
+            Shape::Port => self.scalar(scalar::port(value), path),
+            Shape::Uint64 => self.scalar(scalar::uint64(value), path),
+            Shape::Double => self.scalar(scalar::double(value), path),
+            Shape::Duration => self.scalar(scalar::duration(value), path),
+            Shape::Timestamp => self.scalar(scalar::timestamp(value), path),
         }
     }
 
-    fn scalar(&mut self, read: Result<Value, String>, at: &str) -> Option<Value> {
-        match read {
+    fn scalar(&mut self, result: Result<Value, String>, path: &str) -> Option<Value> {
+        match result {
             Ok(value) => Some(value),
             Err(reason) => {
-                self.violations.add(at, reason);
+                self.violations.add(path, reason);
                 None
             }
         }
     }
 
-    fn available(&mut self, name: Value, not_yet: &[&str], at: &str) -> Option<Value> {
-        let refused = self.source != Source::Peer && !self.within_not_yet;
-        let refused = name.as_str().filter(|name| refused && not_yet.contains(name));
-        if let Some(name) = refused {
-            self.violations.add(at, format!("{NOT_YET} {name:?} yet{}", instead(name)));
+    fn check_supported(&mut self, name: Value, unsupported: &[&str], path: &str) -> Option<Value> {
+        let rejected = self.source != Source::Peer && !self.in_unsupported_field;
+        let rejected = name.as_str().filter(|name| rejected && unsupported.contains(name));
+        if let Some(name) = rejected {
+            self.violations.add(path, format!("{UNSUPPORTED} {name:?} yet{}", alternative(name)));
             return None;
         }
         Some(name)
     }
 
-    fn object<'v>(&mut self, value: &'v Value, at: &str) -> Option<&'v Map<String, Value>> {
+    fn object<'v>(&mut self, value: &'v Value, path: &str) -> Option<&'v Map<String, Value>> {
         let Value::Object(object) = value else {
-            self.violations.add(at, format!("must be an object, not {}", found(value)));
+            self.violations.add(path, format!("must be an object, not {}", type_name(value)));
             return None;
         };
-        self.bounded(object.len(), MAX_ELEMENTS, "entries", at)?;
+        self.check_limit(object.len(), MAX_ELEMENTS, "entries", path)?;
         Some(object)
     }
 
-    fn list(&mut self, element: &'static Shape, value: &Value, at: &str) -> Option<Value> {
+    fn list(&mut self, element: &'static Shape, value: &Value, path: &str) -> Option<Value> {
         let Value::Array(elements) = value else {
-            self.violations.add(at, format!("must be a list, not {}", found(value)));
+            self.violations.add(path, format!("must be a list, not {}", type_name(value)));
             return None;
         };
-        self.bounded(elements.len(), MAX_ELEMENTS, "elements", at)?;
-        let read = elements.iter().enumerate();
-        // A wrong element keeps its place, so that what is found later has the right index.
-        let read = read.map(|(index, value)| {
-            let at = path::index(at, index);
-            self.value(element, value, &at).unwrap_or_else(|| element.default_value())
+        self.check_limit(elements.len(), MAX_ELEMENTS, "elements", path)?;
+        let canonical = elements.iter().enumerate();
+        // Replace an invalid element with a placeholder, so that later violations have the right
+        // index.
+        let canonical = canonical.map(|(index, value)| {
+            let path = path::index(path, index);
+            self.value(element, value, &path).unwrap_or_else(|| element.default_value())
         });
-        Some(Value::Array(read.collect()))
+        Some(Value::Array(canonical.collect()))
     }
 
-    fn map(&mut self, element: &'static Shape, value: &Value, at: &str) -> Option<Value> {
-        let object = self.object(value, at)?;
+    fn map(&mut self, element: &'static Shape, value: &Value, path: &str) -> Option<Value> {
+        let object = self.object(value, path)?;
         let mut entries = Map::new();
         for (key, value) in sorted(object) {
-            let at = path::key(at, key);
+            let path = path::key(path, key);
             if key.len() > MAX_TEXT_BYTES {
-                self.violations.add(at, "the key is too long");
-            } else if let Some(value) = self.value(element, value, &at) {
+                self.violations.add(path, "the key is too long");
+            } else if let Some(value) = self.value(element, value, &path) {
                 entries.insert(key.clone(), value);
             }
         }
         Some(Value::Object(entries))
     }
 
-    /// A free-form value with sorted keys; its numbers are doubles, so `1.0` is `1`.
-    fn free(&mut self, value: &Value, at: &str, depth: usize) -> Option<Value> {
+    /// Canonicalizes a free-form value. Keys are sorted, and `1.0` becomes `1`.
+    fn free_form(&mut self, value: &Value, path: &str, depth: usize) -> Option<Value> {
         if depth == 0 {
-            self.violations.add(at, format!("is nested deeper than {MAX_DEPTH} levels"));
+            self.violations.add(path, format!("is nested deeper than {MAX_DEPTH} levels"));
             return None;
         }
         match value {
             Value::Object(object) => {
                 let entries = sorted(object);
                 let entries = entries.into_iter().map(|(key, value)| {
-                    Some((key.clone(), self.free(value, &path::field(at, key), depth - 1)?))
+                    Some((key.clone(), self.free_form(value, &path::field(path, key), depth - 1)?))
                 });
                 entries.collect::<Option<Map<_, _>>>().map(Value::Object)
             }
             Value::Array(elements) => {
-                self.bounded(elements.len(), MAX_ELEMENTS, "elements", at)?;
+                self.check_limit(elements.len(), MAX_ELEMENTS, "elements", path)?;
                 let elements = elements.iter().enumerate();
-                let elements =
-                    elements.map(|(i, value)| self.free(value, &path::index(at, i), depth - 1));
+                let elements = elements
+                    .map(|(i, value)| self.free_form(value, &path::index(path, i), depth - 1));
                 elements.collect::<Option<Vec<_>>>().map(Value::Array)
             }
-            Value::Number(_) => self.scalar(scalar::double(value), at),
+            Value::Number(_) => self.scalar(scalar::double(value), path),
             other => Some(other.clone()),
         }
     }
 
-    fn bounded(&mut self, found: usize, limit: usize, unit: &str, at: &str) -> Option<()> {
-        if found > limit {
-            self.violations.add(at, format!("has {found} {unit}; at most {limit} are taken"));
+    fn check_limit(&mut self, actual: usize, limit: usize, unit: &str, path: &str) -> Option<()> {
+        if actual > limit {
+            self.violations.add(path, format!("has {actual} {unit}; at most {limit} are allowed"));
             return None;
         }
         Some(())
@@ -253,7 +260,7 @@ impl Walk {
 }
 
 impl Shape {
-    /// Whether proto3 JSON leaves the value out.
+    /// Returns whether proto3 JSON omits the value.
     fn is_default(&self, value: &Value) -> bool {
         match self {
             Self::Text | Self::Plugin { .. } => value == "",
@@ -272,7 +279,7 @@ impl Shape {
         }
     }
 
-    /// Whether a value asks for nothing: a default, or a message of nothing but such.
+    /// Returns whether the value is a default or a message that contains only blank values.
     fn is_blank(&self, value: &Value) -> bool {
         match (self, value) {
             (Self::Struct, Value::Object(entries)) => entries.is_empty(),
@@ -286,7 +293,7 @@ impl Shape {
         }
     }
 
-    /// What stands in for an unreadable element of a list.
+    /// Returns the placeholder for an invalid list element.
     fn default_value(&self) -> Value {
         match self {
             Self::Message(_) | Self::Map(_) | Self::Struct => Value::Object(Map::new()),
@@ -305,11 +312,10 @@ fn sorted(object: &Map<String, Value>) -> Vec<(&String, &Value)> {
     entries
 }
 
-/// What a message shows of an unexpected value: texts in quotes, so that none reads as a word of
-/// the message.
-pub(super) fn shown(value: &Value) -> String {
+/// Formats a value for an error message. Strings are quoted to set them apart from the message.
+pub(super) fn display_value(value: &Value) -> String {
     match value {
-        Value::String(text) => format!("\"{}\"", quoted(text)),
-        other => quoted(&other.to_string()),
+        Value::String(text) => format!("\"{}\"", excerpt(text)),
+        other => excerpt(&other.to_string()),
     }
 }

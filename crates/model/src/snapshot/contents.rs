@@ -1,18 +1,18 @@
-//! All that a snapshot consists of: what a file of it must hold, and how it comes back from one.
+//! Conversion between a snapshot and its persistent parts.
 
 use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
 
 use super::{
-    ClusterId, Encryption, Epoch, Keyed, Requests, Resources, Snapshot, Tombstone, Tombstones,
-    Upstream, Zones,
+    ClusterId, Encryption, Epoch, KeyedRequest, Requests, Resources, Snapshot, Tombstone,
+    Tombstones, Upstream, Zones,
 };
 use crate::resource::{Resource, Timestamp};
 use crate::transaction::{Outcome, RequestId};
 use crate::{ClusterVersion, Key};
 
-/// A snapshot in parts. What is derived (the indexes by version, sizes) is not among them.
+/// The persistent parts of a snapshot, without derived data such as version indexes and sizes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Contents {
     pub cluster: ClusterId,
@@ -25,19 +25,19 @@ pub struct Contents {
     /// Oldest first; see [`Snapshot::predecessors`].
     pub predecessors: Vec<Upstream>,
     pub upstream: Option<Upstream>,
-    /// By zone.
+    /// The sync position of each zone.
     pub cursors: Vec<(Arc<str>, Upstream)>,
-    /// By zone; see [`Snapshot::replaced`].
+    /// The replaced stores of each zone; see [`Snapshot::replaced`].
     pub replaced: Vec<(Arc<str>, Vec<ClusterId>)>,
     pub results: Vec<(RequestId, Outcome)>,
-    /// By the digest of the caller's key.
-    pub keyed: Vec<(u128, Keyed)>,
+    /// Applied requests by the digest of their idempotency key.
+    pub keyed: Vec<(u128, KeyedRequest)>,
     pub results_horizon: Timestamp,
     pub encryption: Option<Encryption>,
 }
 
 impl Contents {
-    /// Of a store without any write.
+    /// Creates the contents of an empty store.
     pub fn new(cluster: ClusterId) -> Self {
         Self {
             cluster,
@@ -58,8 +58,8 @@ impl Contents {
         }
     }
 
-    /// Of a snapshot: made into one again it is the same.
-    pub fn of(snapshot: &Snapshot) -> Self {
+    /// Extracts the contents of a snapshot. The conversion is lossless.
+    pub fn from_snapshot(snapshot: &Snapshot) -> Self {
         Self {
             cluster: snapshot.cluster,
             cluster_version: snapshot.cluster_version,
@@ -67,19 +67,22 @@ impl Contents {
             resources: snapshot.iter().cloned().collect(),
             tombstones: snapshot
                 .tombstones()
-                .map(|(key, gone)| (key.clone(), gone.clone()))
+                .map(|(key, tombstone)| (key.clone(), tombstone.clone()))
                 .collect(),
             horizon: snapshot.horizon(),
             epochs: snapshot.epochs().copied().collect(),
             predecessors: snapshot.predecessors().copied().collect(),
             upstream: snapshot.upstream,
-            cursors: snapshot.cursors().map(|(zone, at)| (zone.clone(), *at)).collect(),
+            cursors: snapshot.cursors().map(|(zone, position)| (zone.clone(), *position)).collect(),
             replaced: snapshot
                 .replaced()
                 .map(|(zone, stores)| (zone.clone(), stores.iter().copied().collect()))
                 .collect(),
             results: snapshot.results().map(|(id, outcome)| (*id, outcome.clone())).collect(),
-            keyed: snapshot.keyed_requests().map(|(key, first)| (*key, first.clone())).collect(),
+            keyed: snapshot
+                .keyed_requests()
+                .map(|(key, request)| (*key, request.clone()))
+                .collect(),
             results_horizon: snapshot.results_horizon(),
             encryption: snapshot.encryption,
         }
@@ -87,7 +90,7 @@ impl Contents {
 }
 
 impl Snapshot {
-    /// All tombstones, by key.
+    /// Iterates over all tombstones in key order.
     pub fn tombstones(&self) -> impl ExactSizeIterator<Item = (&Key, &Tombstone)> {
         self.tombstones.by_key().iter()
     }
@@ -95,7 +98,7 @@ impl Snapshot {
 
 impl From<Contents> for Snapshot {
     fn from(contents: Contents) -> Self {
-        // Named one by one: a part that is added must not be forgotten here.
+        // Destructure exhaustively, so that a new field cannot be missed.
         let Contents {
             cluster,
             cluster_version,

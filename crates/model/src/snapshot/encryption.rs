@@ -1,32 +1,33 @@
-//! How secrets are encrypted where a state is stored. Which bytes they have is not known here: whoever
-//! has the key makes them.
+//! Bookkeeping for the encryption of secrets at rest. The caller holds the keys and produces the
+//! ciphertext.
 
 use std::ops::Bound;
 use std::sync::Arc;
 
 use super::Snapshot;
-use crate::resource::{Encrypted, Resource, SecretBytes, SecretsKeyId, Spec};
+use crate::resource::{Ciphertext, Resource, SecretBytes, SecretsKeyId, Spec};
 use crate::{Key, Kind};
 
-/// The key that secrets are stored under.
+/// The active encryption key and the progress of re-encryption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Encryption {
     pub key: SecretsKeyId,
-    /// From this version on no secret is stored otherwise; none: some still are. 0: none ever was.
+    /// The version since which all secrets use `key`: 0 if they always did, and `None` if some
+    /// still do not.
     pub since: Option<u64>,
 }
 
-/// A secret's bytes under another key.
+/// The ciphertext of a secret under a new key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reencrypted {
+pub struct ReencryptedSecret {
     pub key: Key,
-    /// The version of the secret that they are of.
+    /// The version of the secret that was re-encrypted.
     pub modified_at: u64,
-    pub encrypted: Encrypted,
+    pub encrypted: Ciphertext,
 }
 
 impl Resource {
-    /// Its bytes, if it is a secret.
+    /// Returns the secret data, if the resource is a secret.
     pub fn secret(&self) -> Option<&SecretBytes> {
         match &self.spec {
             Spec::Secret(secret) => Some(secret),
@@ -36,22 +37,22 @@ impl Resource {
 }
 
 impl Snapshot {
-    /// None: secrets are stored in plain.
+    /// Returns the encryption state, or `None` if secrets are stored in plaintext.
     pub fn encryption(&self) -> Option<Encryption> {
         self.encryption
     }
 
-    /// All resources that are secrets.
+    /// Iterates over all Secrets and GlobalSecrets.
     pub fn secrets(&self) -> impl Iterator<Item = &Arc<Resource>> {
         self.of_kind(Kind::Secret).chain(self.of_kind(Kind::GlobalSecret))
     }
 
-    /// From now on secrets are stored under `key`; of those that are here, `reencrypted` are already. It is a
-    /// version in which no resource changes.
-    pub fn encrypt(&mut self, key: SecretsKeyId, reencrypted: &[Reencrypted], version: u64) {
-        for Reencrypted { key, modified_at, encrypted } in reencrypted {
+    /// Activates `key` and stores the `reencrypted` ciphertexts. This advances the snapshot's
+    /// version but not that of any resource.
+    pub fn encrypt(&mut self, key: SecretsKeyId, reencrypted: &[ReencryptedSecret], version: u64) {
+        for ReencryptedSecret { key, modified_at, encrypted } in reencrypted {
             let Some(before) = self.get(key) else { continue };
-            // One that was written since is encrypted by whoever wrote it.
+            // Skip a secret that has changed since. Its writer encrypted it.
             let Some(secret) = before.secret().filter(|_| before.modified_at == *modified_at)
             else {
                 continue;
@@ -63,26 +64,28 @@ impl Snapshot {
         }
         let since = match self.encryption {
             Some(Encryption { key: before, since: Some(since) }) if before == key => Some(since),
-            None if self.had_no_secret() => Some(0),
+            None if self.never_had_secrets() => Some(0),
             _ => {
-                let all = self.secrets().all(|r| r.secret().is_some_and(|s| s.key() == Some(key)));
-                all.then_some(version)
+                let all_encrypted =
+                    self.secrets().all(|r| r.secret().is_some_and(|s| s.key() == Some(key)));
+                all_encrypted.then_some(version)
             }
         };
         self.encryption = Some(Encryption { key, since });
         self.version = version;
     }
 
-    /// A secret came in the entry of this version that is stored otherwise, and was refused for it.
-    pub fn held_otherwise(&mut self, version: u64) {
+    /// Records that the log entry at `version`, although rejected, contains a secret that is not
+    /// encrypted with the active key.
+    pub fn record_key_mismatch(&mut self, version: u64) {
         if let Some(Encryption { since: Some(since), .. }) = &mut self.encryption {
             *since = (*since).max(version + 1);
         }
     }
 
-    /// As far as is known: none is here, and no tombstone of one.
-    fn had_no_secret(&self) -> bool {
-        let gone = |kind| {
+    /// Returns whether the resources and tombstones prove that no secret was ever stored.
+    fn never_had_secrets(&self) -> bool {
+        let has_tombstone = |kind| {
             let from = Key::new(kind, "", "");
             let mut after =
                 self.tombstones.by_key().range((Bound::Included(from), Bound::Unbounded));
@@ -90,7 +93,7 @@ impl Snapshot {
         };
         self.horizon() == 0
             && self.secrets().next().is_none()
-            && !gone(Kind::Secret)
-            && !gone(Kind::GlobalSecret)
+            && !has_tombstone(Kind::Secret)
+            && !has_tombstone(Kind::GlobalSecret)
     }
 }

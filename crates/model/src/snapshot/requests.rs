@@ -1,4 +1,4 @@
-//! What recent requests answered, so that one that is sent again is applied once.
+//! The results of recent requests, used to deduplicate retries.
 
 use std::sync::Arc;
 
@@ -8,34 +8,34 @@ use super::Snapshot;
 use crate::resource::Timestamp;
 use crate::transaction::{Effect, Idempotency, Outcome, RequestId};
 
-/// Results of requests kept, and for how long: a retry within either bound is applied once.
+/// Maximum number of cached results. Results also expire after [`RESULT_TTL_MS`].
 pub const MAX_RESULTS: usize = 10_000;
-pub const RESULT_AGE_MS: i64 = 24 * 60 * 60 * 1000;
+pub const RESULT_TTL_MS: i64 = 24 * 60 * 60 * 1000;
 
-/// A request that its caller named, as it was applied first.
+/// The first successful request with a given idempotency key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Keyed {
-    /// The id that it was applied under: as long as that is remembered, so is this.
+pub struct KeyedRequest {
+    /// The request's ID. This record expires together with the result for that ID.
     pub id: RequestId,
-    /// A digest of what was asked.
+    /// A digest of the request.
     pub request: u128,
     pub version: u64,
     pub effects: Arc<[Effect]>,
 }
 
-/// What a request answered, and the caller's name of it.
+/// The outcome of a request and the digest of its idempotency key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Remembered {
+struct CachedResult {
     outcome: Outcome,
     key: Option<u128>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Requests {
-    results: OrdMap<RequestId, Remembered>,
-    /// Of the results, those that a caller named, by the digest of the key.
-    keyed: OrdMap<u128, Keyed>,
-    /// No result of an id this old is kept.
+    results: OrdMap<RequestId, CachedResult>,
+    /// The requests that have an idempotency key, by its digest.
+    keyed: OrdMap<u128, KeyedRequest>,
+    /// Results with IDs at or before this time may have been evicted.
     horizon: Timestamp,
 }
 
@@ -49,44 +49,44 @@ impl Requests {
     pub(super) fn new(
         horizon: Timestamp,
         results: impl IntoIterator<Item = (RequestId, Outcome)>,
-        keyed: impl IntoIterator<Item = (u128, Keyed)>,
+        keyed: impl IntoIterator<Item = (u128, KeyedRequest)>,
     ) -> Self {
-        let remembered = |(id, outcome)| (id, Remembered { outcome, key: None });
-        let mut results: OrdMap<RequestId, Remembered> =
-            results.into_iter().map(remembered).collect();
-        let keyed: OrdMap<u128, Keyed> = keyed.into_iter().collect();
-        for (key, first) in &keyed {
-            if let Some(remembered) = results.get_mut(&first.id) {
-                remembered.key = Some(*key);
+        let cached = |(id, outcome)| (id, CachedResult { outcome, key: None });
+        let mut results: OrdMap<RequestId, CachedResult> =
+            results.into_iter().map(cached).collect();
+        let keyed: OrdMap<u128, KeyedRequest> = keyed.into_iter().collect();
+        for (key, request) in &keyed {
+            if let Some(cached) = results.get_mut(&request.id) {
+                cached.key = Some(*key);
             }
         }
         Self { results, keyed, horizon }
     }
 
-    fn remember(
+    fn record_result(
         &mut self,
         id: RequestId,
         outcome: Outcome,
-        named: Option<&Idempotency>,
+        idempotency: Option<&Idempotency>,
         now: Timestamp,
     ) {
-        let key = match (&outcome, named) {
-            (Outcome::Done { version }, Some(named)) => {
-                let (request, effects) = (named.request, named.effects.clone());
-                let keyed = Keyed { id, request, version: *version, effects };
-                self.keyed.insert(named.key, keyed);
-                Some(named.key)
+        let key = match (&outcome, idempotency) {
+            (Outcome::Applied { version }, Some(idempotency)) => {
+                let (request, effects) = (idempotency.request, idempotency.effects.clone());
+                let keyed = KeyedRequest { id, request, version: *version, effects };
+                self.keyed.insert(idempotency.key, keyed);
+                Some(idempotency.key)
             }
             _ => None,
         };
-        self.results.insert(id, Remembered { outcome, key });
-        let too_old = Timestamp(now.0.saturating_sub(RESULT_AGE_MS));
+        self.results.insert(id, CachedResult { outcome, key });
+        let cutoff = Timestamp(now.0.saturating_sub(RESULT_TTL_MS));
         while let Some((oldest, _)) = self.results.get_min() {
-            if self.results.len() <= MAX_RESULTS && oldest.at > too_old {
+            if self.results.len() <= MAX_RESULTS && oldest.at > cutoff {
                 break;
             }
             let oldest = *oldest;
-            let key = self.results.remove(&oldest).and_then(|remembered| remembered.key);
+            let key = self.results.remove(&oldest).and_then(|cached| cached.key);
             if let Some(key) = key {
                 self.keyed.remove(&key);
             }
@@ -96,22 +96,22 @@ impl Requests {
 }
 
 impl Snapshot {
-    /// What a request with this id answered, if it was applied.
+    /// Returns the outcome of the request with this ID, if it was applied.
     pub fn result(&self, id: &RequestId) -> Option<&Outcome> {
-        self.requests.results.get(id).map(|remembered| &remembered.outcome)
+        self.requests.results.get(id).map(|cached| &cached.outcome)
     }
 
-    /// The request that was applied under a caller's key.
-    pub fn keyed(&self, key: u128) -> Option<&Keyed> {
+    /// Returns the request that was applied with this idempotency key digest.
+    pub fn keyed_request(&self, key: u128) -> Option<&KeyedRequest> {
         self.requests.keyed.get(&key)
     }
 
     pub fn results(&self) -> impl ExactSizeIterator<Item = (&RequestId, &Outcome)> {
-        self.requests.results.iter().map(|(id, remembered)| (id, &remembered.outcome))
+        self.requests.results.iter().map(|(id, cached)| (id, &cached.outcome))
     }
 
-    /// The requests that their callers named, by the digest of the key.
-    pub fn keyed_requests(&self) -> impl ExactSizeIterator<Item = (&u128, &Keyed)> {
+    /// Iterates over the requests that have an idempotency key, ordered by its digest.
+    pub fn keyed_requests(&self) -> impl ExactSizeIterator<Item = (&u128, &KeyedRequest)> {
         self.requests.keyed.iter()
     }
 
@@ -119,9 +119,8 @@ impl Snapshot {
         self.requests.horizon
     }
 
-    /// An id for a new request. Its time is the proposer's clock, but always after every time
-    /// that is remembered here: a clock that runs behind, or another's that ran ahead, makes no
-    /// new request look like an old one.
+    /// Creates an ID for a new request. Its time is `now`, raised above every recorded ID if
+    /// necessary, so that clock skew cannot make a new request look expired.
     pub fn request_id(&self, now: Timestamp, random: u64) -> RequestId {
         let newest = self.requests.results.get_max();
         let newest = newest.map_or(Timestamp(i64::MIN), |(newest, _)| newest.at);
@@ -129,20 +128,20 @@ impl Snapshot {
         RequestId { at: now.max(Timestamp(after)), random }
     }
 
-    /// Whether an id is so old that its result may have been dropped.
+    /// Returns whether the result for this ID may have been evicted.
     pub fn is_expired(&self, id: &RequestId) -> bool {
         id.at <= self.requests.horizon
     }
 
-    /// Remembers what a request answered, dropping what is too old by `now` or by number. Under its
-    /// caller's key only what was done is remembered: a refused one may be sent again.
-    pub fn remember(
+    /// Records an outcome and evicts results beyond the age or count limit. The idempotency key is
+    /// recorded only on success, so that a rejected request can be retried.
+    pub fn record_result(
         &mut self,
         id: RequestId,
         outcome: Outcome,
-        named: Option<&Idempotency>,
+        idempotency: Option<&Idempotency>,
         now: Timestamp,
     ) {
-        self.requests.remember(id, outcome, named, now);
+        self.requests.record_result(id, outcome, idempotency, now);
     }
 }

@@ -1,4 +1,4 @@
-//! The resources of a state, and what was removed of them.
+//! Indexed collections of resources and tombstones.
 
 use std::sync::Arc;
 
@@ -8,15 +8,15 @@ use super::{ClusterId, MAX_TOMBSTONES, Tombstone};
 use crate::resource::Resource;
 use crate::{Key, Kind, content};
 
-/// All live resources, with what is known of them together.
+/// All live resources, with a version index and running totals.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Resources {
     by_key: OrdMap<Key, Arc<Resource>>,
-    /// Each by the version of its last change.
-    written: OrdSet<(u64, Key)>,
-    /// The sum of all parts, see [`content::part`].
-    content: u128,
-    /// By [`Resource::size`].
+    /// Keys ordered by the version of their last change.
+    by_version: OrdSet<(u64, Key)>,
+    /// The sum of [`content::resource_hash`] over all resources.
+    content_hash: u128,
+    /// The sum of [`Resource::size`] over all resources.
     bytes: u64,
 }
 
@@ -25,8 +25,8 @@ impl Resources {
         &self.by_key
     }
 
-    pub(super) fn content(&self) -> u128 {
-        self.content
+    pub(super) fn content_hash(&self) -> u128 {
+        self.content_hash
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -35,50 +35,53 @@ impl Resources {
 
     pub(super) fn put(&mut self, cluster: ClusterId, resource: Arc<Resource>) {
         self.bytes += resource.size() as u64;
-        self.content = self.content.wrapping_add(content::part(cluster, &resource));
-        let written = (resource.modified_at, resource.key.clone());
-        // In place: what `Delta` compares stays where it is in the map.
-        if let Some(before) = self.by_key.insert(resource.key.clone(), resource) {
-            self.without(cluster, &before);
+        self.content_hash =
+            self.content_hash.wrapping_add(content::resource_hash(cluster, &resource));
+        let entry = (resource.modified_at, resource.key.clone());
+        // Replace in place to preserve the tree structure, which `Delta` compares.
+        if let Some(previous) = self.by_key.insert(resource.key.clone(), resource) {
+            self.unindex(cluster, &previous);
         }
-        self.written.insert(written);
+        self.by_version.insert(entry);
     }
 
     pub(super) fn remove(&mut self, cluster: ClusterId, key: &Key) -> Option<Arc<Resource>> {
         let removed = self.by_key.remove(key)?;
-        self.without(cluster, &removed);
+        self.unindex(cluster, &removed);
         Some(removed)
     }
 
-    fn without(&mut self, cluster: ClusterId, before: &Resource) {
-        self.bytes -= before.size() as u64;
-        self.content = self.content.wrapping_sub(content::part(cluster, before));
-        self.written.remove(&(before.modified_at, before.key.clone()));
+    fn unindex(&mut self, cluster: ClusterId, previous: &Resource) {
+        self.bytes -= previous.size() as u64;
+        self.content_hash =
+            self.content_hash.wrapping_sub(content::resource_hash(cluster, previous));
+        self.by_version.remove(&(previous.modified_at, previous.key.clone()));
     }
 
-    /// Those that were written after a version, in the order of versions.
+    /// Iterates over the resources written after `version`, in version order.
     pub(super) fn after(&self, version: u64) -> impl Iterator<Item = &Arc<Resource>> {
-        let written = self.written.range(after(version)..);
-        written.filter_map(|(_, key)| self.by_key.get(key))
+        let entries = self.by_version.range(after(version)..);
+        entries.filter_map(|(_, key)| self.by_key.get(key))
     }
 }
 
-/// What remains of deleted resources.
+/// The tombstones of deleted resources.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Tombstones {
     by_key: OrdMap<Key, Tombstone>,
-    /// Each by its version.
-    removed: OrdSet<(u64, Key)>,
-    /// The lowest version since which none is missing.
+    /// Keys ordered by the version of their deletion.
+    by_version: OrdSet<(u64, Key)>,
+    /// The lowest version after which no tombstone has been dropped.
     horizon: u64,
 }
 
 impl Tombstones {
     pub(super) fn new(horizon: u64, all: impl IntoIterator<Item = (Key, Tombstone)>) -> Self {
         let by_key = OrdMap::from_iter(all);
-        let removed =
-            by_key.iter().map(|(key, gone): (&Key, &Tombstone)| (gone.version, key.clone()));
-        Self { removed: removed.collect(), by_key, horizon }
+        let by_version = by_key
+            .iter()
+            .map(|(key, tombstone): (&Key, &Tombstone)| (tombstone.version, key.clone()));
+        Self { by_version: by_version.collect(), by_key, horizon }
     }
 
     pub(super) fn by_key(&self) -> &OrdMap<Key, Tombstone> {
@@ -90,31 +93,31 @@ impl Tombstones {
     }
 
     pub(super) fn add(&mut self, key: Key, tombstone: Tombstone) {
-        self.take(&key);
-        self.removed.insert((tombstone.version, key.clone()));
+        self.remove(&key);
+        self.by_version.insert((tombstone.version, key.clone()));
         self.by_key.insert(key, tombstone);
         while self.by_key.len() > MAX_TOMBSTONES {
-            let Some((version, key)) = self.removed.remove_min() else { return };
+            let Some((version, key)) = self.by_version.remove_min() else { return };
             self.by_key.remove(&key);
             self.horizon = self.horizon.max(version);
         }
     }
 
-    /// Takes away that of a resource which is there again.
-    pub(super) fn take(&mut self, key: &Key) {
+    /// Removes the tombstone of a recreated resource.
+    pub(super) fn remove(&mut self, key: &Key) {
         if let Some(tombstone) = self.by_key.remove(key) {
-            self.removed.remove(&(tombstone.version, key.clone()));
+            self.by_version.remove(&(tombstone.version, key.clone()));
         }
     }
 
-    /// Those after a version, in the order of versions.
+    /// Iterates over the tombstones after `version`, in version order.
     pub(super) fn after(&self, version: u64) -> impl Iterator<Item = (Key, Tombstone)> {
-        let removed = self.removed.range(after(version)..);
-        removed.filter_map(|(_, key)| Some((key.clone(), self.by_key.get(key)?.clone())))
+        let by_version = self.by_version.range(after(version)..);
+        by_version.filter_map(|(_, key)| Some((key.clone(), self.by_key.get(key)?.clone())))
     }
 }
 
-/// The first place in an index by version and key that is above a version.
+/// Returns the smallest index entry above `version`.
 fn after(version: u64) -> (u64, Key) {
     (version.saturating_add(1), Key::new(Kind::ALL[0], "", ""))
 }

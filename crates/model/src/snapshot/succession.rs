@@ -1,46 +1,46 @@
-//! A cluster that goes on from another one's state: restored from its backup, or made of its survivor.
+//! The lineage of clusters that were restored from a backup or from a surviving node.
 
 use super::{ClusterId, Contents, Snapshot, Upstream};
 
-/// Predecessors that are remembered. Whoever followed an older one, and slept through this many
-/// restores, is told that this is another history.
+/// Maximum number of recorded predecessors. A peer that missed more restores than this sees an
+/// unrelated history.
 pub const MAX_PREDECESSORS: usize = 16;
 
 impl Snapshot {
-    /// The clusters that this one goes on from, oldest first: the version of each is the last one
-    /// that came from there, with its epoch.
+    /// Iterates over the clusters that this one was restored from, oldest first, each with its last
+    /// inherited version and epoch.
     pub fn predecessors(&self) -> impl DoubleEndedIterator<Item = &Upstream> + ExactSizeIterator {
         self.predecessors.iter()
     }
 
-    /// The same state as another cluster's first. Versions and epochs stay, so that whoever
-    /// followed this one no further than here goes on from where it stands.
+    /// Returns this state as the initial state of `cluster`. Versions and epochs are preserved, so
+    /// a peer that is not ahead of this state can resume from its position.
     #[must_use]
-    pub fn succeeded_by(&self, cluster: ClusterId) -> Self {
+    pub fn to_successor(&self, cluster: ClusterId) -> Self {
         let epoch = self.epoch_at(self.version).map_or(0, |epoch| epoch.nonce);
-        let mut contents = Contents::of(self);
+        let mut contents = Contents::from_snapshot(self);
         contents.cluster = cluster;
         contents.predecessors.push(Upstream {
             cluster: self.cluster,
             epoch,
             version: self.version,
         });
-        let forgotten = contents.predecessors.len().saturating_sub(MAX_PREDECESSORS);
-        contents.predecessors.drain(..forgotten);
+        let excess = contents.predecessors.len().saturating_sub(MAX_PREDECESSORS);
+        contents.predecessors.drain(..excess);
         Self::from(contents)
     }
 
-    /// This cluster, where it is one that this one goes on from.
+    /// Returns the last position inherited from `cluster`, if it is a predecessor.
     pub fn predecessor(&self, cluster: ClusterId) -> Option<Upstream> {
-        self.predecessors.iter().find(|known| known.cluster == cluster).copied()
+        self.predecessors.iter().find(|predecessor| predecessor.cluster == cluster).copied()
     }
 
-    /// The predecessor in whose history `position` lies, if it is part of this one: not ahead of what came
-    /// from there, and of the same epoch.
+    /// Returns the predecessor whose inherited history contains `position`. The epoch must match,
+    /// and the version must not exceed the last inherited one.
     pub fn predecessor_at(&self, position: Upstream) -> Option<Upstream> {
         let epoch = self.epoch_at(position.version).map_or(0, |epoch| epoch.nonce);
-        let known = self.predecessor(position.cluster)?;
-        (position.version <= known.version && position.epoch == epoch).then_some(known)
+        let predecessor = self.predecessor(position.cluster)?;
+        (position.version <= predecessor.version && position.epoch == epoch).then_some(predecessor)
     }
 }
 
@@ -57,7 +57,7 @@ mod tests {
         Upstream { cluster, epoch, version }
     }
 
-    /// Cluster A at version 9, whose epoch 11 ended with version 4.
+    /// Returns cluster A at version 9. Its epoch 11 ended at version 4.
     fn first() -> Snapshot {
         let mut contents = Contents::new(A);
         contents.version = 9;
@@ -66,11 +66,11 @@ mod tests {
     }
 
     #[test]
-    fn only_what_came_from_a_predecessor_is_part_of_this_history() {
-        let mut contents = Contents::of(&first().succeeded_by(B));
+    fn recognizes_only_inherited_positions() {
+        let mut contents = Contents::from_snapshot(&first().to_successor(B));
         contents.version = 40;
         contents.epochs.push(Epoch { nonce: 21, since: 30 });
-        let last = Snapshot::from(contents).succeeded_by(C);
+        let last = Snapshot::from(contents).to_successor(C);
         let (from_a, from_b) = (at(A, 12, 9), at(B, 21, 40));
         assert!(last.predecessors().eq([&from_a, &from_b]));
         for (position, expected) in [
@@ -90,14 +90,14 @@ mod tests {
     }
 
     #[test]
-    fn all_but_the_identity_stays_and_old_predecessors_are_forgotten() {
+    fn successor_preserves_state_and_limits_predecessors() {
         let mut snapshot = first();
         for cluster in 100..100 + MAX_PREDECESSORS as u128 + 1 {
-            let next = snapshot.succeeded_by(ClusterId(cluster));
-            let mut back = Contents::of(&next);
-            back.cluster = snapshot.cluster();
-            back.predecessors = snapshot.predecessors().copied().collect();
-            assert_eq!(Snapshot::from(back), snapshot);
+            let next = snapshot.to_successor(ClusterId(cluster));
+            let mut reverted = Contents::from_snapshot(&next);
+            reverted.cluster = snapshot.cluster();
+            reverted.predecessors = snapshot.predecessors().copied().collect();
+            assert_eq!(Snapshot::from(reverted), snapshot);
             snapshot = next;
         }
         assert_eq!(snapshot.predecessors().len(), MAX_PREDECESSORS);

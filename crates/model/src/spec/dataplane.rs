@@ -12,7 +12,7 @@ use crate::{Kind, KindSpec};
 #[serde(rename_all = "camelCase", default)]
 pub struct Dataplane {
     pub networking: Networking,
-    /// Refines what the mesh says of metrics.
+    /// Overrides for the mesh's metrics settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics: Option<MetricsBackend>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -24,7 +24,7 @@ impl KindSpec for Dataplane {
 }
 
 impl Dataplane {
-    /// Every service this proxy stands for: its inbounds' or its gateway's.
+    /// Returns the services of the proxy's inbounds and gateway.
     pub fn services(&self) -> impl Iterator<Item = &str> {
         let inbound = self.networking.inbound.iter().map(|inbound| &inbound.tags);
         let gateway = self.networking.gateway.iter().map(|gateway| &gateway.tags);
@@ -35,9 +35,9 @@ impl Dataplane {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Networking {
-    /// Where the proxy listens, and where others of the zone reach it unless it says elsewhere.
+    /// The proxy's listen address, which is also advertised within the zone by default.
     pub address: String,
-    /// Where others of the zone reach it instead, such as a host's address before a container's.
+    /// The address to advertise instead, such as the host address of a container.
     #[serde(rename = "advertisedAddress", skip_serializing_if = "String::is_empty")]
     pub advertised_address: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -53,64 +53,64 @@ pub struct Networking {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Inbound {
-    /// Where Envoy listens.
+    /// The port of Envoy's listener.
     pub port: u16,
-    /// Listener address; empty: `networking.address`.
+    /// The listener address. Defaults to `networking.address`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
-    /// The application's port; 0: `port`.
+    /// The application's port. Defaults to `port`.
     #[serde(skip_serializing_if = "is_zero")]
     pub service_port: u16,
-    /// The application's address; empty: the listener's.
+    /// The application's address, or empty for the default.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub service_address: String,
     pub tags: Tags,
-    /// The `sectionName` that selects it; if empty, the port number does.
+    /// The name that `sectionName` matches. An unnamed inbound is matched by its port.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// Whether the application answers, as its proxy found out or a platform says; none: it does.
+    /// The application's health as reported by the agent or a platform. `None` means ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
-    /// How the proxy finds that out.
+    /// The probe that determines `health`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_probe: Option<ServiceProbe>,
 }
 
-/// The health of an inbound; empty: not ready.
+/// The health of an inbound. An empty object means not ready.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Health {
     pub ready: bool,
 }
 
-/// When an application counts as ready: a proxy connects to its port from time to time.
+/// A periodic TCP health check of the application's port.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ServiceProbe {
-    /// Between two attempts, a duration such as `1s`.
+    /// The time between probes, such as `1s`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub interval: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout: Option<String>,
-    /// Failures in a row after which it is not ready.
+    /// The number of consecutive failures that mark the inbound as not ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unhealthy_threshold: Option<u32>,
-    /// Connections in a row after which it is ready again.
+    /// The number of consecutive successes that mark the inbound as ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub healthy_threshold: Option<u32>,
 }
 
-/// A [`ServiceProbe`] with defaults for what it leaves out.
+/// A [`ServiceProbe`] with defaults applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ProbeTerms {
+pub struct ProbeSettings {
     pub interval: Duration,
     pub timeout: Duration,
     pub unhealthy_threshold: u32,
     pub healthy_threshold: u32,
 }
 
-impl Default for ProbeTerms {
-    /// An application that died is out within three seconds, and one that misses a beat stays.
+impl Default for ProbeSettings {
+    /// Detects a dead application within three seconds and tolerates one failed probe.
     fn default() -> Self {
         Self {
             interval: Duration::from_secs(1),
@@ -122,20 +122,20 @@ impl Default for ProbeTerms {
 }
 
 impl ServiceProbe {
-    pub fn terms(&self) -> ProbeTerms {
-        let default = ProbeTerms::default();
-        let read = |text: &Option<String>| text.as_deref().and_then(duration);
-        ProbeTerms {
-            interval: read(&self.interval).unwrap_or(default.interval),
-            timeout: read(&self.timeout).unwrap_or(default.timeout),
+    pub fn settings(&self) -> ProbeSettings {
+        let default = ProbeSettings::default();
+        let parse = |text: &Option<String>| text.as_deref().and_then(parse_duration);
+        ProbeSettings {
+            interval: parse(&self.interval).unwrap_or(default.interval),
+            timeout: parse(&self.timeout).unwrap_or(default.timeout),
             unhealthy_threshold: self.unhealthy_threshold.unwrap_or(default.unhealthy_threshold),
             healthy_threshold: self.healthy_threshold.unwrap_or(default.healthy_threshold),
         }
     }
 }
 
-/// A canonical duration, such as `1.500s`. A negative one is 0, which nothing takes.
-fn duration(text: &str) -> Option<Duration> {
+/// Parses a canonical duration such as `1.500s`. A negative one becomes 0, which fails validation.
+fn parse_duration(text: &str) -> Option<Duration> {
     let seconds = text.strip_suffix('s')?.parse().ok()?;
     Some(Duration::try_from_secs_f64(seconds).unwrap_or_default())
 }
@@ -145,7 +145,7 @@ impl Inbound {
         self.tags.get(SERVICE_TAG).map_or("", String::as_str)
     }
 
-    /// Where the application listens.
+    /// Returns the port that the application listens on.
     pub fn application_port(&self) -> u16 {
         if self.service_port == 0 { self.port } else { self.service_port }
     }
@@ -159,7 +159,7 @@ impl Inbound {
     }
 }
 
-/// How traffic of a service is treated; the less Envoy understands of it, the earlier in the order.
+/// The protocol of a service, ordered from least to most specific.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Protocol {
     Tcp,
@@ -169,7 +169,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// The protocol that a tag's value names; what has no support of its own is carried as TCP.
+    /// Parses a protocol tag. Unsupported protocols are treated as TCP.
     pub fn from_tag(value: &str) -> Self {
         match value {
             "http" => Self::Http,
@@ -179,7 +179,7 @@ impl Protocol {
         }
     }
 
-    /// Whether requests are seen one by one.
+    /// Returns whether the protocol is based on HTTP.
     pub fn is_http(self) -> bool {
         self != Self::Tcp
     }
@@ -189,7 +189,7 @@ impl Protocol {
 #[serde(rename_all = "camelCase", default)]
 pub struct Outbound {
     pub port: u16,
-    /// Empty: 127.0.0.1.
+    /// Defaults to 127.0.0.1.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
     pub tags: Tags,
@@ -220,11 +220,11 @@ pub enum GatewayType {
     Delegated,
 }
 
-/// Paths of applications that are reached without a certificate, for probes of a platform.
+/// Application paths that are exposed without mTLS for a platform's health probes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Probes {
-    /// Where the proxy listens for them.
+    /// The port of the probe listener.
     pub port: u16,
     pub endpoints: Vec<ProbeEndpoint>,
 }
@@ -232,10 +232,10 @@ pub struct Probes {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ProbeEndpoint {
-    /// Of the inbound whose application is asked.
+    /// The application port to forward the probe to.
     pub inbound_port: u16,
     pub inbound_path: String,
-    /// The one that the probe asks for.
+    /// The path exposed on the probe listener.
     pub path: String,
 }
 

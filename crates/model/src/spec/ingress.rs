@@ -8,10 +8,10 @@ use crate::{Kind, KindSpec};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ZoneIngress {
-    /// The zone it leads into.
+    /// The zone that the ingress belongs to.
     pub zone: String,
     pub networking: IngressNetworking,
-    /// What other zones reach through it; computed by the control plane of its zone.
+    /// The services reachable through the ingress, computed by its zone control plane.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub available_services: Vec<AvailableService>,
 }
@@ -25,7 +25,7 @@ impl KindSpec for ZoneIngress {
 pub struct IngressNetworking {
     pub address: String,
     pub port: u16,
-    /// Where other zones reach it; without one it is not used by them.
+    /// The address that other zones connect to. They ignore the ingress if it is empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub advertised_address: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -37,7 +37,7 @@ pub struct IngressNetworking {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AvailableService {
-    /// The full tag set of the instances, `kuma.io/service` among them.
+    /// The full tag set of the instances, including `kuma.io/service`.
     pub tags: Tags,
     pub instances: u32,
     pub mesh: String,

@@ -1,5 +1,5 @@
-//! DataplaneInsight (`kuma.mesh.v1alpha1`) and ZoneInsight (`kuma.system.v1alpha1`): who is
-//! connected, and what of the configuration they have taken.
+//! DataplaneInsight (`kuma.mesh.v1alpha1`) and ZoneInsight (`kuma.system.v1alpha1`): connection
+//! status and configuration delivery statistics.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Kind, KindSpec};
 
-/// A time as RFC 3339, as [`rfc3339`](crate::rfc3339) writes it.
+/// An RFC 3339 time, formatted by [`rfc3339`](crate::rfc3339).
 pub type Time = String;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ impl KindSpec for DataplaneInsight {
 }
 
 impl DataplaneInsight {
-    /// Whether a stream of the proxy is open.
+    /// Returns whether the proxy has an open stream.
     pub fn is_online(&self) -> bool {
         self.subscriptions.iter().any(DiscoverySubscription::is_open)
     }
@@ -35,7 +35,7 @@ impl DataplaneInsight {
 #[serde(rename_all = "camelCase", default)]
 pub struct DiscoverySubscription {
     pub id: String,
-    /// Which replica of the zone's control plane holds the stream.
+    /// The zone replica that holds the stream.
     pub control_plane_instance_id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connect_time: Option<Time>,
@@ -68,15 +68,15 @@ pub struct DiscoveryStatus {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ResponseCounts {
-    #[serde(with = "digits")]
+    #[serde(with = "u64_string")]
     pub responses_sent: u64,
-    #[serde(with = "digits")]
+    #[serde(with = "u64_string")]
     pub responses_acknowledged: u64,
-    #[serde(with = "digits")]
+    #[serde(with = "u64_string")]
     pub responses_rejected: u64,
 }
 
-/// What the proxy says that it runs.
+/// The versions that the proxy reports.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ProxyVersion {
@@ -99,7 +99,7 @@ pub struct EnvoyVersion {
     pub kuma_dp_compatible: bool,
 }
 
-/// The workload certificate that the proxy was given last.
+/// The workload certificate most recently issued to the proxy.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct IssuedCertificate {
@@ -126,7 +126,7 @@ impl KindSpec for ZoneInsight {
 }
 
 impl ZoneInsight {
-    /// Whether a stream of the zone is open.
+    /// Returns whether the zone has an open stream.
     pub fn is_online(&self) -> bool {
         self.subscriptions.iter().any(KdsSubscription::is_open)
     }
@@ -136,7 +136,7 @@ impl ZoneInsight {
 #[serde(rename_all = "camelCase", default)]
 pub struct KdsSubscription {
     pub id: String,
-    /// Which node of the global holds the stream.
+    /// The global node that holds the stream.
     pub global_instance_id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connect_time: Option<Time>,
@@ -146,7 +146,7 @@ pub struct KdsSubscription {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<ZoneVersion>,
     pub auth_token_provided: bool,
-    /// Which replica of the zone's control plane opened it.
+    /// The zone replica that opened the stream.
     pub zone_instance_id: String,
 }
 
@@ -162,7 +162,7 @@ pub struct KdsStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_update_time: Option<Time>,
     pub total: ResponseCounts,
-    /// By kind.
+    /// Response counts by resource kind.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub stat: BTreeMap<String, ResponseCounts>,
 }
@@ -181,15 +181,15 @@ pub struct CpVersion {
 }
 
 /// 64-bit numbers, which proto3 JSON writes as strings.
-mod digits {
+mod u64_string {
     use serde::{Deserialize, Deserializer, Serializer, de};
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's `with` passes a reference")]
-    pub(super) fn serialize<S: Serializer>(number: &u64, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(number)
+    pub(super) fn serialize<S: Serializer>(number: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(number)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-        String::deserialize(from)?.parse().map_err(de::Error::custom)
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
     }
 }

@@ -23,7 +23,7 @@ pub struct Mesh {
     pub routing: Option<Routing>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub constraints: Option<Constraints>,
-    /// Policies that Kuma is asked not to create with the mesh; Higuma creates none.
+    /// Default policies that Kuma should not create. Higuma never creates any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skip_creating_initial_policies: Vec<String>,
 }
@@ -33,7 +33,7 @@ impl KindSpec for Mesh {
 }
 
 impl Mesh {
-    /// The CA backend that is in force, if mTLS is on.
+    /// Returns the enabled CA backend, if mTLS is on.
     pub fn enabled_backend(&self) -> Option<&CaBackend> {
         let mtls = self.mtls.as_ref()?;
         mtls.backends.iter().find(|backend| backend.name == mtls.enabled_backend)
@@ -47,7 +47,7 @@ impl Mesh {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Mtls {
-    /// Empty: mTLS is off.
+    /// Empty if mTLS is disabled.
     pub enabled_backend: String,
     pub backends: Vec<CaBackend>,
 }
@@ -68,15 +68,15 @@ pub struct CaBackend {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CaConf {
-    /// Of a builtin CA.
+    /// The parameters of a builtin CA.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_cert: Option<CaCert>,
-    /// Of a provided one: its certificate, and the key that belongs to it.
+    /// The certificate of a provided CA. `key` is its private key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cert: Option<DataSource>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<DataSource>,
-    /// What no CA has.
+    /// Unknown fields, which validation rejects.
     #[serde(flatten)]
     pub unknown: BTreeMap<String, Value>,
 }
@@ -84,87 +84,88 @@ pub struct CaConf {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CaCert {
-    /// 0: a key that is not RSA.
+    /// The RSA key size, or 0 for ECDSA.
     #[serde(rename = "RSAbits", skip_serializing_if = "is_zero", deserialize_with = "quoted")]
     pub rsa_bits: u32,
-    /// How long it lives, one number and unit: `10y`.
+    /// The CA's lifetime as a number and a unit, such as `10y`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub expiration: String,
     #[serde(flatten)]
     pub unknown: BTreeMap<String, Value>,
 }
 
-/// Where bytes are that don't stand in the Mesh.
+/// A reference to data stored outside the Mesh.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DataSource {
-    /// The name of a Secret of the mesh.
+    /// The name of a Secret in the same mesh.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub secret: String,
-    /// Kuma's other places.
+    /// Kuma's other source types, which are not supported.
     #[serde(flatten)]
     pub unknown: BTreeMap<String, Value>,
 }
 
-/// What a builtin CA is made of.
+/// The parameters for generating a builtin CA.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CaTerms {
-    /// None: ECDSA P-256.
+pub struct CaParams {
+    /// `None` selects ECDSA P-256.
     pub rsa_bits: Option<u32>,
-    pub life: Duration,
+    pub lifetime: Duration,
 }
 
-impl Default for CaTerms {
+impl Default for CaParams {
     fn default() -> Self {
-        Self { rsa_bits: None, life: LONGEST_CERTIFICATE }
+        Self { rsa_bits: None, lifetime: MAX_CERT_LIFETIME }
     }
 }
 
-impl fmt::Display for CaTerms {
+impl fmt::Display for CaParams {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.rsa_bits {
             None => write!(f, "ECDSA P-256")?,
             Some(bits) => write!(f, "RSA {bits}")?,
         }
-        write!(f, ", {}d", self.life.as_secs() / (24 * 3600))
+        write!(f, ", {}d", self.lifetime.as_secs() / (24 * 3600))
     }
 }
 
-/// Of a workload's certificate: it is renewed when a fifth of its life is left, which is looked at twice a minute.
-pub const SHORTEST_CERTIFICATE: Duration = Duration::from_mins(10);
+/// Minimum lifetime of a workload certificate. Renewal is due when a fifth of the lifetime remains
+/// and is checked every 30 seconds.
+pub const MIN_CERT_LIFETIME: Duration = Duration::from_mins(10);
 
-/// Ten years, the life of the CA that signs it.
-pub const LONGEST_CERTIFICATE: Duration = Duration::from_hours(10 * 365 * 24);
+/// Maximum lifetime of a workload certificate: ten years, the default CA lifetime.
+pub const MAX_CERT_LIFETIME: Duration = Duration::from_hours(10 * 365 * 24);
 
-/// Kuma's.
-const DEFAULT_CERTIFICATE: Duration = Duration::from_hours(24);
+/// Kuma's default.
+const DEFAULT_CERT_LIFETIME: Duration = Duration::from_hours(24);
 
 impl CaBackend {
-    /// How long a workload's certificate lives; none where the text is not of Kuma's form.
+    /// Returns the lifetime of workload certificates, or `None` if it is malformed.
     pub fn certificate_lifetime(&self) -> Option<Duration> {
         let rotation = self.dp_cert.as_ref().and_then(|cert| cert.rotation.as_ref());
         let text = rotation.map_or("", |rotation| rotation.expiration.as_str());
-        lifetime(text, DEFAULT_CERTIFICATE)
+        parse_lifetime(text, DEFAULT_CERT_LIFETIME)
     }
 
-    /// The Secrets that hold a provided CA: its certificate and its key.
-    pub fn provided(&self) -> Option<(&str, &str)> {
+    /// Returns the names of a provided CA's certificate and key Secrets.
+    pub fn provided_secrets(&self) -> Option<(&str, &str)> {
         let conf = self.conf.as_ref().filter(|_| self.ca_type == CaType::Provided)?;
         Some((&conf.cert.as_ref()?.secret, &conf.key.as_ref()?.secret))
     }
 
-    /// What `conf` asks of a builtin CA; none where its life is not of Kuma's form.
-    pub fn ca_terms(&self) -> Option<CaTerms> {
+    /// Returns the parameters of a builtin CA, or `None` if its expiration is malformed.
+    pub fn ca_params(&self) -> Option<CaParams> {
         let Some(cert) = self.conf.as_ref().and_then(|conf| conf.ca_cert.as_ref()) else {
-            return Some(CaTerms::default());
+            return Some(CaParams::default());
         };
-        let life = lifetime(&cert.expiration, CaTerms::default().life)?;
-        Some(CaTerms { rsa_bits: Some(cert.rsa_bits).filter(|bits| *bits != 0), life })
+        let lifetime = parse_lifetime(&cert.expiration, CaParams::default().lifetime)?;
+        Some(CaParams { rsa_bits: Some(cert.rsa_bits).filter(|bits| *bits != 0), lifetime })
     }
 }
 
-/// One number and unit, or the default where nothing is said.
-fn lifetime(text: &str, default: Duration) -> Option<Duration> {
+/// Parses a number followed by a unit. Returns `default` for an empty string or `0`.
+fn parse_lifetime(text: &str, default: Duration) -> Option<Duration> {
     if text.is_empty() || text == "0" {
         return Some(default);
     }
@@ -193,7 +194,7 @@ fn is_zero(number: &u32) -> bool {
 pub enum CaType {
     #[default]
     Builtin,
-    /// The operator's own.
+    /// A CA supplied by the operator.
     Provided,
 }
 
@@ -202,7 +203,7 @@ pub enum CaType {
 pub enum MtlsMode {
     #[default]
     Strict,
-    /// Inbounds take what comes without a certificate, too.
+    /// Inbounds also accept plaintext.
     Permissive,
 }
 
@@ -215,7 +216,7 @@ pub struct DpCert {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Rotation {
-    /// How long a workload's certificate lives, one number and unit: `24h`.
+    /// The lifetime of workload certificates as a number and a unit, such as `24h`.
     pub expiration: String,
 }
 
@@ -225,7 +226,7 @@ pub struct Routing {
     pub locality_aware_load_balancing: bool,
 }
 
-/// Which proxies may join the mesh.
+/// Constraints on the proxies that may join the mesh.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Constraints {
@@ -235,15 +236,15 @@ pub struct Constraints {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProxyConstraints {
-    /// One of them at least has to match; without any, all may join.
+    /// A proxy must match at least one of these, unless the list is empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub requirements: Vec<TagRule>,
-    /// None of them may match.
+    /// A proxy must not match any of these.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub restrictions: Vec<TagRule>,
 }
 
-/// Tags that all have to be there; `*` stands for any value.
+/// A set of tags that must all match. `*` matches any value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TagRule {
@@ -251,45 +252,47 @@ pub struct TagRule {
 }
 
 impl Constraints {
-    /// Why a proxy may not join, if it may not, with the field that says so.
-    pub fn refuse(&self, dataplane: &Dataplane) -> Option<(String, String)> {
+    /// Returns the field path and reason if the proxy violates the constraints.
+    pub fn violation(&self, dataplane: &Dataplane) -> Option<(String, String)> {
         let networking = &dataplane.networking;
         let inbound = networking.inbound.iter().enumerate();
-        let inbound = inbound.map(|(at, inbound)| {
-            (path::field(&path::index("networking.inbound", at), "tags"), &inbound.tags)
+        let inbound = inbound.map(|(index, inbound)| {
+            (path::field(&path::index("networking.inbound", index), "tags"), &inbound.tags)
         });
         let gateway = networking.gateway.iter();
         let gateway = gateway.map(|gateway| ("networking.gateway.tags".to_owned(), &gateway.tags));
-        let mut all: Vec<_> = inbound.chain(gateway).collect();
-        let none = Tags::new();
-        if all.is_empty() {
-            all.push(("networking".to_owned(), &none));
+        let mut tag_sets: Vec<_> = inbound.chain(gateway).collect();
+        let empty = Tags::new();
+        if tag_sets.is_empty() {
+            tag_sets.push(("networking".to_owned(), &empty));
         }
-        all.into_iter().find_map(|(field, tags)| Some((field, self.dataplane_proxy.refuse(tags)?)))
+        tag_sets
+            .into_iter()
+            .find_map(|(field, tags)| Some((field, self.dataplane_proxy.violation(tags)?)))
     }
 }
 
 impl ProxyConstraints {
-    /// Why a proxy with these tags may not join, if it may not.
-    pub fn refuse(&self, tags: &Tags) -> Option<String> {
+    /// Returns the reason if `tags` violate the constraints.
+    pub fn violation(&self, tags: &Tags) -> Option<String> {
         let matches = |rule: &&TagRule| {
-            let has = |(key, wanted): (&String, &String)| {
-                tags.get(key).is_some_and(|value| wanted == "*" || wanted == value)
+            let has_tag = |(key, required): (&String, &String)| {
+                tags.get(key).is_some_and(|value| required == "*" || required == value)
             };
-            rule.tags.iter().all(has)
+            rule.tags.iter().all(has_tag)
         };
-        let shown = |rule: &TagRule| {
+        let format_rule = |rule: &TagRule| {
             let tags: Vec<_> =
                 rule.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
             tags.join(",")
         };
         if let Some(rule) = self.restrictions.iter().find(matches) {
-            return Some(format!("its mesh takes no proxy with {}", shown(rule)));
+            return Some(format!("the mesh does not allow proxies with {}", format_rule(rule)));
         }
         if self.requirements.is_empty() || self.requirements.iter().any(|rule| matches(&rule)) {
             return None;
         }
-        let wanted: Vec<_> = self.requirements.iter().map(shown).collect();
-        Some(format!("its mesh takes only proxies with {}", wanted.join(" or ")))
+        let required: Vec<_> = self.requirements.iter().map(format_rule).collect();
+        Some(format!("the mesh only allows proxies with {}", required.join(" or ")))
     }
 }

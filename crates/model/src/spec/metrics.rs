@@ -1,4 +1,4 @@
-//! Where proxies serve metrics to Prometheus: a section of Mesh, which a Dataplane may refine.
+//! Prometheus metrics settings, which a Mesh defines and a Dataplane may override.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,16 @@ use serde_json::Value;
 use super::lenient::{quoted, quoted_or_none};
 use super::{Dataplane, SERVICE_TAG, Tags};
 
-/// The service that a proxy's metrics are, for permissions (Kuma).
+/// The service name under which permissions select the metrics listener, as in Kuma.
 pub const METRICS_SERVICE: &str = "dataplane-metrics";
 
-const PORT: u16 = 5670;
-const PATH: &str = "/metrics";
+const DEFAULT_PORT: u16 = 5670;
+const DEFAULT_PATH: &str = "/metrics";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Metrics {
-    /// Empty: no metrics are served.
+    /// Empty if metrics are disabled.
     pub enabled_backend: String,
     pub backends: Vec<MetricsBackend>,
 }
@@ -32,14 +32,14 @@ impl Metrics {
 #[serde(rename_all = "camelCase", default)]
 pub struct MetricsBackend {
     pub name: String,
-    /// `prometheus`.
+    /// Must be `prometheus`.
     #[serde(rename = "type")]
     pub backend_type: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conf: Option<Prometheus>,
 }
 
-/// What is left out has Kuma's default.
+/// The configuration of a Prometheus backend. Omitted fields use Kuma's defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Prometheus {
@@ -57,12 +57,12 @@ pub struct Prometheus {
     pub envoy: Option<EnvoyMetrics>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<MetricsTls>,
-    /// What it does not have.
+    /// Unknown fields, which validation rejects.
     #[serde(flatten)]
     pub unknown: BTreeMap<String, Value>,
 }
 
-/// An application that has metrics of its own.
+/// An application endpoint whose metrics are merged with the proxy's.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ApplicationMetrics {
@@ -71,24 +71,24 @@ pub struct ApplicationMetrics {
     pub port: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// None: it is.
+    /// Defaults to `true`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
-    /// Empty: the Dataplane's address.
+    /// Defaults to the Dataplane's address.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
     #[serde(flatten)]
     pub unknown: BTreeMap<String, Value>,
 }
 
-/// Which of Envoy's metrics are served.
+/// A filter for Envoy's metrics.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EnvoyMetrics {
-    /// Those whose names match; empty: all.
+    /// A regular expression for metric names. Empty matches all.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub filter_regex: String,
-    /// Only those that something was counted for.
+    /// Whether to omit metrics that were never updated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used_only: Option<bool>,
     #[serde(flatten)]
@@ -105,45 +105,47 @@ pub struct MetricsTls {
 }
 
 impl Prometheus {
-    /// With what a Dataplane says, which counts more.
+    /// Returns these settings with a Dataplane's overrides applied.
     #[must_use]
-    pub fn refined(&self, by: &Self) -> Self {
-        let mut refined = self.clone();
-        refined.port = by.port.or(refined.port);
-        refined.path = by.path.clone().or(refined.path);
-        refined.skip_mtls = by.skip_mtls.or(refined.skip_mtls);
-        refined.envoy = by.envoy.clone().or(refined.envoy);
-        refined.tls = by.tls.clone().or(refined.tls);
-        let names: Vec<_> = by.aggregate.iter().map(|application| &application.name).collect();
-        refined.aggregate.retain(|application| !names.contains(&&application.name));
-        refined.aggregate.extend(by.aggregate.iter().cloned());
-        refined
+    pub fn with_overrides(&self, overrides: &Self) -> Self {
+        let mut merged = self.clone();
+        merged.port = overrides.port.or(merged.port);
+        merged.path = overrides.path.clone().or(merged.path);
+        merged.skip_mtls = overrides.skip_mtls.or(merged.skip_mtls);
+        merged.envoy = overrides.envoy.clone().or(merged.envoy);
+        merged.tls = overrides.tls.clone().or(merged.tls);
+        let names: Vec<_> =
+            overrides.aggregate.iter().map(|application| &application.name).collect();
+        merged.aggregate.retain(|application| !names.contains(&&application.name));
+        merged.aggregate.extend(overrides.aggregate.iter().cloned());
+        merged
     }
 
-    /// The mesh's settings with the overrides of one proxy.
+    /// Returns the effective settings for one proxy.
     #[must_use]
     pub fn for_proxy(&self, dataplane: &Dataplane) -> Self {
-        let own = dataplane.metrics.as_ref().and_then(|metrics| metrics.conf.as_ref());
-        own.map_or_else(|| self.clone(), |own| self.refined(own))
+        let overrides = dataplane.metrics.as_ref().and_then(|metrics| metrics.conf.as_ref());
+        overrides.map_or_else(|| self.clone(), |overrides| self.with_overrides(overrides))
     }
 
     pub fn port(&self) -> u16 {
-        self.port.and_then(|port| u16::try_from(port).ok()).unwrap_or(PORT)
+        self.port.and_then(|port| u16::try_from(port).ok()).unwrap_or(DEFAULT_PORT)
     }
 
     pub fn path(&self) -> &str {
-        self.path.as_deref().unwrap_or(PATH)
+        self.path.as_deref().unwrap_or(DEFAULT_PATH)
     }
 
-    /// What permissions know it by.
+    /// Returns the tags that permissions match for the metrics listener.
     pub fn tags(&self) -> Tags {
         let mut tags = Tags::from([(SERVICE_TAG.to_owned(), METRICS_SERVICE.to_owned())]);
         tags.extend(self.tags.clone());
         tags
     }
 
-    /// Whether whoever reaches the port reads them, also in a mesh with mTLS. `tls` overrides `skipMTLS`.
-    pub fn is_open(&self) -> bool {
+    /// Returns whether metrics are served without authentication even in a mesh with mTLS. `tls`
+    /// overrides `skipMTLS`.
+    pub fn skips_mtls(&self) -> bool {
         self.tls.as_ref().map_or_else(|| self.skip_mtls == Some(true), |tls| tls.mode == "disabled")
     }
 }
@@ -154,7 +156,7 @@ impl ApplicationMetrics {
     }
 
     pub fn path(&self) -> &str {
-        self.path.as_deref().unwrap_or(PATH)
+        self.path.as_deref().unwrap_or(DEFAULT_PATH)
     }
 }
 
@@ -165,18 +167,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dataplane_refines_what_its_mesh_says() {
-        let read = |value: Value| serde_json::from_value::<Prometheus>(value).unwrap();
-        let mesh = read(json!({"port": 1234, "tags": {"a": "1"}, "skipMTLS": true,
+    fn dataplane_overrides_mesh_settings() {
+        let parse = |value: Value| serde_json::from_value::<Prometheus>(value).unwrap();
+        let mesh = parse(json!({"port": 1234, "tags": {"a": "1"}, "skipMTLS": true,
             "aggregate": [{"name": "app", "port": 1}, {"name": "other", "port": 2}]}));
-        let refined = mesh.refined(&read(json!({"path": "/m", "tls": {"mode": "activeMTLSBackend"}, "aggregate": [{"name": "app", "port": 3}]})));
-        assert_eq!((refined.port(), refined.path(), refined.is_open()), (1234, "/m", false));
-        assert!(mesh.is_open() && !refined.refined(&mesh).is_open(), "tls overrides skipMTLS");
-        assert_eq!(refined.tags().get("a").map(String::as_str), Some("1"));
-        assert_eq!(refined.tags().get(SERVICE_TAG).map(String::as_str), Some(METRICS_SERVICE));
-        let ports: Vec<_> = refined.aggregate.iter().map(|one| one.port).collect();
+        let merged = mesh.with_overrides(&parse(json!({"path": "/m", "tls": {"mode": "activeMTLSBackend"}, "aggregate": [{"name": "app", "port": 3}]})));
+        assert_eq!((merged.port(), merged.path(), merged.skips_mtls()), (1234, "/m", false));
+        assert!(
+            mesh.skips_mtls() && !merged.with_overrides(&mesh).skips_mtls(),
+            "tls overrides skipMTLS"
+        );
+        assert_eq!(merged.tags().get("a").map(String::as_str), Some("1"));
+        assert_eq!(merged.tags().get(SERVICE_TAG).map(String::as_str), Some(METRICS_SERVICE));
+        let ports: Vec<_> = merged.aggregate.iter().map(|app| app.port).collect();
         assert_eq!(ports, [2, 3]);
         let default = Prometheus::default();
-        assert_eq!((default.port(), default.path(), default.is_open()), (5670, "/metrics", false));
+        assert_eq!(
+            (default.port(), default.path(), default.skips_mtls()),
+            (5670, "/metrics", false)
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! The typed specs of the kinds: the fields that this version supports, named and encoded as
-//! Kuma's proto3 JSON. Reading is lenient (unknown fields were sorted out at admission).
+//! Typed specs with the supported fields of each kind, encoded as Kuma's proto3 JSON.
+//! Deserialization is lenient, because admission has already handled unknown fields.
 
 mod dataplane;
 mod ingress;
@@ -18,7 +18,7 @@ pub use higuma_policy::{SERVICE_TAG, Tags};
 
 pub use dataplane::{
     Admin, Dataplane, Gateway, GatewayType, Health, Inbound, Networking, Outbound, ProbeEndpoint,
-    ProbeTerms, Probes, Protocol, ServiceProbe,
+    ProbeSettings, Probes, Protocol, ServiceProbe,
 };
 pub use ingress::{AvailableService, IngressNetworking, ZoneIngress};
 pub use insight::{
@@ -27,8 +27,8 @@ pub use insight::{
     ZoneVersion,
 };
 pub use mesh::{
-    CaBackend, CaTerms, CaType, Constraints, DpCert, LONGEST_CERTIFICATE, Mesh, Mtls, MtlsMode,
-    ProxyConstraints, Rotation, Routing, SHORTEST_CERTIFICATE, TagRule,
+    CaBackend, CaParams, CaType, Constraints, DpCert, MAX_CERT_LIFETIME, MIN_CERT_LIFETIME, Mesh,
+    Mtls, MtlsMode, ProxyConstraints, Rotation, Routing, TagRule,
 };
 pub use metrics::{
     ApplicationMetrics, EnvoyMetrics, METRICS_SERVICE, Metrics, MetricsBackend, Prometheus,
@@ -40,5 +40,5 @@ pub use zone::{Zone, ZoneStatus};
 
 /// The tag that names the protocol of an inbound.
 pub const PROTOCOL_TAG: &str = "kuma.io/protocol";
-/// The tag that names the zone; the control plane of the zone sets it.
+/// The tag that names the zone. The zone control plane sets it.
 pub const ZONE_TAG: &str = "kuma.io/zone";

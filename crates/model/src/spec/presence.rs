@@ -1,20 +1,20 @@
-//! Presence: which replica of a zone's control plane holds the stream of a proxy, and for which process.
+//! Presence: the zone replica and the proxy process at the two ends of a proxy's stream.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Key, Kind, KindSpec};
 
-/// Higuma's own kind, of a zone with several replicas. A proxy has one while its stream is open.
+/// The record of a proxy's open stream in a zone with several replicas. Specific to Higuma.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Presence {
-    /// The replica's number.
+    /// The replica's node ID.
     pub replica: u32,
-    /// Its process: the streams end with it.
+    /// The ID of the replica's process. The stream closes when that process exits.
     pub control_plane: String,
-    /// Tells the stream from others of that process.
+    /// The stream's ID within that process.
     pub stream: String,
-    /// The proxy's process.
+    /// The ID of the proxy's process.
     pub process: String,
 }
 
@@ -23,12 +23,13 @@ impl KindSpec for Presence {
 }
 
 impl Presence {
-    /// `MESH.NAME` of a Dataplane, `.NAME` of a ZoneIngress: meshes have no dot.
+    /// Returns the key of a proxy's Presence: `MESH.NAME` for a Dataplane and `.NAME` for a
+    /// ZoneIngress. Assumes that mesh names contain no dot.
     pub fn key(proxy: &Key) -> Key {
         Key::new(Kind::Presence, "", &format!("{}.{}", proxy.mesh(), proxy.name()))
     }
 
-    /// Whose presence it is.
+    /// Returns the key of the proxy that a Presence belongs to.
     pub fn proxy(key: &Key) -> Option<Key> {
         match key.name().split_once('.')? {
             ("", name) => Some(Key::new(Kind::ZoneIngress, "", name)),
@@ -42,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_says_whose_presence_it_is() {
+    fn key_round_trips() {
         for proxy in [
             Key::new(Kind::Dataplane, "default", "web-1"),
             Key::new(Kind::Dataplane, "default", "web.1"),

@@ -1,4 +1,4 @@
-//! Vip: Higuma's own kind, named by the host name that it is the address of.
+//! Vip: the virtual IP of a hostname, which is also the resource's name. Specific to Higuma.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -9,9 +9,9 @@ use crate::{Kind, KindSpec};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vip {
-    /// What DNS answers for the host name; see [`vip`](crate::vip).
+    /// The address that the hostname resolves to; see [`vip`](crate::vip).
     pub address: Ipv4Addr,
-    /// The service that holds the name, in each mesh.
+    /// The service that holds the hostname, by mesh.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, String>,
 }

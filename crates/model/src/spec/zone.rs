@@ -1,4 +1,4 @@
-//! Zone: `kuma.system.v1alpha1.Zone`, and what Higuma adds to it. ZoneStatus: how other zones treat it.
+//! Zone (`kuma.system.v1alpha1.Zone` with Higuma's extensions) and ZoneStatus.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,10 +7,10 @@ use crate::{Key, Kind, KindSpec};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Zone {
-    /// Absent: enabled.
+    /// Defaults to `true`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
-    /// The meshes that the zone may serve. Empty: all.
+    /// The meshes that the zone may serve. An empty list allows all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub meshes: Vec<String>,
 }
@@ -21,19 +21,19 @@ impl KindSpec for Zone {
 
 impl Zone {
     pub fn may_serve(&self, mesh: &str) -> bool {
-        self.meshes.is_empty() || self.meshes.iter().any(|own| own == mesh)
+        self.meshes.is_empty() || self.meshes.iter().any(|allowed| allowed == mesh)
     }
 }
 
-/// Higuma's own kind, named by its zone: why other zones call their own services and those of third ones first.
-/// A zone that has none is as good as any.
+/// The reasons why other zones should avoid routing to a zone. The resource is named after its zone
+/// and specific to Higuma. A zone without one has normal priority.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ZoneStatus {
-    /// No node of the global hears of it.
+    /// Whether the zone is disconnected from all global nodes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub offline: bool,
-    /// An operator wants nobody elsewhere to need it.
+    /// Whether an operator is draining cross-zone traffic away from the zone.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
 }
@@ -47,8 +47,8 @@ impl ZoneStatus {
         Key::new(Kind::ZoneStatus, "", zone)
     }
 
-    /// Whether there is nothing to say of the zone.
-    pub fn is_usual(self) -> bool {
+    /// Returns whether the zone is neither offline nor draining.
+    pub fn is_normal(self) -> bool {
         self == Self::default()
     }
 }

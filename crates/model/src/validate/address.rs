@@ -1,60 +1,60 @@
-//! Addresses.
+//! Address validation.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::Findings;
-use crate::address::{Loopback, unannounceable};
+use super::Report;
+use crate::address::{Loopback, advertise_error};
 
-/// An IP address or a DNS name that others can reach. Whether that may be a loopback address is for
-/// the zone to say.
-pub(super) fn reachable(address: &str, at: &str, findings: &mut Findings) {
+/// Checks for an IP address or DNS name that other hosts can reach. Admission decides whether
+/// loopback is allowed.
+pub(super) fn check_reachable(address: &str, field: &str, report: &mut Report) {
     match address.parse::<IpAddr>() {
         Ok(ip) => {
-            if let Some(reason) = unannounceable(ip, Loopback::Allowed) {
-                findings.refuse(at, reason);
+            if let Some(reason) = advertise_error(ip, Loopback::Allowed) {
+                report.reject(field, reason);
             }
         }
         Err(_) if is_host_name(address) => {}
-        Err(_) => findings.refuse(at, "address has to be valid IP address or domain name"),
+        Err(_) => report.reject(field, "address has to be valid IP address or domain name"),
     }
 }
 
-/// Where an inbound listens: an IP address that others can reach, `0.0.0.0` or `::` for all of the
-/// host's, or empty for the proxy's.
-pub(super) fn inbound(address: &str, at: &str, findings: &mut Findings) {
+/// Checks an inbound's listen address: a reachable IP address, a wildcard, or empty for the proxy's
+/// address.
+pub(super) fn check_inbound(address: &str, field: &str, report: &mut Report) {
     if is_host_name(address) && address.parse::<IpAddr>().is_err() {
-        findings.refuse(at, "has to be a valid IP address");
-    } else if !address.is_empty() && !is_everywhere(address) {
-        reachable(address, at, findings);
+        report.reject(field, "has to be a valid IP address");
+    } else if !address.is_empty() && !is_wildcard(address) {
+        check_reachable(address, field, report);
     }
 }
 
-/// Whether a listener has all addresses of its host.
-pub(super) fn is_everywhere(address: &str) -> bool {
+/// Returns whether the address is `0.0.0.0` or `::`.
+pub(super) fn is_wildcard(address: &str) -> bool {
     address.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
 
-/// Whether it is where applications are looked for that have their proxy's port.
+/// Returns whether the address is `127.0.0.1` or `::1`.
 pub(super) fn is_localhost(address: &str) -> bool {
     let ip = address.parse::<IpAddr>();
     ip.is_ok_and(|ip| ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST)
 }
 
-/// An IP address, or empty for its default.
-pub(super) fn ip_or_default(address: &str, at: &str, findings: &mut Findings) {
+/// Checks for an IP address or an empty string.
+pub(super) fn check_optional_ip(address: &str, field: &str, report: &mut Report) {
     if !address.is_empty() && address.parse::<IpAddr>().is_err() {
-        findings.refuse(at, "has to be a valid IP address");
+        report.reject(field, "has to be a valid IP address");
     }
 }
 
-/// Whether text is a DNS name; underscores occur in container names. A last label of digits only
-/// is a mistyped IP address.
+/// Returns whether `name` is a DNS name. Underscores are allowed because container names use them.
+/// A numeric last label indicates a mistyped IP address.
 fn is_host_name(name: &str) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name);
     let label = |label: &str| {
-        let legal = |c: u8| c.is_ascii_alphanumeric() || c == b'-' || c == b'_';
+        let is_valid = |c: u8| c.is_ascii_alphanumeric() || c == b'-' || c == b'_';
         (1..=63).contains(&label.len())
-            && label.bytes().all(legal)
+            && label.bytes().all(is_valid)
             && !label.starts_with('-')
             && !label.ends_with('-')
     };

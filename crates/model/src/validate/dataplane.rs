@@ -1,4 +1,4 @@
-//! The rules of a Dataplane.
+//! Dataplane validation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -6,134 +6,135 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::tags::{self, Use};
-use super::{Findings, address, meta, metrics};
-use crate::spec::{Dataplane, Inbound, Networking, Outbound, PROTOCOL_TAG, ProbeTerms, Probes};
+use super::tags::{self, TagContext};
+use super::{Report, address, meta, metrics};
+use crate::spec::{Dataplane, Inbound, Networking, Outbound, PROTOCOL_TAG, ProbeSettings, Probes};
 use crate::violation::path;
 
-/// Inbounds of one proxy: each is a listener, a name in its certificate and a service of the zone.
+/// Maximum number of inbounds per proxy. Each adds a listener, a certificate SAN and a service.
 const MAX_INBOUNDS: usize = 128;
 
-/// Paths that probes ask for.
+/// Maximum number of probe endpoints.
 const MAX_PROBES: usize = 128;
 
-const PORT_RANGE: &str = "port must be in the range [1, 65535]";
-/// More often an application notices it; more seldom nobody has anything of it.
+const INVALID_PORT: &str = "port must be in the range [1, 65535]";
+/// The range of probe intervals and timeouts. Faster probes load the application, and slower ones
+/// are useless.
 const PROBE_DURATIONS: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(3600);
 
-pub(super) fn check(dataplane: &Dataplane, spec: &Value, findings: &mut Findings) {
+pub(super) fn check(dataplane: &Dataplane, spec: &Value, report: &mut Report) {
     if spec.get("networking").is_none() {
-        findings.refuse("networking", "must be defined");
+        report.reject("networking", "must be defined");
         return;
     }
     let networking = &dataplane.networking;
     if networking.address.is_empty() {
-        findings.refuse("networking.address", "address can't be empty");
+        report.reject("networking.address", "address can't be empty");
     } else {
-        address::reachable(&networking.address, "networking.address", findings);
+        address::check_reachable(&networking.address, "networking.address", report);
     }
-    // Without inbounds, too: its application only calls others.
+    // A Dataplane with neither a gateway nor inbounds is a valid client-only proxy.
     if let Some(gateway) = &networking.gateway {
         let at = "networking.gateway.tags";
-        tags::with_service(&gateway.tags, Use::Proxy, at, findings);
+        tags::check_with_service(&gateway.tags, TagContext::Proxy, at, report);
         if gateway.tags.get(PROTOCOL_TAG).is_some_and(|protocol| protocol != "tcp") {
-            findings.refuse(path::key(at, PROTOCOL_TAG), "a delegated gateway's can only be tcp");
+            report.reject(path::key(at, PROTOCOL_TAG), "must be tcp for a delegated gateway");
         }
         if !networking.inbound.is_empty() {
-            findings.refuse("networking.inbound", "a gateway has no inbounds");
+            report.reject("networking.inbound", "must be empty for a gateway");
         }
     }
     if !networking.advertised_address.is_empty() {
         let at = "networking.advertisedAddress";
-        address::reachable(&networking.advertised_address, at, findings);
+        address::check_reachable(&networking.advertised_address, at, report);
     }
     let inbounds = networking.inbound.len();
     if inbounds > MAX_INBOUNDS {
-        let reason = format!("has {inbounds} inbounds; at most {MAX_INBOUNDS} are taken");
-        findings.refuse("networking.inbound", reason);
+        let reason = format!("has {inbounds} inbounds; at most {MAX_INBOUNDS} are allowed");
+        report.reject("networking.inbound", reason);
         return;
     }
     let mut listeners = Listeners::default();
     let mut names = BTreeSet::new();
     for (index, inbound) in networking.inbound.iter().enumerate() {
         let at = path::index("networking.inbound", index);
-        check_inbound(inbound, networking, &at, findings);
+        check_inbound(inbound, networking, &at, report);
         if !inbound.name.is_empty() && !names.insert(&inbound.name) {
-            let reason = format!("{:?} is the name of another inbound, too", inbound.name);
-            findings.refuse(path::field(&at, "name"), reason);
+            let reason = format!("{:?} is already used by another inbound", inbound.name);
+            report.reject(path::field(&at, "name"), reason);
         }
-        let address = or(&inbound.address, &networking.address);
-        listeners.add(address, inbound.port, at, findings);
+        let address = or_default(&inbound.address, &networking.address);
+        listeners.add(address, inbound.port, at, report);
     }
     for (index, outbound) in networking.outbound.iter().enumerate() {
         let at = path::index("networking.outbound", index);
-        // One that names its backend otherwise has no tags.
+        // An outbound with a `backendRef` has no tags.
         let by_tags = spec["networking"]["outbound"][index].get("backendRef").is_none();
-        check_outbound(outbound, by_tags, &at, findings);
-        listeners.add(outbound.bind_address(), outbound.port, at, findings);
+        check_outbound(outbound, by_tags, &at, report);
+        listeners.add(outbound.bind_address(), outbound.port, at, report);
     }
     if let Some(backend) = &dataplane.metrics {
-        metrics::of_backend(backend, &networking.address, "metrics", findings);
+        metrics::check_backend(backend, &networking.address, "metrics", report);
         if backend.conf.as_ref().is_some_and(|conf| !conf.tags.is_empty()) {
-            let reason =
-                "are those that its Mesh gives to the metrics of all proxies: say them there";
-            findings.refuse("metrics.conf.tags", reason);
+            let reason = "cannot be set per proxy; set the metrics tags in the Mesh";
+            report.reject("metrics.conf.tags", reason);
         }
     }
     if let Some(probes) = &dataplane.probes {
-        check_probes(probes, networking, findings);
-        listeners.add(&networking.address, probes.port, "probes".to_owned(), findings);
+        check_probes(probes, networking, report);
+        listeners.add(&networking.address, probes.port, "probes".to_owned(), report);
     }
     if let Some(admin) = &networking.admin {
-        // Envoy's admin listens on the loopback address.
-        listeners.add("127.0.0.1", admin.port, "networking.admin".to_owned(), findings);
+        // Envoy's admin interface listens on loopback.
+        listeners.add("127.0.0.1", admin.port, "networking.admin".to_owned(), report);
     }
 }
 
-fn check_inbound(inbound: &Inbound, networking: &Networking, at: &str, findings: &mut Findings) {
+fn check_inbound(inbound: &Inbound, networking: &Networking, at: &str, report: &mut Report) {
     if inbound.port == 0 {
-        findings.refuse(path::field(at, "port"), PORT_RANGE);
+        report.reject(path::field(at, "port"), INVALID_PORT);
     }
-    address::inbound(&inbound.address, &path::field(at, "address"), findings);
+    address::check_inbound(&inbound.address, &path::field(at, "address"), report);
     let service_address = path::field(at, "serviceAddress");
-    address::ip_or_default(&inbound.service_address, &service_address, findings);
-    let listener = or(&inbound.address, &networking.address);
+    address::check_optional_ip(&inbound.service_address, &service_address, report);
+    let listener = or_default(&inbound.address, &networking.address);
     let service_port = inbound.application_port();
-    // Beside a proxy that listens on one address, an application can have the port on the loopback's.
-    let everywhere = address::is_everywhere(&inbound.address) || address::is_localhost(listener);
+    // If the proxy binds one non-loopback address, the application can use the same port on
+    // loopback.
+    let binds_loopback = address::is_wildcard(&inbound.address) || address::is_localhost(listener);
     if inbound.port != 0
         && service_port == inbound.port
-        && (inbound.service_address == listener || everywhere)
+        && (inbound.service_address == listener || binds_loopback)
     {
         let port = if inbound.service_port == 0 { "port" } else { "servicePort" };
         let field = if inbound.service_address.is_empty() { port } else { "serviceAddress" };
         let reason = format!(
-            "the application can't listen on {listener}:{service_port} beside the proxy: say where it listens, by \
-             another servicePort or serviceAddress"
+            "the application and the proxy cannot both listen on {listener}:{service_port}; \
+             set a different servicePort or serviceAddress"
         );
-        findings.refuse(path::field(at, field), reason);
+        report.reject(path::field(at, field), reason);
     }
     if let Some(probe) = &inbound.service_probe {
-        check_probe(&probe.terms(), &path::field(at, "serviceProbe"), findings);
+        check_probe(&probe.settings(), &path::field(at, "serviceProbe"), report);
     }
     if !inbound.name.is_empty() && !meta::is_dns_label(&inbound.name) {
         let reason = "must be a DNS label, such as http or admin-2";
-        findings.refuse(path::field(at, "name"), reason);
+        report.reject(path::field(at, "name"), reason);
     }
     let tags = path::field(at, "tags");
-    tags::with_service(&inbound.tags, Use::Proxy, &tags, findings);
-    tags::protocol(&inbound.tags, &tags, findings);
+    tags::check_with_service(&inbound.tags, TagContext::Proxy, &tags, report);
+    tags::check_protocol(&inbound.tags, &tags, report);
 }
 
-fn check_probes(probes: &Probes, networking: &Networking, findings: &mut Findings) {
+fn check_probes(probes: &Probes, networking: &Networking, report: &mut Report) {
     if probes.port == 0 {
-        findings.refuse("probes.port", PORT_RANGE);
+        report.reject("probes.port", INVALID_PORT);
     }
     if probes.endpoints.len() > MAX_PROBES {
-        let found = probes.endpoints.len();
-        let reason = format!("has {found} endpoints; at most {MAX_PROBES} are taken");
-        return findings.refuse("probes.endpoints", reason);
+        let count = probes.endpoints.len();
+        let reason = format!("has {count} endpoints; at most {MAX_PROBES} are allowed");
+        return report.reject("probes.endpoints", reason);
     }
     let mut paths = BTreeSet::new();
     for (index, endpoint) in probes.endpoints.iter().enumerate() {
@@ -143,62 +144,68 @@ fn check_probes(probes: &Probes, networking: &Networking, findings: &mut Finding
             .iter()
             .any(|inbound| inbound.application_port() == endpoint.inbound_port)
         {
-            let reason = "is the port of no inbound's application (servicePort, or port where there is none)";
-            findings.refuse(path::field(&at, "inboundPort"), reason);
+            let reason =
+                "must match the application port of an inbound (servicePort, or port if unset)";
+            report.reject(path::field(&at, "inboundPort"), reason);
         }
         for (name, text) in [("path", &endpoint.path), ("inboundPath", &endpoint.inbound_path)] {
-            metrics::url_path(Some(text), &path::field(&at, name), findings);
+            metrics::check_url_path(Some(text), &path::field(&at, name), report);
         }
         if !paths.insert(&endpoint.path) {
-            findings.refuse(path::field(&at, "path"), "is that of another endpoint, too");
+            report.reject(path::field(&at, "path"), "is already used by another endpoint");
         }
     }
 }
 
-fn check_probe(terms: &ProbeTerms, at: &str, findings: &mut Findings) {
-    for (field, duration) in [("interval", terms.interval), ("timeout", terms.timeout)] {
+fn check_probe(settings: &ProbeSettings, at: &str, report: &mut Report) {
+    for (field, duration) in [("interval", settings.interval), ("timeout", settings.timeout)] {
         if !PROBE_DURATIONS.contains(&duration) {
-            findings.refuse(path::field(at, field), "must be from 0.1s to 3600s");
+            report.reject(path::field(at, field), "must be from 0.1s to 3600s");
         }
     }
     let thresholds = [
-        ("unhealthyThreshold", terms.unhealthy_threshold),
-        ("healthyThreshold", terms.healthy_threshold),
+        ("unhealthyThreshold", settings.unhealthy_threshold),
+        ("healthyThreshold", settings.healthy_threshold),
     ];
     for (field, threshold) in thresholds {
         if threshold == 0 {
-            findings.refuse(path::field(at, field), "must be at least 1");
+            report.reject(path::field(at, field), "must be at least 1");
         }
     }
 }
 
-fn check_outbound(outbound: &Outbound, by_tags: bool, at: &str, findings: &mut Findings) {
+fn check_outbound(outbound: &Outbound, by_tags: bool, at: &str, report: &mut Report) {
     if outbound.port == 0 {
-        findings.refuse(path::field(at, "port"), PORT_RANGE);
+        report.reject(path::field(at, "port"), INVALID_PORT);
     }
-    address::ip_or_default(&outbound.address, &path::field(at, "address"), findings);
+    address::check_optional_ip(&outbound.address, &path::field(at, "address"), report);
     if by_tags {
-        tags::with_service(&outbound.tags, Use::Proxy, &path::field(at, "tags"), findings);
+        tags::check_with_service(
+            &outbound.tags,
+            TagContext::Proxy,
+            &path::field(at, "tags"),
+            report,
+        );
     }
 }
 
-fn or<'a>(address: &'a str, default: &'a str) -> &'a str {
+fn or_default<'a>(address: &'a str, default: &'a str) -> &'a str {
     if address.is_empty() { default } else { address }
 }
 
-/// What of the proxy listens where: two listeners on one address make Envoy refuse one of them.
+/// The proxy's listeners by address and port. Envoy rejects a duplicate address.
 #[derive(Default)]
 struct Listeners<'a>(BTreeMap<(&'a str, u16), String>);
 
 impl<'a> Listeners<'a> {
-    fn add(&mut self, address: &'a str, port: u16, at: String, findings: &mut Findings) {
+    fn add(&mut self, address: &'a str, port: u16, at: String, report: &mut Report) {
         if port == 0 {
             return;
         }
         match self.0.get(&(address, port)) {
             Some(other) => {
                 let reason = format!("must differ from {other}, which listens on {address}:{port}");
-                findings.refuse(path::field(&at, "port"), reason);
+                report.reject(path::field(&at, "port"), reason);
             }
             None => {
                 self.0.insert((address, port), at);

@@ -1,4 +1,4 @@
-//! Names, mesh names and labels (Kuma's meta rules).
+//! Validation of names, mesh names and labels, following Kuma's rules.
 
 use crate::Kind;
 use crate::document::Document;
@@ -6,30 +6,30 @@ use crate::kind::Scope;
 use crate::resource::labels;
 use crate::violation::{Violations, path};
 
-/// A DNS subdomain's length; Kubernetes' bound for names, so Kuma's.
+/// Maximum length of a DNS subdomain, which is the name limit in Kubernetes and Kuma.
 const MAX_NAME_BYTES: usize = 253;
 
-/// A mesh's name is a label of host names and of SNIs.
+/// A mesh name is used as a label in hostnames and SNIs.
 const MAX_MESH_NAME_BYTES: usize = 63;
 
-/// Kubernetes' bound for the name part of a label's key and for its value.
+/// The Kubernetes limit for a label value and for the name part of a label key.
 const MAX_LABEL_BYTES: usize = 63;
 
 pub(super) fn check(document: &Document, violations: &mut Violations) {
-    name(document, violations);
+    check_name(document, violations);
     if document.kind.scope() == Scope::Mesh {
-        mesh(&document.mesh, violations);
+        check_mesh(&document.mesh, violations);
     }
     for (key, value) in &document.labels {
         let field = path::key("labels", key);
         if !is_label_key(key) {
-            let reason = "is no label key: an optional DNS prefix and a slash, then up to 63 \
-                          letters, digits, '-', '_' or '.', with a letter or digit at both ends";
+            let reason = "invalid label key: expected an optional DNS prefix and a slash, then up to \
+                 63 letters, digits, '-', '_' or '.', with a letter or digit at both ends";
             violations.add(&field, reason);
         }
         if !value.is_empty() && !is_label_name(value) {
-            let reason = "is no label value: up to 63 letters, digits, '-', '_' or '.', with a \
-                          letter or digit at both ends";
+            let reason = "invalid label value: expected up to 63 letters, digits, '-', '_' or '.', \
+                 with a letter or digit at both ends";
             violations.add(&field, reason);
         }
     }
@@ -39,7 +39,7 @@ pub(super) fn check(document: &Document, violations: &mut Violations) {
     }
 }
 
-fn name(document: &Document, violations: &mut Violations) {
+fn check_name(document: &Document, violations: &mut Violations) {
     let name = &document.name;
     if name.is_empty() {
         violations.add("name", "cannot be empty");
@@ -54,35 +54,35 @@ fn name(document: &Document, violations: &mut Violations) {
     }
 }
 
-fn mesh(mesh: &str, violations: &mut Violations) {
-    let legal = |c: u8| c.is_ascii_digit() || c.is_ascii_lowercase() || b"-_.".contains(&c);
+fn check_mesh(mesh: &str, violations: &mut Violations) {
+    let is_valid = |c: u8| c.is_ascii_digit() || c.is_ascii_lowercase() || b"-_.".contains(&c);
     if mesh.is_empty() {
         violations.add("mesh", "cannot be empty");
     } else if mesh.len() > MAX_NAME_BYTES {
         violations.add("mesh", format!("value length must less or equal {MAX_NAME_BYTES}"));
-    } else if !mesh.bytes().all(legal) {
+    } else if !mesh.bytes().all(is_valid) {
         let reason = "invalid characters. Valid characters are numbers, lowercase latin letters \
                       and '-', '_', '.' symbols.";
         violations.add("mesh", reason);
     }
 }
 
-/// Whether a name is one label of a DNS name, in lower case.
+/// Returns whether `label` is a lowercase DNS label.
 pub(crate) fn is_dns_label(label: &str) -> bool {
-    let legal = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
+    let is_valid = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
     !label.is_empty()
         && label.len() <= 63
-        && label.bytes().all(legal)
+        && label.bytes().all(is_valid)
         && !label.starts_with('-')
         && !label.ends_with('-')
 }
 
 fn is_dns_subdomain(name: &str) -> bool {
-    // Kuma bounds the whole, not each part.
+    // Kuma limits the total length, not the length of each label.
     let part = |part: &str| {
-        let legal = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
+        let is_valid = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
         !part.is_empty()
-            && part.bytes().all(legal)
+            && part.bytes().all(is_valid)
             && !part.starts_with('-')
             && !part.ends_with('-')
     };

@@ -1,7 +1,7 @@
-//! What a document may say: names, labels, and the rules of each kind, with Kuma's field paths.
+//! Validation of names, labels and kind-specific rules, reported with Kuma's field paths.
 //!
-//! Everything here looks at one document alone. What depends on the state or on where a document
-//! is written is `admission`'s.
+//! These checks see a single document. Checks that depend on the state or on the control plane's
+//! role are in `admission`.
 
 mod address;
 mod dataplane;
@@ -27,52 +27,52 @@ use crate::spec::{Dataplane, Mesh, TrafficPermission, TrafficRoute, Zone, ZoneIn
 use crate::violation::{Violation, Violations, path};
 use crate::{Kind, SecretBytes, Spec};
 
-/// A document that breaks no rule of its kind.
+/// The canonical spec of a valid document.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Checked {
+pub struct ValidatedSpec {
     pub spec: Spec,
-    /// For the user: what was left out, and what this version treats in its own way.
+    /// Warnings about fields that were ignored or that behave differently than in Kuma.
     pub warnings: Vec<String>,
 }
 
-/// Checks a document by itself, all findings at once. `strict` makes unknown fields findings;
-/// otherwise they are left out with a warning.
-pub fn check(document: &Document, strict: bool) -> Result<Checked, Vec<Violation>> {
-    let examined = examine(document, strict);
-    examined.violations.into_result()?;
-    Ok(Checked { spec: examined.spec, warnings: examined.warnings })
+/// Validates a document in isolation and collects its violations. Unknown fields are violations if
+/// `strict` is set or the kind is a targetRef policy. Most others are dropped with a warning.
+pub fn check(document: &Document, strict: bool) -> Result<ValidatedSpec, Vec<Violation>> {
+    let validation = run(document, strict);
+    validation.violations.into_result()?;
+    Ok(ValidatedSpec { spec: validation.spec, warnings: validation.warnings })
 }
 
-/// A document with all that was found; the spec means something only without violations.
-pub(crate) struct Examined {
+/// The result of validating a document. `spec` is meaningful only if there are no violations.
+pub(crate) struct Validation {
     pub(crate) violations: Violations,
     pub(crate) warnings: Vec<String>,
     pub(crate) spec: Spec,
 }
 
-pub(crate) fn examine(document: &Document, strict: bool) -> Examined {
-    let mut findings = Findings::default();
-    meta::check(document, &mut findings.violations);
+pub(crate) fn run(document: &Document, strict: bool) -> Validation {
+    let mut report = Report::default();
+    meta::check(document, &mut report.violations);
     let spec = match (document.kind, document.kind.info().policy) {
         (_, Some(kind)) => {
-            policy::selectors(&document.spec, &mut findings);
-            of_policy(document, kind, &mut findings.violations)
+            policy::check_selectors(&document.spec, &mut report);
+            check_policy(document, kind, &mut report.violations)
         }
-        (Kind::Secret | Kind::GlobalSecret, _) => secret(document, &mut findings.violations),
-        _ => json(document, strict, &mut findings),
+        (Kind::Secret | Kind::GlobalSecret, _) => check_secret(document, &mut report.violations),
+        _ => check_json(document, strict, &mut report),
     };
-    Examined { violations: findings.violations, warnings: findings.warnings, spec }
+    Validation { violations: report.violations, warnings: report.warnings, spec }
 }
 
-/// What the rules of a kind have to say.
+/// The violations and warnings collected during validation.
 #[derive(Default)]
-struct Findings {
+struct Report {
     violations: Violations,
     warnings: Vec<String>,
 }
 
-impl Findings {
-    fn refuse(&mut self, field: impl Into<String>, reason: impl Into<String>) {
+impl Report {
+    fn reject(&mut self, field: impl Into<String>, reason: impl Into<String>) {
         self.violations.add(field, reason);
     }
 
@@ -81,72 +81,76 @@ impl Findings {
     }
 }
 
-fn json(document: &Document, strict: bool, findings: &mut Findings) -> Spec {
-    let (canonical, shape) = schema::read(document.kind, &document.spec, Source::Operator);
+fn check_json(document: &Document, strict: bool, report: &mut Report) -> Spec {
+    let (canonical, schema_violations) =
+        schema::canonicalize_partial(document.kind, &document.spec, Source::Operator);
     for field in &canonical.unknown {
         let in_mtls = (document.kind == Kind::Mesh).then(|| mesh::unknown_in_mtls(field)).flatten();
-        // `document` has told about `spec` already.
+        // `Document::parse` has already reported a misplaced `spec`.
         if let Some(reason) = in_mtls {
-            findings.refuse(field, reason);
+            report.reject(field, reason);
         } else if strict && field != "spec" {
-            findings.refuse(field, format!("is no field of {}", document.kind));
+            report.reject(field, format!("is not a field of {}", document.kind));
         } else {
-            findings.warn(field, &format!("is no field of {}; it was left out", document.kind));
+            report.warn(field, &format!("is not a field of {} and was ignored", document.kind));
         }
     }
     for field in &canonical.ignored {
-        findings.warn(field, "is computed by the control plane; what was sent is left out");
+        report.warn(field, "is computed by the control plane and was ignored");
     }
-    let mut rules = Findings::default();
-    let decoded = rules_of(document.kind, &canonical.spec, &mut rules);
-    if let Err(why) = decoded
-        && shape.is_empty()
+    let mut rules = Report::default();
+    let decoded = check_kind(document.kind, &canonical.spec, &mut rules);
+    if let Err(error) = decoded
+        && schema_violations.is_empty()
     {
-        findings.refuse("", format!("unreadable {}: {why}", document.kind));
+        report.reject("", format!("failed to decode {}: {error}", document.kind));
     }
-    findings.violations.add_all(shape);
-    findings.violations.add_independent(rules.violations);
-    findings.warnings.extend(rules.warnings);
+    report.violations.add_all(schema_violations);
+    report.violations.add_independent(rules.violations);
+    report.warnings.extend(rules.warnings);
     Spec::Json(canonical.spec.to_string().into())
 }
 
-fn rules_of(kind: Kind, spec: &Value, findings: &mut Findings) -> Result<(), serde_json::Error> {
-    fn typed<T: DeserializeOwned>(spec: &Value) -> Result<T, serde_json::Error> {
+fn check_kind(kind: Kind, spec: &Value, report: &mut Report) -> Result<(), serde_json::Error> {
+    fn decode<T: DeserializeOwned>(spec: &Value) -> Result<T, serde_json::Error> {
         T::deserialize(spec)
     }
     match kind {
-        Kind::Mesh => mesh::check(&typed::<Mesh>(spec)?, spec, findings),
-        Kind::Dataplane => dataplane::check(&typed::<Dataplane>(spec)?, spec, findings),
-        Kind::Zone => zone::check(&typed::<Zone>(spec)?, findings),
-        Kind::ZoneIngress => ingress::check(&typed::<ZoneIngress>(spec)?, findings),
-        Kind::TrafficPermission => policy::permission(&typed::<TrafficPermission>(spec)?, findings),
-        Kind::TrafficRoute => policy::route(&typed::<TrafficRoute>(spec)?, spec, findings),
-        // Nothing to say beyond their tables; insights and VIPs are the control plane's own.
+        Kind::Mesh => mesh::check(&decode::<Mesh>(spec)?, spec, report),
+        Kind::Dataplane => dataplane::check(&decode::<Dataplane>(spec)?, spec, report),
+        Kind::Zone => zone::check(&decode::<Zone>(spec)?, report),
+        Kind::ZoneIngress => ingress::check(&decode::<ZoneIngress>(spec)?, report),
+        Kind::TrafficPermission => {
+            policy::check_permission(&decode::<TrafficPermission>(spec)?, report)
+        }
+        Kind::TrafficRoute => policy::check_route(&decode::<TrafficRoute>(spec)?, spec, report),
+        // The schema check is sufficient for kinds that only the control plane writes.
         _ => {}
     }
     Ok(())
 }
 
-/// What a policy does not have is refused, also where it is not asked to be strict: it would do nothing.
-fn of_policy(document: &Document, kind: &PolicyKind, violations: &mut Violations) -> Spec {
-    let reading = kind.read(&Value::Object(document.spec.clone()));
-    for field in reading.unknown {
-        violations.add(path::within("spec", &field), format!("is no field of {}", kind.name));
+/// Validates a targetRef policy. Unknown fields are always rejected, because they would silently
+/// have no effect.
+fn check_policy(document: &Document, kind: &PolicyKind, violations: &mut Violations) -> Spec {
+    let parsed = kind.parse(&Value::Object(document.spec.clone()));
+    for field in parsed.unknown {
+        violations.add(path::join("spec", &field), format!("is not a field of {}", kind.name));
     }
-    for finding in reading.findings {
-        violations.add(path::within("spec", &finding.field), finding.reason);
+    for violation in parsed.violations {
+        violations.add(path::join("spec", &violation.field), violation.reason);
     }
-    Spec::Json(reading.canonical.into())
+    Spec::Json(parsed.canonical.into())
 }
 
-fn secret(document: &Document, violations: &mut Violations) -> Spec {
+fn check_secret(document: &Document, violations: &mut Violations) -> Spec {
     let bytes = match document.spec.get("data") {
-        // `base64` writes lines.
+        // The `base64` command wraps its output.
         Some(Value::String(data)) => {
             let data: String = data.split_ascii_whitespace().collect();
             STANDARD.decode(data).map_err(|_| "must be base64")
         }
-        Some(_) => Err("must be a string of base64"),
+        Some(_) => Err("must be a base64 string"),
         None => Err("cannot be empty"),
     };
     let bytes = bytes.unwrap_or_else(|reason| {
@@ -154,7 +158,7 @@ fn secret(document: &Document, violations: &mut Violations) -> Spec {
         Vec::new()
     });
     for field in document.spec.keys().filter(|field| *field != "data") {
-        violations.add(field, "is no field of Secret");
+        violations.add(field, "is not a field of Secret");
     }
     Spec::Secret(SecretBytes::plain(&bytes))
 }

@@ -6,43 +6,41 @@ fn parse(value: Value) -> Document {
     Document::parse(value).unwrap()
 }
 
-/// A document with a spec, and the findings expected of it, as (field, reason).
+/// A spec and its expected violations as (field, reason) pairs.
 struct Case {
     spec: Value,
-    findings: Vec<(&'static str, &'static str)>,
+    violations: Vec<(&'static str, &'static str)>,
 }
 
-fn case(spec: Value, findings: &[(&'static str, &'static str)]) -> Case {
-    Case { spec, findings: findings.to_vec() }
+fn case(spec: Value, violations: &[(&'static str, &'static str)]) -> Case {
+    Case { spec, violations: violations.to_vec() }
 }
 
 fn run(kind: Kind, cases: impl IntoIterator<Item = Case>) {
-    for Case { spec, findings } in cases {
+    for Case { spec, violations } in cases {
         let mut value = json!({"type": kind.name(), "name": "n"});
         value.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
-        let found = check(&parse(value), true).err().unwrap_or_default();
-        let found: Vec<_> = found.iter().map(|v| (v.field.as_str(), v.reason.as_str())).collect();
-        assert_eq!(found, findings, "{spec}");
+        let actual = check(&parse(value), true).err().unwrap_or_default();
+        let actual: Vec<_> = actual.iter().map(|v| (v.field.as_str(), v.reason.as_str())).collect();
+        assert_eq!(actual, violations, "{spec}");
     }
 }
 
-/// What users of Kuma write, and what they are told: all of it, and nothing that leads elsewhere.
+/// Checks the exact messages for common Kuma manifests, with no misleading follow-up errors.
 #[test]
-fn findings_say_what_was_written_and_what_would_do() {
+fn violations_explain_problem_and_fix() {
     let ca = |backend: Value| json!({"type": "Mesh", "name": "n", "mtls": {"backends": [backend]}});
     let by_reference = json!({"port": 1, "backendRef": {"kind": "MeshService", "name": "shop"}});
     let other_type = |name: &str| json!({"type": name, "name": "n"});
-    let outbound = "networking.outbound[0].backendRef: this version of Higuma does not have this field yet: name the \
-                    service by tags, with its kuma.io/service";
-    let kuma_0 = "is no field of Mesh, and none of mtls is left out. To turn mTLS on, name a CA in \
-                  backends (name: ca-1, type: builtin) and in enabledBackend (ca-1)";
+    let outbound = "networking.outbound[0].backendRef: Higuma does not support this field yet: select \
+         the service with the kuma.io/service tag";
+    let kuma_0 = "is not a field of Mesh, and unknown mtls fields are never ignored. To enable mTLS, \
+         add a CA to backends (name: ca-1, type: builtin) and set enabledBackend: ca-1";
     for (document, expected) in [
         (
             json!({"apiVersion": "kuma.io/v1alpha1", "kind": "Mesh", "metadata": {"name": "n"}}),
-            &[
-                "type: is missing: this is the form of Kubernetes, which `higuma apply` turns into ours: \
-               type, mesh and name at the top level, beside the fields",
-            ][..],
+            &["type: is missing: this is the Kubernetes format, which `higuma apply` \
+                 converts to the Universal format: type, mesh and name at the top level"][..],
         ),
         (
             json!({"type": "Dataplane", "name": "n", "networking": {"address": "10.0.0.1",
@@ -53,16 +51,13 @@ fn findings_say_what_was_written_and_what_would_do() {
             ca(
                 json!({"name": "c", "type": "builtin", "dpCert": {"rotation": {"expiration": "1"}}}),
             ),
-            &[
-                "mtls.backends[0].dpCert.rotation.expiration: has to be a number and one of the units \
-               y, w, d, h, m, s, ms, such as 24h",
-            ],
+            &["mtls.backends[0].dpCert.rotation.expiration: must be a number followed by \
+                 y, w, d, h, m, s or ms, such as 24h"],
         ),
         (
             ca(json!({"name": "c", "type": "vault"})),
-            &[
-                "mtls.backends[0].type: \"vault\" is a type of Kong Mesh; here there is builtin or provided",
-            ],
+            &["mtls.backends[0].type: \"vault\" is a Kong Mesh type; expected builtin or \
+                 provided"],
         ),
         (
             ca(json!({"name": "c", "type": "builtin", "mode": "filled"})),
@@ -74,28 +69,25 @@ fn findings_say_what_was_written_and_what_would_do() {
         ),
         (
             other_type("MeshRetry"),
-            &[
-                "type: this version of Higuma does not have Kuma's MeshRetry yet; requests that have reached no \
-               application are tried again here without a policy",
-            ],
+            &["type: Higuma does not support Kuma's MeshRetry yet; requests that never \
+                 reached an application are retried by default"],
         ),
         (
             other_type("OPAPolicy"),
-            &["type: OPAPolicy is a type of Kong Mesh, which Higuma does not have"],
+            &["type: OPAPolicy is a Kong Mesh type, which Higuma does not support"],
         ),
         (
             other_type("mesh"),
-            &[
-                "type: unknown type \"mesh\" (did you mean Mesh?); types to write are Mesh, Secret, Zone, \
-               ZoneIngress, Dataplane, TrafficPermission, TrafficRoute, MeshTrafficPermission, MeshTimeout",
-            ],
+            &["type: unknown type \"mesh\" (did you mean Mesh?); expected one of Mesh, \
+                 Secret, Zone, ZoneIngress, Dataplane, TrafficPermission, TrafficRoute, \
+                 MeshTrafficPermission, MeshTimeout"],
         ),
     ] {
         for strict in [true, false] {
-            let shown = document.to_string();
-            let found = Document::parse(document.clone()).and_then(|d| check(&d, strict));
-            let found: Vec<_> = found.unwrap_err().iter().map(ToString::to_string).collect();
-            assert_eq!(found, expected, "{shown}");
+            let input = document.to_string();
+            let actual = Document::parse(document.clone()).and_then(|d| check(&d, strict));
+            let actual: Vec<_> = actual.unwrap_err().iter().map(ToString::to_string).collect();
+            assert_eq!(actual, expected, "{input}");
         }
     }
 }
@@ -146,11 +138,11 @@ fn meshes_and_labels() {
             json!({"type": "TrafficPermission", "name": "n", "mesh": mesh, "labels": labels});
         let mut violations = Violations::default();
         meta::check(&parse(value), &mut violations);
-        let found = violations.into_vec();
-        let fields: Vec<_> = found.iter().map(|v| v.field.as_str()).collect();
+        let actual = violations.into_vec();
+        let fields: Vec<_> = actual.iter().map(|v| v.field.as_str()).collect();
         assert_eq!(fields, Vec::from_iter(field), "{mesh} {labels}");
         if field == Some("mesh") {
-            assert_eq!(found[0].reason, mesh_reason);
+            assert_eq!(actual[0].reason, mesh_reason);
         }
     }
 }
@@ -162,7 +154,7 @@ fn mesh() {
             {"name": "ca", "type": "builtin", "dpCert": {"rotation": {"expiration": text}}}]}})
     };
     let field = "mtls.backends[0].dpCert.rotation.expiration";
-    let form = (field, "has to be a number and one of the units y, w, d, h, m, s, ms, such as 24h");
+    let malformed = (field, "must be a number followed by y, w, d, h, m, s or ms, such as 24h");
     let short = (field, "cannot be shorter than 10m");
     let name = "must be a DNS label: up to 63 lowercase letters, digits or '-', with a letter or \
                 digit at both ends";
@@ -199,14 +191,14 @@ fn mesh() {
             case(expiring("10m"), &[]),
             case(expiring("599999ms"), &[short]),
             case(expiring("0s"), &[short]),
-            case(expiring("1h30m"), &[form]),
-            case(expiring("day"), &[form]),
-            case(expiring("h"), &[form]),
-            case(expiring("-1h"), &[form]),
-            case(expiring("11y"), &[(field, "cannot be longer than 10y, the life of the CA")]),
+            case(expiring("1h30m"), &[malformed]),
+            case(expiring("day"), &[malformed]),
+            case(expiring("h"), &[malformed]),
+            case(expiring("-1h"), &[malformed]),
+            case(expiring("11y"), &[(field, "cannot be longer than 10y, the default CA lifetime")]),
             case(
                 expiring("18446744073709551615y"),
-                &[(field, "cannot be longer than 10y, the life of the CA")],
+                &[(field, "cannot be longer than 10y, the default CA lifetime")],
             ),
         ],
     );
@@ -238,11 +230,11 @@ fn traffic_permission() {
                 &[
                     (
                         "destinations[0].match[\"a b\"]",
-                        "tag name may have letters, digits and . - _ : / only",
+                        "tag name may contain only letters, digits and . - _ : /",
                     ),
                     (
                         "destinations[0].match[\"a b\"]",
-                        "tag value may have letters, digits and . - _ : / only, or be just *",
+                        "tag value must be * or contain only letters, digits and . - _ : /",
                     ),
                     ("destinations[0].match[\"c\"]", "tag value cannot be empty"),
                 ],
@@ -250,7 +242,7 @@ fn traffic_permission() {
             case(
                 json!({"sources": [{"matches": {}}], "destinations": all()}),
                 &[
-                    ("sources[0].matches", "is no field of TrafficPermission"),
+                    ("sources[0].matches", "is not a field of TrafficPermission"),
                     ("sources[0].match", "must have at least one tag"),
                 ],
             ),
@@ -279,7 +271,7 @@ fn traffic_route() {
                 route(
                     json!({"destination": web(), "split": [{"weight": 1, "destination": web()}]}),
                 ),
-                &[("conf", "\"destination\" and \"split\" exclude each other")],
+                &[("conf", "\"destination\" and \"split\" are mutually exclusive")],
             ),
             case(
                 route(json!({"destination": {"version": "1"}})),
@@ -299,7 +291,7 @@ fn traffic_route() {
                 {"weight": 1, "destination": web()}]})),
                 &[(
                     "conf.split",
-                    "the weights add up to 4294967296; Envoy takes at most 4294967295",
+                    "the weights add up to 4294967296; Envoy allows at most 4294967295",
                 )],
             ),
             case(
@@ -311,7 +303,7 @@ fn traffic_route() {
                     ("sources[0].match[\"kuma.io/service\"]", "tag has to exist"),
                     (
                         "destinations[0].match[\"version\"]",
-                        "a route's destination is named by kuma.io/service alone",
+                        "only the kuma.io/service tag is allowed in route destinations",
                     ),
                     ("conf", "cannot be empty"),
                 ],
@@ -324,28 +316,29 @@ fn inbound() -> Value {
     json!({"port": 80, "serviceAddress": "127.0.0.1", "tags": {"kuma.io/service": "web"}})
 }
 
-fn with(mut value: Value, extra: Value) -> Value {
+fn merge(mut value: Value, extra: Value) -> Value {
     value.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
     value
 }
 
 #[test]
 fn dataplane_addresses() {
-    let at = |address: &str| json!({"networking": {"address": address, "inbound": [inbound()]}});
-    let form = ("networking.address", "address has to be valid IP address or domain name");
+    let with_address =
+        |address: &str| json!({"networking": {"address": address, "inbound": [inbound()]}});
+    let malformed = ("networking.address", "address has to be valid IP address or domain name");
     let unspecified = ("networking.address", "must not be 0.0.0.0 or ::");
     run(
         Kind::Dataplane,
         [
-            case(at("10.0.0.1"), &[]),
-            case(at("fd00::1"), &[]),
-            case(at("web_1.example.com"), &[]),
-            case(at(""), &[("networking.address", "address can't be empty")]),
-            case(at("0.0.0.0"), &[unspecified]),
-            case(at("::"), &[unspecified]),
-            case(at("256.0.0.1"), &[form]),
-            case(at("a b"), &[form]),
-            case(at("10.0.0.1:80"), &[form]),
+            case(with_address("10.0.0.1"), &[]),
+            case(with_address("fd00::1"), &[]),
+            case(with_address("web_1.example.com"), &[]),
+            case(with_address(""), &[("networking.address", "address can't be empty")]),
+            case(with_address("0.0.0.0"), &[unspecified]),
+            case(with_address("::"), &[unspecified]),
+            case(with_address("256.0.0.1"), &[malformed]),
+            case(with_address("a b"), &[malformed]),
+            case(with_address("10.0.0.1:80"), &[malformed]),
             case(json!({}), &[("networking", "must be defined")]),
         ],
     );
@@ -353,12 +346,13 @@ fn dataplane_addresses() {
 
 #[test]
 fn dataplane_probes() {
-    let one = |inbound: Value| json!({"networking": {"address": "10.0.0.1", "inbound": [inbound]}});
+    let with_inbound =
+        |inbound: Value| json!({"networking": {"address": "10.0.0.1", "inbound": [inbound]}});
     run(
         Kind::Dataplane,
         [
             case(
-                one(with(
+                with_inbound(merge(
                     inbound(),
                     json!({"health": {"ready": false}, "serviceProbe":
                     {"interval": "0.1s", "timeout": "5s", "healthyThreshold": 3, "tcp": {}}}),
@@ -366,7 +360,7 @@ fn dataplane_probes() {
                 &[],
             ),
             case(
-                one(with(
+                with_inbound(merge(
                     inbound(),
                     json!({"serviceProbe": {"interval": "0s", "timeout": "-1s",
                     "unhealthyThreshold": 0, "healthyThreshold": 0}}),
@@ -384,45 +378,61 @@ fn dataplane_probes() {
 
 #[test]
 fn dataplane_inbounds() {
-    let one = |inbound: Value| json!({"networking": {"address": "10.0.0.1", "inbound": [inbound]}});
-    let itself = "the application can't listen on 10.0.0.1:80 beside the proxy: say where it listens, by \
-                  another servicePort or serviceAddress";
-    let everywhere = "the application can't listen on 0.0.0.0:80 beside the proxy: say where it listens, by \
-                      another servicePort or serviceAddress";
+    let with_inbound =
+        |inbound: Value| json!({"networking": {"address": "10.0.0.1", "inbound": [inbound]}});
+    let same_address = "the application and the proxy cannot both listen on 10.0.0.1:80; set a different \
+         servicePort or serviceAddress";
+    let wildcard = "the application and the proxy cannot both listen on 0.0.0.0:80; set a different \
+         servicePort or serviceAddress";
     run(
         Kind::Dataplane,
         [
-            case(one(inbound()), &[]),
-            case(one(with(inbound(), json!({"serviceAddress": "", "servicePort": 8080}))), &[]),
-            // It is looked for on the loopback.
-            case(one(with(inbound(), json!({"serviceAddress": "", "servicePort": 80}))), &[]),
+            case(with_inbound(inbound()), &[]),
             case(
-                one(with(inbound(), json!({"serviceAddress": "", "address": "0.0.0.0"}))),
-                &[("networking.inbound[0].port", everywhere)],
+                with_inbound(merge(inbound(), json!({"serviceAddress": "", "servicePort": 8080}))),
+                &[],
+            ),
+            // The application address defaults to loopback.
+            case(
+                with_inbound(merge(inbound(), json!({"serviceAddress": "", "servicePort": 80}))),
+                &[],
             ),
             case(
-                one(with(inbound(), json!({"serviceAddress": "10.0.0.1", "servicePort": 80}))),
-                &[("networking.inbound[0].serviceAddress", itself)],
+                with_inbound(merge(inbound(), json!({"serviceAddress": "", "address": "0.0.0.0"}))),
+                &[("networking.inbound[0].port", wildcard)],
             ),
             case(
-                one(with(inbound(), json!({"port": 0, "address": "host", "serviceAddress": "x"}))),
+                with_inbound(merge(
+                    inbound(),
+                    json!({"serviceAddress": "10.0.0.1", "servicePort": 80}),
+                )),
+                &[("networking.inbound[0].serviceAddress", same_address)],
+            ),
+            case(
+                with_inbound(merge(
+                    inbound(),
+                    json!({"port": 0, "address": "host", "serviceAddress": "x"}),
+                )),
                 &[
                     ("networking.inbound[0].port", "port must be in the range [1, 65535]"),
                     ("networking.inbound[0].address", "has to be a valid IP address"),
                     ("networking.inbound[0].serviceAddress", "has to be a valid IP address"),
                 ],
             ),
-            // Found once, though both the table and the rules look at it.
+            // Reported once, although both the schema and the Dataplane rules check it.
             case(
-                one(with(inbound(), json!({"port": 70000}))),
+                with_inbound(merge(inbound(), json!({"port": 70000}))),
                 &[("networking.inbound[0].port", "port must be in the range [1, 65535]")],
             ),
             case(
-                one(with(inbound(), json!({"tags": {"kuma.io/protocol": "smtp", "a": "x/y"}}))),
+                with_inbound(merge(
+                    inbound(),
+                    json!({"tags": {"kuma.io/protocol": "smtp", "a": "x/y"}}),
+                )),
                 &[
                     (
                         "networking.inbound[0].tags[\"a\"]",
-                        "tag value may have letters, digits and . - _ : only",
+                        "tag value may contain only letters, digits and . - _ :",
                     ),
                     ("networking.inbound[0].tags[\"kuma.io/service\"]", "tag has to exist"),
                     (
@@ -431,22 +441,22 @@ fn dataplane_inbounds() {
                     ),
                 ],
             ),
-            // Its application only calls others.
+            // A client-only proxy.
             case(json!({"networking": {"address": "10.0.0.1"}}), &[]),
             case(
                 json!({"networking": {"address": "10.0.0.1", "advertisedAddress": "0.0.0.0",
-                    "inbound": [with(inbound(), json!({"name": "http"})),
-                        with(inbound(), json!({"name": "http", "port": 81})),
-                        with(inbound(), json!({"name": "A b", "port": 82}))]}}),
+                    "inbound": [merge(inbound(), json!({"name": "http"})),
+                        merge(inbound(), json!({"name": "http", "port": 81})),
+                        merge(inbound(), json!({"name": "A b", "port": 82}))]}}),
                 &[
                     ("networking.advertisedAddress", "must not be 0.0.0.0 or ::"),
-                    ("networking.inbound[1].name", "\"http\" is the name of another inbound, too"),
+                    ("networking.inbound[1].name", "\"http\" is already used by another inbound"),
                     ("networking.inbound[2].name", "must be a DNS label, such as http or admin-2"),
                 ],
             ),
             case(
                 json!({"networking": {"address": "10.0.0.1", "inbound": [inbound(), inbound(),
-                with(inbound(), json!({"address": "10.0.0.2"}))]}}),
+                merge(inbound(), json!({"address": "10.0.0.2"}))]}}),
                 &[(
                     "networking.inbound[1].port",
                     "must differ from networking.inbound[0], which listens on 10.0.0.1:80",
@@ -458,7 +468,7 @@ fn dataplane_inbounds() {
 
 #[test]
 fn dataplane_outbounds_gateway_and_admin() {
-    let networking = |extra: Value| json!({"networking": with(json!({"address": "10.0.0.1", "inbound": [inbound()]}), extra)});
+    let networking = |extra: Value| json!({"networking": merge(json!({"address": "10.0.0.1", "inbound": [inbound()]}), extra)});
     let backend = || json!({"kuma.io/service": "backend"});
     run(
         Kind::Dataplane,
@@ -500,9 +510,9 @@ fn dataplane_outbounds_gateway_and_admin() {
                     ("networking.gateway.tags[\"kuma.io/service\"]", "tag has to exist"),
                     (
                         "networking.gateway.tags[\"kuma.io/protocol\"]",
-                        "a delegated gateway's can only be tcp",
+                        "must be tcp for a delegated gateway",
                     ),
-                    ("networking.inbound", "a gateway has no inbounds"),
+                    ("networking.inbound", "must be empty for a gateway"),
                 ],
             ),
         ],
@@ -511,13 +521,13 @@ fn dataplane_outbounds_gateway_and_admin() {
 
 #[test]
 fn dataplane_metrics_and_probes() {
-    let proxy = |more: Value| {
-        with(json!({"networking": {"address": "10.0.0.1", "inbound": [inbound()]}}), more)
+    let proxy = |extra: Value| {
+        merge(json!({"networking": {"address": "10.0.0.1", "inbound": [inbound()]}}), extra)
     };
     let metrics = |conf: Value| proxy(json!({"metrics": {"type": "prometheus", "conf": conf}}));
     let probes = |port: u16, endpoint: Value| {
-        let usual = json!({"inboundPort": 80, "inboundPath": "/health", "path": "/80/health"});
-        proxy(json!({"probes": {"port": port, "endpoints": [with(usual, endpoint)]}}))
+        let defaults = json!({"inboundPort": 80, "inboundPath": "/health", "path": "/80/health"});
+        proxy(json!({"probes": {"port": port, "endpoints": [merge(defaults, endpoint)]}}))
     };
     run(
         Kind::Dataplane,
@@ -534,7 +544,7 @@ fn dataplane_metrics_and_probes() {
                 metrics(json!({"port": 0, "path": "m", "paths": 1, "tls": {"mode": "providedTLS"},
                     "envoy": {"filterRegex": "("}, "aggregate": [{"port": 1, "address": "here"}]})),
                 &[
-                    ("metrics.conf.paths", "is no field of it"),
+                    ("metrics.conf.paths", "is not a known field"),
                     ("metrics.conf.port", "port must be in the range [1, 65535]"),
                     (
                         "metrics.conf.path",
@@ -542,10 +552,10 @@ fn dataplane_metrics_and_probes() {
                     ),
                     (
                         "metrics.conf.tls.mode",
-                        "this version of Higuma does not have \"providedTLS\" yet: use activeMTLSBackend or \
-                         disabled",
+                        "Higuma does not support \"providedTLS\" yet: use activeMTLSBackend \
+                         or disabled",
                     ),
-                    ("metrics.conf.envoy.filterRegex", "is no regular expression (RE2)"),
+                    ("metrics.conf.envoy.filterRegex", "must be a valid RE2 regular expression"),
                     ("metrics.conf.aggregate[0].name", "must have 1 to 256 bytes"),
                     ("metrics.conf.aggregate[0].address", "has to be a valid IP address"),
                 ],
@@ -560,7 +570,8 @@ fn dataplane_metrics_and_probes() {
                 &[
                     (
                         "probes.endpoints[0].inboundPort",
-                        "is the port of no inbound's application (servicePort, or port where there is none)",
+                        "must match the application port of an inbound (servicePort, or \
+                         port if unset)",
                     ),
                     (
                         "probes.endpoints[0].path",
@@ -615,7 +626,7 @@ fn zone_ingress() {
 
 #[test]
 fn secrets() {
-    let secret = |spec: Value| parse(with(json!({"type": "Secret", "name": "s"}), spec));
+    let secret = |spec: Value| parse(merge(json!({"type": "Secret", "name": "s"}), spec));
     let checked = check(&secret(json!({"data": "dG9w"})), false).unwrap();
     assert_eq!(checked.spec, Spec::Secret(SecretBytes::plain(b"top")));
     run(
@@ -625,21 +636,21 @@ fn secrets() {
             case(json!({"data": "?"}), &[("data", "must be base64")]),
             case(
                 json!({"data": 1, "x": 2}),
-                &[("data", "must be a string of base64"), ("x", "is no field of Secret")],
+                &[("data", "must be a base64 string"), ("x", "is not a field of Secret")],
             ),
         ],
     );
 }
 
 #[test]
-fn what_is_treated_in_its_own_way_is_told() {
+fn warns_that_kafka_is_proxied_as_tcp() {
     let tags = json!({"kuma.io/service": "web", "kuma.io/protocol": "kafka"});
-    let document = with(inbound(), json!({"tags": tags}));
+    let document = merge(inbound(), json!({"tags": tags}));
     let document = json!({"type": "Dataplane", "name": "n",
         "networking": {"address": "10.0.0.1", "inbound": [document]}});
     assert_eq!(
         check(&parse(document), true).unwrap().warnings,
-        ["networking.inbound[0].tags[\"kuma.io/protocol\"]: this version of Higuma carries kafka \
-          as plain TCP"],
+        ["networking.inbound[0].tags[\"kuma.io/protocol\"]: Higuma proxies kafka as \
+             plain TCP"],
     );
 }

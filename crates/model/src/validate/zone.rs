@@ -1,20 +1,20 @@
-//! The rules of a Zone.
+//! Zone validation.
 
-use super::{Findings, meta};
+use super::{Report, meta};
 use crate::spec::Zone;
 use crate::violation::path;
 
-/// Meshes that a Zone names: they are looked through at every change.
+/// Maximum length of a Zone's `meshes` list, which is scanned on every change.
 const MAX_MESHES: usize = 256;
 
-pub(super) fn check(zone: &Zone, findings: &mut Findings) {
-    let named = zone.meshes.len();
-    if named > MAX_MESHES {
-        findings.refuse("meshes", format!("has {named} entries; at most {MAX_MESHES} are taken"));
+pub(super) fn check(zone: &Zone, report: &mut Report) {
+    let count = zone.meshes.len();
+    if count > MAX_MESHES {
+        report.reject("meshes", format!("has {count} entries; at most {MAX_MESHES} are allowed"));
     }
     for (index, mesh) in zone.meshes.iter().enumerate() {
         if !mesh.split('.').all(meta::is_dns_label) {
-            findings.refuse(path::index("meshes", index), "is no name of a mesh");
+            report.reject(path::index("meshes", index), "is not a valid mesh name");
         }
     }
 }

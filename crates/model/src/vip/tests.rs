@@ -13,7 +13,7 @@ fn resource(hostname: &str, address: Ipv4Addr) -> Resource {
 }
 
 #[test]
-fn a_vip_is_the_zones_alone_and_nobody_writes_it_by_hand() {
+fn vip_is_zone_local_and_read_only() {
     let vip = resource("web.mesh", Ipv4Addr::new(240, 0, 0, 7));
     assert_eq!((vip.audience.clone(), vip.labels.clone()), (Audience::None, Labels::new()));
     assert_eq!(vip.spec, crate::Spec::Json(r#"{"address":"240.0.0.7"}"#.into()));
@@ -22,10 +22,10 @@ fn a_vip_is_the_zones_alone_and_nobody_writes_it_by_hand() {
 }
 
 #[test]
-fn host_names_of_services() {
+fn derives_hostnames_from_services() {
     let long = "a".repeat(64);
     let deep = "abc.".repeat(63) + "a";
-    for (service, expected, other) in [
+    for (service, expected, alias) in [
         ("backend", Some("backend.mesh"), None),
         ("Backend-2", Some("backend-2.mesh"), None),
         ("back.end", Some("back.end.mesh"), None),
@@ -41,7 +41,7 @@ fn host_names_of_services() {
     ] {
         let name = hostname(service);
         assert_eq!(name.as_deref(), expected, "{service}");
-        assert_eq!(name.and_then(|name| dotted(&name)).as_deref(), other, "{service}");
+        assert_eq!(name.and_then(|name| dotted(&name)).as_deref(), alias, "{service}");
     }
 }
 
@@ -53,12 +53,12 @@ fn claims(claimed: &[(&str, &str)]) -> Claims {
     claims
 }
 
-/// What the records say once the changes are written.
+/// Vip records by hostname.
 type Records = BTreeMap<String, Vip>;
 
-fn follow(records: &mut Records, claims: &Claims, waits: bool) -> Changes {
-    let now = records.iter().map(|(name, vip)| (name.as_str(), vip));
-    let changes = changes(now, claims, |_, _| waits);
+fn reconcile(records: &mut Records, claims: &Claims, retain: bool) -> Changes {
+    let current = records.iter().map(|(name, vip)| (name.as_str(), vip));
+    let changes = changes(current, claims, |_, _| retain);
     records.extend(changes.puts.iter().cloned());
     records.retain(|name, _| !changes.deletes.contains(name));
     changes
@@ -72,7 +72,7 @@ fn holders(records: &Records) -> Vec<String> {
 }
 
 #[test]
-fn the_zone_knows_its_own_services_and_those_behind_every_ingress() {
+fn allocates_for_local_and_ingress_services() {
     let tag = "kuma.io/service";
     let state = testing::snapshot([
         dataplane("web-1").tag(tag, "web").inbound(80).resource(Owner::zone("east"), 1),
@@ -83,25 +83,25 @@ fn the_zone_knows_its_own_services_and_those_behind_every_ingress() {
             .resource(Owner::zone("west"), 3),
     ]);
     let mut records = Records::new();
-    follow(&mut records, &Claims::of(&Services::of(&state)), false);
+    reconcile(&mut records, &Claims::from_services(&Services::from_snapshot(&state)), false);
     assert_eq!(
         holders(&records),
         ["billing.mesh default/billing", "edge.mesh other/edge", "web.mesh default/web"]
     );
 }
 
-/// Written down: a later version must not move them.
+/// These addresses must stay the same across versions.
 #[test]
-fn addresses_follow_from_the_name() {
+fn addresses_are_deterministic() {
     let mut records = Records::new();
-    follow(&mut records, &claims(&[("default", "web"), ("default", "backend")]), false);
-    let given: Vec<_> =
+    reconcile(&mut records, &claims(&[("default", "web"), ("default", "backend")]), false);
+    let allocated: Vec<_> =
         records.iter().map(|(name, vip)| format!("{name} {}", vip.address)).collect();
-    assert_eq!(given, ["backend.mesh 244.248.112.215", "web.mesh 240.101.68.141"]);
+    assert_eq!(allocated, ["backend.mesh 244.248.112.215", "web.mesh 240.101.68.141"]);
 }
 
 #[test]
-fn the_first_service_holds_a_name_however_the_others_are_written() {
+fn first_claimant_holds_name() {
     struct Case {
         first: &'static [(&'static str, &'static str)],
         then: &'static [(&'static str, &'static str)],
@@ -109,17 +109,17 @@ fn the_first_service_holds_a_name_however_the_others_are_written() {
     }
     let both = &[("m", "web"), ("m", "Web")];
     for case in [
-        // Both at once: the one that is written as the name.
+        // With simultaneous claims, the exact match wins.
         Case { first: both, then: both, expected: &["web.mesh m/web"] },
-        // The first one stays.
+        // An existing holder keeps the name.
         Case { first: &[("m", "Web")], then: both, expected: &["web.mesh m/Web"] },
-        // Each mesh has its own.
+        // Each mesh has its own holder.
         Case {
             first: &[("m", "Web")],
             then: &[("m", "Web"), ("n", "web")],
             expected: &["web.mesh m/Web", "web.mesh n/web"],
         },
-        // Dots in place of underscores are a second name, which the service of that name gets.
+        // An exact match wins over a dotted alias.
         Case {
             first: &[("m", "a_b"), ("m", "a.b")],
             then: &[("m", "a_b"), ("m", "a.b")],
@@ -132,75 +132,78 @@ fn the_first_service_holds_a_name_however_the_others_are_written() {
         },
     ] {
         let mut records = Records::new();
-        follow(&mut records, &claims(case.first), false);
-        let given = records.clone();
-        follow(&mut records, &claims(case.then), false);
+        reconcile(&mut records, &claims(case.first), false);
+        let allocated = records.clone();
+        reconcile(&mut records, &claims(case.then), false);
         assert_eq!(holders(&records), case.expected, "{:?} then {:?}", case.first, case.then);
-        for (name, vip) in given {
+        for (name, vip) in allocated {
             assert_eq!(records[&name].address, vip.address, "{name} keeps its address");
         }
     }
 }
 
 #[test]
-fn a_name_waits_for_its_holder_and_is_free_then() {
+fn retains_name_before_releasing_it() {
     let mut records = Records::new();
-    follow(&mut records, &claims(&[("m", "Web")]), true);
-    follow(&mut records, &claims(&[("m", "web")]), true);
-    assert_eq!(holders(&records), ["web.mesh m/Web"], "it may come back");
-    follow(&mut records, &claims(&[("m", "web")]), false);
+    reconcile(&mut records, &claims(&[("m", "Web")]), true);
+    reconcile(&mut records, &claims(&[("m", "web")]), true);
+    assert_eq!(holders(&records), ["web.mesh m/Web"], "the holder may return");
+    reconcile(&mut records, &claims(&[("m", "web")]), false);
     assert_eq!(holders(&records), ["web.mesh m/web"]);
-    follow(&mut records, &claims(&[]), true);
+    reconcile(&mut records, &claims(&[]), true);
     assert_eq!(holders(&records), ["web.mesh m/web"]);
-    let changes = follow(&mut records, &claims(&[]), false);
+    let changes = reconcile(&mut records, &claims(&[]), false);
     assert_eq!((changes.deletes, records.len()), (vec!["web.mesh".to_owned()], 0));
 }
 
-/// Records of a version that knew no holders.
+/// Older versions wrote records without holders.
 #[test]
-fn a_name_without_holder_keeps_its_address() {
+fn record_without_holder_keeps_address() {
     let address = Ipv4Addr::new(240, 0, 0, 7);
     let vip = Vip { address, services: BTreeMap::new() };
     let mut records = Records::from([("web.mesh".to_owned(), vip)]);
-    follow(&mut records, &claims(&[("m", "web")]), false);
+    reconcile(&mut records, &claims(&[("m", "web")]), false);
     assert_eq!(holders(&records), ["web.mesh m/web"]);
     assert_eq!(records["web.mesh"].address, address);
 }
 
 #[test]
-fn a_taken_address_is_passed_over_for_the_next() {
+fn collision_uses_next_address() {
     let mut free = Records::new();
-    follow(&mut free, &claims(&[("m", "web")]), false);
+    reconcile(&mut free, &claims(&[("m", "web")]), false);
     let first = free["web.mesh"].address;
     let other = Vip { address: first, services: [("m".to_owned(), "other".to_owned())].into() };
     let mut records = Records::from([("other.mesh".to_owned(), other)]);
-    follow(&mut records, &claims(&[("m", "web"), ("m", "other")]), false);
+    reconcile(&mut records, &claims(&[("m", "web"), ("m", "other")]), false);
     let moved = records["web.mesh"].address;
-    let at =
-        (0..ADDRESSES).find(|at| address((fnv1a("web.mesh".bytes()) + at) % ADDRESSES) == moved);
-    assert_eq!(at, Some(1), "{first} {moved}");
+    let i = (0..ADDRESS_COUNT)
+        .find(|i| address((fnv1a("web.mesh".bytes()) + i) % ADDRESS_COUNT) == moved);
+    assert_eq!(i, Some(1), "{first} {moved}");
 }
 
 #[test]
-fn the_range_has_no_edges_and_no_one_elses_part() {
-    let ends = [0, LAST_OCTETS - 1, LAST_OCTETS, (LAST_OCTETS << 16) - 1, LAST_OCTETS << 16];
-    let ends: Vec<_> = ends.map(|at| address(at).to_string()).to_vec();
-    assert_eq!(ends, ["240.0.0.1", "240.0.0.254", "240.0.1.1", "240.255.255.254", "244.0.0.1"]);
-    assert_eq!(address(ADDRESSES - 1).to_string(), "255.255.255.254");
+fn pool_skips_reserved_addresses() {
+    let boundaries = [0, LAST_OCTETS - 1, LAST_OCTETS, (LAST_OCTETS << 16) - 1, LAST_OCTETS << 16];
+    let boundaries: Vec<_> = boundaries.map(|i| address(i).to_string()).to_vec();
+    assert_eq!(
+        boundaries,
+        ["240.0.0.1", "240.0.0.254", "240.0.1.1", "240.255.255.254", "244.0.0.1"]
+    );
+    assert_eq!(address(ADDRESS_COUNT - 1).to_string(), "255.255.255.254");
 }
 
 #[test]
-fn other_zones_names_leave_room_for_the_zones_own() {
+fn reserves_addresses_for_local_services() {
     let full = (0..(MAX_VIPS - RESERVED_VIPS) as u64)
-        .map(|at| (format!("s{at}.mesh"), Vip { address: address(at), services: BTreeMap::new() }));
+        .map(|i| (format!("s{i}.mesh"), Vip { address: address(i), services: BTreeMap::new() }));
     let records: Records = full.collect();
     let mut claims = Claims::default();
-    claims.add("m", "there", false);
-    claims.add("m", "here", true);
-    let now = records.iter().map(|(name, vip)| (name.as_str(), vip));
-    let changes = changes(now, &claims, |_, _| true);
-    let given: Vec<_> = changes.puts.iter().map(|(name, _)| name.as_str()).collect();
-    assert_eq!((given, changes.without), (vec!["here.mesh"], 1));
+    claims.add("m", "remote", false);
+    claims.add("m", "local", true);
+    let current = records.iter().map(|(name, vip)| (name.as_str(), vip));
+    let changes = changes(current, &claims, |_, _| true);
+    let allocated: Vec<_> = changes.puts.iter().map(|(name, _)| name.as_str()).collect();
+    assert_eq!((allocated, changes.unallocated), (vec!["local.mesh"], 1));
 }
 
 #[test]
@@ -210,42 +213,46 @@ fn one_mesh_or_zone_cannot_take_all_addresses() {
     for (greedy, mesh, other) in
         [(local.clone(), "n", local), (remote("west"), "m", remote("north"))]
     {
-        let many = (0..MAX_VIPS).map(|at| (("m".to_owned(), format!("a{at}")), greedy.clone()));
+        let many = (0..MAX_VIPS).map(|i| (("m".to_owned(), format!("a{i}")), greedy.clone()));
         let services = many.chain([((mesh.to_owned(), "web".to_owned()), other)]).collect();
-        let changes = changes(std::iter::empty(), &Claims::of(&Services(services)), |_, _| true);
+        let changes =
+            changes(std::iter::empty(), &Claims::from_services(&Services(services)), |_, _| true);
         assert!(changes.puts.iter().any(|(name, _)| name == "web.mesh"), "{greedy:?}");
     }
 }
 
-/// Nine proxies of 8,000 services each took all there are.
+/// Regression test: nine proxies with 8,000 services each exhausted the pool.
 #[test]
-fn a_proxy_takes_a_small_share_of_the_names() {
-    let tags = |at: usize| json!({"kuma.io/service": format!("s_{at}")});
+fn inbound_limit_bounds_names_per_proxy() {
+    let tags = |i: usize| json!({"kuma.io/service": format!("s_{i}")});
     let proxy = |inbounds: usize| {
-        let inbound = |at: usize| json!({"port": 1 + at, "servicePort": 9000, "tags": tags(at)});
+        let inbound = |i: usize| json!({"port": 1 + i, "servicePort": 9000, "tags": tags(i)});
         let inbound: Vec<_> = (0..inbounds).map(inbound).collect();
         let networking = json!({"address": "10.0.0.1", "inbound": inbound});
         let document = json!({"type": "Dataplane", "name": "greedy", "networking": networking});
         crate::check(&crate::Document::parse(document).unwrap(), true)
     };
-    let refused = proxy(129).unwrap_err();
+    let violations = proxy(129).unwrap_err();
     assert_eq!(
-        refused[0].to_string(),
-        "networking.inbound: has 129 inbounds; at most 128 are taken"
+        violations[0].to_string(),
+        "networking.inbound: has 129 inbounds; at most 128 are allowed"
     );
     let spec = proxy(128).unwrap().spec;
     let resource = Resource { spec, ..dataplane("greedy").resource(Owner::zone("east"), 1) };
     let mut records = Records::new();
-    follow(&mut records, &Claims::of(&Services::of(&testing::snapshot([resource]))), false);
+    reconcile(
+        &mut records,
+        &Claims::from_services(&Services::from_snapshot(&testing::snapshot([resource]))),
+        false,
+    );
     assert_eq!(records.len(), 256, "two names for each service with an underscore");
     assert!(records.len() <= MAX_VIPS / 256);
 }
 
 proptest! {
-    /// Names arrive in any order and any number of times: an address, once given, stays; no two
-    /// names share one.
+    /// Claims may arrive in any order and may repeat.
     #[test]
-    fn once_given_never_changed(rounds in prop::collection::vec(
+    fn addresses_are_stable_and_unique(rounds in prop::collection::vec(
         prop::collection::vec("[abA_.]{1,3}", 0..6), 1..8,
     )) {
         let mut records = Records::new();
@@ -255,7 +262,7 @@ proptest! {
             for service in &round {
                 all.add("m", service, true);
             }
-            follow(&mut records, &all, false);
+            reconcile(&mut records, &all, false);
             for (name, vip) in before {
                 prop_assert_eq!(&records[&name], &vip);
             }
@@ -267,7 +274,7 @@ proptest! {
                 prop_assert!(!matches!(octets[3], 0 | 255));
             }
             prop_assert!(round.iter().flat_map(|s| names(s)).all(|n| records.contains_key(&n)));
-            prop_assert_eq!(follow(&mut records, &all, false), Changes::default());
+            prop_assert_eq!(reconcile(&mut records, &all, false), Changes::default());
         }
     }
 }

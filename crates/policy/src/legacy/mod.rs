@@ -1,5 +1,5 @@
-//! Policies of Kuma's older generation: they name sources and destinations by tags, and of those that match, one
-//! rules alone.
+//! Kuma's legacy policies. They select sources and destinations by tags, and only the most specific
+//! match applies.
 
 mod permission;
 mod route;
@@ -11,13 +11,14 @@ use serde::{Deserialize, Serialize};
 
 pub use permission::{TrafficPermission, callers};
 pub use route::{
-    Destination, RouteConf, SplitEntry, TrafficRoute, UnusableShares, named_by, ruling_route,
+    Destination, InvalidWeights, RouteConf, SplitEntry, TrafficRoute, default_destinations,
+    select_route,
 };
 
-use crate::plan::{By, PolicyName};
+use crate::plan::{PolicyName, PolicyRef};
 use crate::tags::Tags;
 
-/// What proxies a policy is about: all tags match, `*` matches any value that is there.
+/// A tag selector. All tags must match, and `*` matches any value of a tag that is present.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Selector {
@@ -26,38 +27,41 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// Whether both can match the same tags with equal rank, so that the newer policy wins.
+    /// Returns whether both can match the same tags with equal rank, so that the newer policy wins.
     pub fn ties_with(&self, other: &Self) -> bool {
         let compatible = |(key, value): (&String, &String)| {
-            other.tags.get(key).is_none_or(|its| its == value || its == "*" || value == "*")
+            other.tags.get(key).is_none_or(|other_value| {
+                other_value == value || other_value == "*" || value == "*"
+            })
         };
-        Rank::of(self) == Rank::of(other) && self.tags.iter().all(compatible)
+        Rank::new(self) == Rank::new(other) && self.tags.iter().all(compatible)
     }
 
     pub fn matches(&self, tags: &Tags) -> bool {
-        self.tags.iter().all(|(key, wanted)| match tags.get(key) {
-            Some(value) => wanted == "*" || wanted == value,
+        self.tags.iter().all(|(key, expected)| match tags.get(key) {
+            Some(value) => expected == "*" || expected == value,
             None => false,
         })
     }
 }
 
-/// A policy that is in force, with what decides between equally specific ones.
+/// A legacy policy with the metadata that breaks ties between equally specific matches.
 #[derive(Debug, PartialEq)]
 pub struct Legacy<S> {
-    by: By,
+    name: PolicyRef,
     created: i64,
     pub spec: S,
 }
 
 impl<S> Legacy<S> {
-    /// `name` is the one that its owner gave it, equal in every zone; `created` in milliseconds since 1970.
+    /// Creates a policy. `name` is the name at its owner, which is the same in every zone.
+    /// `created` is in Unix milliseconds.
     pub fn new(kind: &'static str, name: &str, created: i64, spec: S) -> Self {
-        Self { by: Arc::new(PolicyName { kind, name: name.into() }), created, spec }
+        Self { name: Arc::new(PolicyName { kind, name: name.into() }), created, spec }
     }
 }
 
-/// How specific a match is: all tags count first, then those that ask for an exact value.
+/// The specificity of a selector: its number of tags, then its number of exact values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     tags: usize,
@@ -65,7 +69,7 @@ struct Rank {
 }
 
 impl Rank {
-    fn of(selector: &Selector) -> Self {
+    fn new(selector: &Selector) -> Self {
         let exact = selector.tags.values().filter(|value| *value != "*").count();
         Self { tags: selector.tags.len(), exact }
     }
@@ -75,20 +79,20 @@ impl Rank {
     }
 }
 
-/// The best selector that matches any of the tag sets.
-fn best(selectors: &[Selector], tags: &[&Tags]) -> Option<Rank> {
+/// Returns the highest rank among the selectors that match any of the tag sets.
+fn best_rank(selectors: &[Selector], tags: &[&Tags]) -> Option<Rank> {
     let matching = selectors.iter().filter(|s| tags.iter().any(|tags| s.matches(tags)));
-    matching.map(Rank::of).max()
+    matching.map(Rank::new).max()
 }
 
-/// The most specific policy, then the youngest, then the first by name, then the first that is given.
-fn ruling<'a, K, S>(
+/// Returns the most specific policy. Ties go to the newest, then by name, then by input order.
+fn most_specific<'a, K, S>(
     ranked: impl Iterator<Item = (Rank, K, &'a Legacy<S>)>,
 ) -> Option<(K, &'a Legacy<S>)> {
-    let weight = |(rank, _, policy): &(Rank, K, &'a Legacy<S>)| {
-        Reverse((*rank, policy.created, Reverse(&*policy.by.name)))
+    let sort_key = |(rank, _, policy): &(Rank, K, &'a Legacy<S>)| {
+        Reverse((*rank, policy.created, Reverse(&*policy.name.name)))
     };
-    ranked.min_by(|a, b| weight(a).cmp(&weight(b))).map(|(_, key, policy)| (key, policy))
+    ranked.min_by(|a, b| sort_key(a).cmp(&sort_key(b))).map(|(_, key, policy)| (key, policy))
 }
 
 #[cfg(test)]

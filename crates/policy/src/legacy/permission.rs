@@ -1,8 +1,8 @@
-//! TrafficPermission: who may call, in meshes with mTLS.
+//! TrafficPermission: access control for meshes with mTLS.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Legacy, Selector, best, ruling};
+use super::{Legacy, Selector, best_rank, most_specific};
 use crate::plan::Value;
 use crate::tags::Tags;
 
@@ -13,18 +13,19 @@ pub struct TrafficPermission {
     pub destinations: Vec<Selector>,
 }
 
-/// Who may call an inbound with these tags: the sources of the permission that rules it, and nobody without one.
+/// Returns the sources of the most specific permission that matches the inbound's tags, or an empty
+/// list if none matches.
 pub fn callers<'a>(
     permissions: impl Iterator<Item = &'a Legacy<TrafficPermission>>,
     inbound: &Tags,
 ) -> Value<Vec<Selector>> {
     let ranked = permissions.filter_map(|policy| {
-        let rank = best(&policy.spec.destinations, &[inbound])?;
+        let rank = best_rank(&policy.spec.destinations, &[inbound])?;
         Some((rank, (), policy))
     });
     let mut callers = Value::default(Vec::new());
-    if let Some(((), policy)) = ruling(ranked) {
-        callers.set(Some(policy.spec.sources.clone()), &policy.by);
+    if let Some(((), policy)) = most_specific(ranked) {
+        callers.set(Some(policy.spec.sources.clone()), &policy.name);
     }
     callers
 }

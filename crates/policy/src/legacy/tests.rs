@@ -25,8 +25,8 @@ fn route(name: &str, source: &str, destination: &str) -> Legacy<TrafficRoute> {
 }
 
 #[test]
-fn the_most_specific_permission_rules() {
-    for (what, policies, winner) in [
+fn most_specific_permission_wins() {
+    for (case, policies, winner) in [
         ("none matches", vec![permission("a", 1, "service=api")], None),
         (
             "an exact value beats a wildcard",
@@ -39,7 +39,7 @@ fn the_most_specific_permission_rules() {
             Some("a"),
         ),
         (
-            "the younger wins a tie",
+            "the newer policy wins a tie",
             vec![permission("a", 1, "service=web"), permission("b", 2, "service=web")],
             Some("b"),
         ),
@@ -48,17 +48,17 @@ fn the_most_specific_permission_rules() {
             vec![permission("b", 1, "service=web"), permission("a", 1, "service=web")],
             Some("a"),
         ),
-        ("a wildcard asks for the tag", vec![permission("a", 1, "service=web,team=*")], None),
+        ("a wildcard requires the tag", vec![permission("a", 1, "service=web,team=*")], None),
     ] {
         let inbound = selector("service=web,version=v1").tags;
         let callers = callers(policies.iter(), &inbound);
-        assert_eq!(callers.by().map(|by| &*by.name), winner, "{what}");
-        assert_eq!(callers.len(), usize::from(winner.is_some()), "{what}");
+        assert_eq!(callers.policy().map(|by| &*by.name), winner, "{case}");
+        assert_eq!(callers.len(), usize::from(winner.is_some()), "{case}");
     }
 }
 
 #[test]
-fn a_route_needs_both_ends() {
+fn route_must_match_source_and_destination() {
     let routes = [
         route("all", "service=*", "service=*"),
         route("from-web", "service=web", "service=*"),
@@ -66,40 +66,41 @@ fn a_route_needs_both_ends() {
         route("other", "service=db", "service=api"),
     ];
     let source = selector("service=web").tags;
-    let won = |sources: &[&Tags], service: &str| {
-        let named = routes.iter().map(|route| (&*route.by.name, route));
-        ruling_route(named, sources, service).map(|(name, _)| name)
+    let winner = |sources: &[&Tags], service: &str| {
+        let named = routes.iter().map(|route| (&*route.name.name, route));
+        select_route(named, sources, service).map(|(name, _)| name)
     };
-    assert_eq!(won(&[&source], "db"), Some("from-web"));
-    assert_eq!(won(&[&source], "api"), Some("from-web"), "a tie: first by name");
-    assert_eq!(won(&[&selector("service=x").tags], "api"), Some("to-api"));
-    assert_eq!(won(&[], "api"), None, "a proxy without tags is no source");
+    assert_eq!(winner(&[&source], "db"), Some("from-web"));
+    assert_eq!(winner(&[&source], "api"), Some("from-web"), "a tie: first by name");
+    assert_eq!(winner(&[&selector("service=x").tags], "api"), Some("to-api"));
+    assert_eq!(winner(&[], "api"), None, "a proxy without tags matches no source");
 }
 
 #[test]
-fn a_route_shares_out_what_the_outbound_names() {
+fn route_splits_traffic_by_weight() {
     let outbound = selector("service=api,version=v1").tags;
-    let shared = |split: &[(u32, &str)]| {
+    let resolve = |split: &[(u32, &str)]| {
         let mut route = route("split", "service=*", "service=*");
         let entry = |(weight, to): &(u32, &str)| SplitEntry {
             weight: *weight,
             destination: selector(to).tags,
         };
         route.spec.conf.split = split.iter().map(entry).collect();
-        let shares = route.destinations(&outbound)?;
-        assert_eq!(shares.by().map(|by| &*by.name), Some("split"));
+        let destinations = route.destinations(&outbound)?;
+        assert_eq!(destinations.policy().map(|by| &*by.name), Some("split"));
         let text = |to: &Destination| format!("{} {:?} {}", to.service, to.tags, to.weight);
-        Ok(shares.iter().map(text).collect::<Vec<_>>())
+        Ok(destinations.iter().map(text).collect::<Vec<_>>())
     };
-    let twice = [(1, "service=*"), (2, "service=api"), (3, "service=db,version=v2"), (0, "x=y")];
+    let duplicates =
+        [(1, "service=*"), (2, "service=api"), (3, "service=db,version=v2"), (0, "x=y")];
     assert_eq!(
-        shared(&twice).unwrap(),
+        resolve(&duplicates).unwrap(),
         [r#"api {"version": "v1"} 3"#, r#"db {"version": "v2"} 3"#],
-        "equal destinations are one, and what they leave open is the outbound's"
+        "equal destinations are merged and inherit the outbound's tags"
     );
-    assert_eq!(shared(&[(0, "service=api")]), Err(UnusableShares::None));
-    let many = [(u32::MAX, "service=api"), (1, "service=db")];
-    assert_eq!(shared(&many), Err(UnusableShares::TooMany));
-    let own = named_by(&outbound);
-    assert_eq!((own.by(), own.len(), &*own[0].service), (None, 1, "api"));
+    assert_eq!(resolve(&[(0, "service=api")]), Err(InvalidWeights::AllZero));
+    let overflowing = [(u32::MAX, "service=api"), (1, "service=db")];
+    assert_eq!(resolve(&overflowing), Err(InvalidWeights::Overflow));
+    let default = default_destinations(&outbound);
+    assert_eq!((default.policy(), default.len(), &*default[0].service), (None, 1, "api"));
 }

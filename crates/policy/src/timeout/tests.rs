@@ -19,27 +19,27 @@ fn policies(all: &[(&str, Value)]) -> Policies<String> {
     policies
 }
 
-fn with_proxy<T>(labels: &Labels, ports: &[u16], then: impl FnOnce(&Proxy<'_>) -> T) -> T {
+fn with_proxy<T>(labels: &Labels, ports: &[u16], f: impl FnOnce(&Proxy<'_>) -> T) -> T {
     let service = tags(&[("kuma.io/service", "api")]);
     let name = |port: &u16| if *port == 9000 { "admin" } else { "" };
     let inbound = |port: &u16| Inbound { port: *port, name: name(port), tags: &service };
     let inbounds = ports.iter().map(inbound).collect();
-    then(&Proxy { name: "api-1", labels, is_gateway: false, inbounds })
+    f(&Proxy { name: "api-1", labels, is_gateway: false, inbounds })
 }
 
 fn after(seconds: u64) -> Limit {
     Limit::After(Duration::from_secs(seconds))
 }
 
-/// The connect timeout, the limit of a request, and who set that.
-fn told(plan: &TrafficPlan) -> (u64, Limit, Option<String>) {
+/// Returns the connect timeout, the request timeout and the policy that set the latter.
+fn summarize(plan: &TrafficPlan) -> (u64, Limit, Option<String>) {
     let request = &plan.timeouts.request;
-    let by = request.by().map(|by| by.name.to_string());
-    (plan.timeouts.connect.as_secs(), **request, by)
+    let policy = request.policy().map(|policy| policy.name.to_string());
+    (plan.timeouts.connect.as_secs(), **request, policy)
 }
 
 #[test]
-fn how_narrowly_a_proxy_is_selected_comes_before_its_destinations() {
+fn proxy_specificity_outranks_destination() {
     let all = policies(&[
         (
             "all",
@@ -58,21 +58,21 @@ fn how_narrowly_a_proxy_is_selected_comes_before_its_destinations() {
             "targetRef": {"kind": "Mesh"}, "default": {"http": {"requestTimeout": "3s"}}}]}),
         ),
     ]);
-    let by = |name: &str| Some(name.to_owned());
+    let policy = |name: &str| Some(name.to_owned());
     for (app, service, expected) in [
-        ("web", "backend", (2, after(3), by("web"))),
-        ("other", "backend", (2, after(5), by("backend"))),
-        ("other", "cache", (2, after(10), by("all"))),
+        ("web", "backend", (2, after(3), policy("web"))),
+        ("other", "backend", (2, after(5), policy("backend"))),
+        ("other", "cache", (2, after(10), policy("all"))),
     ] {
         with_proxy(&Labels::from([("app".to_owned(), app.to_owned())]), &[80], |proxy| {
             let plan = all.selecting(proxy).outbound(service, true);
-            assert_eq!(told(&plan), expected, "{app} to {service}");
+            assert_eq!(summarize(&plan), expected, "{app} to {service}");
         });
     }
 }
 
 #[test]
-fn inbounds_are_ruled_by_both_generations() {
+fn from_and_rules_both_configure_inbounds() {
     let (rules, from) = (
         json!({"rules": [{"default": {"http": {"requestTimeout": "30s"}}}]}),
         json!({"from": [{"targetRef": {"kind": "Mesh"},
@@ -84,21 +84,21 @@ fn inbounds_are_ruled_by_both_generations() {
         let all = policies(&[("base", base), ("admin", admin)]);
         with_proxy(&Labels::new(), &[8080, 9000], |proxy| {
             let selected = all.selecting(proxy);
-            let by = |name: &str| Some(name.to_owned());
-            assert_eq!(told(&selected.inbound(0, true)), (10, after(30), by("base")));
-            assert_eq!(told(&selected.inbound(1, true)), (10, Limit::Never, by("admin")));
-            assert_eq!(told(&selected.outbound("x", true)), (5, Limit::Never, None));
+            let policy = |name: &str| Some(name.to_owned());
+            assert_eq!(summarize(&selected.inbound(0, true)), (10, after(30), policy("base")));
+            assert_eq!(summarize(&selected.inbound(1, true)), (10, Limit::Never, policy("admin")));
+            assert_eq!(summarize(&selected.outbound("x", true)), (5, Limit::Never, None));
         });
     }
 }
 
 #[test]
-fn a_document_is_refused_by_the_names_of_its_fields() {
+fn reports_violations_with_field_paths() {
     let mesh = json!({"kind": "Mesh"});
-    let good = json!({"idleTimeout": "1h"});
+    let valid = json!({"idleTimeout": "1h"});
     for (spec, field, reason) in [
         (json!({}), "", "at least one of"),
-        (json!({"to": [{"default": good}]}), "to[0]", "missing field `targetRef`"),
+        (json!({"to": [{"default": valid}]}), "to[0]", "missing field `targetRef`"),
         (
             json!({"to": [{"targetRef": mesh, "default": {}}]}),
             "to[0].default",
@@ -112,48 +112,49 @@ fn a_document_is_refused_by_the_names_of_its_fields() {
         (
             json!({"to": [{"targetRef": mesh, "default": {"http": {"requestTimeout": 15}}}]}),
             "to[0].default.http.requestTimeout",
-            "expected a duration such as 30s",
+            "expected a non-negative duration such as 30s",
         ),
         (
-            json!({"to": [{"targetRef": {"kind": "MeshHTTPRoute", "name": "r"}, "default": good}]}),
+            json!({"to": [{"targetRef": {"kind": "MeshHTTPRoute", "name": "r"}, "default": valid}]}),
             "to[0].targetRef.kind",
-            "not in this version yet",
+            "not supported yet",
         ),
         (
-            json!({"to": [{"targetRef": {"kind": "MeshSubset"}, "default": good}]}),
+            json!({"to": [{"targetRef": {"kind": "MeshSubset"}, "default": valid}]}),
             "to[0].targetRef.kind",
             "'MeshSubset' is not supported",
         ),
         (
-            json!({"targetRef": {"kind": "MeshGateway", "name": "g"}, "rules": [{"default": good}]}),
+            json!({"targetRef": {"kind": "MeshGateway", "name": "g"}, "rules": [{"default": valid}]}),
             "targetRef.kind",
-            "not in this version yet",
+            "not supported yet",
         ),
         (
-            json!({"rules": [{"matches": [{}], "default": good}]}),
+            json!({"rules": [{"matches": [{}], "default": valid}]}),
             "rules[0].matches",
-            "not in this version yet",
+            "not supported yet",
         ),
         (
-            json!({"rules": [{"default": good}], "to": [{"targetRef": mesh, "default": good}]}),
+            json!({"rules": [{"default": valid}], "to": [{"targetRef": mesh, "default": valid}]}),
             "to",
             "must be empty",
         ),
     ] {
-        let findings = MESH_TIMEOUT.read(&spec).findings;
-        let found = findings.iter().any(|one| one.field == field && one.reason.contains(reason));
-        assert!(found, "{spec}: {findings:?}");
+        let violations = MESH_TIMEOUT.parse(&spec).violations;
+        let found = violations.iter().any(|v| v.field == field && v.reason.contains(reason));
+        assert!(found, "{spec}: {violations:?}");
     }
-    let strange = json!({"to": [{"targetRef": mesh, "default": {"idleTimeout": "1m", "tcp": 1}}]});
-    let reading = MESH_TIMEOUT.read(&strange);
-    assert_eq!((reading.unknown, reading.findings), (vec!["to[0].default.tcp".to_owned()], vec![]));
+    let with_unknown_field =
+        json!({"to": [{"targetRef": mesh, "default": {"idleTimeout": "1m", "tcp": 1}}]});
+    let parsed = MESH_TIMEOUT.parse(&with_unknown_field);
+    assert_eq!((parsed.unknown, parsed.violations), (vec!["to[0].default.tcp".to_owned()], vec![]));
     let canonical = r#"{"to":[{"targetRef":{"kind":"Mesh"},"default":{"idleTimeout":"1m0s"}}]}"#;
-    assert_eq!(reading.canonical, canonical);
+    assert_eq!(parsed.canonical, canonical);
 }
 
 #[test]
-fn a_port_number_selects_only_an_unnamed_inbound() {
-    // The last inbound stands for a gateway or the metrics listener.
+fn port_number_selects_only_unnamed_inbound() {
+    // The last inbound represents a gateway or the metrics listener.
     for (section, expected) in [
         ("8080", [true, false, false]),
         ("9000", [false; 3]),
@@ -165,7 +166,8 @@ fn a_port_number_selects_only_an_unnamed_inbound() {
             "rules": [{"default": {"http": {"requestTimeout": "1s"}}}]});
         let all = policies(&[("a", spec)]);
         with_proxy(&Labels::new(), &[8080, 9000, 0], |proxy| {
-            let selected = |at| told(&all.selecting(proxy).inbound(at, true)).2.is_some();
+            let selected =
+                |index| summarize(&all.selecting(proxy).inbound(index, true)).2.is_some();
             assert_eq!([0, 1, 2].map(selected), expected, "{section:?}");
         });
     }
@@ -176,20 +178,20 @@ fn timeout_to(target: Value) -> Value {
 }
 
 #[test]
-fn a_proxy_without_inbounds_is_selected_by_name() {
+fn selects_proxy_without_inbounds_by_name() {
     let mut spec = timeout_to(json!({"kind": "Mesh"}));
     spec["targetRef"] = json!({"kind": "Dataplane", "name": "api-1"});
     let all = policies(&[("a", spec)]);
     let plan = with_proxy(&Labels::new(), &[], |proxy| all.selecting(proxy).outbound("db", true));
-    assert_eq!(told(&plan).1, after(1));
+    assert_eq!(summarize(&plan).1, after(1));
 }
 
 #[test]
-fn the_policy_name_outranks_a_service_tag_destination() {
+fn policy_name_outranks_service_tag_destination() {
     let all = policies(&[
         ("a", timeout_to(json!({"kind": "Mesh"}))),
         ("b", timeout_to(json!({"kind": "MeshService", "name": "db"}))),
     ]);
     let plan = with_proxy(&Labels::new(), &[80], |proxy| all.selecting(proxy).outbound("db", true));
-    assert_eq!(told(&plan).2.as_deref(), Some("a"));
+    assert_eq!(summarize(&plan).2.as_deref(), Some("a"));
 }

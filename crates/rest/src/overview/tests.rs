@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use higuma_model::spec::CaTerms;
+use higuma_model::spec::CaParams;
 use higuma_model::spec::{DiscoverySubscription, Health, KdsSubscription, ZoneStatus};
 use higuma_model::testing::{dataplane, snapshot, zone, zone_ingress, zone_status};
 use higuma_model::{Loopback, Owner, Role, canonical_spec, testing};
@@ -14,21 +14,21 @@ use crate::progress::Progress;
 struct NoKeys;
 
 impl Authority for NoKeys {
-    fn builtin_ca(&self, mesh: &str, _: &str, _: CaTerms) -> Result<CaPair, AuthorityError> {
+    fn builtin_ca(&self, mesh: &str, _: &str, _: CaParams) -> Result<CaPair, AuthorityError> {
         Err(AuthorityError::AtGlobal(mesh.to_owned()))
     }
 }
 
-/// What a test's node knows: of zone east that all its proxies run 40, but web-2.
-struct Known;
+/// Fixed progress: all proxies in zone east are at version 40, except web-2.
+struct FakeProgress;
 
-impl Progress for Known {
+impl Progress for FakeProgress {
     fn zone(&self, zone: &str) -> Option<ZoneProgress> {
         let laggard = Laggard {
             mesh: "default".to_owned(),
             name: "web-2".to_owned(),
             version: 31,
-            reason: "it refused a listener".to_owned(),
+            reason: "listener rejected".to_owned(),
         };
         let behind = ZoneProgress { received: 40, version: 31, ..ZoneProgress::default() };
         match zone {
@@ -43,19 +43,19 @@ impl Progress for Known {
         if zone != "east" {
             return None;
         }
-        let reason = (key.name() == "web-2").then(|| "it refused a listener".to_owned());
+        let reason = (key.name() == "web-2").then(|| "listener rejected".to_owned());
         let version = if reason.is_some() { 31 } else { 40 };
         Some(ProxyProgress { version, up_to_date: reason.is_none(), reason })
     }
 
-    fn unused(&self, ingress: &Key) -> Option<String> {
+    fn ingress_problem(&self, ingress: &Key) -> Option<String> {
         (ingress.name() == "lost").then(|| "no address".to_owned())
     }
 }
 
-async fn api(folder: &tempfile::TempDir, role: Role) -> Api {
+async fn api(dir: &tempfile::TempDir, role: Role) -> Api {
     let store = Store::open(Options {
-        folder: folder.path().to_owned(),
+        data_dir: dir.path().to_owned(),
         node: 1,
         members: BTreeMap::from([(1, "127.0.0.1:1".to_owned())]),
         listener: None,
@@ -68,9 +68,9 @@ async fn api(folder: &tempfile::TempDir, role: Role) -> Api {
         store: store.await.unwrap(),
         role,
         authority: Arc::new(NoKeys),
-        progress: Arc::new(Known),
+        progress: Arc::new(FakeProgress),
         quota: higuma_model::DEFAULT_QUOTA_BYTES,
-        loopback: Loopback::Refused,
+        loopback: Loopback::Denied,
         localhost_is_admin: true,
         roles: tokio::sync::watch::channel(Arc::default()).1,
         version: "0.0.0-test",
@@ -80,21 +80,26 @@ async fn api(folder: &tempfile::TempDir, role: Role) -> Api {
     }
 }
 
-fn insight<T: KindSpec + Serialize>(mesh: &str, name: &str, spec: &T, like: Resource) -> Resource {
+fn insight<T: KindSpec + Serialize>(
+    mesh: &str,
+    name: &str,
+    spec: &T,
+    template: Resource,
+) -> Resource {
     let key = Key::new(T::KIND, mesh, name);
-    Resource { key, spec: canonical_spec(spec).unwrap(), ..like }
+    Resource { key, spec: canonical_spec(spec).unwrap(), ..template }
 }
 
 const DRAINING: ZoneStatus = ZoneStatus { offline: false, draining: true };
 
 const OPEN: &str = "2026-01-02T00:00:00Z";
 
-fn connected(name: &str, node: &str, over: bool) -> Resource {
+fn connected(name: &str, node: &str, closed: bool) -> Resource {
     let subscription = KdsSubscription {
         id: "a".to_owned(),
         global_instance_id: node.to_owned(),
         connect_time: Some(OPEN.to_owned()),
-        disconnect_time: over.then(|| OPEN.to_owned()),
+        disconnect_time: closed.then(|| OPEN.to_owned()),
         ..KdsSubscription::default()
     };
     let spec = ZoneInsight { subscriptions: vec![subscription] };
@@ -108,15 +113,15 @@ fn running(proxy: &Resource) -> Resource {
     insight(proxy.key.mesh(), proxy.key.name(), &spec, proxy.clone())
 }
 
-fn web(name: &str, of: &str, version: u64) -> Resource {
+fn web(name: &str, zone_name: &str, version: u64) -> Resource {
     let web = dataplane(name).tag("kuma.io/service", "web").inbound(8080);
-    web.resource(Owner::zone(of), version)
+    web.resource(Owner::zone(zone_name), version)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dataplane_is_shown_as_kuma_shows_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let api = api(&folder, Role::Global).await;
+async fn dataplane_overview_matches_kuma() {
+    let dir = tempfile::tempdir().unwrap();
+    let api = api(&dir, Role::Global).await;
     let proxy = web("web-1", "east", 7);
     let state = snapshot([proxy.clone(), connected("east", "1", false), running(&proxy)]);
     let expected = json!({
@@ -134,7 +139,7 @@ async fn a_dataplane_is_shown_as_kuma_shows_it() {
         ]}},
         "dataplaneInsight": {"subscriptions": [state
             .get(&Key::new(Kind::DataplaneInsight, "default", "web-1"))
-            .map(|insight| plain(insight)["subscriptions"][0].clone())
+            .map(|insight| spec_json(insight)["subscriptions"][0].clone())
             .unwrap()]},
         "higuma": {"version": 40, "upToDate": true, "status": "Online", "reason": null},
     });
@@ -143,10 +148,10 @@ async fn a_dataplane_is_shown_as_kuma_shows_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connected_proxy_is_as_good_as_its_applications() {
-    let folder = tempfile::tempdir().unwrap();
-    let api = api(&folder, Role::Global).await;
-    let shown = |ready: [bool; 2]| {
+async fn proxy_status_reflects_application_health() {
+    let dir = tempfile::tempdir().unwrap();
+    let api = api(&dir, Role::Global).await;
+    let overview = |ready: [bool; 2]| {
         let two = dataplane("web-1").tag("kuma.io/service", "web").inbound(80).inbound(81);
         let mut proxy = two.resource(Owner::zone("east"), 7);
         let mut spec: Dataplane = proxy.decode().unwrap();
@@ -158,17 +163,17 @@ async fn a_connected_proxy_is_as_good_as_its_applications() {
         let higuma = view(&api, &state, &proxy)["higuma"].clone();
         (higuma["status"].clone(), higuma["reason"].clone())
     };
-    assert_eq!(shown([true, true]), (json!("Online"), Value::Null));
+    assert_eq!(overview([true, true]), (json!("Online"), Value::Null));
     let one = json!("not ready: inbound 81 (web)");
-    assert_eq!(shown([true, false]), (json!("Partially degraded"), one));
+    assert_eq!(overview([true, false]), (json!("Partially degraded"), one));
     let all = json!("not ready: inbound 80 (web), 81 (web)");
-    assert_eq!(shown([false, false]), (json!("Offline"), all));
+    assert_eq!(overview([false, false]), (json!("Offline"), all));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn zones_say_how_they_are() {
-    let folder = tempfile::tempdir().unwrap();
-    let api = api(&folder, Role::Global).await;
+async fn reports_zone_status() {
+    let dir = tempfile::tempdir().unwrap();
+    let api = api(&dir, Role::Global).await;
     let state = snapshot([
         connected("east", "1", false),
         connected("fresh", "1", false),
@@ -182,8 +187,8 @@ async fn zones_say_how_they_are() {
         zone_status("left", DRAINING, 4),
         zone_status("empty", DRAINING, 4),
     ]);
-    let east = "the proxy furthest behind, web-2 of mesh default, runs version 31: it refused a \
-                listener";
+    let east =
+        "the proxy furthest behind, web-2 of mesh default, runs version 31: listener rejected";
     for (name, status, version, up_to_date, reason) in [
         ("east", "Online", Some(31), Some(false), Some(east)),
         ("fresh", "Online", Some(40), Some(true), None),
@@ -192,43 +197,48 @@ async fn zones_say_how_they_are() {
             "Online",
             Some(40),
             Some(false),
-            Some("what was written after version 40 is on its way"),
+            Some("changes after version 40 are being delivered"),
         ),
-        ("silent", "Online", None, None, Some("it has not reported yet")),
+        ("silent", "Online", None, None, Some("zone has not reported yet")),
         (
             "west",
             "Online",
             None,
             None,
-            Some("node 2 of the global holds the zone's stream, and does not answer this one"),
+            Some("zone is connected to global node 2, which is unreachable from this node"),
         ),
-        ("gone", "Offline", None, None, Some("its control plane is not connected")),
-        ("left", "Draining", None, None, Some("it has not reported yet")),
+        ("gone", "Offline", None, None, Some("zone control plane is not connected")),
+        ("left", "Draining", None, None, Some("zone has not reported yet")),
         (
             "empty",
             "Offline",
             None,
             None,
-            Some("it is draining; its control plane is not connected"),
+            Some("zone is draining; zone control plane is not connected"),
         ),
-        ("never", "Offline", None, None, Some("its control plane is not connected")),
+        ("never", "Offline", None, None, Some("zone control plane is not connected")),
         ("disabled", "Offline", None, None, Some("the zone is disabled")),
     ] {
         let zone = if name == "disabled" { zone(name).disabled() } else { zone(name) };
-        let shown = view(&api, &state, &zone.resource(Owner::Global, 3));
+        let overview = view(&api, &state, &zone.resource(Owner::Global, 3));
         let higuma = json!({"version": version, "upToDate": up_to_date, "status": status,
             "reason": reason});
-        assert_eq!((&shown["higuma"], &shown["type"]), (&higuma, &json!("ZoneOverview")), "{name}");
-        assert_eq!(shown["zoneInsight"].is_object(), name != "never", "{name}");
+        assert_eq!(
+            (&overview["higuma"], &overview["type"]),
+            (&higuma, &json!("ZoneOverview")),
+            "{name}"
+        );
+        assert_eq!(overview["zoneInsight"].is_object(), name != "never", "{name}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn proxies_say_how_they_are() {
-    let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let global = api(&folders[0], Role::Global).await;
-    let east = api(&folders[1], Role::Zone("east".into())).await;
-    let ingress = |name: &str, of: &str| zone_ingress(name).resource(Owner::zone(of), 5);
+async fn reports_proxy_status() {
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let global = api(&dirs[0], Role::Global).await;
+    let east = api(&dirs[1], Role::Zone("east".into())).await;
+    let ingress =
+        |name: &str, zone_name: &str| zone_ingress(name).resource(Owner::zone(zone_name), 5);
     let [web_1, web_2, dead, lost, west] = [
         web("web-1", "east", 7),
         web("web-2", "east", 7),
@@ -245,31 +255,31 @@ async fn proxies_say_how_they_are() {
         running(&lost),
         running(&west),
     ]);
-    let refused = Some("it refused a listener");
-    let off = Some("its proxy is not connected to the zone");
-    for (what, api, proxy, status, version, reason) in [
+    let rejected = Some("listener rejected");
+    let offline = Some("proxy is not connected to the zone");
+    for (case, api, proxy, status, version, reason) in [
         ("fine", &global, &web_1, "Online", Some(40), None),
-        ("behind", &global, &web_2, "Online", Some(31), refused),
-        ("in its zone", &east, &web_2, "Online", Some(31), refused),
-        ("without a stream", &global, &dead, "Offline", None, off),
+        ("behind", &global, &web_2, "Online", Some(31), rejected),
+        ("in its zone", &east, &web_2, "Online", Some(31), rejected),
+        ("without a stream", &global, &dead, "Offline", None, offline),
         (
-            "of an offline zone",
+            "in an offline zone",
             &global,
             &lost,
             "Online",
             None,
-            Some("zone gone is offline; this is what it said last"),
+            Some("zone gone is offline; showing its last report"),
         ),
         (
-            "another node knows",
+            "connected to another node",
             &global,
             &west,
             "Online",
             None,
-            Some("node 2 of the global holds the zone's stream, and does not answer this one"),
+            Some("zone is connected to global node 2, which is unreachable from this node"),
         ),
         ("ingress", &global, &ingress("in", "east"), "Online", Some(40), None),
-        ("offline ingress", &global, &ingress("in", "gone"), "Offline", None, off),
+        ("offline ingress", &global, &ingress("in", "gone"), "Offline", None, offline),
         ("ingress in its zone", &east, &ingress("in", "east"), "Online", Some(40), None),
         (
             "ingress of another zone",
@@ -277,26 +287,19 @@ async fn proxies_say_how_they_are() {
             &ingress("in", "west"),
             "Unknown",
             None,
-            Some("zone west and the global know how it is"),
+            Some("status is known only to zone west and the global"),
         ),
-        (
-            "ingress that is not used",
-            &east,
-            &ingress("lost", "west"),
-            "Unknown",
-            None,
-            Some("no address"),
-        ),
+        ("unused ingress", &east, &ingress("lost", "west"), "Unknown", None, Some("no address")),
     ] {
-        let shown = view(api, &state, proxy)["higuma"].clone();
-        assert_eq!(shown["status"], status, "{what}: {shown}");
-        assert_eq!(shown["version"], json!(version), "{what}: {shown}");
-        assert_eq!(shown["reason"], json!(reason), "{what}: {shown}");
+        let overview = view(api, &state, proxy)["higuma"].clone();
+        assert_eq!(overview["status"], status, "{case}: {overview}");
+        assert_eq!(overview["version"], json!(version), "{case}: {overview}");
+        assert_eq!(overview["reason"], json!(reason), "{case}: {overview}");
     }
 }
 
 #[test]
-fn overviews_have_kumas_paths() {
+fn parses_kuma_overview_paths() {
     let one = |kind, mesh: &str, name: &str| Some(Target::One(Key::new(kind, mesh, name)));
     let all = |kind, mesh: Option<&str>| Some(Target::All { kind, mesh: mesh.map(str::to_owned) });
     for (path, expected) in [
@@ -320,19 +323,20 @@ fn overviews_have_kumas_paths() {
 }
 
 #[test]
-fn a_zone_that_has_a_meshs_key_is_named() {
+fn flags_zone_holding_mesh_ca_key() {
     let key = ca_private_key_key("default", "ca-1");
     let key = testing::secret(key.mesh(), key.name(), b"key", Owner::Global, 2);
-    let shares = zone("kuma").resource(Owner::Global, 3);
-    let shares = Resource { spec: Spec::Json(r#"{"sharedCA":true}"#.into()), ..shares };
+    let shared_ca_zone = zone("kuma").resource(Owner::Global, 3);
+    let shared_ca_zone =
+        Resource { spec: Spec::Json(r#"{"sharedCA":true}"#.into()), ..shared_ca_zone };
     let mesh = testing::mesh("default").mtls("ca-1").resource(Owner::Global, 1);
-    let mut snapshot = snapshot([mesh, key, shares]);
+    let mut snapshot = snapshot([mesh, key, shared_ca_zone]);
     let reason =
         |snapshot: &Snapshot, zone| with_mesh_keys(State::default(), snapshot, zone).reason;
-    assert_eq!(reason(&snapshot, "east"), None, "no zone can do without yet");
+    assert_eq!(reason(&snapshot, "east"), None, "zone CAs are not available yet");
     while snapshot.cluster_version() < ClusterVersion::ZONE_CAS {
         snapshot.upgrade(snapshot.cluster_version().next());
     }
-    assert!(reason(&snapshot, "east").is_some_and(|why| why.contains("the CA of default")));
+    assert!(reason(&snapshot, "east").is_some_and(|text| text.contains("the CA of default")));
     assert!(reason(&snapshot, "kuma").is_some(), "a stored sharedCA has no effect");
 }

@@ -1,20 +1,22 @@
-//! Changes of the secrets that tokens rest on.
+//! Updates of signing keys and revocation lists.
 
-use higuma_model::{Check, Key, Operation, Origin, Refusal, Snapshot, Terms, Transaction};
+use higuma_model::{
+    ApplyRejection, Check, Key, Operation, Origin, Snapshot, Transaction, WriteOptions,
+};
 use higuma_store::{Consistency, WriteError};
-use higuma_tokens::Family;
+use higuma_tokens::TokenKind;
 use http::StatusCode;
 use http::request::Parts;
 use serde_json::Value;
 
-use super::routes::DOING;
-use crate::answer::Answer;
+use super::routes::ACTION;
 use crate::api::{Api, now};
 use crate::error::ApiError;
 use crate::origin;
-use crate::write::{MAX_ROUNDS, random};
+use crate::response::ApiResponse;
+use crate::write::{MAX_ATTEMPTS, random};
 
-/// What is to be done, and what is answered then.
+/// The operations to write and the response to return.
 pub(super) struct Change {
     operations: Vec<Operation>,
     status: StatusCode,
@@ -22,7 +24,7 @@ pub(super) struct Change {
 }
 
 impl Change {
-    pub(super) fn of(operations: Vec<Operation>, status: StatusCode, body: Value) -> Self {
+    pub(super) fn new(operations: Vec<Operation>, status: StatusCode, body: Value) -> Self {
         Self { operations, status, body }
     }
 
@@ -31,57 +33,62 @@ impl Change {
     }
 }
 
-/// Makes a change on the state as it is, and again if that was another one meanwhile.
+/// Builds a change from the current state and writes it, retrying on conflict.
 pub(super) async fn change(
     api: &Api,
-    family: &Family,
+    kind: &TokenKind,
     parts: &Parts,
-    make: impl Fn(&Snapshot) -> Result<Change, ApiError>,
-) -> Result<Answer, ApiError> {
-    let origin: Origin = origin::of(api, DOING, parts)?;
-    for round in 1.. {
+    build: impl Fn(&Snapshot) -> Result<Change, ApiError>,
+) -> Result<ApiResponse, ApiError> {
+    let origin: Origin = origin::from_request(api, ACTION, parts)?;
+    for attempt in 1.. {
         let read = api.store.read(Consistency::Linearizable).await;
-        let snapshot = read.map_err(|error| (DOING, error))?;
-        let mut checks: Vec<_> = mesh(&snapshot, family)?.into_iter().map(Check::Exists).collect();
-        let Change { operations, status, body } = make(&snapshot)?;
-        let answer = |version| Answer { status, version, modified_at: None, body, replayed: false };
+        let snapshot = read.map_err(|error| (ACTION, error))?;
+        let mut checks: Vec<_> = mesh(&snapshot, kind)?.into_iter().map(Check::Exists).collect();
+        let Change { operations, status, body } = build(&snapshot)?;
+        let respond =
+            |version| ApiResponse { status, version, modified_at: None, body, replayed: false };
         if operations.is_empty() {
-            return Ok(answer(snapshot.version()));
+            return Ok(respond(snapshot.version()));
         }
-        checks.extend(operations.iter().filter_map(|operation| as_seen(&snapshot, operation)));
+        checks.extend(
+            operations.iter().filter_map(|operation| unchanged_check(&snapshot, operation)),
+        );
         let transaction = Transaction {
             id: snapshot.request_id(now(), random()),
             at: now(),
             writer: api.role.owner(),
-            demands: Vec::new(),
+            preconditions: Vec::new(),
             checks,
             operations,
-            terms: Terms { quota: Some(api.quota), ..Terms::default() },
+            options: WriteOptions { quota: Some(api.quota), ..WriteOptions::default() },
         };
-        match api.store.write_from(&transaction, &origin).await {
-            Ok(version) => return Ok(answer(version)),
-            Err(WriteError::Refused(Refusal::Stale { what })) if round < MAX_ROUNDS => {
-                tracing::debug!(what, "made again: the state changed");
+        match api.store.write_with_origin(&transaction, &origin).await {
+            Ok(version) => return Ok(respond(version)),
+            Err(WriteError::Rejected(ApplyRejection::Stale { detail }))
+                if attempt < MAX_ATTEMPTS =>
+            {
+                tracing::debug!(detail, "state changed; retrying");
             }
-            Err(error) => return Err((DOING, error).into()),
+            Err(error) => return Err((ACTION, error).into()),
         }
     }
-    unreachable!("the last round returns")
+    unreachable!("the last attempt returns")
 }
 
-/// The mesh that a family of tokens is of, if it is of one.
-pub(super) fn mesh(snapshot: &Snapshot, family: &Family) -> Result<Option<Key>, ApiError> {
-    let Family::Dataplane { mesh } = family else { return Ok(None) };
+/// Returns the key of the mesh that a token kind belongs to, if any.
+pub(super) fn mesh(snapshot: &Snapshot, kind: &TokenKind) -> Result<Option<Key>, ApiError> {
+    let TokenKind::Dataplane { mesh } = kind else { return Ok(None) };
     let key = Key::mesh_resource(mesh);
     if snapshot.get(&key).is_none() {
-        let detail = format!("there is no mesh {mesh:?}");
+        let detail = format!("mesh {mesh:?} not found");
         return Err(ApiError::new(StatusCode::NOT_FOUND, "Mesh not found", detail));
     }
     Ok(Some(key))
 }
 
-/// That what an operation changes is as it was looked at.
-fn as_seen(snapshot: &Snapshot, operation: &Operation) -> Option<Check> {
+/// Returns a check that an operation's target is unchanged since `snapshot`.
+fn unchanged_check(snapshot: &Snapshot, operation: &Operation) -> Option<Check> {
     let key = match operation {
         Operation::Put(draft) => &draft.key,
         Operation::Delete(key) => key,

@@ -1,4 +1,4 @@
-//! Tokens over REST: who a request's token says that asks, and what administrators do with tokens.
+//! Token authentication and token administration over REST.
 
 mod change;
 mod issue;
@@ -7,7 +7,7 @@ mod routes;
 mod tests;
 
 use higuma_model::{Snapshot, Timestamp};
-use higuma_tokens::{Family, Proof, UserClaims};
+use higuma_tokens::{TokenKind, UserClaims, VerifiedCredential};
 use http::{HeaderMap, header};
 
 use crate::caller::{self, Caller};
@@ -15,36 +15,37 @@ use crate::error::ApiError;
 
 pub(crate) use routes::router;
 
-fn known(claims: &UserClaims, proof: Proof) -> Caller {
+fn caller_from_claims(claims: &UserClaims, credential: VerifiedCredential) -> Caller {
     let groups = claims.groups.iter().flatten().map(String::as_str);
-    Caller::known(&claims.name, groups.chain([caller::AUTHENTICATED]), proof)
+    Caller::from_token(&claims.name, groups.chain([caller::AUTHENTICATED]), credential)
 }
 
-/// Who a request's token says that they are; none without a token.
+/// Authenticates a request by its token. Returns `None` if it has no token.
 pub(crate) fn caller(
     headers: &HeaderMap,
     snapshot: &Snapshot,
     now: Timestamp,
     localhost_is_admin: bool,
 ) -> Result<Option<Caller>, ApiError> {
-    let mut given = headers.get_all(header::AUTHORIZATION).iter();
-    let Some(value) = given.next() else { return Ok(None) };
+    let mut values = headers.get_all(header::AUTHORIZATION).iter();
+    let Some(value) = values.next() else { return Ok(None) };
     let text = value.to_str().unwrap_or_default().trim();
     let (scheme, token) = text.split_once(' ').unwrap_or((text, ""));
-    if given.next().is_some() || !scheme.eq_ignore_ascii_case("bearer") {
+    if values.next().is_some() || !scheme.eq_ignore_ascii_case("bearer") {
         return Err(ApiError::unauthenticated(
-            "Authorization must be there once, as \"Bearer TOKEN\"",
+            "expected exactly one Authorization header of the form \"Bearer TOKEN\"",
         ));
     }
-    match Family::User.judge::<UserClaims>(token.trim(), snapshot, now) {
-        Ok((claims, proof)) => Ok(Some(known(&claims, proof))),
-        Err(why) => {
-            let or = match localhost_is_admin {
-                true => "; on the control plane's own host none is needed",
+    match TokenKind::User.verify::<UserClaims>(token.trim(), snapshot, now) {
+        Ok((claims, credential)) => Ok(Some(caller_from_claims(&claims, credential))),
+        Err(error) => {
+            let hint = match localhost_is_admin {
+                true => "; no token is needed on the control plane's own host",
                 false => "",
             };
             Err(ApiError::unauthenticated(format!(
-                "{why}. Get a new one by `higuma generate user-token` of an administrator{or}"
+                "{error}. An administrator can issue a new token with `higuma generate \
+                 user-token`{hint}"
             )))
         }
     }

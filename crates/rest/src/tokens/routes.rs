@@ -1,16 +1,16 @@
-//! What administrators do with tokens: of users under `/tokens/user`, of a zone's ingresses under
-//! `/tokens/zone`, of a mesh's proxies under `/tokens/dataplane/{mesh}`.
+//! Token administration: `/tokens/user` for users, `/tokens/zone` for ingresses and
+//! `/tokens/dataplane/{mesh}` for proxies.
 //!
 //! ```text
 //! POST   /tokens/user             {"name", "groups", "validFor"} → the token, as text
 //! POST   /tokens/dataplane        {"mesh", "name", "tags", "workload", "validFor"} → the token, as text
 //! POST   /tokens/zone             {"zone", "scope", "validFor"} → the token, as text
-//! GET    …/signing-keys           their numbers, and which one signs
-//! POST   …/signing-keys           a new one, which signs from now on
-//! DELETE …/signing-keys/{kid}     an old one: its tokens are worth nothing any more
-//! GET    …/revocations            ids of tokens
-//! PUT    …/revocations/{id}       the token is worth nothing any more
-//! DELETE …/revocations/{id}
+//! GET    …/signing-keys           lists the key IDs and marks the active key
+//! POST   …/signing-keys           generates a new active key
+//! DELETE …/signing-keys/{kid}     deletes an old key, which invalidates its tokens
+//! GET    …/revocations            lists the revoked token IDs
+//! PUT    …/revocations/{id}       revokes a token
+//! DELETE …/revocations/{id}       removes a revocation
 //! ```
 
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use axum::extract::{Path, Request, State};
 use axum::routing::{delete, get, post, put};
 use higuma_model::{Operation, Role, Snapshot, Violation};
 use higuma_store::Consistency;
-use higuma_tokens::{Family, MAX_REVOKED};
+use higuma_tokens::{MAX_REVOKED, TokenKind};
 use http::StatusCode;
 use http::request::Parts;
 use serde::Deserialize;
@@ -28,12 +28,12 @@ use serde_json::{Value, json};
 
 use super::change::{Change, change, mesh};
 use super::issue::{dataplane_token, user_token, zone_token};
-use crate::answer::Answer;
 use crate::api::{Api, Shared};
 use crate::caller::Caller;
-use crate::error::{ApiError, Doing};
+use crate::error::{Action, ApiError};
+use crate::response::ApiResponse;
 
-pub(super) const DOING: Doing = Doing::Tokens;
+pub(super) const ACTION: Action = Action::Tokens;
 
 pub(crate) fn router(api: Arc<Api>) -> Router {
     let keys_and_revocations = Router::new()
@@ -50,10 +50,9 @@ pub(crate) fn router(api: Arc<Api>) -> Router {
         .with_state(api)
 }
 
-/// What a path names.
 #[derive(Debug, Default, Deserialize)]
-struct Named {
-    /// Where there is no mesh.
+struct PathParams {
+    /// The token kind, for paths without a mesh.
     #[serde(default)]
     family: String,
     #[serde(default)]
@@ -64,159 +63,167 @@ struct Named {
     id: String,
 }
 
-impl Named {
-    fn family(&self, api: &Api) -> Result<Family, ApiError> {
+impl PathParams {
+    fn token_kind(&self, api: &Api) -> Result<TokenKind, ApiError> {
         match (&self.mesh, &*self.family) {
-            (Some(mesh), _) => of_proxies(api, mesh),
-            (None, "user") => Ok(Family::User),
-            (None, "zone") => of_ingresses(api).map(|_| Family::Zone),
+            (Some(mesh), _) => dataplane_token_kind(api, mesh),
+            (None, "user") => Ok(TokenKind::User),
+            (None, "zone") => issuing_zone(api).map(|_| TokenKind::Zone),
             (None, family) => Err(ApiError::no_route(&format!("/tokens/{family}"))),
         }
     }
 }
 
-/// The zone whose ingresses have their tokens from here.
-pub(super) fn of_ingresses(api: &Api) -> Result<&str, ApiError> {
+/// Returns the zone for which this control plane issues ingress tokens.
+pub(super) fn issuing_zone(api: &Api) -> Result<&str, ApiError> {
     api.role.zone().map(|zone| &**zone).ok_or_else(|| {
-        let detail =
-            "the tokens of a zone's ingresses are looked after at its control plane: ask there";
-        ApiError::new(StatusCode::CONFLICT, DOING.title(), detail)
+        let detail = "zone tokens are managed by the zone control plane: send the request there";
+        ApiError::new(StatusCode::CONFLICT, ACTION.title(), detail)
     })
 }
 
-/// The family of a mesh's proxies, where it is looked after.
-pub(super) fn of_proxies(api: &Api, mesh: &str) -> Result<Family, ApiError> {
+/// Returns the token kind for a mesh's proxies, if this control plane manages those tokens.
+pub(super) fn dataplane_token_kind(api: &Api, mesh: &str) -> Result<TokenKind, ApiError> {
     if let Role::Zone(zone) = &api.role {
         let detail = format!(
-            "tokens of proxies are looked after at the global control plane: ask there, and zone {zone} \
-             judges them"
+            "dataplane tokens are managed by the global control plane: send the request \
+             there; zone {zone} only verifies them"
         );
-        return Err(ApiError::new(StatusCode::CONFLICT, DOING.title(), detail));
+        return Err(ApiError::new(StatusCode::CONFLICT, ACTION.title(), detail));
     }
-    Ok(Family::dataplane(mesh))
+    Ok(TokenKind::dataplane(mesh))
 }
 
-/// The key that signs; the first is drawn when it is needed for the first time.
+/// Returns the active signing key, generating the first one on demand.
 pub(super) async fn signing_key(
     api: &Api,
-    family: &Family,
+    kind: &TokenKind,
     parts: &Parts,
 ) -> Result<(String, Vec<u8>), ApiError> {
     let newest = |snapshot: &Snapshot| {
-        let kid = family.signing_keys(snapshot).pop()?.to_string();
-        let pem = family.signing_key(snapshot, &kid)?.to_vec();
+        let kid = kind.signing_key_ids(snapshot).pop()?.to_string();
+        let pem = kind.signing_key(snapshot, &kid)?.to_vec();
         Some((kid, pem))
     };
-    let snapshot = api.store.read(Consistency::Linearizable).await.map_err(|e| (DOING, e))?;
+    let snapshot = api.store.read(Consistency::Linearizable).await.map_err(|e| (ACTION, e))?;
     if let Some(found) = newest(&snapshot) {
         return Ok(found);
     }
-    new_key(api, family, parts, |keys| keys.is_empty()).await?;
-    let missing = || internal("the signing key was deleted meanwhile".to_owned());
+    new_key(api, kind, parts, |keys| keys.is_empty()).await?;
+    let missing = || internal("the signing key was deleted concurrently".to_owned());
     newest(&api.store.snapshot()).ok_or_else(missing)
 }
 
-/// Draws the next key if the ones that there are ask for it.
+/// Generates the next signing key if `is_needed` holds for the existing key IDs.
 async fn new_key(
     api: &Api,
-    family: &Family,
+    kind: &TokenKind,
     parts: &Parts,
-    wanted: impl Fn(&[u32]) -> bool,
-) -> Result<Answer, ApiError> {
+    is_needed: impl Fn(&[u32]) -> bool,
+) -> Result<ApiResponse, ApiError> {
     let pem = tokio::task::spawn_blocking(higuma_tokens::generate).await;
     let pem = pem.map_err(|error| internal(error.to_string()))?;
     let pem = pem.map_err(|error| internal(error.to_string()))?;
-    change(api, family, parts, |snapshot| {
-        let keys = family.signing_keys(snapshot);
-        if !wanted(&keys) {
+    change(api, kind, parts, |snapshot| {
+        let keys = kind.signing_key_ids(snapshot);
+        if !is_needed(&keys) {
             return Ok(Change::none(json!({"kid": keys.last().map(u32::to_string)})));
         }
         let kid = keys.last().map_or(Some(1), |newest| newest.checked_add(1));
         let kid = kid.ok_or_else(|| ApiError::bad_request("there are too many signing keys"))?;
         let kid = kid.to_string();
-        let parts = family.drafts_of_key(&kid, &pem).into_iter().map(Operation::Put);
-        Ok(Change::of(parts.collect(), StatusCode::CREATED, json!({"kid": kid})))
+        let parts = kind.key_drafts(&kid, &pem).into_iter().map(Operation::Put);
+        Ok(Change::new(parts.collect(), StatusCode::CREATED, json!({"kid": kid})))
     })
     .await
 }
 
-async fn signing_keys(State(api): Shared, Path(named): Path<Named>) -> Result<Answer, ApiError> {
-    let family = named.family(&api)?;
-    let snapshot = api.store.read(Consistency::Linearizable).await.map_err(|e| (DOING, e))?;
-    mesh(&snapshot, &family)?;
-    let keys = family.signing_keys(&snapshot);
+async fn signing_keys(
+    State(api): Shared,
+    Path(params): Path<PathParams>,
+) -> Result<ApiResponse, ApiError> {
+    let kind = params.token_kind(&api)?;
+    let snapshot = api.store.read(Consistency::Linearizable).await.map_err(|e| (ACTION, e))?;
+    mesh(&snapshot, &kind)?;
+    let keys = kind.signing_key_ids(&snapshot);
     let newest = keys.last().copied();
-    let one = |kid: &u32| json!({"kid": kid.to_string(), "signs": Some(*kid) == newest});
-    Ok(listed(&snapshot, keys.iter().map(one).collect()))
+    let to_json = |kid: &u32| json!({"kid": kid.to_string(), "signs": Some(*kid) == newest});
+    Ok(list_response(&snapshot, keys.iter().map(to_json).collect()))
 }
 
 async fn rotate(
     State(api): Shared,
-    Path(named): Path<Named>,
+    Path(params): Path<PathParams>,
     request: Request,
-) -> Result<Answer, ApiError> {
-    new_key(&api, &named.family(&api)?, &request.into_parts().0, |_| true).await
+) -> Result<ApiResponse, ApiError> {
+    new_key(&api, &params.token_kind(&api)?, &request.into_parts().0, |_| true).await
 }
 
 async fn delete_key(
     State(api): Shared,
-    Path(named): Path<Named>,
+    Path(params): Path<PathParams>,
     request: Request,
-) -> Result<Answer, ApiError> {
-    let (family, kid) = (named.family(&api)?, named.kid);
+) -> Result<ApiResponse, ApiError> {
+    let (kind, kid) = (params.token_kind(&api)?, params.kid);
     let parts = request.into_parts().0;
-    let caller = Caller::of(&parts);
-    change(&api, &family, &parts, |snapshot| {
-        if family.signing_key(snapshot, &kid).is_none() {
+    let caller = Caller::from_request(&parts);
+    change(&api, &kind, &parts, |snapshot| {
+        if kind.signing_key(snapshot, &kid).is_none() {
             let detail = "Signing Key not found";
-            return Err(ApiError::new(StatusCode::NOT_FOUND, DOING.title(), detail));
+            return Err(ApiError::new(StatusCode::NOT_FOUND, ACTION.title(), detail));
         }
-        if family.signing_keys(snapshot).last().is_some_and(|newest| newest.to_string() == kid) {
-            let detail = format!("signing key {kid} is the one that signs: make a new one first");
-            return Err(ApiError::new(StatusCode::CONFLICT, DOING.title(), detail));
+        if kind.signing_key_ids(snapshot).last().is_some_and(|newest| newest.to_string() == kid) {
+            let detail = format!("signing key {kid} is the active key: generate a new one first");
+            return Err(ApiError::new(StatusCode::CONFLICT, ACTION.title(), detail));
         }
-        if family == Family::User && caller.token().is_some_and(|token| token.kid() == Some(&*kid)) {
+        if kind == TokenKind::User && caller.token().is_some_and(|token| token.kid() == Some(&*kid))
+        {
             let detail = format!(
-                "signing key {kid} signed the token that you ask with, which would be worth nothing: \
-                 make a new one with `higuma generate user-token`, and ask with that"
+                "deleting signing key {kid} would invalidate the token of this request: \
+                 issue a new token with `higuma generate user-token`, and retry with it"
             );
-            return Err(ApiError::new(StatusCode::CONFLICT, DOING.title(), detail));
+            return Err(ApiError::new(StatusCode::CONFLICT, ACTION.title(), detail));
         }
-        let parts = family.parts_of_key(&kid).into_iter().map(Operation::Delete);
-        Ok(Change::of(parts.collect(), StatusCode::OK, json!({})))
+        let parts = kind.key_secrets(&kid).into_iter().map(Operation::Delete);
+        Ok(Change::new(parts.collect(), StatusCode::OK, json!({})))
     })
     .await
 }
 
-async fn revocations(State(api): Shared, Path(named): Path<Named>) -> Result<Answer, ApiError> {
-    let family = named.family(&api)?;
-    let snapshot = api.store.read(Consistency::Linearizable).await.map_err(|e| (DOING, e))?;
-    mesh(&snapshot, &family)?;
-    Ok(listed(&snapshot, family.revoked(&snapshot).map(Value::from).collect()))
+async fn revocations(
+    State(api): Shared,
+    Path(params): Path<PathParams>,
+) -> Result<ApiResponse, ApiError> {
+    let kind = params.token_kind(&api)?;
+    let snapshot = api.store.read(Consistency::Linearizable).await.map_err(|e| (ACTION, e))?;
+    mesh(&snapshot, &kind)?;
+    Ok(list_response(&snapshot, kind.revoked(&snapshot).map(Value::from).collect()))
 }
 
 async fn revoke(
     State(api): Shared,
-    Path(named): Path<Named>,
+    Path(params): Path<PathParams>,
     request: Request,
-) -> Result<Answer, ApiError> {
-    let (family, id) = (named.family(&api)?, as_listed(&named.id));
-    let by_certificate = matches!(family, Family::Dataplane { .. }) && is_serial(&id);
-    if !is_identity(&id) && !by_certificate {
+) -> Result<ApiResponse, ApiError> {
+    let (kind, id) = (params.token_kind(&api)?, normalize_id(&params.id));
+    let is_certificate = matches!(kind, TokenKind::Dataplane { .. }) && is_serial(&id);
+    if !is_uuid(&id) && !is_certificate {
         let reason = format!(
-            "{id:?} is no token's id, such as 0b7f6c1e-3d52-4c5e-9a51-0f3c6f0f7a11: no token was revoked"
+            "invalid token ID {id:?}: expected an ID such as \
+             0b7f6c1e-3d52-4c5e-9a51-0f3c6f0f7a11; no token was revoked"
         );
-        return Err(ApiError::invalid(DOING, vec![violation("id", &reason)]));
+        return Err(ApiError::invalid(ACTION, vec![violation("id", &reason)]));
     }
-    list(&api, &family, &request.into_parts().0, |ids| {
+    update_revocations(&api, &kind, &request.into_parts().0, |ids| {
         if ids.contains(&id) {
             return Ok(false);
         }
         if ids.len() >= MAX_REVOKED {
             let detail = format!(
-                "{MAX_REVOKED} tokens are revoked: make a new signing key, and delete the old one"
+                "the limit of {MAX_REVOKED} revoked tokens is reached: generate a new \
+                 signing key, and delete the old one"
             );
-            return Err(ApiError::new(StatusCode::CONFLICT, DOING.title(), detail));
+            return Err(ApiError::new(StatusCode::CONFLICT, ACTION.title(), detail));
         }
         ids.push(id.clone());
         Ok(true)
@@ -226,64 +233,64 @@ async fn revoke(
 
 async fn restore(
     State(api): Shared,
-    Path(named): Path<Named>,
+    Path(params): Path<PathParams>,
     request: Request,
-) -> Result<Answer, ApiError> {
-    let id = as_listed(&named.id);
-    list(&api, &named.family(&api)?, &request.into_parts().0, |ids| {
+) -> Result<ApiResponse, ApiError> {
+    let id = normalize_id(&params.id);
+    update_revocations(&api, &params.token_kind(&api)?, &request.into_parts().0, |ids| {
         let before = ids.len();
-        ids.retain(|known| *known != id);
+        ids.retain(|revoked| *revoked != id);
         Ok(ids.len() < before)
     })
     .await
 }
 
-/// Changes the list of revoked tokens; `alter` says whether it is another one then.
-async fn list(
+/// Updates the revocation list. `update` returns whether it changed the list.
+async fn update_revocations(
     api: &Api,
-    family: &Family,
+    kind: &TokenKind,
     parts: &Parts,
-    alter: impl Fn(&mut Vec<String>) -> Result<bool, ApiError>,
-) -> Result<Answer, ApiError> {
-    change(api, family, parts, |snapshot| {
-        let mut ids = family.revoked(snapshot).map(str::to_owned).collect();
-        if !alter(&mut ids)? {
+    update: impl Fn(&mut Vec<String>) -> Result<bool, ApiError>,
+) -> Result<ApiResponse, ApiError> {
+    change(api, kind, parts, |snapshot| {
+        let mut ids = kind.revoked(snapshot).map(str::to_owned).collect();
+        if !update(&mut ids)? {
             return Ok(Change::none(json!({})));
         }
-        let list = Operation::Put(family.draft_of_revocations(&ids));
-        Ok(Change::of(vec![list], StatusCode::OK, json!({})))
+        let list = Operation::Put(kind.revocations_draft(&ids));
+        Ok(Change::new(vec![list], StatusCode::OK, json!({})))
     })
     .await
 }
 
-/// An id as the list has it. `openssl` writes the serial numbers of certificates in upper case, and some tools with colons.
-fn as_listed(id: &str) -> String {
+/// Normalizes an ID. `openssl` prints serial numbers in upper case, and some tools add colons.
+fn normalize_id(id: &str) -> String {
     id.replace(':', "").to_ascii_lowercase()
 }
 
-/// Whether it has the form of the ids that tokens have here, and in Kuma: a UUID.
-fn is_identity(text: &str) -> bool {
+/// Returns whether `text` is a UUID, the form of token IDs in Higuma and Kuma.
+fn is_uuid(text: &str) -> bool {
     text.len() == 36
-        && text.bytes().enumerate().all(|(at, c)| match at {
+        && text.bytes().enumerate().all(|(index, c)| match index {
             8 | 13 | 18 | 23 => c == b'-',
             _ => matches!(c, b'0'..=b'9' | b'a'..=b'f'),
         })
 }
 
-/// Whether it is the serial number of a certificate of `higuma generate dataplane-tls`: 20 bytes, less zeros at the
-/// beginning. A UUID without its dashes is shorter.
+/// Returns whether `text` is a serial number from `higuma generate dataplane-tls`: 20 bytes without
+/// leading zeros. A UUID without dashes is shorter.
 fn is_serial(text: &str) -> bool {
     (34..=40).contains(&text.len()) && text.bytes().all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-fn listed(snapshot: &Snapshot, items: Vec<Value>) -> Answer {
+fn list_response(snapshot: &Snapshot, items: Vec<Value>) -> ApiResponse {
     let body = json!({"total": items.len(), "items": items});
     let (status, version) = (StatusCode::OK, snapshot.version());
-    Answer { status, version, modified_at: None, body, replayed: false }
+    ApiResponse { status, version, modified_at: None, body, replayed: false }
 }
 
-pub(super) fn internal(why: String) -> ApiError {
-    ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error", why)
+pub(super) fn internal(detail: String) -> ApiError {
+    ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error", detail)
 }
 
 pub(super) fn violation(field: &str, reason: &str) -> Violation {

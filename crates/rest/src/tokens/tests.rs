@@ -1,7 +1,7 @@
 use std::sync::{Arc, LazyLock};
 
 use higuma_model::{ClusterId, Owner, Resource};
-use higuma_tokens::Term;
+use higuma_tokens::Validity;
 use http::{HeaderValue, Request};
 
 use super::*;
@@ -13,7 +13,7 @@ static PEM: LazyLock<String> = LazyLock::new(|| higuma_tokens::generate().expect
 
 fn state() -> Snapshot {
     let mut snapshot = Snapshot::new(ClusterId(1));
-    for draft in Family::User.drafts_of_key("1", &PEM) {
+    for draft in TokenKind::User.key_drafts("1", &PEM) {
         snapshot.put(Arc::new(Resource {
             key: draft.key,
             owner: Owner::Global,
@@ -32,12 +32,12 @@ fn state() -> Snapshot {
 
 fn token(groups: Option<&[&str]>) -> String {
     let groups = groups.map(|groups| groups.iter().map(|&group| group.to_owned()).collect());
-    let term = Term::new(NOW, 60).expect("random numbers");
-    let claims = UserClaims { name: "ci".to_owned(), groups, term };
-    higuma_tokens::sign(&claims, "1", PEM.as_bytes()).expect("a key signs")
+    let validity = Validity::new(NOW, 60).expect("random numbers");
+    let claims = UserClaims { name: "ci".to_owned(), groups, validity };
+    higuma_tokens::sign(&claims, "1", PEM.as_bytes()).expect("signing succeeds")
 }
 
-fn found(values: &[&str]) -> Result<Option<Caller>, String> {
+fn authenticate(values: &[&str]) -> Result<Option<Caller>, String> {
     let mut request = Request::get("/");
     for value in values {
         request = request.header("authorization", HeaderValue::from_str(value).expect("text"));
@@ -47,28 +47,28 @@ fn found(values: &[&str]) -> Result<Option<Caller>, String> {
 }
 
 #[test]
-fn a_token_says_who_somebody_is() {
-    for (groups, all, is_admin) in [
+fn token_identifies_user_and_groups() {
+    for (groups, expected, is_admin) in [
         (None, &["mesh-system:authenticated"][..], false),
         (Some(&["team-shop"][..]), &["team-shop", "mesh-system:authenticated"], false),
         (Some(&[ADMIN][..]), &[ADMIN, "mesh-system:authenticated"], true),
     ] {
         let bearer = format!("Bearer {}", token(groups));
-        let caller = found(&[&bearer]).expect("good").expect("a caller");
+        let caller = authenticate(&[&bearer]).expect("valid").expect("a caller");
         let groups: Vec<&str> = caller.groups.iter().map(|group| &**group).collect();
-        assert_eq!((&*caller.name, &*groups, caller.is_admin()), ("ci", all, is_admin));
+        assert_eq!((&*caller.name, &*groups, caller.is_admin()), ("ci", expected, is_admin));
         assert!(!caller.is_anonymous());
     }
 }
 
 #[test]
-fn the_header_is_bearer_and_there_once() {
+fn requires_single_bearer_header() {
     let token = token(None);
     let bearer = format!("Bearer {token}");
-    assert_eq!(found(&[]), Ok(None));
-    assert!(found(&[&format!("bearer  {token}")]).is_ok_and(|caller| caller.is_some()));
-    for wrong in [&["Basic eDp5"][..], &[&token], &["Bearer"], &[""], &[&bearer, &bearer]] {
-        let why = found(wrong).expect_err("refused");
-        assert!(!why.contains(&token), "a token is never shown: {why}");
+    assert_eq!(authenticate(&[]), Ok(None));
+    assert!(authenticate(&[&format!("bearer  {token}")]).is_ok_and(|caller| caller.is_some()));
+    for invalid in [&["Basic eDp5"][..], &[&token], &["Bearer"], &[""], &[&bearer, &bearer]] {
+        let error = authenticate(invalid).expect_err("rejected");
+        assert!(!error.contains(&token), "errors must not contain the token: {error}");
     }
 }

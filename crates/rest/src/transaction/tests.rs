@@ -1,9 +1,9 @@
-//! A transaction against the same changes made one by one.
+//! Property test that compares a transaction with the same changes applied one by one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use higuma_model::spec::CaTerms;
+use higuma_model::spec::CaParams;
 use higuma_model::{Audience, Labels, Loopback, Role, Snapshot, Spec, Timestamp};
 use higuma_store::{Options, SecretsKeys, Store, Timers, preview};
 use proptest::prelude::*;
@@ -16,17 +16,17 @@ use tokio::runtime::Handle;
 
 const NOW: Timestamp = Timestamp(1_000);
 
-struct Keys;
+struct FakeAuthority;
 
-impl Authority for Keys {
-    fn builtin_ca(&self, mesh: &str, _: &str, _: CaTerms) -> Result<CaPair, AuthorityError> {
+impl Authority for FakeAuthority {
+    fn builtin_ca(&self, mesh: &str, _: &str, _: CaParams) -> Result<CaPair, AuthorityError> {
         Ok(CaPair { certificate_pem: format!("cert of {mesh}"), key_pem: "key".to_owned() })
     }
 }
 
-async fn api(folder: &tempfile::TempDir) -> Api {
+async fn api(dir: &tempfile::TempDir) -> Api {
     let store = Store::open(Options {
-        folder: folder.path().to_owned(),
+        data_dir: dir.path().to_owned(),
         node: 1,
         members: BTreeMap::from([(1, "127.0.0.1:1".to_owned())]),
         listener: None,
@@ -40,10 +40,10 @@ async fn api(folder: &tempfile::TempDir) -> Api {
     Api {
         store,
         role: Role::Global,
-        authority: Arc::new(Keys),
+        authority: Arc::new(FakeAuthority),
         progress: Arc::new(NoProgress),
         quota: 4_000,
-        loopback: Loopback::Refused,
+        loopback: Loopback::Denied,
         localhost_is_admin: true,
         roles: tokio::sync::watch::channel(Arc::default()).1,
         version: "0.0.0-test",
@@ -76,69 +76,80 @@ fn operation() -> impl Strategy<Value = Value> {
     ]
 }
 
-fn work(operations: &[Value]) -> Work {
-    let asked =
-        asked::parse(json!({ "operations": operations }), &Role::Global, false, MAX_OPERATIONS)
+fn parse_request(operations: &[Value]) -> TransactionRequest {
+    let ops =
+        request::parse(json!({ "operations": operations }), &Role::Global, false, MAX_OPERATIONS)
             .expect("well-formed");
-    Work { asked, query: Query::default(), named: None, origin: Default::default() }
+    TransactionRequest {
+        ops,
+        query: Query::default(),
+        idempotency_key: None,
+        origin: Default::default(),
+    }
 }
 
-/// What a state says, without versions and times.
-fn said(snapshot: &Snapshot) -> BTreeMap<Key, (Spec, Labels, Audience)> {
-    let one = |r: &Arc<higuma_model::Resource>| {
+/// Returns a state's contents without versions and timestamps.
+fn contents(snapshot: &Snapshot) -> BTreeMap<Key, (Spec, Labels, Audience)> {
+    let entry = |r: &Arc<higuma_model::Resource>| {
         (r.key.clone(), (r.spec.clone(), r.labels.clone(), r.audience.clone()))
     };
-    snapshot.iter().map(one).collect()
+    snapshot.iter().map(entry).collect()
 }
 
-/// The state after a transaction of these, or why not.
-fn applied(api: &Api, before: &Snapshot, operations: &[Value]) -> Result<Snapshot, ApiError> {
-    let work = work(operations);
-    let plan = || Handle::current().block_on(work.plan(api, before, NOW));
+/// Returns the state after applying the operations as one transaction.
+fn try_apply(api: &Api, before: &Snapshot, operations: &[Value]) -> Result<Snapshot, ApiError> {
+    let request = parse_request(operations);
+    let plan = || Handle::current().block_on(request.plan(api, before, NOW));
     let plan = tokio::task::block_in_place(plan)?;
-    let after = preview(before, &plan.transaction).map_err(|why| work.refused(&why))?;
-    assert_eq!(said(&after), said(&plan.after), "as it was judged");
+    let after = preview(before, &plan.transaction)
+        .map_err(|rejection| request.rejection_error(&rejection))?;
+    assert_eq!(contents(&after), contents(&plan.after), "the result matches the plan");
     Ok(after)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_does_what_its_operations_do_one_by_one_or_nothing() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let api = api(&folder).await;
+async fn transaction_matches_sequential_writes_or_fails() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let api = api(&dir).await;
     let mut runner = TestRunner::default();
     let operations = || prop::collection::vec(operation(), 1..7);
     runner
-        .run(&(operations(), operations()), |(first, then)| {
+        .run(&(operations(), operations()), |(setup, batch)| {
             let mut before = Snapshot::new(higuma_model::ClusterId(1));
-            for operation in &first {
-                // Some state to begin with; what is refused is left out.
-                before = applied(&api, &before, std::slice::from_ref(operation)).unwrap_or(before);
+            for operation in &setup {
+                // Build an initial state, skipping rejected operations.
+                before =
+                    try_apply(&api, &before, std::slice::from_ref(operation)).unwrap_or(before);
             }
-            let then = once_each(then);
+            let batch = dedup_by_key(batch);
             let mut state = before.clone();
             let mut failed = None;
-            for (at, operation) in then.iter().enumerate() {
-                match applied(&api, &state, std::slice::from_ref(operation)) {
+            for (index, operation) in batch.iter().enumerate() {
+                match try_apply(&api, &state, std::slice::from_ref(operation)) {
                     Ok(next) => state = next,
                     Err(error) => {
-                        failed = Some((at, error));
+                        failed = Some((index, error));
                         break;
                     }
                 }
             }
-            match (applied(&api, &before, &then), failed) {
-                (Ok(after), None) => prop_assert_eq!(said(&after), said(&state)),
-                // The quota is judged once, of the whole: what is in between may be above it.
+            match (try_apply(&api, &before, &batch), failed) {
+                (Ok(after), None) => prop_assert_eq!(contents(&after), contents(&state)),
+                // The quota applies only to the final state. Intermediate states may exceed it.
                 (Ok(after), Some((_, error))) => {
-                    prop_assert!(error.is_full(), "{:?} was refused by itself", error);
+                    prop_assert!(
+                        error.is_full(),
+                        "rejected only when applied individually: {:?}",
+                        error
+                    );
                     prop_assert!(after.bytes() <= api.quota || after.bytes() <= before.bytes());
                 }
-                (Err(error), Some((at, _))) => {
-                    let place = format!("operations[{at}]");
-                    prop_assert!(error.is_full() || error.is_about(&place), "{:?} {place}", error);
+                (Err(error), Some((index, _))) => {
+                    let path = format!("operations[{index}]");
+                    prop_assert!(error.is_full() || error.is_about(&path), "{:?} {path}", error);
                 }
                 (Err(error), None) => {
-                    prop_assert!(error.is_full(), "{:?} of what is taken by itself", error);
+                    prop_assert!(error.is_full(), "rejected only as a transaction: {:?}", error);
                 }
             }
             Ok(())
@@ -146,11 +157,11 @@ async fn a_transaction_does_what_its_operations_do_one_by_one_or_nothing() {
         .expect("holds");
 }
 
-/// The first operation about each resource.
-fn once_each(operations: Vec<Value>) -> Vec<Value> {
-    let mut about = std::collections::BTreeSet::new();
-    let first = |operation: &Value| {
-        about.insert(work(std::slice::from_ref(operation)).asked[0].key.clone())
+/// Keeps the first operation for each resource.
+fn dedup_by_key(operations: Vec<Value>) -> Vec<Value> {
+    let mut seen = std::collections::BTreeSet::new();
+    let is_first = |operation: &Value| {
+        seen.insert(parse_request(std::slice::from_ref(operation)).ops[0].key.clone())
     };
-    operations.into_iter().filter(first).collect()
+    operations.into_iter().filter(is_first).collect()
 }

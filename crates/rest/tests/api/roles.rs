@@ -1,10 +1,10 @@
-//! Who may do what, over every route.
+//! Authorization tests for every route.
 
 use axum::http::StatusCode;
 use higuma_rest::Roles;
 use serde_json::{Value, json};
 
-use crate::tokens::from_afar;
+use crate::tokens::remote_request;
 use crate::{Server, permission};
 
 const ROLES: &str = "
@@ -34,26 +34,26 @@ async fn server() -> Server {
     let server = Server::start_with(Roles::parse(ROLES).unwrap()).await;
     for mesh in ["shop", "bank"] {
         let document = json!({"type": "Mesh", "name": mesh});
-        let made = server.put(&format!("/meshes/{mesh}"), document).await;
-        assert_eq!(made.status, StatusCode::CREATED);
+        let created = server.put(&format!("/meshes/{mesh}"), document).await;
+        assert_eq!(created.status, StatusCode::CREATED);
         let path = format!("/meshes/{mesh}/traffic-routes/r");
-        let made = server.put(&path, route(mesh)).await;
-        assert_eq!(made.status, StatusCode::CREATED, "{}", made.body);
+        let created = server.put(&path, route(mesh)).await;
+        assert_eq!(created.status, StatusCode::CREATED, "{}", created.body);
     }
     server
 }
 
-/// What is asked, and who may: in the order of [`CALLERS`].
+/// A request, and whether each of [`CALLERS`] may send it.
 struct Case {
     method: &'static str,
     path: &'static str,
     body: Value,
-    may: [bool; 6],
+    allowed: [bool; 6],
 }
 
-/// Each with the groups of their token; nobody has none.
+/// Users and the groups in their tokens. The anonymous user has no token.
 const CALLERS: [(&str, Option<&[&str]>); 6] = [
-    ("nobody", None),
+    ("anonymous", None),
     ("unbound", Some(&["dev"])),
     ("routes", Some(&["shop-routes"])),
     ("owner", Some(&[])),
@@ -63,13 +63,13 @@ const CALLERS: [(&str, Option<&[&str]>); 6] = [
 
 #[expect(clippy::too_many_lines, reason = "a table")]
 fn cases() -> Vec<Case> {
-    let case = |method, path, may: [u8; 6]| Case {
+    let case = |method, path, allowed: [u8; 6]| Case {
         method,
         path,
         body: Value::Null,
-        may: may.map(|may| may == 1),
+        allowed: allowed.map(|allowed| allowed == 1),
     };
-    let (route, nobody) = ("/meshes/shop/traffic-routes/r", [0, 0, 0, 0, 0, 1]);
+    let (route, admins) = ("/meshes/shop/traffic-routes/r", [0, 0, 0, 0, 0, 1]);
     let all = [1, 1, 1, 1, 1, 1];
     let readers = [0, 0, 0, 0, 1, 1];
     let owners = [0, 0, 0, 1, 0, 1];
@@ -109,60 +109,60 @@ fn cases() -> Vec<Case> {
         case("GET", "/meshes/shop/dataplanes+insights", in_shop),
         case("GET", "/meshes/shop/dataplane-insights", in_shop),
         case("GET", "/meshes/bank/dataplanes", readers),
-        case("GET", "/_backup", nobody),
-        case("GET", "/secrets", nobody),
-        case("GET", "/meshes/shop/secrets/shop.ca-builtin-key-x", nobody),
-        case("GET", "/globalsecrets", nobody),
-        case("GET", "/tokens/user/signing-keys", nobody),
-        case("GET", "/tokens/user/revocations", nobody),
-        case("POST", "/tokens/user", nobody),
-        case("POST", "/tokens/user/signing-keys", nobody),
-        case("GET", "/tokens/dataplane/shop/signing-keys", nobody),
-        case("DELETE", "/tokens/user/signing-keys/9", nobody),
-        case("PUT", "/tokens/user/revocations/x", nobody),
-        case("DELETE", "/tokens/user/revocations/x", nobody),
-        case("GET", "/_kds", nobody),
-        case("POST", "/_kds/adopt", nobody),
-        case("GET", "/nothing", nobody),
-        case("PATCH", route, nobody),
-        case("POST", "/meshes", nobody),
-        case("PUT", "/zones/east", nobody),
-        case("PUT", "/meshes/new", nobody),
-        case("PUT", "/meshes/bank/traffic-routes/r", nobody),
+        case("GET", "/_backup", admins),
+        case("GET", "/secrets", admins),
+        case("GET", "/meshes/shop/secrets/shop.ca-builtin-key-x", admins),
+        case("GET", "/globalsecrets", admins),
+        case("GET", "/tokens/user/signing-keys", admins),
+        case("GET", "/tokens/user/revocations", admins),
+        case("POST", "/tokens/user", admins),
+        case("POST", "/tokens/user/signing-keys", admins),
+        case("GET", "/tokens/dataplane/shop/signing-keys", admins),
+        case("DELETE", "/tokens/user/signing-keys/9", admins),
+        case("PUT", "/tokens/user/revocations/x", admins),
+        case("DELETE", "/tokens/user/revocations/x", admins),
+        case("GET", "/_kds", admins),
+        case("POST", "/_kds/adopt", admins),
+        case("GET", "/nothing", admins),
+        case("PATCH", route, admins),
+        case("POST", "/meshes", admins),
+        case("PUT", "/zones/east", admins),
+        case("PUT", "/meshes/new", admins),
+        case("PUT", "/meshes/bank/traffic-routes/r", admins),
         case("PUT", route, [0, 0, 1, 1, 0, 1]),
         case("PUT", "/meshes/shop", owners),
         case("PUT", "/meshes/shop/traffic-permissions/p", owners),
         case("DELETE", "/meshes/shop/traffic-permissions/p", owners),
-        case("DELETE", "/meshes/bank/traffic-permissions/p", nobody),
+        case("DELETE", "/meshes/bank/traffic-permissions/p", admins),
     ];
-    let transaction = |operations: Value, may: [u8; 6]| Case {
+    let transaction = |operations: Value, allowed: [u8; 6]| Case {
         body: json!({"operations": operations}),
-        ..case("POST", "/_transactions?dry-run=true", may)
+        ..case("POST", "/_transactions?dry-run=true", allowed)
     };
     let put = |mesh: &str| json!({"put": self::route(mesh)});
     let delete = |kind: &str, mesh: &str| match kind {
         "Mesh" => json!({"delete": {"type": kind, "name": mesh}}),
         kind => json!({"delete": {"type": kind, "mesh": mesh, "name": "r"}}),
     };
-    let token = |mesh: &str, may: [u8; 6]| Case {
+    let token = |mesh: &str, allowed: [u8; 6]| Case {
         body: json!({"mesh": mesh, "validFor": "1h"}),
-        ..case("POST", "/tokens/dataplane", may)
+        ..case("POST", "/tokens/dataplane", allowed)
     };
     cases.extend([
         token("shop", [0, 0, 1, 0, 0, 1]),
-        token("bank", nobody),
+        token("bank", admins),
         transaction(json!([put("shop")]), [0, 0, 1, 1, 0, 1]),
         transaction(json!([delete("TrafficRoute", "shop")]), [0, 0, 1, 1, 0, 1]),
-        transaction(json!([put("shop"), put("bank")]), nobody),
-        transaction(json!([put("shop"), delete("TrafficRoute", "bank")]), nobody),
+        transaction(json!([put("shop"), put("bank")]), admins),
+        transaction(json!([put("shop"), delete("TrafficRoute", "bank")]), admins),
         transaction(json!([delete("Mesh", "shop")]), owners),
-        transaction(json!([delete("Mesh", "bank")]), nobody),
+        transaction(json!([delete("Mesh", "bank")]), admins),
     ]);
     cases
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_route_is_for_whom_it_is_for() {
+async fn enforces_roles_on_every_route() {
     let server = server().await;
     let mut tokens = Vec::new();
     for (name, groups) in CALLERS {
@@ -171,30 +171,30 @@ async fn every_route_is_for_whom_it_is_for() {
             None => None,
         });
     }
-    for Case { method, path, body, may } in cases() {
-        for (((name, groups), token), may) in CALLERS.iter().zip(&tokens).zip(may) {
+    for Case { method, path, body, allowed } in cases() {
+        for (((name, groups), token), allowed) in CALLERS.iter().zip(&tokens).zip(allowed) {
             let text = if body.is_null() { String::new() } else { body.to_string() };
-            let request = from_afar(method, path, token.as_deref(), &text);
-            // A watch has no end: its head says enough.
-            let (status, answer) = server.head(request).await;
-            let refused = matches!(status.as_u16(), 401 | 403);
-            assert_eq!(!refused, may, "{name}: {method} {path} {body}: {status}");
-            if refused {
+            let request = remote_request(method, path, token.as_deref(), &text);
+            // A watch never ends, so read only the response head.
+            let (status, response) = server.head(request).await;
+            let denied = matches!(status.as_u16(), 401 | 403);
+            assert_eq!(!denied, allowed, "{name}: {method} {path} {body}: {status}");
+            if denied {
                 let expected = if groups.is_none() { 401 } else { 403 };
                 assert_eq!(status, expected, "{name}: {method} {path}");
-                let wrong = format!("{name}: {method} {path}: {answer}");
-                let detail = answer["detail"].as_str().unwrap_or_else(|| panic!("{wrong}"));
-                let told = if expected == 401 { "user token" } else { " may not " };
-                assert!(detail.contains(told), "{wrong}");
+                let context = format!("{name}: {method} {path}: {response}");
+                let detail = response["detail"].as_str().unwrap_or_else(|| panic!("{context}"));
+                let message = if expected == 401 { "user token" } else { " may not " };
+                assert!(detail.contains(message), "{context}");
             }
         }
     }
-    let kept = server.get("/meshes/bank/traffic-routes/r").await;
-    assert_eq!(kept.status, StatusCode::OK, "nobody who may not has deleted it");
+    let existing = server.get("/meshes/bank/traffic-routes/r").await;
+    assert_eq!(existing.status, StatusCode::OK, "no unauthorized delete succeeded");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lists_hold_what_their_reader_sees_and_refusals_say_what_is_missing() {
+async fn filters_lists_and_names_missing_permission() {
     let server = server().await;
     let names = |body: &Value| -> Vec<String> {
         let items = body["items"].as_array().unwrap().iter();
@@ -203,28 +203,29 @@ async fn lists_hold_what_their_reader_sees_and_refusals_say_what_is_missing() {
             .collect()
     };
     let routes = server.token("r", &["shop-routes"]).await;
-    let (_, body) = server.ask(Some(&routes), "GET", "/traffic-routes").await;
+    let (_, body) = server.call_as(Some(&routes), "GET", "/traffic-routes").await;
     assert_eq!((names(&body), &body["total"]), (vec!["shop".to_owned()], &json!(1)));
     let owner = server.token("owner", &[]).await;
-    let (_, body) = server.ask(Some(&owner), "GET", "/meshes").await;
+    let (_, body) = server.call_as(Some(&owner), "GET", "/meshes").await;
     assert_eq!(names(&body), ["shop"]);
     let reader = server.token("x", &["readers"]).await;
-    let (_, body) = server.ask(Some(&reader), "GET", "/meshes").await;
+    let (_, body) = server.call_as(Some(&reader), "GET", "/meshes").await;
     assert_eq!(names(&body), ["bank", "shop"]);
 
-    let (_, body) = server.ask(Some(&routes), "PUT", "/meshes/bank/traffic-routes/r").await;
+    let (_, body) = server.call_as(Some(&routes), "PUT", "/meshes/bank/traffic-routes/r").await;
     assert_eq!(
         body["detail"],
-        "user \"r\" of shop-routes, mesh-system:authenticated may not write TrafficRoute in mesh bank"
+        "user \"r\" (groups: shop-routes, mesh-system:authenticated) may not write \
+         TrafficRoute in mesh bank"
     );
     let operations = json!([{"put": route("shop")}, {"put": permission("backend")}]);
     let text = json!({"operations": operations}).to_string();
-    let refused = server.send(from_afar("POST", "/_transactions", Some(&routes), &text)).await;
-    assert_eq!(refused.status, StatusCode::FORBIDDEN);
-    assert_eq!(refused.body["invalid_parameters"][0]["field"], "operations[1].put");
+    let denied = server.send(remote_request("POST", "/_transactions", Some(&routes), &text)).await;
+    assert_eq!(denied.status, StatusCode::FORBIDDEN);
+    assert_eq!(denied.body["invalid_parameters"][0]["field"], "operations[1].put");
     assert!(
-        refused.body["detail"].as_str().unwrap().contains("may not write TrafficPermission"),
+        denied.body["detail"].as_str().unwrap().contains("may not write TrafficPermission"),
         "{}",
-        refused.body
+        denied.body
     );
 }

@@ -1,4 +1,4 @@
-//! User tokens over REST: issued, shown, revoked; and what is answered to whom.
+//! Tests of issuing, using and revoking tokens over REST.
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
@@ -7,10 +7,10 @@ use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
-use crate::{Server, here};
+use crate::{Server, from_localhost};
 
-/// A caller elsewhere, with or without a token.
-pub(crate) fn from_afar(
+/// Builds a request from another host, with an optional token.
+pub(crate) fn remote_request(
     method: &str,
     path: &str,
     token: Option<&str>,
@@ -28,7 +28,7 @@ impl Server {
     pub(crate) async fn token(&self, name: &str, groups: &[&str]) -> String {
         let body = json!({"name": name, "groups": groups, "validFor": "1h"});
         let request = Request::post("/tokens/user").body(Body::from(body.to_string())).unwrap();
-        let response = self.router.clone().oneshot(here(request)).await.unwrap();
+        let response = self.router.clone().oneshot(from_localhost(request)).await.unwrap();
         let status = response.status();
         assert_eq!(response.headers()["content-type"], "text/plain");
         let bytes = response.into_body().collect().await.unwrap().to_bytes();
@@ -37,7 +37,7 @@ impl Server {
         text
     }
 
-    /// The status, and the body of what is refused.
+    /// Returns the status, and the body of a client error.
     pub(crate) async fn head(&self, request: Request<Body>) -> (StatusCode, Value) {
         let response = self.router.clone().oneshot(request).await.unwrap();
         let status = response.status();
@@ -48,9 +48,14 @@ impl Server {
         (status, serde_json::from_slice(&bytes).unwrap_or_default())
     }
 
-    pub(crate) async fn ask(&self, token: Option<&str>, method: &str, path: &str) -> (u16, Value) {
-        let answered = self.send(from_afar(method, path, token, "")).await;
-        (answered.status.as_u16(), answered.body)
+    pub(crate) async fn call_as(
+        &self,
+        token: Option<&str>,
+        method: &str,
+        path: &str,
+    ) -> (u16, Value) {
+        let response = self.send(remote_request(method, path, token, "")).await;
+        (response.status.as_u16(), response.body)
     }
 }
 
@@ -63,69 +68,71 @@ pub(crate) fn id(token: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_is_known_by_a_token_and_nobody_gets_anything_without() {
+async fn remote_callers_require_token() {
     let server = Server::start().await;
-    let (status, body) = server.ask(None, "GET", "/who-am-i").await;
+    let (status, body) = server.call_as(None, "GET", "/who-am-i").await;
     assert_eq!((status, &body["name"]), (200, &json!("mesh-system:anonymous")));
-    assert_eq!(server.ask(None, "GET", "/").await, (200, json!({"product": "Higuma"})));
-    let refused = server.router.clone().oneshot(from_afar("GET", "/meshes", None, "")).await;
-    let refused = refused.unwrap();
-    assert_eq!(refused.status(), StatusCode::UNAUTHORIZED);
-    assert!(refused.headers()["www-authenticate"].to_str().unwrap().starts_with("Bearer"));
-    let (status, body) = server.ask(None, "GET", "/meshes").await;
+    assert_eq!(server.call_as(None, "GET", "/").await, (200, json!({"product": "Higuma"})));
+    let rejected = server.router.clone().oneshot(remote_request("GET", "/meshes", None, "")).await;
+    let rejected = rejected.unwrap();
+    assert_eq!(rejected.status(), StatusCode::UNAUTHORIZED);
+    assert!(rejected.headers()["www-authenticate"].to_str().unwrap().starts_with("Bearer"));
+    let (status, body) = server.call_as(None, "GET", "/meshes").await;
     assert_eq!(status, 401);
     assert!(body["detail"].as_str().unwrap().contains("higuma generate user-token"), "{body}");
 
     let admin = server.token("root", &["mesh-system:admin"]).await;
-    let (_, body) = server.ask(Some(&admin), "GET", "/who-am-i").await;
+    let (_, body) = server.call_as(Some(&admin), "GET", "/who-am-i").await;
     let groups = json!(["mesh-system:admin", "mesh-system:authenticated"]);
     assert_eq!(body, json!({"name": "root", "groups": groups}));
-    assert_eq!(server.ask(Some(&admin), "GET", "/meshes").await.0, 200);
-    let (status, _) = server.ask(Some(&admin), "PUT", "/meshes/x").await;
-    assert_eq!(status, 400, "it is let in; its body is none");
+    assert_eq!(server.call_as(Some(&admin), "GET", "/meshes").await.0, 200);
+    let (status, _) = server.call_as(Some(&admin), "PUT", "/meshes/x").await;
+    assert_eq!(status, 400, "authorized, but the body is empty");
 
-    let (status, body) = server.ask(Some("nonsense"), "GET", "/meshes").await;
+    let (status, body) = server.call_as(Some("nonsense"), "GET", "/meshes").await;
     assert_eq!(status, 401, "{body}");
     let mut local = Request::get("/meshes").body(Body::empty()).unwrap();
     local.headers_mut().insert("authorization", "Bearer nonsense".parse().unwrap());
-    assert_eq!(server.send(local).await.status, 401, "a token counts on this host too");
+    assert_eq!(server.send(local).await.status, 401, "tokens are also verified on loopback");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_ends_by_revocation_or_with_its_key() {
+async fn revocation_or_key_deletion_invalidates_token() {
     let server = Server::start().await;
     let (first, second) =
         (server.token("a", &["mesh-system:admin"]).await, server.token("b", &[]).await);
-    let is_known = async |token: &str| server.ask(Some(token), "GET", "/who-am-i").await.0 == 200;
-    assert!(is_known(&first).await && is_known(&second).await);
+    let is_valid =
+        async |token: &str| server.call_as(Some(token), "GET", "/who-am-i").await.0 == 200;
+    assert!(is_valid(&first).await && is_valid(&second).await);
 
     let path = format!("/tokens/user/revocations/{}", id(&second));
-    for (done, known) in [("PUT", false), ("PUT", false), ("DELETE", true), ("PUT", false)] {
-        let (status, body) = server.ask(Some(&first), done, &path).await;
+    for (method, valid) in [("PUT", false), ("PUT", false), ("DELETE", true), ("PUT", false)] {
+        let (status, body) = server.call_as(Some(&first), method, &path).await;
         assert_eq!(status, 200, "{body}");
-        assert_eq!(is_known(&second).await, known, "{done}");
+        assert_eq!(is_valid(&second).await, valid, "{method}");
     }
     assert_eq!(server.get("/tokens/user/revocations").await.body["items"], json!([id(&second)]));
-    assert!(is_known(&first).await);
+    assert!(is_valid(&first).await);
     let short = &id(&first)[1..];
-    for wrong in ["a,b", "ann", short, &format!("{}0", id(&first))] {
-        let path = format!("/tokens/user/revocations/{wrong}");
-        let wrong = server.call("PUT", &path, &[], "").await;
-        assert_eq!(wrong.status, StatusCode::BAD_REQUEST, "{path}");
+    for invalid in ["a,b", "ann", short, &format!("{}0", id(&first))] {
+        let path = format!("/tokens/user/revocations/{invalid}");
+        let invalid = server.call("PUT", &path, &[], "").await;
+        assert_eq!(invalid.status, StatusCode::BAD_REQUEST, "{path}");
     }
 
-    let made = server.call("POST", "/tokens/user/signing-keys", &[], "").await;
-    assert_eq!((made.status, &made.body), (StatusCode::CREATED, &json!({"kid": "2"})));
+    let created = server.call("POST", "/tokens/user/signing-keys", &[], "").await;
+    assert_eq!((created.status, &created.body), (StatusCode::CREATED, &json!({"kid": "2"})));
     let keys = server.get("/tokens/user/signing-keys").await.body["items"].clone();
     assert_eq!(keys, json!([{"kid": "1", "signs": false}, {"kid": "2", "signs": true}]));
     let third = server.token("c", &[]).await;
-    assert!(is_known(&first).await && is_known(&third).await, "old ones are good until deleted");
-    let (status, body) = server.ask(Some(&first), "DELETE", "/tokens/user/signing-keys/1").await;
-    assert_eq!(status, 409, "nobody locks themselves out: {body}");
-    assert!(body["detail"].as_str().unwrap().contains("the token that you ask with"), "{body}");
-    let gone = server.call("DELETE", "/tokens/user/signing-keys/1", &[], "").await;
-    assert_eq!(gone.status, StatusCode::OK, "{}", gone.body);
-    assert!(!is_known(&first).await && is_known(&third).await);
+    assert!(is_valid(&first).await && is_valid(&third).await, "old keys are valid until deleted");
+    let (status, body) =
+        server.call_as(Some(&first), "DELETE", "/tokens/user/signing-keys/1").await;
+    assert_eq!(status, 409, "callers cannot lock themselves out: {body}");
+    assert!(body["detail"].as_str().unwrap().contains("the token of this request"), "{body}");
+    let deleted = server.call("DELETE", "/tokens/user/signing-keys/1", &[], "").await;
+    assert_eq!(deleted.status, StatusCode::OK, "{}", deleted.body);
+    assert!(!is_valid(&first).await && is_valid(&third).await);
     for (kid, status) in [("2", 409), ("1", 404), ("x", 404)] {
         let path = format!("/tokens/user/signing-keys/{kid}");
         assert_eq!(server.call("DELETE", &path, &[], "").await.status, status, "{kid}");
@@ -133,7 +140,7 @@ async fn a_token_ends_by_revocation_or_with_its_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_are_made_by_administrators_and_keys_are_shown_to_nobody() {
+async fn only_admins_issue_tokens_and_keys_stay_hidden() {
     let server = Server::start().await;
     for (body, field) in [
         (json!({"groups": [], "validFor": "1h"}), "name"),
@@ -147,9 +154,9 @@ async fn tokens_are_made_by_administrators_and_keys_are_shown_to_nobody() {
         (json!({"name": "a", "validFor": "99999999999999999999h"}), "validFor"),
         (json!({"name": "a", "validFor": "1w"}), "validFor"),
     ] {
-        let answered = server.call("POST", "/tokens/user", &[], &body.to_string()).await;
-        assert_eq!(answered.status, StatusCode::BAD_REQUEST, "{body}");
-        assert_eq!(answered.body["invalid_parameters"][0]["field"], field, "{body}");
+        let response = server.call("POST", "/tokens/user", &[], &body.to_string()).await;
+        assert_eq!(response.status, StatusCode::BAD_REQUEST, "{body}");
+        assert_eq!(response.body["invalid_parameters"][0]["field"], field, "{body}");
     }
     let user = server.token("ann", &["dev"]).await;
     for (method, path) in [
@@ -163,8 +170,8 @@ async fn tokens_are_made_by_administrators_and_keys_are_shown_to_nobody() {
         ("GET", "/tokens/dataplane/default/signing-keys"),
         ("PUT", "/tokens/dataplane/default/revocations/x"),
     ] {
-        assert_eq!(server.ask(Some(&user), method, path).await.0, 403, "{method} {path}");
-        assert_eq!(server.ask(None, method, path).await.0, 401, "{method} {path}");
+        assert_eq!(server.call_as(Some(&user), method, path).await.0, 403, "{method} {path}");
+        assert_eq!(server.call_as(None, method, path).await.0, 401, "{method} {path}");
     }
     for path in [
         "/globalsecrets",
@@ -172,9 +179,9 @@ async fn tokens_are_made_by_administrators_and_keys_are_shown_to_nobody() {
         "/globalsecrets/user-token-signing-key-1/_history",
         "/_diff?from=0&type=GlobalSecret",
     ] {
-        let answered = server.get(path).await;
-        assert!(!answered.status.is_success(), "{path}: {}", answered.body);
-        assert!(!answered.body.to_string().contains("PRIVATE"), "{path}");
+        let response = server.get(path).await;
+        assert!(!response.status.is_success(), "{path}: {}", response.body);
+        assert!(!response.body.to_string().contains("PRIVATE"), "{path}");
     }
     let put = json!({"type": "GlobalSecret", "name": "user-token-signing-key-9", "data": "eA=="});
     assert_eq!(
@@ -186,11 +193,11 @@ async fn tokens_are_made_by_administrators_and_keys_are_shown_to_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_user_writes_carries_the_users_name() {
+async fn history_records_user_name() {
     let server = Server::start().await;
     let admin = server.token("root", &["mesh-system:admin"]).await;
     let body = json!({"type": "Mesh", "name": "shop"}).to_string();
-    let put = server.send(from_afar("PUT", "/meshes/shop", Some(&admin), &body)).await;
+    let put = server.send(remote_request("PUT", "/meshes/shop", Some(&admin), &body)).await;
     assert_eq!(put.status, StatusCode::CREATED, "{}", put.body);
     let history = server.get("/meshes/shop/_history").await.body;
     assert_eq!(history["items"][0]["who"], "root", "{history}");
@@ -198,9 +205,9 @@ async fn what_a_user_writes_carries_the_users_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dataplane_tokens_are_of_a_mesh_and_what_is_wrong_with_them_is_told() {
+async fn validates_dataplane_token_requests() {
     let server = Server::start().await;
-    let ask =
+    let issue =
         async |body: &Value| server.call("POST", "/tokens/dataplane", &[], &body.to_string()).await;
     for (body, field) in [
         (json!({"name": "web-1"}), "mesh"),
@@ -209,12 +216,12 @@ async fn dataplane_tokens_are_of_a_mesh_and_what_is_wrong_with_them_is_told() {
         (json!({"mesh": "default", "tags": {"": ["a"]}}), "tags[0]"),
         (json!({"mesh": "default", "validFor": "1w"}), "validFor"),
     ] {
-        let answered = ask(&body).await;
-        assert_eq!(answered.status, StatusCode::BAD_REQUEST, "{body}");
-        assert_eq!(answered.body["invalid_parameters"][0]["field"], field, "{body}");
+        let response = issue(&body).await;
+        assert_eq!(response.status, StatusCode::BAD_REQUEST, "{body}");
+        assert_eq!(response.body["invalid_parameters"][0]["field"], field, "{body}");
     }
-    let nowhere = ask(&json!({"mesh": "nowhere"})).await;
-    assert_eq!(nowhere.status, StatusCode::NOT_FOUND, "{}", nowhere.body);
+    let unknown_mesh = issue(&json!({"mesh": "nowhere"})).await;
+    assert_eq!(unknown_mesh.status, StatusCode::NOT_FOUND, "{}", unknown_mesh.body);
     let keys = "/tokens/dataplane/nowhere/signing-keys";
     for method in ["GET", "POST"] {
         assert_eq!(server.call(method, keys, &[], "").await.status, StatusCode::NOT_FOUND);

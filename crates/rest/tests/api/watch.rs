@@ -1,4 +1,4 @@
-//! Whom an open watch goes on for.
+//! Tests of authorization and limits for open watches.
 
 use std::time::Duration;
 
@@ -8,16 +8,16 @@ use serde_json::json;
 use tower::ServiceExt;
 
 use crate::Server;
-use crate::tokens::{from_afar, id};
+use crate::tokens::{id, remote_request};
 
-/// Longer than a heartbeat of a watch.
-const LIMIT: Duration = Duration::from_secs(30);
+/// Longer than the heartbeat interval.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a watch says, up to the first event that has `word` in it, or to its end.
-async fn up_to(watch: &mut Body, word: &str) -> String {
+/// Reads a watch until it contains `needle` or closes.
+async fn read_until(watch: &mut Body, needle: &str) -> String {
     let mut text = String::new();
-    while !text.contains(word) {
-        match tokio::time::timeout(LIMIT, watch.frame()).await.expect("something is told") {
+    while !text.contains(needle) {
+        match tokio::time::timeout(TIMEOUT, watch.frame()).await.expect("an event or heartbeat") {
             Some(frame) => {
                 text += std::str::from_utf8(&frame.unwrap().into_data().unwrap()).unwrap();
             }
@@ -28,18 +28,18 @@ async fn up_to(watch: &mut Body, word: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_ends_with_its_users_token() {
+async fn revoking_token_closes_watch() {
     let server = Server::start().await;
     let token = server.token("ann", &["mesh-system:admin"]).await;
-    let request = from_afar("GET", "/_watch", Some(&token), "");
+    let request = remote_request("GET", "/_watch", Some(&token), "");
     let mut watch = server.router.clone().oneshot(request).await.unwrap().into_body();
     server.put("/meshes/before", json!({"type": "Mesh", "name": "before"})).await;
-    up_to(&mut watch, "\"before\"").await;
+    read_until(&mut watch, "\"before\"").await;
 
     let revoked = format!("/tokens/user/revocations/{}", id(&token));
     assert_eq!(server.call("PUT", &revoked, &[], "").await.status, 200);
     server.put("/meshes/after", json!({"type": "Mesh", "name": "after"})).await;
-    let rest = up_to(&mut watch, "(end)").await;
+    let rest = read_until(&mut watch, "(end)").await;
     assert!(rest.contains("event: ended\ndata: {\"reason\":\"the token is revoked\"}"), "{rest}");
     assert!(rest.ends_with("(end)") && !rest.contains("after"), "{rest}");
 }
@@ -49,7 +49,8 @@ async fn one_user_cannot_take_all_watches_or_request_memory() {
     let server = Server::start().await;
     let ann = server.token("ann", &["mesh-system:admin"]).await;
     let bob = server.token("bob", &["mesh-system:admin"]).await;
-    let watch = |token| server.router.clone().oneshot(from_afar("GET", "/_watch", Some(token), ""));
+    let watch =
+        |token| server.router.clone().oneshot(remote_request("GET", "/_watch", Some(token), ""));
     let mut watches = Vec::new();
     for _ in 0..512 {
         watches.push(watch(&ann).await.unwrap());
@@ -59,11 +60,11 @@ async fn one_user_cannot_take_all_watches_or_request_memory() {
 
     let unfinished = (0..50).map(|_| {
         let body = Body::from_stream(futures::stream::pending::<std::io::Result<String>>());
-        let request = from_afar("PUT", "/meshes/a", Some(&ann), "").map(|_| body);
+        let request = remote_request("PUT", "/meshes/a", Some(&ann), "").map(|_| body);
         Box::pin(server.router.clone().oneshot(request))
     });
     let (first, _, _pending) = futures::future::select_all(unfinished).await;
     assert_eq!(first.unwrap().status(), 503);
-    let put = from_afar("PUT", "/meshes/b", Some(&bob), r#"{"type":"Mesh","name":"b"}"#);
+    let put = remote_request("PUT", "/meshes/b", Some(&bob), r#"{"type":"Mesh","name":"b"}"#);
     assert_eq!(server.head(put).await.0, 201);
 }

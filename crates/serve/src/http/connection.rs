@@ -1,4 +1,4 @@
-//! One connection, from its handshake to its end.
+//! The lifecycle of one connection, from handshake to shutdown.
 
 use std::convert::Infallible;
 use std::io::Cursor;
@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
-use super::answer::{Answer, Waiting};
+use super::body::{StallDetector, TrackedBody};
 use super::{HEADER_TIMEOUT, Limits, Peer};
 use crate::slots::Slot;
 
@@ -57,15 +57,15 @@ impl Connection {
             Some(tls) => {
                 let accepted = timeout(self.limits.first_bytes, tls.acceptor.accept(stream));
                 let stream = accepted.await.context("TLS handshake")?.context("TLS handshake")?;
-                let shown = stream.get_ref().1.peer_certificates();
+                let presented = stream.get_ref().1.peer_certificates();
                 let certificate =
-                    shown.and_then(|chain| chain.first()).map(|c| c.clone().into_owned());
+                    presented.and_then(|chain| chain.first()).map(|c| c.clone().into_owned());
                 let peer = Peer { addr: self.addr, tls: true, certificate };
                 let revoked = tls.revoked(peer.certificate.as_ref());
                 tokio::select! {
                     biased;
                     () = revoked => bail!("the client certificate is revoked"),
-                    served = self.http(Box::new(stream), peer) => served,
+                    result = self.http(Box::new(stream), peer) => result,
                 }
             }
         }
@@ -75,23 +75,23 @@ impl Connection {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        // HTTP/2 begins with "PRI"; no method of HTTP/1.1 does. Read here, because hyper-util's own
-        // detection waits without a bound.
+        // HTTP/2 starts with "PRI", unlike any HTTP/1.1 method. Detect it here, because
+        // hyper-util's own detection has no timeout.
         let mut start = [0; 3];
         timeout(self.limits.first_bytes, stream.read_exact(&mut start))
             .await
-            .context("nothing was sent")?
+            .context("timed out waiting for a request")?
             .context("closed before a request")?;
         let (reader, writer) = tokio::io::split(stream);
         let stream = tokio::io::join(Cursor::new(start).chain(reader), writer);
 
         let Self { router, slot, stop, limits, .. } = self;
-        let waiting = Arc::<Waiting>::default();
-        let answers = (slot.clone(), waiting.clone());
+        let detector = Arc::<StallDetector>::default();
+        let shared = (slot.clone(), detector.clone());
         let client = limits.transport_authenticates.then(|| peer.client());
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             let (router, peer) = (router.clone(), peer.clone());
-            let (in_request, waiting) = (answers.0.request(), answers.1.clone());
+            let (in_request, detector) = (shared.0.request(), shared.1.clone());
             if let Some(client) = &client {
                 in_request.protect(client);
             }
@@ -100,8 +100,7 @@ impl Connection {
                 request.extensions_mut().insert(peer);
                 request.extensions_mut().insert(in_request.clone());
                 let response = if request.headers().get_all(header::HOST).iter().nth(1).is_some() {
-                    (StatusCode::BAD_REQUEST, "there is more than one Host header\n")
-                        .into_response()
+                    (StatusCode::BAD_REQUEST, "multiple Host headers\n").into_response()
                 } else {
                     router.oneshot(request).await?
                 };
@@ -111,27 +110,30 @@ impl Connection {
                 {
                     in_request.unprotect();
                 }
-                Ok::<_, Infallible>(response.map(|body| Answer::new(body, waiting, in_request)))
+                Ok::<_, Infallible>(
+                    response.map(|body| TrackedBody::new(body, detector, in_request)),
+                )
             }
         });
         let builder = protocol(&start, &limits);
         let connection = builder.serve_connection(TokioIo::new(stream), service);
         tokio::pin!(connection);
         tokio::select! {
-            served = connection.as_mut() => {
-                return served.map_err(|error| anyhow::anyhow!(error));
+            result = connection.as_mut() => {
+                return result.map_err(|error| anyhow::anyhow!(error));
             }
-            () = waiting.stalled(limits.unread) => bail!("the client does not read its answer"),
+            () = detector.stalled(limits.unread) => bail!("client stopped reading the response"),
             () = slot.idle_for(limits.idle) => {}
             () = stop.cancelled() => {}
         }
         connection.as_mut().graceful_shutdown();
-        let served = timeout(limits.drain, connection).await.context("the client stays")?;
-        served.map_err(|error| anyhow::anyhow!(error))
+        let result =
+            timeout(limits.drain, connection).await.context("graceful shutdown timed out")?;
+        result.map_err(|error| anyhow::anyhow!(error))
     }
 }
 
-/// Has the kernel find out that the other host is gone, at no cost to this process.
+/// Enables TCP keepalive so that the kernel detects dead peers.
 fn keep_alive(stream: &TcpStream) -> std::io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEP_ALIVE_IDLE)?;

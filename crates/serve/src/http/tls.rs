@@ -7,7 +7,7 @@ use std::task::Poll;
 use rustls_pki_types::CertificateDer;
 use tokio_rustls::TlsAcceptor;
 
-/// Given a verified client certificate, returns a function that tells whether it is revoked now.
+/// Maps a verified client certificate to a function that returns whether it is currently revoked.
 /// That function runs before every read and write on the connection, so it must be cheap.
 pub type RevocationCheck =
     Arc<dyn Fn(&CertificateDer<'_>) -> Box<dyn FnMut() -> bool + Send> + Send + Sync>;

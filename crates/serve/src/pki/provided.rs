@@ -13,9 +13,10 @@ use x509_parser::asn1_rs::Tag;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
-use super::{Authority, Described};
+use super::{Authority, CertInfo};
 
-/// Bounds the signatures that one request has verified; real chains have two to four certificates.
+/// Maximum chain length, which limits signature checks per request. Real chains have two to four
+/// certificates.
 const MAX_CHAIN: usize = 8;
 
 const EC_PUBLIC_KEY: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
@@ -28,11 +29,11 @@ const CURVES: [ObjectIdentifier; 2] = [
 /// A user's CA that can sign for a mesh.
 pub struct ProvidedCa {
     pub authority: Authority,
-    /// Whether the path length constraints of the user's chain leave room for the CAs of zones.
+    /// Whether the chain's path length constraints allow intermediate zone CAs.
     pub allows_zone_cas: bool,
 }
 
-/// Which part of a provided CA is unusable, and why. Never contains key material.
+/// A validation error for a provided CA. Never contains key material.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidCa {
     #[error("invalid CA certificate: {0}")]
@@ -41,8 +42,8 @@ pub enum InvalidCa {
     Key(&'static str),
 }
 
-fn invalid(why: impl ToString) -> InvalidCa {
-    InvalidCa::Certificate(why.to_string())
+fn invalid(reason: impl ToString) -> InvalidCa {
+    InvalidCa::Certificate(reason.to_string())
 }
 
 impl ProvidedCa {
@@ -76,40 +77,48 @@ impl ProvidedCa {
         // Trust bundles are concatenated, which needs the final newline.
         let (pem, key) = (format!("{}\n", pem.trim_end()), key.serialize_pem());
         let mut authority = Authority::from_pem(&pem, &key).map_err(invalid)?;
-        if !authority.fits() {
-            return Err(InvalidCa::Key("it does not belong to the first certificate"));
+        if !authority.key_matches() {
+            return Err(InvalidCa::Key("key does not match the first certificate"));
         }
-        let own = &chain[0];
-        let name = subject(own).ok_or_else(|| {
-            invalid("its subject repeats an attribute, such as OU or DC, or has an unsupported encoding")
+        let ca = &chain[0];
+        let name = subject(ca).ok_or_else(|| {
+            invalid(
+                "subject repeats an attribute, such as OU or DC, or has an unsupported \
+                 encoding",
+            )
         })?;
-        let signs_crls = own.key_usage().ok().flatten().is_none_or(|usage| usage.value.crl_sign());
-        if chain.len() > 1 || !Described::of(&ders[0]).map_err(invalid)?.is_root || !signs_crls {
+        let signs_crls = ca.key_usage().ok().flatten().is_none_or(|usage| usage.value.crl_sign());
+        if chain.len() > 1 || !CertInfo::from_der(&ders[0]).map_err(invalid)?.is_root || !signs_crls
+        {
             let anchor = trust_anchor(&authority, name, &chain).map_err(invalid)?;
             authority = Authority::from_pem(&anchor, &key).map_err(invalid)?;
         }
-        let allows_zone_cas = chain.iter().zip(0..).all(|(certificate, below)| {
+        let allows_zone_cas = chain.iter().zip(0..).all(|(certificate, depth)| {
             let constraints = certificate.basic_constraints().ok().flatten();
             constraints
-                .and_then(|found| found.value.path_len_constraint)
-                .is_none_or(|max| max > below)
+                .and_then(|extension| extension.value.path_len_constraint)
+                .is_none_or(|max| max > depth)
         });
         Ok(Self { authority, allows_zone_cas })
     }
 }
 
 fn parse_ca<'a>(der: &'a CertificateDer<'_>, now: i64) -> Result<X509Certificate<'a>, InvalidCa> {
-    let described = Described::of(der).map_err(invalid)?;
+    let described = CertInfo::from_der(der).map_err(invalid)?;
     let (_, parsed) = parse_x509_certificate(der).map_err(invalid)?;
     let usage = parsed.key_usage().map_err(invalid)?;
     if !parsed.is_ca() || usage.is_some_and(|usage| !usage.value.key_cert_sign()) {
-        return Err(invalid("it needs the basic constraint CA:TRUE and the key usage keyCertSign"));
+        return Err(invalid(
+            "the basic constraint CA:TRUE and the key usage keyCertSign are required",
+        ));
     }
     if described.is_constrained {
-        return Err(invalid("it has name constraints, which the names of proxies do not meet"));
+        return Err(invalid(
+            "name constraints are not supported, because proxy names do not satisfy them",
+        ));
     }
-    match described.is_outdated(now) {
-        Some(why) => Err(invalid(why)),
+    match described.validity_error(now) {
+        Some(reason) => Err(invalid(reason)),
         None => Ok(parsed),
     }
 }
@@ -129,7 +138,8 @@ fn parse_key(pem: &[u8]) -> Option<KeyPair> {
     }
 }
 
-/// `None` if rcgen cannot reproduce the subject: issued certificates would then name an issuer that no proxy trusts.
+/// Converts the subject. Returns `None` if rcgen cannot reproduce it, because issued certificates
+/// would then name an untrusted issuer.
 fn subject(certificate: &X509Certificate<'_>) -> Option<DistinguishedName> {
     let mut name = DistinguishedName::new();
     for attribute in certificate.subject().iter_attributes() {
@@ -147,10 +157,11 @@ fn subject(certificate: &X509Certificate<'_>) -> Option<DistinguishedName> {
     (name.iter().count() == certificate.subject().iter_attributes().count()).then_some(name)
 }
 
-/// A self-signed certificate with the CA's name and key, which verifies exactly what the CA signs.
+/// Creates a self-signed certificate with the CA's name and key, which verifies exactly the
+/// certificates that the CA signs.
 ///
-/// Once a zone is revoked, Envoy requires a CRL from every issuer on the path, and nobody here can sign one for the
-/// CAs above. Trusting those would also let their other intermediates into the mesh.
+/// Once a zone is revoked, Envoy requires a CRL from every issuer in the chain, and Higuma cannot
+/// sign CRLs for the parent CAs. Trusting the parents would also admit their other intermediates.
 fn trust_anchor(
     authority: &Authority,
     name: DistinguishedName,

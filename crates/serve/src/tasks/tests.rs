@@ -9,29 +9,28 @@ async fn pending(stop: CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Invariant 14 of the design.
 #[tokio::test]
-async fn every_task_is_owned_and_one_that_ends_unexpectedly_ends_the_process_with_a_reason() {
+async fn unexpected_task_exit_stops_process_with_reason() {
     struct Case {
         name: &'static str,
         task: Task,
-        want: &'static str,
+        expected: &'static str,
     }
     let cases = [
         Case {
             name: "returns",
             task: Box::pin(async { Ok(()) }),
-            want: "task `kds` ended unexpectedly: it returned while it was still needed",
+            expected: "task `kds` exited unexpectedly without an error",
         },
         Case {
             name: "fails",
             task: Box::pin(async { Err(anyhow!("disk full").context("append")) }),
-            want: "task `kds` ended unexpectedly: append: disk full",
+            expected: "task `kds` exited unexpectedly: append: disk full",
         },
         Case {
             name: "panics",
             task: Box::pin(async { panic!("index {} out of bounds", 7) }),
-            want: "task `kds` ended unexpectedly: panicked: index 7 out of bounds",
+            expected: "task `kds` exited unexpectedly: panicked: index 7 out of bounds",
         },
     ];
     for case in cases {
@@ -40,23 +39,23 @@ async fn every_task_is_owned_and_one_that_ends_unexpectedly_ends_the_process_wit
         tasks.spawn("other", pending(stop.clone()));
         tasks.spawn("kds", case.task);
         let error = tasks.run_until_signal(DRAIN).await.expect_err(case.name);
-        assert_eq!(format!("{error:#}"), case.want, "{}", case.name);
-        assert!(stop.is_cancelled(), "{}: the other tasks were told to stop", case.name);
+        assert_eq!(format!("{error:#}"), case.expected, "{}", case.name);
+        assert!(stop.is_cancelled(), "{}: other tasks must be canceled", case.name);
     }
 }
 
 #[tokio::test]
-async fn cancelling_the_token_stops_in_order() {
+async fn cancellation_shuts_down_gracefully() {
     let mut tasks = Tasks::new();
     let stop = tasks.token();
     tasks.spawn("a", pending(tasks.token()));
     tasks.spawn("b", pending(tasks.child_token()));
     stop.cancel();
-    tasks.run_until_signal(DRAIN).await.expect("an orderly stop");
+    tasks.run_until_signal(DRAIN).await.expect("graceful shutdown");
 }
 
 #[tokio::test]
-async fn what_still_starts_does_not_hold_up_the_end() {
+async fn pending_startup_does_not_block_shutdown() {
     let mut tasks = Tasks::new();
     tasks.spawn("a", pending(tasks.token()));
     assert_eq!(tasks.unless_stopped(async { 7 }).await.expect("signals"), Some(7));
@@ -64,11 +63,11 @@ async fn what_still_starts_does_not_hold_up_the_end() {
     let (started, ()) =
         tokio::join!(tasks.unless_stopped(std::future::pending::<()>()), async { stop.cancel() });
     assert_eq!(started.expect("signals"), None);
-    tasks.run_until_signal(DRAIN).await.expect("an orderly stop");
+    tasks.run_until_signal(DRAIN).await.expect("graceful shutdown");
 }
 
 #[tokio::test]
-async fn tasks_that_do_not_stop_are_aborted_and_named() {
+async fn aborts_and_reports_stuck_tasks() {
     let mut tasks = Tasks::new();
     tasks.spawn("stuck", std::future::pending());
     tasks.spawn("fine", pending(tasks.token()));
@@ -78,7 +77,7 @@ async fn tasks_that_do_not_stop_are_aborted_and_named() {
 }
 
 #[tokio::test]
-async fn a_failure_while_stopping_is_reported() {
+async fn reports_failure_during_shutdown() {
     let mut tasks = Tasks::new();
     let stop = tasks.token();
     tasks.spawn("store", {

@@ -1,4 +1,4 @@
-//! Certificates that end: a metric for each file, and a reminder in the log.
+//! Certificate expiry metrics and log warnings.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,21 +16,21 @@ use rustls_pki_types::UnixTime;
 use tokio::time::Instant;
 
 use super::material::Material;
-use super::reload::Current;
+use super::reload::TlsState;
 use super::{Transport, TransportPaths};
 
-/// A certificate that ends sooner is said in the log. A CA takes longer to replace: both have to be
-/// trusted everywhere first.
-const REMIND_CERTIFICATE: i64 = 7 * DAY;
-const REMIND_CA: i64 = 30 * DAY;
+/// Remaining lifetime below which a warning is logged. A CA takes longer to replace, because both
+/// CAs must first be trusted everywhere.
+const CERT_WARNING_SECS: i64 = 7 * DAY;
+const CA_WARNING_SECS: i64 = 30 * DAY;
 const DAY: i64 = 24 * 60 * 60;
 
-/// Between two reminders of one file.
-const BETWEEN: Duration = Duration::from_hours(24);
+/// Interval between warnings for the same file.
+const WARNING_INTERVAL: Duration = Duration::from_hours(24);
 
-/// When each file was last reminded of, and how urgent it was.
+/// The time and urgency of the last warning for each file.
 #[derive(Default)]
-pub(super) struct Reminders {
+pub(super) struct ExpiryWarnings {
     ca: Option<(Instant, Urgency)>,
     cert: Option<(Instant, Urgency)>,
 }
@@ -39,41 +39,51 @@ pub(super) struct Reminders {
 enum Urgency {
     None,
     Soon,
-    Ended,
+    Expired,
 }
 
-fn urgency(left: i64, remind: i64) -> Urgency {
-    match left {
-        ..=0 => Urgency::Ended,
-        left if left < remind => Urgency::Soon,
+fn urgency(remaining: i64, threshold: i64) -> Urgency {
+    match remaining {
+        ..=0 => Urgency::Expired,
+        remaining if remaining < threshold => Urgency::Soon,
         _ => Urgency::None,
     }
 }
 
-/// Seconds until `end`, which is in Unix seconds.
-fn left(end: i64) -> i64 {
-    end.saturating_sub(i64::try_from(UnixTime::now().as_secs()).unwrap_or(i64::MAX))
+/// Returns the number of seconds until a Unix timestamp.
+fn seconds_until(expiry: i64) -> i64 {
+    expiry.saturating_sub(i64::try_from(UnixTime::now().as_secs()).unwrap_or(i64::MAX))
 }
 
-impl Reminders {
-    pub(super) fn remind(&mut self, paths: &TransportPaths, material: &Material) {
+impl ExpiryWarnings {
+    pub(super) fn warn_if_due(&mut self, paths: &TransportPaths, material: &Material) {
         let now = Instant::now();
         if !paths.is_server_only() {
-            remind(&mut self.ca, &paths.ca, (left(material.ca_ends), REMIND_CA), now);
+            warn_if_due(
+                &mut self.ca,
+                &paths.ca,
+                (seconds_until(material.ca_expiry), CA_WARNING_SECS),
+                now,
+            );
         }
-        remind(&mut self.cert, &paths.cert, (left(material.cert_ends), REMIND_CERTIFICATE), now);
+        warn_if_due(
+            &mut self.cert,
+            &paths.cert,
+            (seconds_until(material.cert_expiry), CERT_WARNING_SECS),
+            now,
+        );
     }
 }
 
-/// `left` seconds, of which the last `from` are few.
-fn remind(
-    said: &mut Option<(Instant, Urgency)>,
+/// Logs a rate-limited warning if fewer than `threshold` seconds remain.
+fn warn_if_due(
+    last_warning: &mut Option<(Instant, Urgency)>,
     file: &Path,
-    (left, from): (i64, i64),
+    (remaining, threshold): (i64, i64),
     now: Instant,
 ) {
-    let urgency = urgency(left, from);
-    if said.is_some_and(|(at, before)| before == urgency && now < at + BETWEEN) {
+    let urgency = urgency(remaining, threshold);
+    if last_warning.is_some_and(|(at, before)| before == urgency && now < at + WARNING_INTERVAL) {
         return;
     }
     let file = file.display();
@@ -81,19 +91,19 @@ fn remind(
         Urgency::None => {}
         Urgency::Soon => tracing::warn!(
             %file,
-            days = left / DAY,
-            "a certificate ends soon: put a new one in its place, no restart is needed"
+            days = remaining / DAY,
+            "certificate expires soon; replace the file (no restart needed)"
         ),
-        Urgency::Ended => tracing::error!(
+        Urgency::Expired => tracing::error!(
             %file,
-            "a certificate has ended: new connections fail until a new one is in its place"
+            "certificate expired; new connections will fail until it is replaced"
         ),
     }
-    *said = Some((now, urgency));
+    *last_warning = Some((now, urgency));
 }
 
-/// Exports when the files' certificates end, and whether the files are what is used.
-struct TransportCollector(Vec<Arc<Current>>);
+/// Exports certificate expiry and reload status.
+struct TransportCollector(Vec<Arc<TlsState>>);
 
 impl fmt::Debug for TransportCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -101,7 +111,7 @@ impl fmt::Debug for TransportCollector {
     }
 }
 
-/// What a metrics registry collects of all TLS files of a process.
+/// Returns a metrics collector for all TLS files of a process.
 pub(super) fn collector(transports: &[Transport]) -> Box<dyn Collector> {
     let current = transports.iter().map(|transport| transport.current.clone());
     Box::new(TransportCollector(current.collect()))
@@ -111,28 +121,29 @@ impl Collector for TransportCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let mut expiry = encoder.encode_descriptor(
             "higuma_tls_certificate_expiry",
-            "Until the first certificate of the file ends; negative: since",
+            "Time until the earliest certificate in the file expires; negative if expired",
             Some(&Unit::Seconds),
             MetricType::Gauge,
         )?;
         let mut files = BTreeMap::new();
         for current in &self.0 {
-            let material = current.now();
-            files.insert(current.paths.ca.display().to_string(), material.ca_ends);
-            files.insert(current.paths.cert.display().to_string(), material.cert_ends);
+            let material = current.load();
+            files.insert(current.paths.ca.display().to_string(), material.ca_expiry);
+            files.insert(current.paths.cert.display().to_string(), material.cert_expiry);
         }
-        for (file, ends) in &files {
+        for (file, not_after) in &files {
             let labels = [("file", file.as_str())];
-            ConstGauge::new(left(*ends)).encode(expiry.encode_family(&labels)?)?;
+            ConstGauge::new(seconds_until(*not_after)).encode(expiry.encode_family(&labels)?)?;
         }
-        let is_refused = self.0.iter().any(|current| current.refused.load(Ordering::Relaxed));
-        let refused = encoder.encode_descriptor(
+        let reload_failed =
+            self.0.iter().any(|current| current.reload_failed.load(Ordering::Relaxed));
+        let gauge = encoder.encode_descriptor(
             "higuma_tls_files_refused",
-            "1: the TLS files changed and cannot be used, those before are",
+            "1 if the changed TLS files are invalid and the previous ones remain in use",
             None,
             MetricType::Gauge,
         )?;
-        ConstGauge::new(i64::from(is_refused)).encode(refused)
+        ConstGauge::new(i64::from(reload_failed)).encode(gauge)
     }
 }
 
@@ -141,32 +152,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ca_is_reminded_of_earlier_than_a_certificate() {
-        for (left, remind, expected) in [
-            (8 * DAY, REMIND_CERTIFICATE, Urgency::None),
-            (8 * DAY, REMIND_CA, Urgency::Soon),
-            (DAY, REMIND_CERTIFICATE, Urgency::Soon),
-            (0, REMIND_CERTIFICATE, Urgency::Ended),
-            (-DAY, REMIND_CA, Urgency::Ended),
+    fn warns_earlier_for_ca_than_for_certificate() {
+        for (remaining, threshold, expected) in [
+            (8 * DAY, CERT_WARNING_SECS, Urgency::None),
+            (8 * DAY, CA_WARNING_SECS, Urgency::Soon),
+            (DAY, CERT_WARNING_SECS, Urgency::Soon),
+            (0, CERT_WARNING_SECS, Urgency::Expired),
+            (-DAY, CA_WARNING_SECS, Urgency::Expired),
         ] {
-            assert_eq!(urgency(left, remind), expected, "{left}");
+            assert_eq!(urgency(remaining, threshold), expected, "{remaining}");
         }
     }
 
     #[test]
-    fn a_file_is_named_once_a_day_and_when_it_gets_worse() {
-        let (mut said, mut now) = (None, Instant::now());
-        let mut says = |left, now| {
-            let before: Option<(Instant, Urgency)> = said;
-            remind(&mut said, Path::new("ca.pem"), (left, REMIND_CA), now);
-            before != said
+    fn warns_daily_and_on_escalation() {
+        let (mut last_warning, mut now) = (None, Instant::now());
+        let mut warns = |remaining, now| {
+            let before: Option<(Instant, Urgency)> = last_warning;
+            warn_if_due(&mut last_warning, Path::new("ca.pem"), (remaining, CA_WARNING_SECS), now);
+            before != last_warning
         };
-        assert!(says(DAY, now));
-        now += BETWEEN / 2;
-        assert!(!says(DAY - 60, now), "said half a day ago");
-        now += BETWEEN / 2;
-        assert!(says(60, now));
-        assert!(says(0, now), "it ended");
-        assert!(!says(-60, now));
+        assert!(warns(DAY, now));
+        now += WARNING_INTERVAL / 2;
+        assert!(!warns(DAY - 60, now), "already warned 12 hours ago");
+        now += WARNING_INTERVAL / 2;
+        assert!(warns(60, now));
+        assert!(warns(0, now), "certificate expired");
+        assert!(!warns(-60, now));
     }
 }

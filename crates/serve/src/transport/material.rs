@@ -1,4 +1,4 @@
-//! What the three PEM files hold, checked, in the forms that rustls wants.
+//! Parsing and validation of the three PEM files into rustls types.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,13 +13,12 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
 use super::{TransportError, TransportPaths};
-use crate::pki::Described;
+use crate::pki::CertInfo;
 
-/// Bytes of one PEM file: some hundred certificates, and what a look at three files every few
-/// seconds may cost.
+/// Maximum PEM file size. Allows hundreds of certificates and bounds the cost of polling.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// The text of the three files. It holds a key: no `Debug`.
+/// The contents of the three files. Does not implement `Debug`, because it contains a key.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Pem {
     pub(super) ca: String,
@@ -27,17 +26,17 @@ pub(super) struct Pem {
     pub(super) key: String,
 }
 
-/// Validated material. It holds a key: no `Debug`.
+/// Validated TLS material. Does not implement `Debug`, because it contains a key.
 pub(super) struct Material {
     pub(super) pem: Pem,
     pub(super) certified: Arc<CertifiedKey>,
-    pub(super) clients: Arc<dyn ClientCertVerifier>,
-    pub(super) servers: Arc<WebPkiServerVerifier>,
-    /// Of the own certificate.
+    pub(super) client_verifier: Arc<dyn ClientCertVerifier>,
+    pub(super) server_verifier: Arc<WebPkiServerVerifier>,
+    /// URI SANs of the leaf certificate.
     pub(super) uris: Vec<String>,
-    /// Unix seconds: the first of the CA file's certificates to end, and of the own chain.
-    pub(super) ca_ends: i64,
-    pub(super) cert_ends: i64,
+    /// Earliest expiry in the CA bundle and in the certificate chain, in Unix seconds.
+    pub(super) ca_expiry: i64,
+    pub(super) cert_expiry: i64,
 }
 
 impl Pem {
@@ -49,9 +48,11 @@ impl Pem {
         })
     }
 
-    /// Whether everybody on this host may read the key, in words.
-    pub(super) fn exposure(paths: &TransportPaths) -> Result<Option<String>, TransportError> {
-        higuma_files::exposure(&paths.key).map_err(|source| {
+    /// Returns a warning if the key file is world-readable.
+    pub(super) fn check_key_permissions(
+        paths: &TransportPaths,
+    ) -> Result<Option<String>, TransportError> {
+        higuma_files::check_permissions(&paths.key).map_err(|source| {
             let path = paths.key.clone();
             TransportError::Read { role: "key", path, source }
         })
@@ -59,53 +60,56 @@ impl Pem {
 }
 
 impl Material {
-    /// `origin` names the files in errors.
+    /// Parses and validates the PEM. `origin` identifies the files in errors.
     pub(super) fn parse(pem: Pem, origin: &TransportPaths) -> Result<Self, TransportError> {
         let ca = certificates("CA", &pem.ca, &origin.ca)?;
         let mut roots = RootCertStore::empty();
         for certificate in &ca {
             roots
                 .add(certificate.clone())
-                .map_err(|error| authority(&origin.ca, error.to_string()))?;
+                .map_err(|error| ca_error(&origin.ca, error.to_string()))?;
         }
         let roots = Arc::new(roots);
         let chain = certificates("certificate", &pem.cert, &origin.cert)?;
         let key = PrivateKeyDer::from_pem_slice(pem.key.as_bytes()).map_err(|_| {
             let origin = name(&origin.key);
-            TransportError::Empty { role: "key", origin, want: "PRIVATE KEY" }
+            TransportError::Empty { role: "key", origin, expected: "PRIVATE KEY" }
         })?;
-        let ca_ends = first_end(&described(&ca, &origin.ca)?);
-        let mut own = described(&chain, &origin.cert)?;
-        let (cert_ends, uris) = (first_end(&own), std::mem::take(&mut own[0].uris));
+        let ca_expiry = earliest_expiry(&parse_infos(&ca, &origin.ca)?);
+        let mut chain_info = parse_infos(&chain, &origin.cert)?;
+        let (cert_expiry, uris) =
+            (earliest_expiry(&chain_info), std::mem::take(&mut chain_info[0].uris));
         let certified = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| {
             let (cert, key) = (name(&origin.cert), name(&origin.key));
             TransportError::Mismatch { cert, key, reason: error.to_string() }
         })?;
-        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
+        let client_verifier =
+            WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
+                .build()
+                .map_err(|error| ca_error(&origin.ca, error.to_string()))?;
+        let server_verifier = WebPkiServerVerifier::builder_with_provider(roots, provider())
             .build()
-            .map_err(|error| authority(&origin.ca, error.to_string()))?;
-        let servers = WebPkiServerVerifier::builder_with_provider(roots, provider())
-            .build()
-            .map_err(|error| authority(&origin.ca, error.to_string()))?;
+            .map_err(|error| ca_error(&origin.ca, error.to_string()))?;
         let certified = Arc::new(certified);
-        Ok(Self { pem, certified, clients, servers, uris, ca_ends, cert_ends })
+        Ok(Self { pem, certified, client_verifier, server_verifier, uris, ca_expiry, cert_expiry })
     }
 
-    /// Whether those who trust this CA file would let this certificate in at `now`. A purpose that
-    /// the certificate is not for is left to them to refuse. Of a server's own certificate it is
-    /// not known whom its clients trust: only that it has not ended is looked at.
-    pub(super) fn trusts_itself(
+    /// Checks that peers with this CA file would accept the certificate at `now`. Key usage checks
+    /// are left to the peers. A server-only certificate is checked only for expiry, because its
+    /// clients' CA is unknown.
+    pub(super) fn verify(
         &self,
         origin: &TransportPaths,
         now: UnixTime,
     ) -> Result<(), TransportError> {
         if origin.is_server_only() {
-            let ended = self.cert_ends <= i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+            let expired = self.cert_expiry <= i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
             let (cert, reason) = (name(&origin.cert), CertificateError::Expired.to_string());
-            return if ended { Err(TransportError::Ended { cert, reason }) } else { Ok(()) };
+            return if expired { Err(TransportError::Expired { cert, reason }) } else { Ok(()) };
         }
-        let (leaf, rest) = self.certified.cert.split_first().expect("invariant: parse saw one");
-        match self.clients.verify_client_cert(leaf, rest, now) {
+        let (leaf, rest) =
+            self.certified.cert.split_first().expect("invariant: the chain is not empty");
+        match self.client_verifier.verify_client_cert(leaf, rest, now) {
             Err(Error::InvalidCertificate(
                 reason @ (CertificateError::UnknownIssuer
                 | CertificateError::BadSignature
@@ -122,16 +126,16 @@ impl Material {
         }
     }
 
-    /// Whether the own certificate carries `uri`.
-    pub(super) fn is_held_by(&self, uri: &str, origin: &Path) -> Result<(), TransportError> {
-        if self.uris.iter().any(|has| has == uri) {
+    /// Checks that the leaf certificate contains `uri`.
+    pub(super) fn check_uri(&self, uri: &str, origin: &Path) -> Result<(), TransportError> {
+        if self.uris.iter().any(|found| found == uri) {
             return Ok(());
         }
-        let has = match &*self.uris {
-            [] => "no URI at all".to_owned(),
+        let found = match &*self.uris {
+            [] => "no URI".to_owned(),
             uris => uris.join(", "),
         };
-        Err(TransportError::Holder { cert: name(origin), uri: uri.to_owned(), has })
+        Err(TransportError::WrongIdentity { cert: name(origin), uri: uri.to_owned(), found })
     }
 }
 
@@ -143,17 +147,17 @@ fn name(path: &Path) -> String {
     path.display().to_string()
 }
 
-fn authority(origin: &Path, reason: String) -> TransportError {
+fn ca_error(origin: &Path, reason: String) -> TransportError {
     TransportError::Authority { origin: name(origin), reason }
 }
 
-fn unreadable(origin: &Path, reason: String) -> TransportError {
+fn parse_error(origin: &Path, reason: String) -> TransportError {
     TransportError::Unreadable { origin: name(origin), reason }
 }
 
 fn read(role: &'static str, path: &Path) -> Result<String, TransportError> {
-    let failed = |source| TransportError::Read { role, path: path.to_owned(), source };
-    higuma_files::read_text(path, MAX_FILE_BYTES).map_err(failed)
+    let read_error = |source| TransportError::Read { role, path: path.to_owned(), source };
+    higuma_files::read_text(path, MAX_FILE_BYTES).map_err(read_error)
 }
 
 fn certificates(
@@ -164,19 +168,19 @@ fn certificates(
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
-        _ => Err(TransportError::Empty { role, origin: name(origin), want: "CERTIFICATE" }),
+        _ => Err(TransportError::Empty { role, origin: name(origin), expected: "CERTIFICATE" }),
     }
 }
 
-/// What each certificate of a file says.
-fn described(
+/// Parses each certificate in a file.
+fn parse_infos(
     certificates: &[CertificateDer<'_>],
     origin: &Path,
-) -> Result<Vec<Described>, TransportError> {
-    let described: Result<_, _> = certificates.iter().map(Described::of).collect();
-    described.map_err(|reason| unreadable(origin, reason.to_string()))
+) -> Result<Vec<CertInfo>, TransportError> {
+    let infos: Result<_, _> = certificates.iter().map(CertInfo::from_der).collect();
+    infos.map_err(|reason| parse_error(origin, reason.to_string()))
 }
 
-fn first_end(described: &[Described]) -> i64 {
-    described.iter().map(|certificate| certificate.ends).min().unwrap_or(i64::MAX)
+fn earliest_expiry(infos: &[CertInfo]) -> i64 {
+    infos.iter().map(|certificate| certificate.not_after).min().unwrap_or(i64::MAX)
 }

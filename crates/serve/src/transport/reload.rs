@@ -1,8 +1,7 @@
-//! rustls configurations that show and trust what the files hold now, and the task that looks at
-//! the files.
+//! Hot reloading of TLS files.
 //!
-//! A configuration is made once. What it shows and whom it trusts is asked for at each handshake,
-//! so listeners and clients need not know that anything changed.
+//! Each rustls configuration is built once and looks up the current certificate and CA on every
+//! handshake, so reloads are transparent to listeners and clients.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,187 +19,186 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::expiry::Reminders;
+use super::expiry::ExpiryWarnings;
 use super::material::{Material, Pem, provider};
 use super::{ClientAuth, Transport, TransportError, TransportPaths};
-use crate::follow;
+use crate::poll;
 
-/// Files that cannot be used are named in the log at the second look that finds them so, since
-/// the three are never replaced at one instant, and then again after this many.
-const LOOKS_PER_LINE: u32 = 300;
+/// Number of polls between repeated warnings about invalid files. The first warning waits for the
+/// second failed poll, because the three files are not replaced atomically.
+const POLLS_PER_WARNING: u32 = 300;
 
-/// What is shown and trusted now.
-pub(super) struct Current {
+/// The TLS material currently in use.
+pub(super) struct TlsState {
     pub(super) paths: TransportPaths,
-    /// The files are what these come from; else they came from memory and stay.
+    /// Whether the material was loaded from files. In-memory material is never reloaded.
     pub(super) from_files: bool,
-    /// A URI that the own certificate must carry.
-    pub(super) holder: Option<String>,
+    /// A URI SAN that the certificate must contain.
+    pub(super) required_uri: Option<String>,
     pub(super) material: watch::Sender<Arc<Material>>,
-    /// Whether what the files hold now is not what is used.
-    pub(super) refused: AtomicBool,
+    /// Whether the files on disk were rejected, leaving older material in use.
+    pub(super) reload_failed: AtomicBool,
 }
 
-impl fmt::Debug for Current {
+impl fmt::Debug for TlsState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Current").field("paths", &self.paths).finish_non_exhaustive()
+        f.debug_struct("TlsState").field("paths", &self.paths).finish_non_exhaustive()
     }
 }
 
-impl Current {
-    pub(super) fn now(&self) -> Arc<Material> {
+impl TlsState {
+    pub(super) fn load(&self) -> Arc<Material> {
         self.material.borrow().clone()
     }
 
-    /// Takes what the files hold, if it is new and can be used; says whether it is new.
-    fn take(&self) -> Result<bool, TransportError> {
-        Pem::exposure(&self.paths)?;
+    /// Loads the files if they changed and are valid. Returns whether they changed.
+    fn reload(&self) -> Result<bool, TransportError> {
+        Pem::check_key_permissions(&self.paths)?;
         let pem = Pem::read(&self.paths)?;
-        if pem == self.now().pem {
+        if pem == self.load().pem {
             return Ok(false);
         }
         let material = Material::parse(pem, &self.paths)?;
-        material.trusts_itself(&self.paths, UnixTime::now())?;
-        if let Some(uri) = &self.holder {
-            material.is_held_by(uri, &self.paths.cert)?;
+        material.verify(&self.paths, UnixTime::now())?;
+        if let Some(uri) = &self.required_uri {
+            material.check_uri(uri, &self.paths.cert)?;
         }
         self.material.send_replace(Arc::new(material));
         Ok(true)
     }
 }
 
-/// Looks at the files, and remembers what was said.
+/// Polls the files and tracks which problems have been logged.
 pub(super) struct Watcher {
-    current: Arc<Current>,
-    /// Why the files cannot be used, and how many looks found that.
-    trouble: Option<(String, u32)>,
-    reminders: Reminders,
+    current: Arc<TlsState>,
+    /// The last reload error and the number of consecutive polls that returned it.
+    last_error: Option<(String, u32)>,
+    expiry_warnings: ExpiryWarnings,
 }
 
-/// What a look found.
+/// The outcome of one poll.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Found {
-    Same,
-    New,
-    /// They may be about to be replaced.
-    Doubtful,
-    Refused(String),
+pub(super) enum PollOutcome {
+    Unchanged,
+    Reloaded,
+    /// The files are invalid, but an update may still be in progress.
+    Pending,
+    Rejected(String),
 }
 
 impl Watcher {
-    pub(super) fn new(current: Arc<Current>) -> Self {
-        Self { current, trouble: None, reminders: Reminders::default() }
+    pub(super) fn new(current: Arc<TlsState>) -> Self {
+        Self { current, last_error: None, expiry_warnings: ExpiryWarnings::default() }
     }
 
-    pub(super) fn look(&mut self) -> Found {
-        let found = match self.current.take() {
-            Ok(false) => self.settled(Found::Same),
-            Ok(true) => self.settled(Found::New),
-            Err(error) => self.doubted(error.to_string()),
+    pub(super) fn poll(&mut self) -> PollOutcome {
+        let outcome = match self.current.reload() {
+            Ok(false) => self.on_success(PollOutcome::Unchanged),
+            Ok(true) => self.on_success(PollOutcome::Reloaded),
+            Err(error) => self.on_error(error.to_string()),
         };
-        self.reminders.remind(&self.current.paths, &self.current.now());
-        found
+        self.expiry_warnings.warn_if_due(&self.current.paths, &self.current.load());
+        outcome
     }
 
-    fn settled(&mut self, found: Found) -> Found {
-        self.trouble = None;
-        let was_refused = self.current.refused.swap(false, Ordering::Relaxed);
+    fn on_success(&mut self, outcome: PollOutcome) -> PollOutcome {
+        self.last_error = None;
+        let had_failed = self.current.reload_failed.swap(false, Ordering::Relaxed);
         let files = &self.current.paths;
-        if found == Found::New {
-            tracing::info!(?files, "TLS files changed: new connections use them");
-        } else if was_refused {
-            tracing::info!(?files, "TLS files are again what is used");
+        if outcome == PollOutcome::Reloaded {
+            tracing::info!(?files, "TLS files reloaded");
+        } else if had_failed {
+            tracing::info!(?files, "TLS files match the active configuration again");
         }
-        found
+        outcome
     }
 
-    fn doubted(&mut self, why: String) -> Found {
-        let looks = match &self.trouble {
-            Some((same, looks)) if *same == why => looks.saturating_add(1),
+    fn on_error(&mut self, reason: String) -> PollOutcome {
+        let polls = match &self.last_error {
+            Some((previous, polls)) if *previous == reason => polls.saturating_add(1),
             _ => 1,
         };
-        self.trouble = Some((why.clone(), looks));
-        if looks == 1 {
-            return Found::Doubtful;
+        self.last_error = Some((reason.clone(), polls));
+        if polls == 1 {
+            return PollOutcome::Pending;
         }
-        self.current.refused.store(true, Ordering::Relaxed);
-        if looks == 2 || looks.is_multiple_of(LOOKS_PER_LINE) {
+        self.current.reload_failed.store(true, Ordering::Relaxed);
+        if polls == 2 || polls.is_multiple_of(POLLS_PER_WARNING) {
             tracing::warn!(
-                why,
-                "TLS files changed and cannot be used: the ones before stay in use, until a restart"
+                reason,
+                "failed to reload TLS files; using the previous ones until restart"
             );
         }
-        Found::Refused(why)
+        PollOutcome::Rejected(reason)
     }
 }
 
 impl Transport {
-    /// Follows the files until `stop`: what they hold is used by new connections within some
-    /// seconds, and what cannot be used is said in the log and left aside. Certificates that end
-    /// soon are said too.
+    /// Polls the files until `stop` is canceled. New connections use changed files within seconds.
+    /// Invalid files are logged and ignored. Also warns about certificates that expire soon.
     ///
     /// # Errors
-    /// None: what is used goes on being used.
-    pub async fn follow(self, stop: CancellationToken) -> anyhow::Result<()> {
+    /// Reload failures are not returned; the previous material stays in use.
+    pub async fn watch_files(self, stop: CancellationToken) -> anyhow::Result<()> {
         if !self.current.from_files {
             stop.cancelled().await;
             return Ok(());
         }
-        if let Err(error) = self.check_own() {
-            tracing::warn!(%error, "others will refuse this process");
+        if let Err(error) = self.verify_certificate() {
+            tracing::warn!(%error, "peers will reject this process's certificate");
         }
-        follow(Watcher::new(self.current), |watcher| drop(watcher.look()), stop).await
+        poll_files(Watcher::new(self.current), |watcher| drop(watcher.poll()), stop).await
     }
 
-    /// For a server: shows our certificate, and trusts clients of our CA. Which protocols it
-    /// offers by ALPN is set by the callers.
+    /// Builds a server configuration that uses the current certificate and CA.
     pub(super) fn server(&self, auth: ClientAuth, alpn: &[&[u8]]) -> Arc<ServerConfig> {
         let builder = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .expect("invariant: ring supports the default TLS versions");
-        let clients = Clients { current: self.current.clone(), mandatory: true };
+        let verifier = ClientVerifier { current: self.current.clone(), mandatory: true };
         let builder = match auth {
-            ClientAuth::Required => builder.with_client_cert_verifier(Arc::new(clients)),
-            ClientAuth::Optional => {
-                builder.with_client_cert_verifier(Arc::new(Clients { mandatory: false, ..clients }))
-            }
+            ClientAuth::Required => builder.with_client_cert_verifier(Arc::new(verifier)),
+            ClientAuth::Optional => builder.with_client_cert_verifier(Arc::new(ClientVerifier {
+                mandatory: false,
+                ..verifier
+            })),
             ClientAuth::None => builder.with_no_client_auth(),
         };
-        let mut config = builder.with_cert_resolver(Arc::new(Shown(self.current.clone())));
+        let mut config = builder.with_cert_resolver(Arc::new(CertResolver(self.current.clone())));
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
-        // A resumed session would bring back a peer whose CA is not trusted any more.
+        // Session resumption would readmit a peer whose CA is no longer trusted.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Arc::new(config)
     }
 
-    /// For a client: shows our certificate, and trusts servers of our CA.
+    /// Builds a client configuration that uses the current certificate and CA.
     pub(super) fn client(&self, alpn: &[&[u8]]) -> Arc<ClientConfig> {
         let mut config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .expect("invariant: ring supports the default TLS versions")
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Servers(self.current.clone())))
-            .with_client_cert_resolver(Arc::new(Shown(self.current.clone())));
+            .with_custom_certificate_verifier(Arc::new(ServerVerifier(self.current.clone())))
+            .with_client_cert_resolver(Arc::new(CertResolver(self.current.clone())));
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
         config.resumption = Resumption::disabled();
         Arc::new(config)
     }
 }
 
-/// Our certificate.
+/// Resolves to the current certificate.
 #[derive(Debug)]
-struct Shown(Arc<Current>);
+struct CertResolver(Arc<TlsState>);
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for CertResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.now().certified.clone())
+        Some(self.0.load().certified.clone())
     }
 }
 
-impl ResolvesClientCert for Shown {
+impl ResolvesClientCert for CertResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.now().certified.clone())
+        Some(self.0.load().certified.clone())
     }
 
     fn has_certs(&self) -> bool {
@@ -208,19 +206,20 @@ impl ResolvesClientCert for Shown {
     }
 }
 
-/// Who may call.
+/// Verifies clients against the current CA bundle.
 #[derive(Debug)]
-struct Clients {
-    current: Arc<Current>,
+struct ClientVerifier {
+    current: Arc<TlsState>,
     mandatory: bool,
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.mandatory
     }
 
-    /// None: they would have to outlive a change of the file, and our clients have one certificate.
+    /// Returns no hints: they would have to outlive a reload, and clients have only one
+    /// certificate.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -231,7 +230,7 @@ impl ClientCertVerifier for Clients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.current.now().clients.verify_client_cert(leaf, intermediates, now)
+        self.current.load().client_verifier.verify_client_cert(leaf, intermediates, now)
     }
 
     fn verify_tls12_signature(
@@ -240,7 +239,7 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.current.now().clients.verify_tls12_signature(message, cert, dss)
+        self.current.load().client_verifier.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -249,19 +248,19 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.current.now().clients.verify_tls13_signature(message, cert, dss)
+        self.current.load().client_verifier.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.current.now().clients.supported_verify_schemes()
+        self.current.load().client_verifier.supported_verify_schemes()
     }
 }
 
-/// Who may be called.
+/// Verifies servers against the current CA bundle.
 #[derive(Debug)]
-struct Servers(Arc<Current>);
+struct ServerVerifier(Arc<TlsState>);
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -270,7 +269,7 @@ impl ServerCertVerifier for Servers {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.0.now().servers.verify_server_cert(leaf, intermediates, name, ocsp, now)
+        self.0.load().server_verifier.verify_server_cert(leaf, intermediates, name, ocsp, now)
     }
 
     fn verify_tls12_signature(
@@ -279,7 +278,7 @@ impl ServerCertVerifier for Servers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.now().servers.verify_tls12_signature(message, cert, dss)
+        self.0.load().server_verifier.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -288,10 +287,10 @@ impl ServerCertVerifier for Servers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.now().servers.verify_tls13_signature(message, cert, dss)
+        self.0.load().server_verifier.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.now().servers.supported_verify_schemes()
+        self.0.load().server_verifier.supported_verify_schemes()
     }
 }

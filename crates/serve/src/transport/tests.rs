@@ -9,75 +9,75 @@ use rustls_pki_types::pem::PemObject as _;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::expiry::collector;
-use super::reload::{Found, Watcher};
+use super::reload::{PollOutcome, Watcher};
 use super::*;
-use crate::pki::{Authority, Issued, Subject, write_certificate, write_key};
+use crate::pki::{Authority, IssuedCert, Subject, write_certificate, write_key};
 
 const DAY: Duration = Duration::from_hours(24);
 
-fn issued(ca: &Authority) -> Issued {
+fn issue(ca: &Authority) -> IssuedCert {
     let subject = Subject { dns: vec!["global".into()], ..Subject::default() };
     ca.issue(&subject, DAY).expect("issue")
 }
 
 #[test]
-fn material_is_validated_with_the_file_named() {
-    let folder = tempfile::tempdir().expect("tempdir");
+fn validation_errors_include_file_name() {
+    let dir = tempfile::tempdir().expect("tempdir");
     let ca = Authority::generate("ca", DAY).expect("ca");
-    let (own, other) = (issued(&ca), issued(&ca));
+    let (identity, other) = (issue(&ca), issue(&ca));
     let file = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         std::fs::write(&path, text).expect("write");
         path
     };
     let paths = TransportPaths {
         ca: file("ca.pem", ca.certificate_pem()),
-        cert: file("cert.pem", &own.certificate_pem),
-        key: file("key.pem", &own.key_pem),
+        cert: file("cert.pem", &identity.certificate_pem),
+        key: file("key.pem", &identity.key_pem),
     };
-    Transport::load(&paths).expect("good material");
-    let open = |mode| {
-        let path = file("open.pem", &own.key_pem);
-        std::fs::set_permissions(&path, Permissions::from_mode(mode)).expect("its owner may");
+    Transport::load(&paths).expect("valid material");
+    let key_with_mode = |mode| {
+        let path = file("open.pem", &identity.key_pem);
+        std::fs::set_permissions(&path, Permissions::from_mode(mode)).expect("set permissions");
         path
     };
-    let mounted = TransportPaths { key: open(0o644), ..paths.clone() };
-    Transport::load(&mounted).expect("mounted secrets are often open to be read");
+    let mounted = TransportPaths { key: key_with_mode(0o644), ..paths.clone() };
+    Transport::load(&mounted).expect("a world-readable key is allowed");
 
     struct Case {
         paths: TransportPaths,
-        want: &'static [&'static str],
+        expected: &'static [&'static str],
     }
     let cases = [
         Case {
-            paths: TransportPaths { ca: folder.path().join("gone.pem"), ..paths.clone() },
-            want: &["cannot read the CA file", "gone.pem", "No such file"],
+            paths: TransportPaths { ca: dir.path().join("gone.pem"), ..paths.clone() },
+            expected: &["failed to read the CA file", "gone.pem", "No such file"],
         },
         Case {
             paths: TransportPaths { ca: file("empty.pem", ""), ..paths.clone() },
-            want: &["the CA file", "empty.pem", "-----BEGIN CERTIFICATE-----"],
+            expected: &["the CA file", "empty.pem", "-----BEGIN CERTIFICATE-----"],
         },
         Case {
             paths: TransportPaths { cert: paths.key.clone(), ..paths.clone() },
-            want: &["the certificate file", "key.pem", "-----BEGIN CERTIFICATE-----"],
+            expected: &["the certificate file", "key.pem", "-----BEGIN CERTIFICATE-----"],
         },
         Case {
             paths: TransportPaths { key: paths.cert.clone(), ..paths.clone() },
-            want: &["the key file", "cert.pem", "-----BEGIN PRIVATE KEY-----"],
+            expected: &["the key file", "cert.pem", "-----BEGIN PRIVATE KEY-----"],
         },
         Case {
             paths: TransportPaths { key: file("other.pem", &other.key_pem), ..paths.clone() },
-            want: &["cert.pem", "other.pem", "the key must be the one"],
+            expected: &["cert.pem", "other.pem", "does not match key"],
         },
         Case {
-            paths: TransportPaths { key: open(0o666), ..paths.clone() },
-            want: &["the key file", "open.pem", "everybody on this host can write it (mode 666)"],
+            paths: TransportPaths { key: key_with_mode(0o666), ..paths.clone() },
+            expected: &["the key file", "open.pem", "world-writable (mode 666)"],
         },
     ];
     for case in cases {
-        let error = Transport::load(&case.paths).expect_err(case.want[0]).to_string();
-        for want in case.want {
-            assert!(error.contains(want), "`{error}` lacks `{want}`");
+        let error = Transport::load(&case.paths).expect_err(case.expected[0]).to_string();
+        for expected in case.expected {
+            assert!(error.contains(expected), "`{error}` lacks `{expected}`");
         }
     }
 }
@@ -85,9 +85,10 @@ fn material_is_validated_with_the_file_named() {
 #[test]
 fn debug_shows_no_key() {
     let ca = Authority::generate("ca", DAY).expect("ca");
-    let own = issued(&ca);
-    let transport = Transport::from_pem(ca.certificate_pem(), &own.certificate_pem, &own.key_pem);
-    assert_eq!(format!("{:?}", transport.expect("good")), "Transport { certificates: 1, .. }");
+    let identity = issue(&ca);
+    let transport =
+        Transport::from_pem(ca.certificate_pem(), &identity.certificate_pem, &identity.key_pem);
+    assert_eq!(format!("{:?}", transport.expect("valid")), "Transport { certificates: 1, .. }");
 }
 
 #[test]
@@ -102,119 +103,124 @@ fn plaintext_needs_loopback() {
     }
 }
 
-/// A process's three files.
+/// The CA, certificate and key files of a process.
 struct Files {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Files {
-    fn new(ca: &Authority, own: &Issued) -> Self {
-        let files = Self { folder: tempfile::tempdir().expect("tempdir") };
-        files.put_ca(ca.certificate_pem());
-        files.put_own(own);
+    fn new(ca: &Authority, identity: &IssuedCert) -> Self {
+        let files = Self { dir: tempfile::tempdir().expect("tempdir") };
+        files.write_ca(ca.certificate_pem());
+        files.write_identity(identity);
         files
     }
 
     fn paths(&self) -> TransportPaths {
-        let file = |name: &str| self.folder.path().join(name);
+        let file = |name: &str| self.dir.path().join(name);
         TransportPaths { ca: file("ca.pem"), cert: file("cert.pem"), key: file("key.pem") }
     }
 
-    fn put_ca(&self, pem: &str) {
+    fn write_ca(&self, pem: &str) {
         write_certificate(&self.paths().ca, pem).expect("write");
     }
 
-    fn put_own(&self, own: &Issued) {
-        write_certificate(&self.paths().cert, &own.certificate_pem).expect("write");
-        write_key(&self.paths().key, &own.key_pem).expect("write");
+    fn write_identity(&self, identity: &IssuedCert) {
+        write_certificate(&self.paths().cert, &identity.certificate_pem).expect("write");
+        write_key(&self.paths().key, &identity.key_pem).expect("write");
     }
 }
 
-fn der(own: &Issued) -> CertificateDer<'static> {
-    CertificateDer::from_pem_slice(own.certificate_pem.as_bytes()).expect("pem")
+fn der(identity: &IssuedCert) -> CertificateDer<'static> {
+    CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes()).expect("pem")
 }
 
-/// A handshake over a pipe: what each side saw of the other.
+/// Performs an in-memory handshake and returns the certificate that each side received.
 async fn handshake(
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
 ) -> Result<[CertificateDer<'static>; 2], String> {
-    let (near, far) = tokio::io::duplex(1 << 16);
+    let (client_io, server_io) = tokio::io::duplex(1 << 16);
     let name = ServerName::try_from("global").expect("name");
-    let connect = TlsConnector::from(client).connect(name, near);
-    let accept = TlsAcceptor::from(server).accept(far);
-    let (near, far) = tokio::join!(connect, accept);
-    let near = near.map_err(|error| format!("client: {error}"))?;
-    let far = far.map_err(|error| format!("server: {error}"))?;
-    let seen = |shown: Option<&[CertificateDer<'static>]>| shown.expect("shown")[0].clone();
-    Ok([seen(near.get_ref().1.peer_certificates()), seen(far.get_ref().1.peer_certificates())])
+    let connect = TlsConnector::from(client).connect(name, client_io);
+    let accept = TlsAcceptor::from(server).accept(server_io);
+    let (client_io, server_io) = tokio::join!(connect, accept);
+    let client_io = client_io.map_err(|error| format!("client: {error}"))?;
+    let server_io = server_io.map_err(|error| format!("server: {error}"))?;
+    let leaf =
+        |chain: Option<&[CertificateDer<'static>]>| chain.expect("peer certificate")[0].clone();
+    Ok([
+        leaf(client_io.get_ref().1.peer_certificates()),
+        leaf(server_io.get_ref().1.peer_certificates()),
+    ])
 }
 
 #[tokio::test]
-async fn configurations_that_were_made_before_show_and_trust_what_the_files_hold_now() {
+async fn existing_configs_use_reloaded_files() {
     let (old, new) = (Authority::generate("old", DAY), Authority::generate("new", DAY));
     let (old, new) = (old.expect("ca"), new.expect("ca"));
-    let (before, after) = (issued(&old), issued(&new));
-    let (ours, theirs) = (Files::new(&old, &before), Files::new(&old, &before));
-    let transport = |files: &Files| Transport::load(&files.paths()).expect("good");
-    let (ours_in_use, theirs_in_use) = (transport(&ours), transport(&theirs));
-    let (server, client) =
-        (ours_in_use.grpc_server(ClientAuth::Required), theirs_in_use.grpc_client());
-    let mut watchers = [Watcher::new(ours_in_use.current), Watcher::new(theirs_in_use.current)];
-    let seen = async || handshake(client.clone(), server.clone()).await;
-    assert_eq!(seen().await, Ok([der(&before), der(&before)]));
+    let (before, after) = (issue(&old), issue(&new));
+    let (server_files, client_files) = (Files::new(&old, &before), Files::new(&old, &before));
+    let transport = |files: &Files| Transport::load(&files.paths()).expect("valid");
+    let (server_tls, client_tls) = (transport(&server_files), transport(&client_files));
+    let (server, client) = (server_tls.grpc_server(ClientAuth::Required), client_tls.grpc_client());
+    let mut watchers = [Watcher::new(server_tls.current), Watcher::new(client_tls.current)];
+    let connect = async || handshake(client.clone(), server.clone()).await;
+    assert_eq!(connect().await, Ok([der(&before), der(&before)]));
 
     let both = format!("{}{}", old.certificate_pem(), new.certificate_pem());
-    for (files, watcher) in [&ours, &theirs].into_iter().zip(&mut watchers) {
-        assert_eq!(watcher.look(), Found::Same);
-        files.put_ca(&both);
-        assert_eq!(watcher.look(), Found::New);
+    for (files, watcher) in [&server_files, &client_files].into_iter().zip(&mut watchers) {
+        assert_eq!(watcher.poll(), PollOutcome::Unchanged);
+        files.write_ca(&both);
+        assert_eq!(watcher.poll(), PollOutcome::Reloaded);
     }
-    assert_eq!(seen().await, Ok([der(&before), der(&before)]), "both are trusted");
-    ours.put_own(&after);
-    assert_eq!(watchers[0].look(), Found::New);
-    assert_eq!(seen().await, Ok([der(&after), der(&before)]));
-    theirs.put_own(&after);
-    assert_eq!(watchers[1].look(), Found::New);
-    for (files, watcher) in [&ours, &theirs].into_iter().zip(&mut watchers) {
-        files.put_ca(new.certificate_pem());
-        assert_eq!(watcher.look(), Found::New);
+    assert_eq!(connect().await, Ok([der(&before), der(&before)]), "both are trusted");
+    server_files.write_identity(&after);
+    assert_eq!(watchers[0].poll(), PollOutcome::Reloaded);
+    assert_eq!(connect().await, Ok([der(&after), der(&before)]));
+    client_files.write_identity(&after);
+    assert_eq!(watchers[1].poll(), PollOutcome::Reloaded);
+    for (files, watcher) in [&server_files, &client_files].into_iter().zip(&mut watchers) {
+        files.write_ca(new.certificate_pem());
+        assert_eq!(watcher.poll(), PollOutcome::Reloaded);
     }
-    assert_eq!(seen().await, Ok([der(&after), der(&after)]));
+    assert_eq!(connect().await, Ok([der(&after), der(&after)]));
 
-    let stranger = Transport::load(&Files::new(&old, &before).paths()).expect("good");
-    let refused = handshake(stranger.grpc_client(), server.clone()).await.expect_err("of the old");
-    assert!(refused.contains("UnknownIssuer"), "{refused}");
-    let refused = handshake(client.clone(), stranger.grpc_server(ClientAuth::Required)).await;
-    let refused = refused.expect_err("of the old");
-    assert!(refused.contains("UnknownIssuer"), "{refused}");
+    let untrusted = Transport::load(&Files::new(&old, &before).paths()).expect("valid");
+    let error =
+        handshake(untrusted.grpc_client(), server.clone()).await.expect_err("signed by the old CA");
+    assert!(error.contains("UnknownIssuer"), "{error}");
+    let error = handshake(client.clone(), untrusted.grpc_server(ClientAuth::Required)).await;
+    let error = error.expect_err("signed by the old CA");
+    assert!(error.contains("UnknownIssuer"), "{error}");
 }
 
 #[tokio::test]
-async fn a_session_is_never_resumed() {
+async fn sessions_are_never_resumed() {
     let ca = Authority::generate("ca", DAY).expect("ca");
-    let own = issued(&ca);
-    let own = Transport::from_pem(ca.certificate_pem(), &own.certificate_pem, &own.key_pem);
-    let own = own.expect("good");
-    let (client, server) = (own.rustls_client(), own.rustls_server(ClientAuth::Required));
+    let identity = issue(&ca);
+    let identity =
+        Transport::from_pem(ca.certificate_pem(), &identity.certificate_pem, &identity.key_pem);
+    let identity = identity.expect("valid");
+    let (client, server) = (identity.rustls_client(), identity.rustls_server(ClientAuth::Required));
     for _ in 0..2 {
-        let (near, far) = tokio::io::duplex(1 << 16);
+        let (client_io, server_io) = tokio::io::duplex(1 << 16);
         let name = ServerName::try_from("global").expect("name");
-        let connect = TlsConnector::from(client.clone()).connect(name, near);
-        let accept = TlsAcceptor::from(server.clone()).accept(far);
-        let (near, _) = tokio::try_join!(connect, accept).expect("handshake");
-        assert_eq!(near.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
+        let connect = TlsConnector::from(client.clone()).connect(name, client_io);
+        let accept = TlsAcceptor::from(server.clone()).accept(server_io);
+        let (client_io, _) = tokio::try_join!(connect, accept).expect("handshake");
+        assert_eq!(client_io.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
     }
 }
 
-fn scraped(registry: &Registry) -> String {
+fn scrape(registry: &Registry) -> String {
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, registry).expect("encode");
     text
 }
 
 #[test]
-fn files_that_cannot_be_used_are_left_aside_until_they_can() {
+fn ignores_invalid_files_until_fixed() {
     let (ca, other) = (Authority::generate("ca", DAY), Authority::generate("other", DAY));
     let (ca, other) = (ca.expect("ca"), other.expect("ca"));
     let subject = |uris: &[&str]| Subject {
@@ -222,66 +228,71 @@ fn files_that_cannot_be_used_are_left_aside_until_they_can() {
         uris: uris.iter().map(|uri| (*uri).to_owned()).collect(),
         ..Subject::default()
     };
-    let named = subject(&["higuma://cluster/a/node/1"]);
-    let (own, renewed) = (ca.issue(&named, DAY), ca.issue(&named, DAY));
-    let (own, renewed) = (own.expect("issue"), renewed.expect("issue"));
-    let files = Files::new(&ca, &own);
-    let transport = Transport::load(&files.paths()).expect("good");
-    let transport = transport.held_by("higuma://cluster/a/node/1").expect("it names its holder");
+    let node_1 = subject(&["higuma://cluster/a/node/1"]);
+    let (identity, renewed) = (ca.issue(&node_1, DAY), ca.issue(&node_1, DAY));
+    let (identity, renewed) = (identity.expect("issue"), renewed.expect("issue"));
+    let files = Files::new(&ca, &identity);
+    let transport = Transport::load(&files.paths()).expect("valid");
+    let transport =
+        transport.require_uri("higuma://cluster/a/node/1").expect("certificate has the URI");
     let mut watcher = Watcher::new(transport.current.clone());
     let mut registry = Registry::default();
     registry.register_collector(collector(std::slice::from_ref(&transport)));
-    let metrics = || scraped(&registry);
+    let metrics = || scrape(&registry);
     assert!(metrics().contains("higuma_tls_files_refused 0"), "{}", metrics());
 
-    let expectations: [(&str, &dyn Fn(), &str); 6] = [
+    let cases: [(&str, &dyn Fn(), &str); 6] = [
         (
-            "half a renewal",
+            "partial renewal",
             &|| write_key(&files.paths().key, &renewed.key_pem).expect("write"),
-            "the key must be the one",
+            "does not match key",
         ),
-        ("half a file", &|| files.put_ca(&ca.certificate_pem()[..100]), "holds no CERTIFICATE"),
         (
-            "no file",
+            "truncated file",
+            &|| files.write_ca(&ca.certificate_pem()[..100]),
+            "contains no CERTIFICATE",
+        ),
+        (
+            "missing file",
             &|| std::fs::remove_file(files.paths().cert).expect("remove"),
-            "cannot read the certificate",
+            "failed to read the certificate",
         ),
         (
-            "another CA's",
-            &|| files.put_own(&other.issue(&named, DAY).expect("issue")),
-            "not accepted by this process's own CA file",
+            "certificate from another CA",
+            &|| files.write_identity(&other.issue(&node_1, DAY).expect("issue")),
+            "failed verification against CA file",
         ),
         (
             "another CA",
-            &|| files.put_ca(other.certificate_pem()),
-            "not accepted by this process's own CA file",
+            &|| files.write_ca(other.certificate_pem()),
+            "failed verification against CA file",
         ),
         (
-            "another node's",
+            "certificate for another node",
             &|| {
-                files.put_own(
+                files.write_identity(
                     &ca.issue(&subject(&["higuma://cluster/a/node/2"]), DAY).expect("issue"),
                 )
             },
-            "must name its holder by the URI higuma://cluster/a/node/1, and has higuma://cluster/a/node/2",
+            "expected URI higuma://cluster/a/node/1, found higuma://cluster/a/node/2",
         ),
     ];
-    for (what, put, want) in expectations {
-        put();
-        assert_eq!(watcher.look(), Found::Doubtful, "{what}: it may be about to be replaced");
-        let Found::Refused(why) = watcher.look() else { panic!("{what} was taken") };
-        assert!(why.contains(want), "{what}: {why}");
-        assert!(!why.contains("PRIVATE KEY"), "{what}: {why}");
-        assert!(metrics().contains("higuma_tls_files_refused 1"), "{what}: {}", metrics());
-        let used = transport.current.now();
-        assert_eq!(used.certified.cert[0], der(&own), "{what}: the old ones stay in use");
-        files.put_ca(ca.certificate_pem());
-        files.put_own(&own);
-        assert_eq!(watcher.look(), Found::Same, "{what}");
+    for (case, corrupt, expected) in cases {
+        corrupt();
+        assert_eq!(watcher.poll(), PollOutcome::Pending, "{case}: an update may be in progress");
+        let PollOutcome::Rejected(error) = watcher.poll() else { panic!("{case} was accepted") };
+        assert!(error.contains(expected), "{case}: {error}");
+        assert!(!error.contains("PRIVATE KEY"), "{case}: {error}");
+        assert!(metrics().contains("higuma_tls_files_refused 1"), "{case}: {}", metrics());
+        let active = transport.current.load();
+        assert_eq!(active.certified.cert[0], der(&identity), "{case}: the old ones stay in use");
+        files.write_ca(ca.certificate_pem());
+        files.write_identity(&identity);
+        assert_eq!(watcher.poll(), PollOutcome::Unchanged, "{case}");
     }
-    files.put_own(&renewed);
-    assert_eq!(watcher.look(), Found::New);
-    assert_eq!(transport.current.now().certified.cert[0], der(&renewed));
+    files.write_identity(&renewed);
+    assert_eq!(watcher.poll(), PollOutcome::Reloaded);
+    assert_eq!(transport.current.load().certified.cert[0], der(&renewed));
     let text = metrics();
     let line = text.lines().find(|line| line.contains("cert.pem")).expect("a line");
     let seconds: i64 = line.rsplit(' ').next().expect("value").parse().expect("a number");
@@ -289,43 +300,49 @@ fn files_that_cannot_be_used_are_left_aside_until_they_can() {
 }
 
 #[test]
-fn a_certificate_that_has_ended_or_not_begun_is_not_accepted_by_its_own_ca() {
+fn rejects_certificate_outside_validity_period() {
     let ca = Authority::generate("ca", DAY).expect("ca");
-    let own = issued(&ca);
-    let own = Transport::from_pem(ca.certificate_pem(), &own.certificate_pem, &own.key_pem);
-    let own = own.expect("good");
-    assert!(own.check_own().is_ok());
+    let identity = issue(&ca);
+    let identity =
+        Transport::from_pem(ca.certificate_pem(), &identity.certificate_pem, &identity.key_pem);
+    let identity = identity.expect("valid");
+    assert!(identity.verify_certificate().is_ok());
     let now = UnixTime::now().as_secs();
-    for (at, want) in [(now + 2 * DAY.as_secs(), "expired"), (now - DAY.as_secs(), "not valid yet")]
+    for (at, expected) in
+        [(now + 2 * DAY.as_secs(), "expired"), (now - DAY.as_secs(), "not valid yet")]
     {
         let at = UnixTime::since_unix_epoch(Duration::from_secs(at));
-        let why = own.current.now().trusts_itself(&own.current.paths, at).expect_err(want);
-        assert!(why.to_string().contains(want), "{why}");
+        let error =
+            identity.current.load().verify(&identity.current.paths, at).expect_err(expected);
+        assert!(error.to_string().contains(expected), "{error}");
     }
 }
 
 #[test]
-fn a_servers_own_certificate_is_followed_without_a_ca_file() {
+fn reloads_server_only_certificate() {
     let ca = Authority::generate("public", DAY).expect("ca");
-    let (own, renewed) = (issued(&ca), issued(&ca));
-    let files = Files::new(&ca, &own);
+    let (identity, renewed) = (issue(&ca), issue(&ca));
+    let files = Files::new(&ca, &identity);
     let TransportPaths { cert, key, .. } = files.paths();
-    let transport = Transport::load_server(cert, key).expect("good");
-    assert!(transport.check_own().is_ok(), "it is not its own CA's, and that is no fault");
+    let transport = Transport::load_server(cert, key).expect("valid");
+    assert!(
+        transport.verify_certificate().is_ok(),
+        "a server-only certificate may have any issuer"
+    );
     let mut watcher = Watcher::new(transport.current.clone());
-    assert_eq!(watcher.look(), Found::Same);
-    files.put_own(&renewed);
-    assert_eq!(watcher.look(), Found::New);
-    assert_eq!(transport.current.now().certified.cert[0], der(&renewed));
+    assert_eq!(watcher.poll(), PollOutcome::Unchanged);
+    files.write_identity(&renewed);
+    assert_eq!(watcher.poll(), PollOutcome::Reloaded);
+    assert_eq!(transport.current.load().certified.cert[0], der(&renewed));
     let later = UnixTime::since_unix_epoch(Duration::from_secs(
         UnixTime::now().as_secs() + 2 * DAY.as_secs(),
     ));
-    let why = transport.current.now().trusts_itself(&transport.current.paths, later);
-    assert!(why.expect_err("ended").to_string().contains("put a new one in its place"));
+    let error = transport.current.load().verify(&transport.current.paths, later);
+    assert!(error.expect_err("expired").to_string().contains("replace it"));
 
     let mut registry = Registry::default();
     registry.register_collector(collector(&[transport]));
-    let text = scraped(&registry);
+    let text = scrape(&registry);
     let lines = text.lines().filter(|line| line.contains("expiry_seconds{")).count();
-    assert_eq!(lines, 1, "one file, one line: {text}");
+    assert_eq!(lines, 1, "expected one series per file: {text}");
 }

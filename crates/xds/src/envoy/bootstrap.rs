@@ -1,4 +1,4 @@
-//! What an Envoy is started with: who it is, where its control plane is, and nothing else.
+//! Envoy's bootstrap configuration: the node identity and the control plane connection.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,42 +9,41 @@ use serde_json::{Map, Value as Json, json};
 use crate::names;
 use crate::proxy::ProxyKind;
 
-/// How long a connection to a control plane may take.
 const CONNECT_TIMEOUT: &str = "1s";
-/// A host that is gone without a word is found out by the kernels, in this time and three intervals. Pings cost the
-/// control plane time for each of its proxies; they find one that hangs.
+/// TCP keepalive detects a dead host after this time plus three intervals. HTTP/2 pings detect a
+/// hung process, but cost the control plane CPU time per proxy.
 const KEEPALIVE_IDLE_SECONDS: u32 = 5;
 const KEEPALIVE_INTERVAL_SECONDS: u32 = 1;
 const KEEPALIVE_PROBES: u32 = 3;
 const PING_INTERVAL: &str = "10s";
 const PING_TIMEOUT: &str = "5s";
-/// Pauses between attempts to open the stream: short enough that a restarted control plane has its
-/// proxies back within two seconds, and its grace before it calls them offline may rely on it.
+/// Reconnect backoff. Proxies reconnect to a restarted control plane within two seconds, which its
+/// grace period for marking them offline relies on.
 const RECONNECT_BASE: &str = "0.200s";
 const RECONNECT_MAX: &str = "2s";
-/// The `:authority` of the stream. By itself Envoy takes the cluster's name, and servers refuse one that
-/// could be no host.
+/// The stream's `:authority`. Envoy defaults to the cluster name, which servers reject as an
+/// invalid host.
 const AUTHORITY: &str = "control-plane";
 
-/// What the bootstrap of one Envoy says.
+/// Parameters for generating an Envoy bootstrap.
 #[derive(Clone)]
 pub struct BootstrapRequest {
     pub kind: ProxyKind,
     /// Empty for ingresses.
     pub mesh: String,
     pub name: String,
-    /// `node.cluster`: the service that the proxy stands for, for people who read dumps.
+    /// The proxy's service, set as `node.cluster` to make config dumps readable.
     pub service: String,
     pub zone: String,
-    /// Where Envoy's administration listens.
+    /// Address of Envoy's admin interface.
     pub admin: (IpAddr, u16),
-    /// The control planes of the zone, host (address or name) and port; not empty.
+    /// Host (IP address or name) and port of each zone replica. Must not be empty.
     pub control_planes: Vec<(String, u16)>,
-    /// URIs in their certificates, for replicas that come later.
+    /// URI SANs of the replicas' certificates, which also match replicas added later.
     pub control_plane_uris: Vec<String>,
-    /// Roots that the control planes' certificates are checked with, PEM.
+    /// PEM roots that verify the control plane certificates.
     pub ca_pem: String,
-    /// Sent as `authorization` with the stream, bare as Kuma does; a secret.
+    /// Secret sent in the stream's `authorization` header, without a scheme as in Kuma.
     pub token: Option<String>,
     /// `node.metadata`, such as `dataplane.resource`.
     pub metadata: BTreeMap<String, String>,
@@ -61,9 +60,9 @@ impl fmt::Debug for BootstrapRequest {
     }
 }
 
-/// Envoy's bootstrap as JSON (`envoy.config.bootstrap.v3.Bootstrap`).
+/// Returns Envoy's bootstrap as JSON (`envoy.config.bootstrap.v3.Bootstrap`).
 pub fn bootstrap(request: &BootstrapRequest) -> Json {
-    let listens = |(host, port): (IpAddr, u16)| socket_address(&host.to_string(), port);
+    let to_address = |(host, port): (IpAddr, u16)| socket_address(&host.to_string(), port);
     json!({
         "node": {
             "id": node_id(request),
@@ -71,7 +70,7 @@ pub fn bootstrap(request: &BootstrapRequest) -> Json {
             "locality": {"zone": request.zone},
             "metadata": metadata(request),
         },
-        "admin": {"address": listens(request.admin)},
+        "admin": {"address": to_address(request.admin)},
         "dynamicResources": {
             "ldsConfig": {"ads": {}, "resourceApiVersion": "V3", "initialFetchTimeout": "0s"},
             "cdsConfig": {"ads": {}, "resourceApiVersion": "V3", "initialFetchTimeout": "0s"},
@@ -86,7 +85,7 @@ pub fn bootstrap(request: &BootstrapRequest) -> Json {
     })
 }
 
-/// `<mesh>.<name>`, so that the control plane finds the resource; the mesh has no dot.
+/// Returns `<mesh>.<name>`, which identifies the resource. Mesh names contain no dots.
 fn node_id(request: &BootstrapRequest) -> String {
     format!("{}.{}", request.mesh, request.name)
 }
@@ -104,9 +103,9 @@ fn metadata(request: &BootstrapRequest) -> Map<String, Json> {
         ProxyKind::Sidecar => "dataplane",
         ProxyKind::Ingress => "ingress",
     };
-    let own = [("dataplane.proxyType".to_owned(), json!(kind))];
-    let given = request.metadata.iter().map(|(key, value)| (key.clone(), json!(value)));
-    given.chain(own).collect()
+    let proxy_type = [("dataplane.proxyType".to_owned(), json!(kind))];
+    let custom = request.metadata.iter().map(|(key, value)| (key.clone(), json!(value)));
+    custom.chain(proxy_type).collect()
 }
 
 fn grpc_service(request: &BootstrapRequest) -> Json {
@@ -125,14 +124,14 @@ fn grpc_service(request: &BootstrapRequest) -> Json {
 
 fn ads_cluster(request: &BootstrapRequest) -> Json {
     let hosts = &request.control_planes;
-    let by_address = hosts.iter().all(|(host, _)| host.parse::<IpAddr>().is_ok());
+    let all_ips = hosts.iter().all(|(host, _)| host.parse::<IpAddr>().is_ok());
     let endpoints: Vec<Json> = hosts
         .iter()
         .map(|(host, port)| json!({"endpoint": {"address": socket_address(host, *port)}}))
         .collect();
     json!({
         "name": names::control_plane(),
-        "type": if by_address { "STATIC" } else { "STRICT_DNS" },
+        "type": if all_ips { "STATIC" } else { "STRICT_DNS" },
         "connectTimeout": CONNECT_TIMEOUT,
         "upstreamConnectionOptions": {"tcpKeepalive": {
             "keepaliveTime": KEEPALIVE_IDLE_SECONDS,
@@ -161,7 +160,7 @@ fn ads_cluster(request: &BootstrapRequest) -> Json {
     })
 }
 
-/// The control plane must show a certificate for one of the hosts that it is known by, or for its zone.
+/// Requires a control plane certificate that matches one of the hosts or the zone's URI.
 fn tls(request: &BootstrapRequest) -> Json {
     let names = request.control_planes.iter().map(|(host, _)| {
         let kind = if host.parse::<IpAddr>().is_ok() { "IP_ADDRESS" } else { "DNS" };

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::matcher;
 use super::message::{duration, pack};
 use super::permitted::{self, Permitted};
-use crate::config::{Encoded, Uses};
+use crate::config::{Encoded, References};
 
 /// Separates the hash of the desired listener from the history in a resource version.
 const SEPARATOR: char = ';';
@@ -28,10 +28,10 @@ const MAX_TIMEOUTS: usize = 16;
 /// A longer history was not written by a control plane.
 const MAX_HISTORY_BYTES: usize = permitted::MAX_BYTES + 1024;
 
-/// What the open connections of a listener were accepted with.
+/// The settings under which a listener accepted its open connections.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct History {
-    /// How often a caller has lost access. Part of the names of the mTLS chains.
+    /// Number of times a caller has lost access. Part of the mTLS chain names.
     #[serde(rename = "g")]
     generation: u32,
     /// The current setting first. Empty for TCP.
@@ -65,14 +65,14 @@ impl History {
         (json.len() <= MAX_HISTORY_BYTES).then(|| serde_json::from_str(json).ok())?
     }
 
-    /// The histories of two versions, if both are of the same protocol.
+    /// Parses the histories of two versions. Returns `None` if their protocols differ.
     fn parse_both(earlier: &str, later: &str) -> Option<(Self, Self)> {
         let (earlier, later) = (Self::parse(earlier)?, Self::parse(later)?);
         (earlier.timeouts.is_empty() == later.timeouts.is_empty()).then_some((earlier, later))
     }
 
     fn version(&self, hash: &str) -> String {
-        let json = serde_json::to_string(self).expect("invariant: it has no maps");
+        let json = serde_json::to_string(self).expect("invariant: History contains no maps");
         format!("{hash}{SEPARATOR}{json}")
     }
 
@@ -138,14 +138,14 @@ pub(crate) struct Variants {
 }
 
 /// Encodes a listener for a proxy that has no earlier version of it.
-pub(super) fn encode(listener: Listener, history: &History, uses: Uses) -> Arc<Encoded> {
+pub(super) fn encode(listener: Listener, history: &History, uses: References) -> Arc<Encoded> {
     let any = pack(history.apply(listener));
     let version = history.version(&crate::config::digest(&any.value));
-    Encoded::versioned(any, version, uses, Variants::default())
+    Encoded::with_version(any, version, uses, Variants::default())
 }
 
-/// The variant of the `desired` listener for a proxy that runs version `earlier`, which is untrusted.
-pub(crate) fn succeed(desired: &Arc<Encoded>, earlier: &str) -> Arc<Encoded> {
+/// Returns the variant of `desired` for a proxy that runs version `earlier`, which is untrusted.
+pub(crate) fn successor(desired: &Arc<Encoded>, earlier: &str) -> Arc<Encoded> {
     let differs = desired.version() != earlier;
     let both = differs.then(|| History::parse_both(earlier, desired.version())).flatten();
     let Some((earlier, initial)) = both else { return desired.clone() };
@@ -154,47 +154,47 @@ pub(crate) fn succeed(desired: &Arc<Encoded>, earlier: &str) -> Arc<Encoded> {
     if version == desired.version() {
         return desired.clone();
     }
-    let mut known = desired.variants().by_version.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(variant) = known.get(&version).and_then(Weak::upgrade) {
+    let mut variants = desired.variants().by_version.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(variant) = variants.get(&version).and_then(Weak::upgrade) {
         return variant;
     }
     let any = pack(history.apply(decode(desired)));
     let link = Variants { _desired: Some(desired.clone()), ..Variants::default() };
-    let variant = Encoded::versioned(any, version.clone(), desired.uses().clone(), link);
-    known.retain(|_, variant| variant.strong_count() > 0);
-    known.insert(version, Arc::downgrade(&variant));
+    let variant = Encoded::with_version(any, version.clone(), desired.refs().clone(), link);
+    variants.retain(|_, variant| variant.strong_count() > 0);
+    variants.insert(version, Arc::downgrade(&variant));
     variant
 }
 
-/// Whether a listener with this resource version proxies traffic.
+/// Returns whether a listener with this resource version proxies traffic.
 pub(crate) fn has_history(version: &str) -> bool {
     version.contains(SEPARATOR)
 }
 
-/// Whether the update between two listener versions disconnects callers that have lost access.
+/// Returns whether the update between two listener versions disconnects callers that lost access.
 pub(crate) fn revokes_access(earlier: &str, later: &str) -> bool {
     History::parse_both(earlier, later).is_some_and(|(earlier, later)| {
-        let are_guarded = earlier.permitted.is_some() && later.permitted.is_some();
-        are_guarded && earlier.generation != later.generation
+        let both_have_rbac = earlier.permitted.is_some() && later.permitted.is_some();
+        both_have_rbac && earlier.generation != later.generation
     })
 }
 
-/// Why an update closes connections that may still be permitted.
+/// The reason an update closes connections that may still be permitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Closure {
+pub(crate) enum CloseReason {
     AccessRevoked,
     MtlsToggled,
     ListenerReplaced,
 }
 
-/// Whether Envoy closes such connections when it goes from listener `earlier` to `desired`.
-pub(crate) fn closure(earlier: &Encoded, desired: &Arc<Encoded>) -> Option<Closure> {
-    if *earlier == **desired || earlier.uses().vacant || desired.uses().vacant {
+/// Returns the reason, if any, that updating `earlier` to `desired` closes permitted connections.
+pub(crate) fn close_reason(earlier: &Encoded, desired: &Arc<Encoded>) -> Option<CloseReason> {
+    if *earlier == **desired || earlier.refs().is_placeholder || desired.refs().is_placeholder {
         return None;
     }
-    let later = succeed(desired, earlier.version());
+    let later = successor(desired, earlier.version());
     if revokes_access(earlier.version(), later.version()) {
-        return Some(Closure::AccessRevoked);
+        return Some(CloseReason::AccessRevoked);
     }
     let [(old_chains, old), (new_chains, new)] = [earlier, &*later].map(|listener| {
         let mut rest = Listener { filter_chain_matcher: None, ..decode(listener) };
@@ -202,13 +202,13 @@ pub(crate) fn closure(earlier: &Encoded, desired: &Arc<Encoded>) -> Option<Closu
     });
     let is_mtls = |chain: &FilterChain| chain.transport_socket.is_some();
     if old_chains.iter().any(is_mtls) != new_chains.iter().any(is_mtls) {
-        return Some(Closure::MtlsToggled);
+        return Some(CloseReason::MtlsToggled);
     }
     // STRICT mode is meant to close plaintext connections.
     let is_strict = new_chains.iter().all(is_mtls);
     let mut permitted = old_chains.iter().filter(|chain| is_mtls(chain) || !is_strict);
     let survives = old == new && permitted.all(|chain| new_chains.contains(chain));
-    (!survives).then_some(Closure::ListenerReplaced)
+    (!survives).then_some(CloseReason::ListenerReplaced)
 }
 
 fn decode(listener: &Encoded) -> Listener {

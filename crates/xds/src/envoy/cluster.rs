@@ -15,98 +15,101 @@ use envoy_types::pb::envoy::r#type::v3::Percent;
 use higuma_model::spec::Protocol;
 use higuma_policy::{Limit, Timeouts, TrafficPlan};
 
+use super::cache::{CacheKey, ResourceCache, SubsetCluster};
 use super::message::{
-    address, ads, duration, limit, milliseconds, number, other_than, pack, seconds, truth,
+    address, ads, boolean, duration, limit, milliseconds, pack, seconds, uint32, unless_default,
 };
-use super::shared::{Part, Shared, SubsetCluster};
 use super::{protocol, tls};
-use crate::config::{Encoded, Uses};
+use crate::config::{Encoded, References};
 use crate::names;
 use crate::plan::InboundPlan;
 use crate::world::{Endpoint, Localities, Subset};
 
-/// To instances behind the zone's ingress. Shorter than the caller's 5 s, so that the ingress tries another instance
-/// before the caller gives up.
-const CONNECT_SECONDS: i64 = 2;
-/// Connections between proxies are made anew after so many requests, or so long. An ingress picks
-/// an instance for each connection, not for each request: over one that stays, an instance that
-/// joins behind it would get nothing. A handshake of half a millisecond is little for each.
-const REQUESTS_PER_CONNECTION: u32 = 100;
-const CONNECTION: Duration = Duration::from_secs(10);
-/// What Envoy takes where a cluster says nothing.
-const IDLE: Duration = Duration::from_secs(3600);
-/// Failures to connect before an endpoint is left out, how often they are judged, and for how long it is out:
-/// a dead ingress costs a client some two seconds.
-const FAILURES: u32 = 3;
-const JUDGED_MS: i32 = 500;
-const OUT_SECONDS: i64 = 5;
-const OUT_AT_MOST_SECONDS: i64 = 30;
-/// Traffic goes to endpoints that are out only where none is left.
+/// Connect timeout from the zone ingress to an instance. It is shorter than the caller's 5 s, so
+/// the ingress tries another instance before the caller times out.
+const CONNECT_TIMEOUT_SECS: i64 = 2;
+/// Limits after which connections between proxies are replaced. An ingress balances connections,
+/// not requests, so a new instance would get no traffic from a long-lived connection. Each
+/// handshake costs about half a millisecond.
+const MAX_REQUESTS_PER_CONNECTION: u32 = 100;
+const MAX_CONNECTION_DURATION: Duration = Duration::from_secs(10);
+/// Envoy's default.
+const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Outlier detection: consecutive connect failures before ejection, sweep interval and ejection
+/// times. A dead ingress delays a client by about two seconds.
+const EJECTION_THRESHOLD: u32 = 3;
+const EJECTION_INTERVAL_MS: i32 = 500;
+const BASE_EJECTION_SECS: i64 = 5;
+const MAX_EJECTION_SECS: i64 = 30;
+/// Ejected endpoints receive traffic only if no healthy endpoint remains.
 const PANIC_PERCENT: f64 = 1.0;
-/// A bound that keeps the sum of weights, which Envoy wants in 32 bits, far from overflow.
+/// Keeps the sum of weights well within Envoy's 32-bit limit.
 const MAX_WEIGHT: u64 = 100_000;
 
-/// What a policy sets of a cluster.
+/// The cluster timeouts that a policy can set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct ClusterTimes {
+pub(super) struct ClusterTimeouts {
     connect: Duration,
     idle: Limit,
     connection: Limit,
 }
 
-impl ClusterTimes {
-    fn of(plan: &TrafficPlan) -> Self {
+impl ClusterTimeouts {
+    fn from_plan(plan: &TrafficPlan) -> Self {
         let Timeouts { connect, idle, connection, .. } = &plan.timeouts;
         Self { connect: **connect, idle: **idle, connection: **connection }
     }
 }
 
-/// The endpoints of a subset.
+/// Returns the encoded endpoints of a subset.
 pub(super) fn endpoints(subset: &Subset) -> Arc<Encoded> {
-    let encode = || Encoded::new(assignment(&subset.name, &subset.endpoints), Uses::default());
+    let encode =
+        || Encoded::new(assignment(&subset.name, &subset.endpoints), References::default());
     subset.encoded.get_or_init(encode).clone()
 }
 
-/// The cluster of a subset as a plan asks for it.
-pub(super) fn of_subset(
-    shared: &Shared,
+/// Returns the cluster for a subset, with the timeouts from `plan`.
+pub(super) fn for_subset(
+    cache: &ResourceCache,
     subset: &Subset,
     plan: &TrafficPlan,
 ) -> (Arc<str>, Arc<Encoded>) {
-    let (name, times) = (subset.name.clone(), ClusterTimes::of(plan));
-    let part = SubsetCluster {
+    let (name, timeouts) = (subset.name.clone(), ClusterTimeouts::from_plan(plan));
+    let key = SubsetCluster {
         name: name.clone(),
         service: subset.service.clone(),
-        terms: subset.terms.clone(),
+        settings: subset.settings.clone(),
         sni: subset.sni.clone(),
-        times,
+        timeouts,
     };
-    let part = Part::Cluster(Box::new(part));
-    shared.get(part, || (name, Encoded::new(subset_cluster(subset, times), Uses::default())))
+    let key = CacheKey::Cluster(Box::new(key));
+    cache.get_or_insert_with(key, || {
+        (name, Encoded::new(subset_cluster(subset, timeouts), References::default()))
+    })
 }
 
-fn subset_cluster(subset: &Subset, times: ClusterTimes) -> pb::Cluster {
+fn subset_cluster(subset: &Subset, timeouts: ClusterTimeouts) -> pb::Cluster {
     let mut cluster = eds_cluster(&subset.name);
-    cluster.connect_timeout = duration(times.connect);
-    cluster.typed_extension_protocol_options = proxy_options(times);
-    if subset.terms.mtls {
-        let (mesh, service) = (&subset.terms.mesh, &subset.service);
+    cluster.connect_timeout = duration(timeouts.connect);
+    cluster.typed_extension_protocol_options = proxy_options(timeouts);
+    if subset.settings.mtls {
+        let (mesh, service) = (&subset.settings.mesh, &subset.service);
         cluster.transport_socket = Some(tls::upstream(mesh, service, subset.sni.clone()));
     }
     cluster
 }
 
-/// The cluster that an ingress selects by `sni`.
-pub(super) fn of_ingress(sni: &str, stat_name: &str) -> pb::Cluster {
+/// Builds the cluster that an ingress selects by `sni`.
+pub(super) fn for_ingress(sni: &str, stat_name: &str) -> pb::Cluster {
     pb::Cluster { alt_stat_name: names::stat(stat_name), ..eds_cluster(sni) }
 }
 
-/// A cluster whose endpoints come by EDS under its own name.
+/// Builds a cluster that fetches its endpoints through EDS.
 fn eds_cluster(name: &str) -> pb::Cluster {
     pb::Cluster {
         name: name.to_owned(),
         alt_stat_name: alt_stat_name(name),
-        connect_timeout: seconds(CONNECT_SECONDS),
+        connect_timeout: seconds(CONNECT_TIMEOUT_SECS),
         cluster_discovery_type: Some(pb::cluster::ClusterDiscoveryType::Type(
             pb::cluster::DiscoveryType::Eds.into(),
         )),
@@ -114,7 +117,7 @@ fn eds_cluster(name: &str) -> pb::Cluster {
             eds_config: Some(ads()),
             ..Default::default()
         }),
-        outlier_detection: Some(outliers()),
+        outlier_detection: Some(outlier_detection()),
         upstream_connection_options: keepalive(protocol::proxy_keepalive()),
         circuit_breakers: Some(no_circuit_breakers()),
         common_lb_config: Some(pb::cluster::CommonLbConfig {
@@ -125,9 +128,9 @@ fn eds_cluster(name: &str) -> pb::Cluster {
     }
 }
 
-/// The cluster of the application behind an inbound. Its statistics have Kuma's name.
-pub(super) fn of_application(plan: &InboundPlan) -> pb::Cluster {
-    let times = ClusterTimes::of(&plan.traffic);
+/// Builds the local application cluster of an inbound. Its stat name matches Kuma's.
+pub(super) fn for_application(plan: &InboundPlan) -> pb::Cluster {
+    let timeouts = ClusterTimeouts::from_plan(&plan.traffic);
     let ((host, port), protocol) = (plan.application, plan.protocol);
     let endpoint = Endpoint { address: host, port, weight: 0, degraded: false };
     let name = names::application(host, port, protocol);
@@ -135,7 +138,7 @@ pub(super) fn of_application(plan: &InboundPlan) -> pb::Cluster {
         alt_stat_name: format!("localhost_{port}"),
         upstream_connection_options: keepalive(protocol::keepalive()),
         circuit_breakers: Some(no_circuit_breakers()),
-        connect_timeout: duration(times.connect),
+        connect_timeout: duration(timeouts.connect),
         cluster_discovery_type: Some(pb::cluster::ClusterDiscoveryType::Type(
             pb::cluster::DiscoveryType::Static.into(),
         )),
@@ -147,7 +150,7 @@ pub(super) fn of_application(plan: &InboundPlan) -> pb::Cluster {
             }],
             ..Default::default()
         }),
-        typed_extension_protocol_options: application_options(protocol, times),
+        typed_extension_protocol_options: application_options(protocol, timeouts),
         name,
         ..Default::default()
     }
@@ -155,43 +158,43 @@ pub(super) fn of_application(plan: &InboundPlan) -> pb::Cluster {
 
 type Options = std::collections::HashMap<String, envoy_types::pb::google::protobuf::Any>;
 
-/// HTTP/2 between proxies, whatever the service speaks.
-fn proxy_options(times: ClusterTimes) -> Options {
-    let longest = match times.connection {
-        Limit::After(time) => time.min(CONNECTION),
-        Limit::Never => CONNECTION,
+/// Selects HTTP/2 between proxies, regardless of the service's HTTP version.
+fn proxy_options(timeouts: ClusterTimeouts) -> Options {
+    let max_duration = match timeouts.connection {
+        Limit::After(time) => time.min(MAX_CONNECTION_DURATION),
+        Limit::Never => MAX_CONNECTION_DURATION,
     };
-    let connections = core::HttpProtocolOptions {
-        max_requests_per_connection: number(REQUESTS_PER_CONNECTION),
-        max_connection_duration: duration(longest),
-        idle_timeout: other_than(times.idle, Limit::After(IDLE)),
+    let common = core::HttpProtocolOptions {
+        max_requests_per_connection: uint32(MAX_REQUESTS_PER_CONNECTION),
+        max_connection_duration: duration(max_duration),
+        idle_timeout: unless_default(timeouts.idle, Limit::After(DEFAULT_IDLE_TIMEOUT)),
         ..protocol::common_client()
     };
-    http_options(connections, ProtocolConfig::Http2ProtocolOptions(protocol::http2_client()))
+    http_options(common, ProtocolConfig::Http2ProtocolOptions(protocol::http2_client()))
 }
 
-/// What the application speaks.
-fn application_options(protocol: Protocol, times: ClusterTimes) -> Options {
-    let connections = core::HttpProtocolOptions {
-        idle_timeout: limit(times.idle),
-        max_connection_duration: other_than(times.connection, Limit::Never),
+/// Selects the application's own protocol.
+fn application_options(protocol: Protocol, timeouts: ClusterTimeouts) -> Options {
+    let common = core::HttpProtocolOptions {
+        idle_timeout: limit(timeouts.idle),
+        max_connection_duration: unless_default(timeouts.connection, Limit::Never),
         ..protocol::common_client()
     };
     match protocol {
         Protocol::Tcp => Options::new(),
         Protocol::Http => {
             let http1 = core::Http1ProtocolOptions { enable_trailers: true, ..Default::default() };
-            http_options(connections, ProtocolConfig::HttpProtocolOptions(http1))
+            http_options(common, ProtocolConfig::HttpProtocolOptions(http1))
         }
         Protocol::Http2 | Protocol::Grpc => {
-            http_options(connections, ProtocolConfig::Http2ProtocolOptions(protocol::http2()))
+            http_options(common, ProtocolConfig::Http2ProtocolOptions(protocol::http2()))
         }
     }
 }
 
-fn http_options(connections: core::HttpProtocolOptions, config: ProtocolConfig) -> Options {
+fn http_options(common: core::HttpProtocolOptions, config: ProtocolConfig) -> Options {
     let options = http::HttpProtocolOptions {
-        common_http_protocol_options: Some(connections),
+        common_http_protocol_options: Some(common),
         upstream_protocol_options: Some(UpstreamProtocolOptions::ExplicitHttpConfig(
             ExplicitHttpConfig { protocol_config: Some(config) },
         )),
@@ -203,7 +206,7 @@ fn http_options(connections: core::HttpProtocolOptions, config: ProtocolConfig) 
 
 /// By default Envoy allows 1,024 connections, requests and pending requests per cluster, and 3 retries.
 fn no_circuit_breakers() -> pb::CircuitBreakers {
-    let unlimited = number(protocol::UNLIMITED);
+    let unlimited = uint32(protocol::UNLIMITED);
     let thresholds = pb::circuit_breakers::Thresholds {
         max_connections: unlimited,
         max_pending_requests: unlimited,
@@ -218,22 +221,22 @@ fn keepalive(tcp_keepalive: Option<core::TcpKeepalive>) -> Option<pb::UpstreamCo
     Some(pb::UpstreamConnectionOptions { tcp_keepalive, ..Default::default() })
 }
 
-/// Endpoints that cannot be connected to are left out for a while. What the other side answers
-/// never counts: behind an ingress it may come from any of many instances.
-fn outliers() -> pb::OutlierDetection {
+/// Ejects endpoints after connection failures. Error responses never count, because behind an
+/// ingress they may come from any instance.
+fn outlier_detection() -> pb::OutlierDetection {
     pb::OutlierDetection {
         split_external_local_origin_errors: true,
-        consecutive_local_origin_failure: number(FAILURES),
-        enforcing_consecutive_local_origin_failure: number(100),
-        enforcing_local_origin_success_rate: number(0),
-        enforcing_consecutive_5xx: number(0),
-        enforcing_consecutive_gateway_failure: number(0),
-        enforcing_success_rate: number(0),
-        interval: milliseconds(JUDGED_MS),
-        base_ejection_time: seconds(OUT_SECONDS),
-        max_ejection_time: seconds(OUT_AT_MOST_SECONDS),
-        max_ejection_percent: number(100),
-        always_eject_one_host: truth(true),
+        consecutive_local_origin_failure: uint32(EJECTION_THRESHOLD),
+        enforcing_consecutive_local_origin_failure: uint32(100),
+        enforcing_local_origin_success_rate: uint32(0),
+        enforcing_consecutive_5xx: uint32(0),
+        enforcing_consecutive_gateway_failure: uint32(0),
+        enforcing_success_rate: uint32(0),
+        interval: milliseconds(EJECTION_INTERVAL_MS),
+        base_ejection_time: seconds(BASE_EJECTION_SECS),
+        max_ejection_time: seconds(MAX_EJECTION_SECS),
+        max_ejection_percent: uint32(100),
+        always_eject_one_host: boolean(true),
         ..Default::default()
     }
 }
@@ -244,18 +247,19 @@ fn alt_stat_name(name: &str) -> String {
 }
 
 fn encode(endpoint: &Endpoint) -> eds::LbEndpoint {
-    let at = eds::Endpoint {
+    let host = eds::Endpoint {
         address: Some(address(&endpoint.address.to_string(), endpoint.port)),
         ..Default::default()
     };
-    let weight = u32::try_from(endpoint.weight.min(MAX_WEIGHT)).expect("invariant: it is bounded");
+    let weight =
+        u32::try_from(endpoint.weight.min(MAX_WEIGHT)).expect("invariant: MAX_WEIGHT fits in u32");
     eds::LbEndpoint {
-        load_balancing_weight: if weight == 0 { None } else { number(weight) },
+        load_balancing_weight: if weight == 0 { None } else { uint32(weight) },
         health_status: match endpoint.degraded {
             true => core::HealthStatus::Degraded.into(),
             false => core::HealthStatus::Unknown.into(),
         },
-        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(at)),
+        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host)),
         ..Default::default()
     }
 }

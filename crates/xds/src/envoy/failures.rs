@@ -1,5 +1,5 @@
-//! Calls that a proxy refuses or can't deliver, as lines on Envoy's stderr. Whoever runs Envoy reads
-//! them (`dp`) and says in words what happened.
+//! Access logs for denied and failed calls. Envoy writes them to stderr, and the agent (`dp`) turns
+//! them into readable messages.
 //!
 //! ```text
 //! [call][out] FLAGS  CODE  DETAILS  CLUSTER  HOST  TRANSPORT_FAILURE  PEER  LISTENER   (separated by tabs)
@@ -16,17 +16,19 @@ use super::message::pack;
 
 /// Envoy's response flags for a call that it failed: no endpoint, no connection, retries exhausted, connection lost,
 /// circuit breaker, four timeouts, and a request or response that is malformed or over a limit.
-const FAILED: [&str; 11] = ["UH", "UF", "URX", "UC", "UO", "UT", "SI", "UMSDR", "DT", "DPE", "UPE"];
-/// What Envoy answers in place of the application where a permission is missing.
+const FAILURE_FLAGS: [&str; 11] =
+    ["UH", "UF", "URX", "UC", "UO", "UT", "SI", "UMSDR", "DT", "DPE", "UPE"];
+/// Status of an RBAC denial.
 const FORBIDDEN: u32 = 403;
 
-/// Requests of the application.
-pub(super) fn of_requests_out() -> pb::AccessLog {
-    log("out", flags(&FAILED))
+/// Logs failed outbound requests.
+pub(super) fn http_outbound() -> pb::AccessLog {
+    log("out", flags(&FAILURE_FLAGS))
 }
 
-/// Requests to the application. Its own answers of 403 come with them; their details tell them apart.
-pub(super) fn of_requests_in() -> pb::AccessLog {
+/// Logs failed and denied inbound requests. The application's own 403s also match, but have
+/// different details.
+pub(super) fn http_inbound() -> pb::AccessLog {
     let forbidden = filter(FilterSpecifier::StatusCodeFilter(pb::StatusCodeFilter {
         comparison: Some(pb::ComparisonFilter {
             op: pb::comparison_filter::Op::Eq.into(),
@@ -36,17 +38,17 @@ pub(super) fn of_requests_in() -> pb::AccessLog {
             }),
         }),
     }));
-    let either = pb::OrFilter { filters: vec![flags(&FAILED), forbidden] };
+    let either = pb::OrFilter { filters: vec![flags(&FAILURE_FLAGS), forbidden] };
     log("in", filter(FilterSpecifier::OrFilter(either)))
 }
 
-/// Connections of the application.
-pub(super) fn of_connections_out() -> pb::AccessLog {
-    log("out", flags(&FAILED))
+/// Logs failed outbound connections.
+pub(super) fn tcp_outbound() -> pb::AccessLog {
+    log("out", flags(&FAILURE_FLAGS))
 }
 
-/// Connections to the application. One that lacks a permission has no flag, only a reason.
-pub(super) fn of_connections_in() -> pb::AccessLog {
+/// Logs failed and denied inbound connections. A denial sets termination details but no flag.
+pub(super) fn tcp_inbound() -> pb::AccessLog {
     let denied = ExpressionFilter {
         expression: "connection.termination_details.startsWith('rbac_access_denied')".to_owned(),
         ..Default::default()
@@ -59,12 +61,12 @@ pub(super) fn of_connections_in() -> pb::AccessLog {
     log("in", filter(FilterSpecifier::OrFilter(either)))
 }
 
-/// Passes what reached nobody since no connection could be made.
-pub(super) fn not_connected() -> pb::AccessLogFilter {
+/// Matches upstream connection failures.
+pub(super) fn connect_failure() -> pb::AccessLogFilter {
     flags(&["UF"])
 }
 
-/// Passes what has one of the flags, or any where none is named.
+/// Matches any of the given response flags, or any flag if `names` is empty.
 fn flags(names: &[&str]) -> pb::AccessLogFilter {
     let flags = names.iter().map(|&name| name.to_owned()).collect();
     filter(FilterSpecifier::ResponseFlagFilter(pb::ResponseFlagFilter { flags }))

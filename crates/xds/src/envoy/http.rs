@@ -1,4 +1,4 @@
-//! HTTP: connection managers whose routes come by RDS, and the routes.
+//! HTTP connection managers and their RDS route configurations.
 
 use envoy_types::pb::envoy::config::core::v3 as core;
 use envoy_types::pb::envoy::config::core::v3::TypedExtensionConfig;
@@ -15,10 +15,10 @@ use envoy_types::pb::google::protobuf::Any;
 use higuma_policy::{Limit, TrafficPlan};
 use std::sync::Arc;
 
-use super::message::{ads, limit, number, other_than, pack, seconds};
-use super::rbac::Guard;
+use super::cache::Outbound;
+use super::message::{ads, limit, pack, seconds, uint32, unless_default};
+use super::rbac::RbacRules;
 use super::retries::{self, UNDELIVERED_HEADER};
-use super::shared::Outbound;
 use super::{failures, protocol, rbac};
 use crate::names;
 use crate::plan::{InboundPlan, MetricsPlan, ProbePlan, ProbesPlan};
@@ -26,32 +26,32 @@ use crate::plan::{InboundPlan, MetricsPlan, ProbePlan, ProbesPlan};
 const NO_LIMIT: i64 = 0;
 /// After this an mTLS connection accepts no new requests, while its open streams continue. Certificates are verified
 /// only in the handshake, so this bounds how long a revoked one can be used. Proxies reconnect sooner anyway.
-const MTLS_CONNECTION_SECONDS: i64 = 30;
+const MAX_MTLS_CONNECTION_SECS: i64 = 30;
 
-/// Tells the proxy's process which metrics are asked for; see `dp`.
-const ASKS_HEADER: &str = "x-higuma-metrics";
+/// Carries the scrape configuration to the agent (`dp`).
+const SCRAPE_CONFIG_HEADER: &str = "x-higuma-metrics";
 
 const PROBES: &str = "probes";
 
-/// Sent by nobody.
+/// A header that no client is expected to send.
 const ORIGIN_HEADER: &str = "x-higuma-origin";
 
 const RBAC_FILTER: &str = "envoy.filters.http.rbac";
 
-/// A cluster and its share of the requests.
-pub(super) type Weighted = (Arc<str>, u32);
+/// A cluster name and its weight.
+pub(super) type NameAndWeight = (Arc<str>, u32);
 
-/// Takes requests in. Of callers with a certificate (`proven`) the RBAC filter denies whatever the route does not
-/// allow, so that permissions change with the route, on open connections too.
-pub(super) fn inbound(route: &str, plan: &InboundPlan, proven: bool) -> Filter {
+/// Builds the inbound connection manager. With `mtls`, the RBAC filter denies anything the route
+/// does not allow, so permission changes also apply to open connections.
+pub(super) fn inbound(route: &str, plan: &InboundPlan, mtls: bool) -> Filter {
     let stat_prefix = format!("localhost_{}", plan.application.1);
     let mut manager = manager(route, &stat_prefix, &plan.service);
-    manager.local_reply_config = Some(undelivered());
-    manager.access_log = vec![failures::of_requests_in()];
-    manager.http_filters.insert(0, ends_after_undelivered());
-    if proven {
+    manager.local_reply_config = Some(mark_undelivered());
+    manager.access_log = vec![failures::http_inbound()];
+    manager.http_filters.insert(0, drain_after_undelivered());
+    if mtls {
         manager.common_http_protocol_options.get_or_insert_default().max_connection_duration =
-            seconds(MTLS_CONNECTION_SECONDS);
+            seconds(MAX_MTLS_CONNECTION_SECS);
         let deny = Rbac { rules: Some(rbac::deny_all()), ..Default::default() };
         manager.http_filters.insert(0, http_filter(RBAC_FILTER, pack(deny)));
         let forward = hcm::http_connection_manager::ForwardClientCertDetails::SanitizeSet;
@@ -62,53 +62,54 @@ pub(super) fn inbound(route: &str, plan: &InboundPlan, proven: bool) -> Filter {
                 ..Default::default()
             });
     }
-    filter_of(manager)
+    network_filter(manager)
 }
 
-/// Sends requests out.
+/// Builds the outbound connection manager.
 pub(super) fn outbound(plan: &Outbound) -> Filter {
     let mut manager = manager(&plan.route_name(), &plan.service, &plan.service);
-    manager.access_log = vec![failures::of_requests_out()];
-    filter_of(manager)
+    manager.access_log = vec![failures::http_outbound()];
+    network_filter(manager)
 }
 
-/// All requests to the application; `rules` are in force where the listener asks for mTLS.
+/// Routes all requests to the application. The RBAC rules apply only to mTLS filter chains.
 pub(super) fn inbound_route(
     name: &str,
     plan: &InboundPlan,
     cluster: &str,
-    guard: Option<Guard>,
+    rbac_rules: Option<RbacRules>,
 ) -> pb::RouteConfiguration {
     let action = pb::RouteAction {
         cluster_specifier: Some(pb::route_action::ClusterSpecifier::Cluster(cluster.to_owned())),
         retry_policy: Some(retries::inbound()),
-        ..timed(&plan.traffic)
+        ..action_with_timeouts(&plan.traffic)
     };
     let mut configuration = configuration(name, &plan.service, route_to(action));
-    if let Some(Guard { rules, shadow }) = guard {
+    if let Some(RbacRules { rules, shadow }) = rbac_rules {
         let allowed = Rbac { rules: Some(rules), shadow_rules: shadow, ..Default::default() };
         let allowed = RbacPerRoute { rbac: Some(allowed) };
         configuration.virtual_hosts[0].typed_per_filter_config =
             [(RBAC_FILTER.to_owned(), pack(allowed))].into();
     }
-    // Kuma's proxies tell their tags in it, for policies of the inbound only.
+    // Kuma proxies send their tags in this header, for inbound policies only.
     configuration.request_headers_to_remove = vec!["x-kuma-tags".to_owned()];
     configuration.response_headers_to_remove = vec![UNDELIVERED_HEADER.to_owned()];
     configuration
 }
 
-/// Requests for metrics, to the proxy's process, with what is asked of it.
+/// Routes metrics requests to the agent and attaches the scrape configuration.
 pub(super) fn metrics_route(
     name: &str,
     plan: &MetricsPlan,
     cluster: &str,
-    guard: Option<Guard>,
+    rbac_rules: Option<RbacRules>,
 ) -> pb::RouteConfiguration {
-    let mut configuration = inbound_route(name, &plan.inbound, cluster, guard);
+    let mut configuration = inbound_route(name, &plan.inbound, cluster, rbac_rules);
     let routes = configuration.virtual_hosts.iter_mut().flat_map(|host| &mut host.routes);
     for route in routes {
-        route.r#match.get_or_insert_default().path_specifier = exactly(&plan.path).path_specifier;
-        route.request_headers_to_add = vec![header(ASKS_HEADER, &plan.asks)];
+        route.r#match.get_or_insert_default().path_specifier =
+            exact_path(&plan.path).path_specifier;
+        route.request_headers_to_add = vec![header(SCRAPE_CONFIG_HEADER, &plan.scrape_config)];
         if let Some(pb::route::Action::Route(action)) = &mut route.action {
             action.prefix_rewrite = "/metrics".to_owned();
         }
@@ -116,24 +117,24 @@ pub(super) fn metrics_route(
     configuration
 }
 
-/// Each path to its application, and the clusters that those are.
+/// Routes each probe path to its application. Also returns the referenced clusters.
 pub(super) fn probes_route(
     name: &str,
     plan: &ProbesPlan,
 ) -> (pb::RouteConfiguration, Vec<Arc<str>>) {
     let mut clusters = Vec::new();
-    let mut to = |probe: &ProbePlan| {
+    let mut probe_route = |probe: &ProbePlan| {
         let (host, port) = probe.application;
         let cluster = names::application(host, port, probe.protocol);
         clusters.push(cluster.as_str().into());
         let action = pb::RouteAction {
             cluster_specifier: Some(pb::route_action::ClusterSpecifier::Cluster(cluster)),
-            prefix_rewrite: probe.asks.clone(),
+            prefix_rewrite: probe.application_path.clone(),
             ..Default::default()
         };
-        pb::Route { r#match: Some(exactly(&probe.path)), ..route_to(action) }
+        pb::Route { r#match: Some(exact_path(&probe.path)), ..route_to(action) }
     };
-    let routes = plan.endpoints.iter().map(&mut to).collect();
+    let routes = plan.endpoints.iter().map(&mut probe_route).collect();
     let host = pb::VirtualHost {
         name: PROBES.to_owned(),
         domains: vec!["*".to_owned()],
@@ -148,17 +149,17 @@ pub(super) fn probes_route(
     (configuration, clusters)
 }
 
-/// Takes probes in.
+/// Builds the connection manager for probes.
 pub(super) fn probes(route: &str) -> Filter {
-    filter_of(manager(route, PROBES, PROBES))
+    network_filter(manager(route, PROBES, PROBES))
 }
 
-fn exactly(path: &str) -> pb::RouteMatch {
+fn exact_path(path: &str) -> pb::RouteMatch {
     let path = pb::route_match::PathSpecifier::Path(path.to_owned());
     pb::RouteMatch { path_specifier: Some(path), ..Default::default() }
 }
 
-/// Replaces what came with the message.
+/// Sets a header, overwriting any existing value.
 fn header(key: &str, value: &str) -> core::HeaderValueOption {
     let header =
         core::HeaderValue { key: key.to_owned(), value: value.to_owned(), ..Default::default() };
@@ -169,12 +170,13 @@ fn header(key: &str, value: &str) -> core::HeaderValueOption {
     }
 }
 
-/// All requests to the clusters by weight; there is at least one, and the sum of weights fits 32 bits.
+/// Splits requests across clusters by weight. Requires at least one cluster and a 32-bit total
+/// weight.
 pub(super) fn outbound_route(plan: &Outbound) -> pb::RouteConfiguration {
     use pb::route_action::ClusterSpecifier;
-    let weight = |(name, weight): &Weighted| ClusterWeight {
+    let weight = |(name, weight): &NameAndWeight| ClusterWeight {
         name: name.to_string(),
-        weight: number(*weight),
+        weight: uint32(*weight),
         ..Default::default()
     };
     let specifier = match &*plan.clusters {
@@ -187,25 +189,25 @@ pub(super) fn outbound_route(plan: &Outbound) -> pb::RouteConfiguration {
     let action = pb::RouteAction {
         retry_policy: Some(retries::outbound()),
         cluster_specifier: Some(specifier),
-        ..timed(&plan.traffic)
+        ..action_with_timeouts(&plan.traffic)
     };
     let mut configuration = configuration(&plan.route_name(), &plan.service, route_to(action));
     configuration.response_headers_to_remove = vec![UNDELIVERED_HEADER.to_owned()];
     configuration
 }
 
-/// How long requests may take. It stands in routes, so that a change binds the next request on open connections.
-fn timed(plan: &TrafficPlan) -> pb::RouteAction {
-    let times = &plan.timeouts;
-    let longest = other_than(*times.stream, Limit::Never);
-    let longest = longest.map(|time| pb::route_action::MaxStreamDuration {
+/// Sets request timeouts on the route, so that changes also apply to open connections.
+fn action_with_timeouts(plan: &TrafficPlan) -> pb::RouteAction {
+    let timeouts = &plan.timeouts;
+    let max_duration = unless_default(*timeouts.stream, Limit::Never);
+    let max_duration = max_duration.map(|time| pb::route_action::MaxStreamDuration {
         max_stream_duration: Some(time),
         ..Default::default()
     });
     pb::RouteAction {
-        timeout: limit(*times.request),
-        idle_timeout: other_than(*times.stream_idle, Limit::Never),
-        max_stream_duration: longest,
+        timeout: limit(*timeouts.request),
+        idle_timeout: unless_default(*timeouts.stream_idle, Limit::Never),
+        max_stream_duration: max_duration,
         ..Default::default()
     }
 }
@@ -233,20 +235,20 @@ fn configuration(name: &str, service: &str, route: pb::Route) -> pb::RouteConfig
     }
 }
 
-/// Marks what an inbound answers for an application that it can't connect to.
-fn undelivered() -> hcm::LocalReplyConfig {
+/// Marks the local reply that an inbound sends when it cannot connect to the application.
+fn mark_undelivered() -> hcm::LocalReplyConfig {
     let mapper = hcm::ResponseMapper {
-        filter: Some(failures::not_connected()),
+        filter: Some(failures::connect_failure()),
         headers_to_add: vec![header(UNDELIVERED_HEADER, "true")],
         ..Default::default()
     };
     hcm::LocalReplyConfig { mappers: vec![mapper], ..Default::default() }
 }
 
-/// Ends the connection after such an answer: an ingress on the way gives all requests of a
-/// connection to one instance, and so the caller's next try would come here again. Envoy has no
-/// setting for it.
-fn ends_after_undelivered() -> hcm::HttpFilter {
+/// Drains the connection after an undelivered request. An ingress pins each connection to one
+/// instance, so the retry would otherwise arrive here again. Envoy has no built-in setting for
+/// this.
+fn drain_after_undelivered() -> hcm::HttpFilter {
     let code = format!(
         "function envoy_on_response(response)\n  \
            if response:headers():get(\"{UNDELIVERED_HEADER}\") then\n    \
@@ -260,7 +262,7 @@ fn ends_after_undelivered() -> hcm::HttpFilter {
     http_filter("envoy.filters.http.lua", pack(lua))
 }
 
-/// The timeouts that a policy sets here are added by `chains`.
+/// Builds the base connection manager. `chains` adds the policy's timeouts.
 fn manager(route: &str, stat_prefix: &str, service: &str) -> hcm::HttpConnectionManager {
     use hcm::http_connection_manager::{
         CodecType, RouteSpecifier, ServerHeaderTransformation, UpgradeConfig,
@@ -274,13 +276,13 @@ fn manager(route: &str, stat_prefix: &str, service: &str) -> hcm::HttpConnection
         http_filters: vec![http_filter("envoy.filters.http.router", pack(router))],
         http_protocol_options: Some(protocol::http1(service)),
         http2_protocol_options: Some(protocol::http2_server()),
-        max_request_headers_kb: number(protocol::MAX_HEADERS_KIB),
+        max_request_headers_kb: uint32(protocol::MAX_HEADERS_KIB),
         common_http_protocol_options: Some(protocol::common()),
         stream_idle_timeout: seconds(NO_LIMIT),
         upgrade_configs: protocol::UPGRADES.map(upgrade).into(),
         server_header_transformation: ServerHeaderTransformation::PassThrough.into(),
-        original_ip_detection_extensions: vec![nobody_is_internal()],
-        // An application may refuse a body before it is sent.
+        original_ip_detection_extensions: vec![untrusted_ip_detection()],
+        // An application may reject a body before it is sent.
         proxy_100_continue: true,
         route_specifier: Some(RouteSpecifier::Rds(hcm::Rds {
             config_source: Some(ads()),
@@ -290,11 +292,10 @@ fn manager(route: &str, stat_prefix: &str, service: &str) -> hcm::HttpConnection
     }
 }
 
-/// What a request says of its origin gives it no right to set retries and time limits by Envoy's own
-/// headers. By itself Envoy takes a caller for internal whose `x-forwarded-for` has a private
-/// address, and an empty `internal_address_config` means the same; an address that a detection
-/// extension finds, and doesn't trust, never does.
-fn nobody_is_internal() -> TypedExtensionConfig {
+/// Prevents callers from setting retries and timeouts through `x-envoy-*` headers. By default, and
+/// with an empty `internal_address_config`, Envoy treats a private `x-forwarded-for` address as
+/// internal. An untrusted address from a detection extension is never internal.
+fn untrusted_ip_detection() -> TypedExtensionConfig {
     let header_name = ORIGIN_HEADER.to_owned();
     TypedExtensionConfig {
         name: "envoy.http.original_ip_detection.custom_header".to_owned(),
@@ -310,7 +311,7 @@ fn http_filter(name: &str, config: Any) -> hcm::HttpFilter {
     }
 }
 
-fn filter_of(manager: hcm::HttpConnectionManager) -> Filter {
+fn network_filter(manager: hcm::HttpConnectionManager) -> Filter {
     Filter {
         name: "envoy.filters.network.http_connection_manager".to_owned(),
         config_type: Some(filter::ConfigType::TypedConfig(pack(manager))),

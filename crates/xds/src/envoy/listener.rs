@@ -1,4 +1,4 @@
-//! Listeners and the filters of plain connections.
+//! Listeners and network filters.
 
 use envoy_types::pb::envoy::config::accesslog::v3::AccessLog;
 use envoy_types::pb::envoy::config::core::v3::{
@@ -13,11 +13,11 @@ use envoy_types::pb::envoy::extensions::filters::network::tcp_proxy::v3 as tcp;
 use envoy_types::pb::google::protobuf::Any;
 use higuma_policy::Limit;
 
-use super::http::Weighted;
-use super::message::{address, ads, limit, number, pack, seconds};
-use super::rbac::Guard;
+use super::http::NameAndWeight;
+use super::message::{address, ads, limit, pack, seconds, uint32};
+use super::rbac::RbacRules;
 use super::{matcher, protocol};
-use crate::config::{Encoded, Named, Uses};
+use crate::config::{Encoded, NamedResource, References};
 use crate::names;
 use crate::plan::Address;
 
@@ -25,29 +25,30 @@ pub(super) const TCP_PROXY: &str = "envoy.filters.network.tcp_proxy";
 pub(super) const RBAC: &str = "envoy.filters.network.rbac";
 
 /// Endpoints tried for one connection, as in Kuma.
-const CONNECT_ATTEMPTS: u32 = 5;
+const MAX_CONNECT_ATTEMPTS: u32 = 5;
 
-/// How long a caller may say nothing before it is taken for one without a certificate: proxies begin at once.
-const SILENT_SECONDS: i64 = 1;
+/// A client that sends nothing for this long is treated as plaintext. Proxies start the handshake
+/// immediately.
+const TLS_INSPECTOR_TIMEOUT_SECS: i64 = 1;
 
-/// What a listener is called, and the part of its name that statistics carry.
+/// Returns a listener's name, which also appears in its stats.
 pub(super) fn name(direction: TrafficDirection, (host, port): Address) -> String {
     let side = if direction == TrafficDirection::Inbound { "inbound" } else { "outbound" };
     format!("{side}:{host}:{port}")
 }
 
-/// A listener with one chain.
-pub(super) fn plain(
+/// Builds a listener with one filter chain.
+pub(super) fn single_chain(
     direction: TrafficDirection,
-    here: Address,
+    bind_address: Address,
     chain: pb::FilterChain,
 ) -> pb::Listener {
-    // Whoever calls an outbound is on this host, whose kernel says when it is gone.
+    // Outbound clients are local, so the kernel reports a disconnect without keepalive.
     let is_outbound = direction == TrafficDirection::Outbound;
     let tcp_keepalive = if is_outbound { None } else { protocol::keepalive() };
     pb::Listener {
-        name: name(direction, here),
-        address: Some(address(&here.0.to_string(), here.1)),
+        name: name(direction, bind_address),
+        address: Some(address(&bind_address.0.to_string(), bind_address.1)),
         traffic_direction: direction.into(),
         tcp_keepalive,
         filter_chains: vec![chain],
@@ -55,15 +56,19 @@ pub(super) fn plain(
     }
 }
 
-/// An inbound that accepts mTLS. It inspects the handshake in STRICT mode too, because changing a listener filter
-/// closes all connections. A plaintext client that waits for the server to speak first is connected after a second.
-pub(super) fn with_mtls(here: Address, filter_chains: Vec<pb::FilterChain>) -> pb::Listener {
+/// Builds an mTLS inbound. It inspects the handshake in STRICT mode too, because changing a
+/// listener filter closes all connections. A plaintext client of a server-first protocol is
+/// connected after one second.
+pub(super) fn with_mtls(
+    bind_address: Address,
+    filter_chains: Vec<pb::FilterChain>,
+) -> pb::Listener {
     pb::Listener {
         listener_filters: vec![tls_inspector()],
-        listener_filters_timeout: seconds(SILENT_SECONDS),
+        listener_filters_timeout: seconds(TLS_INSPECTOR_TIMEOUT_SECS),
         continue_on_listener_filters_timeout: true,
         filter_chains,
-        ..plain(TrafficDirection::Inbound, here, pb::FilterChain::default())
+        ..single_chain(TrafficDirection::Inbound, bind_address, pb::FilterChain::default())
     }
 }
 
@@ -77,15 +82,15 @@ fn tls_inspector() -> pb::ListenerFilter {
     }
 }
 
-/// A listener that closes what connects.
-pub(super) fn closed(direction: TrafficDirection, here: Address) -> pb::Listener {
-    plain(direction, here, closing())
+/// Builds a listener that closes every connection.
+pub(super) fn closed(direction: TrafficDirection, bind_address: Address) -> pb::Listener {
+    single_chain(direction, bind_address, closing_chain())
 }
 
 /// Forwards TLS to the cluster that is named after its SNI. The listener is the same whichever services exist.
-pub(super) fn by_sni(here: Address) -> pb::Listener {
+pub(super) fn by_sni(bind_address: Address) -> pb::Listener {
     let name = "ingress".to_owned();
-    let proxy = connection(&name, &[("unknown-sni".into(), 1)], None, Limit::Never);
+    let proxy = tcp_proxy(&name, &[("unknown-sni".into(), 1)], None, Limit::Never);
     let filters = vec![
         filter("envoy.filters.network.sni_cluster", pack(SniCluster {})),
         filter(TCP_PROXY, proxy),
@@ -94,14 +99,14 @@ pub(super) fn by_sni(here: Address) -> pb::Listener {
     pb::Listener {
         listener_filters: vec![tls_inspector()],
         filter_chain_matcher: Some(matcher::ingress(name)),
-        ..plain(TrafficDirection::Inbound, here, chain)
+        ..single_chain(TrafficDirection::Inbound, bind_address, chain)
     }
 }
 
-/// A filter whose configuration arrives by ECDS. Open connections keep the one that they started with.
-pub(super) fn discovered(name: &str, config: &Any) -> pb::Filter {
+/// Builds a filter configured through ECDS. Open connections keep their initial configuration.
+pub(super) fn ecds_filter(name: &str, config: &Any) -> pb::Filter {
     let source = ExtensionConfigSource {
-        // The listener is not ready without it, however long that takes.
+        // The listener keeps warming until the configuration arrives.
         config_source: Some(ConfigSource { initial_fetch_timeout: seconds(0), ..ads() }),
         type_urls: vec![config.type_url.clone()],
         ..Default::default()
@@ -112,23 +117,23 @@ pub(super) fn discovered(name: &str, config: &Any) -> pb::Filter {
     }
 }
 
-/// The ECDS resource for a [`discovered`] filter.
-pub(super) fn filter_resource(name: &str, config: Any, uses: Uses) -> Named {
+/// Builds the ECDS resource for an [`ecds_filter`].
+pub(super) fn filter_resource(name: &str, config: Any, refs: References) -> NamedResource {
     let resource = TypedExtensionConfig { name: name.to_owned(), typed_config: Some(config) };
-    (name.into(), Encoded::new(resource, uses))
+    (name.into(), Encoded::new(resource, refs))
 }
 
-/// Connections go to the clusters by weight; there is at least one, and weights are above 0. Without a limit
-/// nothing ends one that is silent: keep-alive finds out whose other end is gone.
-pub(super) fn connection(
+/// Splits connections across one or more clusters with positive weights. Without an idle timeout,
+/// idle connections stay open and keepalive detects dead peers.
+pub(super) fn tcp_proxy(
     stat_prefix: &str,
-    clusters: &[Weighted],
+    clusters: &[NameAndWeight],
     failures: Option<AccessLog>,
     idle: Limit,
 ) -> Any {
     use tcp::tcp_proxy::ClusterSpecifier;
     use tcp::tcp_proxy::weighted_cluster::ClusterWeight;
-    let weight = |(name, weight): &Weighted| ClusterWeight {
+    let weight = |(name, weight): &NameAndWeight| ClusterWeight {
         name: name.to_string(),
         weight: *weight,
         ..Default::default()
@@ -143,19 +148,19 @@ pub(super) fn connection(
         stat_prefix: names::stat(stat_prefix),
         idle_timeout: limit(idle),
         access_log: failures.into_iter().collect(),
-        max_connect_attempts: number(CONNECT_ATTEMPTS),
+        max_connect_attempts: uint32(MAX_CONNECT_ATTEMPTS),
         cluster_specifier: Some(specifier),
         ..Default::default()
     })
 }
 
-/// Lets in only the connections that the rules allow.
-pub(super) fn rbac(listener: &str, Guard { rules, shadow }: Guard) -> Any {
+/// Builds the network RBAC filter configuration.
+pub(super) fn rbac(listener: &str, RbacRules { rules, shadow }: RbacRules) -> Any {
     let stat_prefix = format!("{}.", names::stat(listener));
     pack(Rbac { rules: Some(rules), shadow_rules: shadow, stat_prefix, ..Default::default() })
 }
 
-fn closing() -> pb::FilterChain {
+fn closing_chain() -> pb::FilterChain {
     let close = filter("envoy.filters.network.direct_response", pack(DirectResponse::default()));
     pb::FilterChain { filters: vec![close], ..Default::default() }
 }

@@ -1,4 +1,4 @@
-//! Small parts of Envoy's messages that all generators share.
+//! Helpers for building common Envoy protobuf values.
 
 use envoy_types::pb::envoy::config::core::v3 as core;
 use envoy_types::pb::envoy::r#type::matcher::v3::{
@@ -9,11 +9,11 @@ use envoy_types::util::pack_any;
 use higuma_policy::Limit;
 use prost::{Message, Name};
 
-pub(super) fn number(value: u32) -> Option<UInt32Value> {
+pub(super) fn uint32(value: u32) -> Option<UInt32Value> {
     Some(UInt32Value { value })
 }
 
-pub(super) fn truth(value: bool) -> Option<BoolValue> {
+pub(super) fn boolean(value: bool) -> Option<BoolValue> {
     Some(BoolValue { value })
 }
 
@@ -27,11 +27,11 @@ pub(super) fn milliseconds(ms: i32) -> Option<Duration> {
 
 pub(super) fn duration(time: std::time::Duration) -> Option<Duration> {
     let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-    let nanos = i32::try_from(time.subsec_nanos()).expect("invariant: below a second");
+    let nanos = i32::try_from(time.subsec_nanos()).expect("invariant: subsecond nanos fit in i32");
     Some(Duration { seconds, nanos })
 }
 
-/// 0 stands for no limit, and nothing for Envoy's own default.
+/// Encodes "no limit" as 0, because an unset field selects Envoy's default.
 pub(super) fn limit(limit: Limit) -> Option<Duration> {
     match limit {
         Limit::After(time) => duration(time),
@@ -39,16 +39,16 @@ pub(super) fn limit(limit: Limit) -> Option<Duration> {
     }
 }
 
-/// Nothing where the limit is what Envoy takes by itself.
-pub(super) fn other_than(own: Limit, envoys: Limit) -> Option<Duration> {
-    if own == envoys { None } else { limit(own) }
+/// Encodes a limit, or returns `None` if it equals Envoy's default.
+pub(super) fn unless_default(value: Limit, default: Limit) -> Option<Duration> {
+    if value == default { None } else { limit(value) }
 }
 
 pub(crate) fn pack<M: Message + Name>(message: M) -> Any {
     pack_any(message)
 }
 
-/// A socket address of TCP; `address` is the text of an IP address.
+/// Builds a TCP socket address. `address` must be an IP address.
 pub(super) fn address(address: &str, port: u16) -> core::Address {
     let socket = core::SocketAddress {
         address: address.to_owned(),
@@ -58,7 +58,7 @@ pub(super) fn address(address: &str, port: u16) -> core::Address {
     core::Address { address: Some(core::address::Address::SocketAddress(socket)) }
 }
 
-/// Everything comes over the one ADS stream.
+/// Returns the config source for the ADS stream.
 pub(super) fn ads() -> core::ConfigSource {
     core::ConfigSource {
         resource_api_version: core::ApiVersion::V3.into(),
@@ -77,7 +77,7 @@ pub(super) fn prefix(value: String) -> StringMatcher {
     StringMatcher { match_pattern: Some(MatchPattern::Prefix(value)), ..Default::default() }
 }
 
-/// The whole of it; RE2's syntax.
+/// Matches the entire string against an RE2 pattern.
 pub(super) fn regex(regex: String) -> StringMatcher {
     let regex = RegexMatcher { regex, ..Default::default() };
     StringMatcher { match_pattern: Some(MatchPattern::SafeRegex(regex)), ..Default::default() }

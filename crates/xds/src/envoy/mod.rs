@@ -1,11 +1,12 @@
-//! Plans in Envoy's words. Its messages are built here and nowhere else.
+//! Translation of plans into Envoy resources. No other module builds them.
 //!
-//! What is equal for many proxies is encoded once.
+//! Resources that are identical across proxies are encoded once.
 //!
-//! Changing a filter chain closes its connections, so whatever a policy sets travels by RDS, CDS, EDS, SDS or ECDS.
-//! `chains` handles the exceptions.
+//! Changing a filter chain closes its connections, so policy settings are delivered through RDS,
+//! CDS, EDS, SDS or ECDS. `chains` handles the exceptions.
 
 mod bootstrap;
+mod cache;
 pub(crate) mod chains;
 mod cluster;
 mod failures;
@@ -18,15 +19,14 @@ mod permitted;
 mod protocol;
 mod rbac;
 mod retries;
-mod shared;
 mod sidecar;
 mod tls;
 
 pub use bootstrap::{BootstrapRequest, bootstrap};
 
-pub(crate) use ingress::DoorMessages;
+pub(crate) use cache::ResourceCache;
+pub(crate) use ingress::SniResources;
 pub(crate) use message::pack;
-pub(crate) use shared::Shared;
 pub(crate) use sidecar::services_by_listener;
 
 use std::sync::Arc;
@@ -34,33 +34,34 @@ use std::sync::Arc;
 use crate::config::{Config, Encoded, Resources};
 use crate::plan::ProxyPlan;
 use crate::proxy::Identity;
-use crate::world::{Door, Subset};
+use crate::world::{SniRoute, Subset};
 
-/// What an Envoy runs that follows a plan. It takes from `shared` what others have too.
-pub(crate) fn config(plan: &ProxyPlan, identity: &Identity, shared: &Shared) -> Config {
+/// Builds the Envoy configuration for `plan`, reusing resources from `cache`.
+pub(crate) fn config(plan: &ProxyPlan, identity: &Identity, cache: &ResourceCache) -> Config {
     let config = match plan {
-        ProxyPlan::Nothing => Config::default(),
-        ProxyPlan::Sidecar(plan) => sidecar::config(plan, identity, shared),
+        ProxyPlan::Empty => Config::default(),
+        ProxyPlan::Sidecar(plan) => sidecar::config(plan, identity, cache),
         ProxyPlan::Ingress(plan) => ingress::config(plan),
     };
-    // It is kept as long as the proxy's stream. Maps that are made at once have full nodes, and take half the room.
-    let packed = |resources: Resources| resources.into_iter().collect();
+    // The config lives as long as the stream. Bulk-built maps have full nodes and use half the
+    // memory.
+    let compact = |resources: Resources| resources.into_iter().collect();
     Config {
-        secrets: packed(config.secrets),
-        clusters: packed(config.clusters),
-        endpoints: packed(config.endpoints),
-        listeners: packed(config.listeners),
-        routes: packed(config.routes),
-        filters: packed(config.filters),
+        secrets: compact(config.secrets),
+        clusters: compact(config.clusters),
+        endpoints: compact(config.endpoints),
+        listeners: compact(config.listeners),
+        routes: compact(config.routes),
+        filters: compact(config.filters),
     }
 }
 
-/// The endpoints of a subset, by the name of its cluster.
+/// Returns the cluster name and endpoints of a subset.
 pub(crate) fn endpoints(subset: &Subset) -> (Arc<str>, Arc<Encoded>) {
     (subset.name.clone(), cluster::endpoints(subset))
 }
 
-/// The endpoints behind a door, by the name of its cluster.
-pub(crate) fn endpoints_of_door(door: &Door) -> (Arc<str>, Arc<Encoded>) {
-    (door.sni.clone(), ingress::messages(door).endpoints.clone())
+/// Returns the cluster name and endpoints of an SNI route.
+pub(crate) fn sni_route_endpoints(route: &SniRoute) -> (Arc<str>, Arc<Encoded>) {
+    (route.sni.clone(), ingress::resources(route).endpoints.clone())
 }

@@ -37,9 +37,10 @@ type Caller = Vec<String>;
 
 impl Permitted {
     /// Describes `rules`, whose action must be ALLOW.
-    pub(super) fn by(mesh: &str, rules: &Rbac) -> Self {
+    pub(super) fn from_rules(mesh: &str, rules: &Rbac) -> Self {
         let principals = rules.policies.values().flat_map(|policy| &policy.principals);
-        let permitted: Option<_> = principals.map(|one| Self::principal(mesh, one)).collect();
+        let permitted: Option<_> =
+            principals.map(|principal| Self::principal(mesh, principal)).collect();
         let fits = |all: &Self| serde_json::to_vec(all).is_ok_and(|json| json.len() <= MAX_BYTES);
         let opaque = || Self::Opaque(digest(&rules.encode_to_vec()));
         permitted.map(Self::Any).filter(fits).unwrap_or_else(opaque)
@@ -76,10 +77,10 @@ impl Permitted {
         })
     }
 
-    /// Whether every caller that `earlier` permits is still permitted. False if that cannot be shown.
+    /// Returns whether every caller that `earlier` permits is provably still permitted.
     ///
-    /// One rule decides for each caller. So if any caller loses access, then so does the one that has
-    /// just the URIs of the rule that allowed it and of the rule, if any, that now denies it.
+    /// One rule decides for each caller. So if any caller loses access, then so does the one that
+    /// has just the URIs of the rule that allowed it and of the rule, if any, that now denies it.
     pub(super) fn includes(&self, earlier: &Self) -> bool {
         if self == earlier {
             return true;
@@ -108,14 +109,15 @@ impl Permitted {
             Self::Child(prefix) => caller
                 .iter()
                 .any(|uri| uri.strip_prefix(prefix).is_some_and(|rest| !rest.contains('/'))),
-            Self::All(all) => all.iter().all(|one| one.matches(caller)),
-            Self::Any(any) => any.iter().any(|one| one.matches(caller)),
+            Self::All(all) => all.iter().all(|part| part.matches(caller)),
+            Self::Any(any) => any.iter().any(|part| part.matches(caller)),
             Self::Not(inner) => !inner.matches(caller),
             Self::Opaque(_) => false,
         }
     }
 
-    /// A caller that no rule names, and the minimal caller of each allowing (or denying) rule.
+    /// Returns a caller that no rule names, and the minimal caller of each allowing (or denying)
+    /// rule.
     fn examples(&self, allowing: bool) -> Vec<Caller> {
         let (mut callers, mut pending) = (vec![Caller::new()], vec![(self, allowing)]);
         while let Some((condition, wanted)) = pending.pop() {
@@ -133,7 +135,7 @@ impl Permitted {
         callers
     }
 
-    /// The minimal caller that matches, if this is a single rule.
+    /// Returns the minimal matching caller, if this is a single rule.
     fn example(&self) -> Option<Caller> {
         match self {
             Self::Exact(uri) => Some(vec![uri.clone()]),

@@ -1,11 +1,11 @@
-//! Permissions as Envoy's RBAC: who may call an inbound, by the URIs of certificates.
+//! Translation of permissions into Envoy RBAC rules that match client certificate URIs.
 
 use envoy_types::pb::envoy::config::rbac::v3 as pb;
 use envoy_types::pb::envoy::config::rbac::v3::principal::{Authenticated, Identifier, Set};
 use envoy_types::pb::envoy::r#type::matcher::v3::StringMatcher;
 use higuma_model::spec::{SERVICE_TAG, Selector};
 use higuma_policy::permission::MESH_TRAFFIC_PERMISSION;
-use higuma_policy::{Access, Client, Clients, Value};
+use higuma_policy::{Access, Client, ClientSet, Value};
 
 use super::message::{exact, prefix, regex};
 use crate::names;
@@ -13,30 +13,34 @@ use crate::names;
 /// Matches any value of a tag.
 pub(super) const ANY_VALUE: &str = "[^/]+";
 
-/// Rules that allow nobody.
+/// Returns rules that deny every caller.
 pub(super) fn deny_all() -> pb::Rbac {
     pb::Rbac { action: pb::rbac::Action::Allow.into(), ..Default::default() }
 }
 
-/// What an inbound asks of its callers.
-pub(super) struct Guard {
+/// The RBAC rules of an inbound.
+pub(super) struct RbacRules {
     pub(super) rules: pb::Rbac,
-    /// Whom it counts as if they were denied.
+    /// Shadow rules, whose denials are counted but not enforced.
     pub(super) shadow: Option<pb::Rbac>,
 }
 
-/// Allows whom the newer generation of policies allows, and whom the older one does where the newer says nothing.
-pub(super) fn guard(mesh: &str, callers: &Value<Vec<Selector>>, access: &Access) -> Guard {
-    let clients = |some: Vec<Clients<'_>>| -> Vec<pb::Principal> {
-        some.into_iter().map(|clients| those(mesh, &clients)).collect()
+/// Builds rules from MeshTrafficPermissions, falling back to the TrafficPermission if none applies.
+pub(super) fn build_rules(
+    mesh: &str,
+    callers: &Value<Vec<Selector>>,
+    access: &Access,
+) -> RbacRules {
+    let clients = |groups: Vec<ClientSet<'_>>| -> Vec<pb::Principal> {
+        groups.into_iter().map(|clients| clients_principal(mesh, &clients)).collect()
     };
-    let allowed = match access.is_silent() {
+    let allowed = match access.is_empty() {
         true => callers.iter().map(|caller| principal(mesh, caller)).collect(),
         false => clients(access.allowed()),
     };
     let denied = clients(access.denied());
-    let name = match callers.by() {
-        Some(by) if access.is_silent() => &by.name,
+    let name = match callers.policy() {
+        Some(by) if access.is_empty() => &by.name,
         _ => MESH_TRAFFIC_PERMISSION.name,
     };
     let rules = match (allowed.is_empty(), denied.is_empty()) {
@@ -46,12 +50,13 @@ pub(super) fn guard(mesh: &str, callers: &Value<Vec<Selector>>, access: &Access)
             policy(pb::rbac::Action::Allow, name, vec![both(any_of(allowed), not(any_of(denied)))])
         }
     };
-    let counted = clients(access.counted());
-    let shadow = (!counted.is_empty()).then(|| policy(pb::rbac::Action::Deny, name, counted));
-    Guard { rules, shadow }
+    let shadow_denied = clients(access.shadow_denied());
+    let shadow =
+        (!shadow_denied.is_empty()).then(|| policy(pb::rbac::Action::Deny, name, shadow_denied));
+    RbacRules { rules, shadow }
 }
 
-/// One policy at most, since a map of several has no order.
+/// Builds rules with a single policy, because a map with several has no deterministic encoding.
 fn policy(action: pb::rbac::Action, name: &str, principals: Vec<pb::Principal>) -> pb::Rbac {
     let anything = pb::Permission { rule: Some(pb::permission::Rule::Any(true)) };
     let policy = pb::Policy { permissions: vec![anything], principals, ..Default::default() };
@@ -62,52 +67,52 @@ fn policy(action: pb::rbac::Action, name: &str, principals: Vec<pb::Principal>) 
     }
 }
 
-fn those(mesh: &str, Clients { are, but }: &Clients<'_>) -> pb::Principal {
-    let others: Vec<_> = but.iter().map(|but| client(mesh, but)).collect();
-    let are = client(mesh, are);
-    if others.is_empty() { are } else { both(are, not(any_of(others))) }
+fn clients_principal(mesh: &str, ClientSet { include, exclude }: &ClientSet<'_>) -> pb::Principal {
+    let excluded: Vec<_> = exclude.iter().map(|but| client(mesh, but)).collect();
+    let are = client(mesh, include);
+    if excluded.is_empty() { are } else { both(are, not(any_of(excluded))) }
 }
 
 fn client(mesh: &str, client: &Client) -> pb::Principal {
     match client {
-        Client::Anybody => is(Identifier::Any(true)),
+        Client::Any => from_id(Identifier::Any(true)),
         Client::Tagged(tags) => principal(mesh, &Selector { tags: tags.clone() }),
-        Client::Spiffe { id, and_below: false } => certified(exact(id.clone())),
-        Client::Spiffe { id, and_below: true } => {
-            any_of(vec![certified(exact(id.clone())), certified(prefix(format!("{id}/")))])
+        Client::Spiffe { id, is_prefix: false } => authenticated(exact(id.clone())),
+        Client::Spiffe { id, is_prefix: true } => {
+            any_of(vec![authenticated(exact(id.clone())), authenticated(prefix(format!("{id}/")))])
         }
     }
 }
 
-fn is(identifier: Identifier) -> pb::Principal {
+fn from_id(identifier: Identifier) -> pb::Principal {
     pb::Principal { identifier: Some(identifier) }
 }
 
 fn not(principal: pb::Principal) -> pb::Principal {
-    is(Identifier::NotId(Box::new(principal)))
+    from_id(Identifier::NotId(Box::new(principal)))
 }
 
-fn both(one: pb::Principal, other: pb::Principal) -> pb::Principal {
-    is(Identifier::AndIds(Set { ids: vec![one, other] }))
+fn both(a: pb::Principal, b: pb::Principal) -> pb::Principal {
+    from_id(Identifier::AndIds(Set { ids: vec![a, b] }))
 }
 
 fn any_of(mut ids: Vec<pb::Principal>) -> pb::Principal {
-    if ids.len() == 1 { ids.remove(0) } else { is(Identifier::OrIds(Set { ids })) }
+    if ids.len() == 1 { ids.remove(0) } else { from_id(Identifier::OrIds(Set { ids })) }
 }
 
-/// Who has a certificate with such a URI; others that are in it don't matter.
-fn certified(uri: StringMatcher) -> pb::Principal {
-    is(Identifier::Authenticated(Authenticated { principal_name: Some(uri) }))
+/// Matches a client certificate with at least one matching URI.
+fn authenticated(uri: StringMatcher) -> pb::Principal {
+    from_id(Identifier::Authenticated(Authenticated { principal_name: Some(uri) }))
 }
 
-/// All tags of a source together. Of any service is who has a certificate of the mesh.
+/// Matches all tags of a source. The service `*` matches any certificate from the mesh.
 fn principal(mesh: &str, source: &Selector) -> pb::Principal {
-    let asked = source.tags.iter().filter(|(key, value)| *key != SERVICE_TAG || *value != "*");
-    let mut all: Vec<pb::Principal> = asked.map(|(key, value)| tag(mesh, key, value)).collect();
+    let required = source.tags.iter().filter(|(key, value)| *key != SERVICE_TAG || *value != "*");
+    let mut all: Vec<pb::Principal> = required.map(|(key, value)| tag(mesh, key, value)).collect();
     match all.len() {
-        0 => is(Identifier::Any(true)),
+        0 => from_id(Identifier::Any(true)),
         1 => all.remove(0),
-        _ => is(Identifier::AndIds(Set { ids: all })),
+        _ => from_id(Identifier::AndIds(Set { ids: all })),
     }
 }
 
@@ -119,11 +124,11 @@ fn tag(mesh: &str, key: &str, value: &str) -> pb::Principal {
     } else {
         exact(format!("kuma://{key}/{value}"))
     };
-    certified(uri)
+    authenticated(uri)
 }
 
-/// The tag has to be there, as in destinations. A value has no slash, but a key may have: `team` is not
-/// `team/lead`.
+/// Matches any value but requires the tag, as destinations do. Keys may contain a slash and values
+/// may not, so `team` does not match `team/lead`.
 fn any_value(key: &str) -> StringMatcher {
     let literal = |c: char| {
         let escape = if c.is_ascii_punctuation() { "\\" } else { "" };

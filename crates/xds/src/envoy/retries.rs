@@ -1,4 +1,4 @@
-//! Retries that need no policy: of requests that no application received, and of safe requests whose
+//! Default retries, for requests that no application received and for safe requests whose
 //! connection was lost before the response began.
 
 use envoy_types::pb::envoy::config::route::v3 as pb;
@@ -7,23 +7,23 @@ use envoy_types::pb::envoy::config::route::v3::retry_policy as retry;
 use envoy_types::pb::envoy::extensions::retry::host::previous_hosts::v3::PreviousHostsPredicate;
 use envoy_types::pb::envoy::extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig;
 
-use super::message::{milliseconds, number, pack, regex};
+use super::message::{milliseconds, pack, regex, uint32};
 
-/// Tries after the first, as in Kuma.
-const RETRIES: u32 = 5;
+/// Matches Kuma's default.
+const MAX_RETRIES: u32 = 5;
 const RETRY_ON: &str = "connect-failure,refused-stream,reset-before-request,retriable-headers";
-/// Set by an inbound on answers of its own to requests that its application never saw, so that the
-/// caller's Envoy may try another instance. Applications can't set it, and callers don't see it.
+/// Set by an inbound on local replies to requests that never reached the application, so the
+/// caller's Envoy can retry on another instance. Applications can neither set nor see it.
 pub(super) const UNDELIVERED_HEADER: &str = "x-higuma-undelivered";
-/// All tries together take a second or so, longer than in Kuma (25 and 250 ms): while one endpoint
-/// is left out and the only other one is not listening yet, the next tries must come after Envoy
-/// has left that one out as well, and so takes any (seen under load after 0.3 s).
+/// The retries span about a second, longer than with Kuma's 25 and 250 ms. If one endpoint is
+/// ejected and the only other is not listening yet, retries must continue until Envoy ejects that
+/// one too and enters panic mode (0.3 s observed under load).
 const RETRY_BASE_MS: i32 = 50;
 const RETRY_MAX_MS: i32 = 1_000;
-/// Tries to pick a host that this request has not failed on.
-const OTHER_HOST_TRIES: i64 = 5;
+/// Attempts to select a host that this request has not failed on.
+const MAX_HOST_SELECTIONS: i64 = 5;
 /// Failures in one priority before the next is tried.
-const PRIORITY_TRIES: i32 = 2;
+const ATTEMPTS_PER_PRIORITY: i32 = 2;
 
 /// An application may close an idle connection just as the inbound reuses it.
 const INBOUND_RETRY_ON: &str = "refused-stream,reset-before-request";
@@ -32,7 +32,7 @@ const INBOUND_BASE_MS: i32 = 5;
 /// RFC 9110, section 9.2.1.
 const SAFE_METHODS: &str = "GET|HEAD|OPTIONS|TRACE";
 
-/// Another host, then another priority, for requests that never reached an application.
+/// Retries undelivered requests on another host, then on another priority.
 pub(super) fn outbound() -> pb::RetryPolicy {
     let other_host = retry::RetryHostPredicate {
         name: "envoy.retry_host_predicates.previous_hosts".to_owned(),
@@ -43,18 +43,18 @@ pub(super) fn outbound() -> pb::RetryPolicy {
     let other_priority = retry::RetryPriority {
         name: "envoy.retry_priorities.previous_priorities".to_owned(),
         config_type: Some(retry::retry_priority::ConfigType::TypedConfig(pack(
-            PreviousPrioritiesConfig { update_frequency: PRIORITY_TRIES },
+            PreviousPrioritiesConfig { update_frequency: ATTEMPTS_PER_PRIORITY },
         ))),
     };
     pb::RetryPolicy {
         retry_on: RETRY_ON.to_owned(),
-        num_retries: number(RETRIES),
+        num_retries: uint32(MAX_RETRIES),
         retry_back_off: Some(retry::RetryBackOff {
             base_interval: milliseconds(RETRY_BASE_MS),
             max_interval: milliseconds(RETRY_MAX_MS),
         }),
         retry_host_predicate: vec![other_host],
-        host_selection_retry_max_attempts: OTHER_HOST_TRIES,
+        host_selection_retry_max_attempts: MAX_HOST_SELECTIONS,
         retry_priority: Some(other_priority),
         retriable_headers: vec![pb::HeaderMatcher {
             name: UNDELIVERED_HEADER.to_owned(),
@@ -65,11 +65,11 @@ pub(super) fn outbound() -> pb::RetryPolicy {
     }
 }
 
-/// Another connection to the same application.
+/// Retries on another connection to the same application.
 pub(super) fn inbound() -> pb::RetryPolicy {
     pb::RetryPolicy {
         retry_on: INBOUND_RETRY_ON.to_owned(),
-        num_retries: number(INBOUND_RETRIES),
+        num_retries: uint32(INBOUND_RETRIES),
         retry_back_off: Some(retry::RetryBackOff {
             base_interval: milliseconds(INBOUND_BASE_MS),
             max_interval: None,
@@ -78,7 +78,7 @@ pub(super) fn inbound() -> pb::RetryPolicy {
     }
 }
 
-/// A copy of `route` for safe methods, which are retried even if they may have been received.
+/// Copies `route` for safe methods, which are retried even if they may have been received.
 pub(super) fn for_safe_methods(route: &pb::Route) -> pb::Route {
     let mut route = route.clone();
     let methods = HeaderMatchSpecifier::StringMatch(regex(SAFE_METHODS.to_owned()));

@@ -1,4 +1,4 @@
-//! mTLS between proxies: contexts that name SDS secrets, and the secrets.
+//! TLS contexts and SDS secrets for mTLS between proxies.
 
 use std::sync::Arc;
 
@@ -6,27 +6,27 @@ use envoy_types::pb::envoy::config::core::v3 as core;
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3 as pb;
 use envoy_types::pb::envoy::r#type::matcher::v3::StringMatcher;
 
-use super::message::{ads, exact, inline, pack, prefix, truth};
-use crate::config::{Encoded, Resources, Uses};
+use super::message::{ads, boolean, exact, inline, pack, prefix};
+use crate::config::{Encoded, References, Resources};
 use crate::names;
 use crate::proxy::Identity;
 
-/// What clients offer, as Kuma's: a permissive inbound tells mesh traffic by it.
+/// The client ALPN, as in Kuma. A permissive inbound uses it to recognize mesh traffic.
 pub(super) const CLIENT_ALPN: &str = "kuma";
 
-/// Server side: a certificate of the mesh is required. It lists no ALPN: Envoy takes a negotiated protocol for
-/// the codec's name and would read HTTP/2 as HTTP/1.
+/// Builds the server context, which requires a mesh certificate. It sets no ALPN, because Envoy
+/// would select the codec from the negotiated protocol and parse HTTP/2 as HTTP/1.
 pub(super) fn downstream(mesh: &str) -> core::TransportSocket {
     let peers = prefix(names::spiffe_id(mesh, ""));
     socket(pack(pb::DownstreamTlsContext {
         common_tls_context: Some(common(mesh, peers)),
-        require_client_certificate: truth(true),
+        require_client_certificate: boolean(true),
         ..Default::default()
     }))
 }
 
-/// Client side: the server must be of the service. `sni` is what an ingress on the way routes by; the
-/// proxies of the service ignore it.
+/// Builds the client context, which verifies the server's service identity. Ingresses route by
+/// `sni`, and sidecars ignore it.
 pub(super) fn upstream(mesh: &str, service: &str, sni: Option<String>) -> core::TransportSocket {
     let mut common = common(mesh, exact(names::spiffe_id(mesh, service)));
     common.alpn_protocols = vec![CLIENT_ALPN.to_owned()];
@@ -37,7 +37,7 @@ pub(super) fn upstream(mesh: &str, service: &str, sni: Option<String>) -> core::
     }))
 }
 
-/// The secrets that the contexts of a mesh name.
+/// Builds the secrets that a mesh's TLS contexts refer to.
 pub(super) fn secrets(mesh: &str, identity: &Identity) -> Resources {
     let certificate = pb::TlsCertificate {
         certificate_chain: Some(inline(&identity.cert_chain_pem)),
@@ -46,25 +46,25 @@ pub(super) fn secrets(mesh: &str, identity: &Identity) -> Resources {
     };
     let roots = pb::CertificateValidationContext {
         trusted_ca: Some(inline(&identity.ca_pem)),
-        crl: Some(&identity.revoked_pem).filter(|lists| !lists.is_empty()).map(|pem| inline(pem)),
+        crl: Some(&identity.crl_pem).filter(|crls| !crls.is_empty()).map(|pem| inline(pem)),
         ..Default::default()
     };
     let secret = |name: String, content: pb::secret::Type| {
         let secret = pb::Secret { name: name.clone(), r#type: Some(content) };
-        (Arc::<str>::from(name), Encoded::new(secret, Uses::default()))
+        (Arc::<str>::from(name), Encoded::new(secret, References::default()))
     };
     let roots = secret(names::ca_secret(mesh), pb::secret::Type::ValidationContext(roots));
     // A proxy that keeps an earlier certificate must still learn of revocations.
     if identity.is_empty() {
         return Resources::from([roots]);
     }
-    let own = secret(names::identity_secret(mesh), pb::secret::Type::TlsCertificate(certificate));
-    Resources::from([own, roots])
+    let leaf = secret(names::identity_secret(mesh), pb::secret::Type::TlsCertificate(certificate));
+    Resources::from([leaf, roots])
 }
 
 fn common(mesh: &str, peers: StringMatcher) -> pb::CommonTlsContext {
     use pb::common_tls_context::{CombinedCertificateValidationContext, ValidationContextType};
-    let by_sds = |name: String| pb::SdsSecretConfig { name, sds_config: Some(ads()) };
+    let sds_config = |name: String| pb::SdsSecretConfig { name, sds_config: Some(ads()) };
     let uri = pb::SubjectAltNameMatcher {
         san_type: pb::subject_alt_name_matcher::SanType::Uri.into(),
         matcher: Some(peers),
@@ -75,11 +75,11 @@ fn common(mesh: &str, peers: StringMatcher) -> pb::CommonTlsContext {
             match_typed_subject_alt_names: vec![uri],
             ..Default::default()
         }),
-        validation_context_sds_secret_config: Some(by_sds(names::ca_secret(mesh))),
+        validation_context_sds_secret_config: Some(sds_config(names::ca_secret(mesh))),
         ..Default::default()
     };
     pb::CommonTlsContext {
-        tls_certificate_sds_secret_configs: vec![by_sds(names::identity_secret(mesh))],
+        tls_certificate_sds_secret_configs: vec![sds_config(names::identity_secret(mesh))],
         validation_context_type: Some(ValidationContextType::CombinedValidationContext(validation)),
         ..Default::default()
     }

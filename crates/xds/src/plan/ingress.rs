@@ -1,4 +1,4 @@
-//! What comes into the zone from others.
+//! Traffic from other zones into this zone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use higuma_model::Key;
 use super::{Address, IngressPlan};
 use crate::names;
 use crate::proxy::{Problem, Proxy};
-use crate::world::{Door, Held, Ingress, World};
+use crate::world::{Ingress, SniRoute, VipClaim, World};
 
 pub(super) fn plan(
     world: &World,
@@ -16,61 +16,65 @@ pub(super) fn plan(
     problems: &mut Vec<Problem>,
 ) -> Result<IngressPlan, Problem> {
     let ingress = world.ingress(&proxy.key).ok_or_else(|| {
-        let message = format!("no such ZoneIngress in zone {}: nothing to configure", world.zone());
+        let message =
+            format!("ZoneIngress not found in zone {}: nothing to configure", world.zone());
         Problem::new(&proxy.key, message)
     })?;
-    let here = own_address(world, ingress)?;
-    let (doors, has_conflict) = open_doors(world, problems);
-    Ok(IngressPlan { here, doors, has_conflict })
+    let bind_address = resolve_bind_address(world, ingress)?;
+    let (sni_routes, has_conflict) = collect_sni_routes(world, problems);
+    Ok(IngressPlan { bind_address, sni_routes, has_conflict })
 }
 
-/// All doors of the zone by SNI. Of services whose names differ only in case, the one that holds the
-/// host name has it, so that one that joins takes nothing from one that is there. Also returns whether that happened.
-fn open_doors(world: &World, problems: &mut Vec<Problem>) -> (Vec<Arc<Door>>, bool) {
+/// Returns the zone's SNI routes and whether any conflict. If service names differ only in case,
+/// the owner of the host name wins, so a new service cannot take over existing traffic.
+fn collect_sni_routes(world: &World, problems: &mut Vec<Problem>) -> (Vec<Arc<SniRoute>>, bool) {
     let mut has_conflict = false;
-    let mut open = BTreeMap::<&str, &Arc<Door>>::new();
-    for (mesh, mesh_index) in world.meshes() {
-        let mut services: Vec<_> = mesh_index.services().collect();
+    let mut routes = BTreeMap::<&str, &Arc<SniRoute>>::new();
+    for (mesh, mesh_world) in world.meshes() {
+        let mut services: Vec<_> = mesh_world.services().collect();
         services.sort_by_key(|service| {
-            world.addresses(mesh, &service.name).any(|(_, held)| matches!(held, Held::By(_)))
+            world
+                .vip_claims(mesh, &service.name)
+                .any(|(_, claim)| matches!(claim, VipClaim::TakenBy(_)))
         });
-        for door in services.into_iter().flat_map(|service| service.doors().iter()) {
-            for problem in &door.problems {
+        for route in services.into_iter().flat_map(|service| service.sni_routes().iter()) {
+            for problem in &route.problems {
                 if !problems.contains(problem) {
                     problems.push(problem.clone());
                 }
             }
-            if door.sni.len() > names::MAX_SNI_BYTES {
+            if route.sni.len() > names::MAX_SNI_BYTES {
                 continue;
             }
-            if let Some(other) = open.get(&*door.sni) {
+            if let Some(other) = routes.get(&*route.sni) {
                 let message = format!(
-                    "{} is not offered to other zones: its SNI is that of {} but for the case",
-                    door.name, other.name
+                    "{} is not exposed to other zones: its SNI differs only in case from \
+                     the SNI of {}",
+                    route.name, other.name
                 );
                 problems.push(Problem::new(&Key::mesh_resource(mesh), message));
                 has_conflict = true;
                 continue;
             }
-            open.insert(&door.sni, door);
+            routes.insert(&route.sni, route);
         }
     }
-    (open.into_values().cloned().collect(), has_conflict)
+    (routes.into_values().cloned().collect(), has_conflict)
 }
 
-fn own_address(world: &World, ingress: &Ingress) -> Result<Address, Problem> {
+fn resolve_bind_address(world: &World, ingress: &Ingress) -> Result<Address, Problem> {
     let (networking, zone) = (&ingress.spec.networking, world.zone());
     if *ingress.zone != *zone {
-        let message = format!("it leads into zone {}, and this is zone {zone}", ingress.zone);
+        let message = format!("ingress belongs to zone {}, but this is zone {zone}", ingress.zone);
         return Err(Problem::new(&ingress.key, message));
     }
     let text = &networking.address;
-    let listens = text.parse().or_else(|_| match world.announced(text) {
-        Ok(found) => Ok(found[0]),
-        Err(why) => {
-            let message = format!("it listens nowhere: its networking.address {why}");
+    let ip = text.parse().or_else(|_| match world.resolve_address(text) {
+        Ok(ips) => Ok(ips[0]),
+        Err(reason) => {
+            let message = format!("no address to listen on: networking.address {reason}");
             Err(Problem::new(&ingress.key, message))
         }
     });
-    Ok((listens?, networking.port))
+    Ok((ip?, networking.port))
 }

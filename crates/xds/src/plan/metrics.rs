@@ -1,61 +1,64 @@
-//! What a proxy answers by itself: metrics, and probes of a platform.
+//! Listeners for metrics and platform health probes.
 
 use std::net::{IpAddr, SocketAddr};
 
 use higuma_model::spec::{ApplicationMetrics, METRICS_SERVICE, Prometheus, Protocol};
 use serde_json::json;
 
-use super::{InboundPlan, LeftOut, MetricsPlan, ProbePlan, ProbesPlan, Sidecar};
+use super::{InboundPlan, MetricsPlan, ProbePlan, ProbesPlan, Sidecar, SkipReason};
 
 impl Sidecar<'_> {
-    /// `from`: where the proxy's process has them. For policies they are the last of its inbounds.
+    /// Plans the metrics listener, which forwards to `agent`. Policies treat it as the last
+    /// inbound.
     pub(super) fn metrics(
         &mut self,
-        from: Option<SocketAddr>,
-        inbounds: usize,
+        agent: Option<SocketAddr>,
+        inbound_count: usize,
     ) -> Option<Box<MetricsPlan>> {
         let Some((conf, tags)) = self.mesh.metrics(self.dataplane) else {
             if self.dataplane.metrics.is_some() {
-                self.problem(
-                    "metrics: its mesh has none enabled, which this would refine".to_owned(),
+                self.report(
+                    "metrics: ignored because the mesh has no enabled metrics backend".to_owned(),
                 );
             }
             return None;
         };
-        let at = self.address(conf.port()).and_then(|here| {
-            let from = from.ok_or(LeftOut::NoMetrics)?;
-            self.bind(here)?;
-            Ok((here, from))
+        let addresses = self.address(conf.port()).and_then(|bind_address| {
+            let agent = agent.ok_or(SkipReason::MetricsUnsupported)?;
+            self.bind(bind_address)?;
+            Ok((bind_address, agent))
         });
-        let (here, from) = match at {
-            Ok(at) => at,
-            Err(why) => {
-                self.problem(format!("metrics on port {}: {why}", conf.port()));
+        let (bind_address, agent) = match addresses {
+            Ok(addresses) => addresses,
+            Err(reason) => {
+                self.report(format!("metrics on port {}: {reason}", conf.port()));
                 return None;
             }
         };
-        let callers = if conf.is_open() { None } else { self.callers(tags) };
+        let callers = if conf.skips_mtls() { None } else { self.callers(tags) };
         let inbound = InboundPlan {
-            here,
-            application: (from.ip(), from.port()),
+            bind_address,
+            application: (agent.ip(), agent.port()),
             service: METRICS_SERVICE.to_owned(),
             protocol: Protocol::Http,
-            traffic: self.policies.inbound(inbounds - 1, true),
-            takes_plain: self.mesh.mtls.takes_plain || callers.is_none(),
+            traffic: self.policies.inbound(inbound_count - 1, true),
+            accepts_plaintext: self.mesh.mtls.takes_plain || callers.is_none(),
             callers,
         };
-        let (path, asks) =
-            (conf.path().to_owned(), asks(&conf, &self.dataplane.networking.address));
-        Some(Box::new(MetricsPlan { inbound, path, asks }))
+        let (path, scrape_config) =
+            (conf.path().to_owned(), scrape_config(&conf, &self.dataplane.networking.address));
+        Some(Box::new(MetricsPlan { inbound, path, scrape_config }))
     }
 
     pub(super) fn probes(&mut self, inbounds: &[InboundPlan]) -> Option<ProbesPlan> {
         let probes = self.dataplane.probes.as_ref()?;
-        let here = self.address(probes.port).and_then(|here| self.bind(here).map(|()| here));
-        let here = match here {
-            Ok(here) => here,
-            Err(why) => {
-                self.problem(format!("probes on port {}: {why}", probes.port));
+        let bind_address = self
+            .address(probes.port)
+            .and_then(|bind_address| self.bind(bind_address).map(|()| bind_address));
+        let bind_address = match bind_address {
+            Ok(bind_address) => bind_address,
+            Err(reason) => {
+                self.report(format!("probes on port {}: {reason}", probes.port));
                 return None;
             }
         };
@@ -66,31 +69,34 @@ impl Sidecar<'_> {
                 path: endpoint.path.clone(),
                 application: inbound.application,
                 protocol: inbound.protocol,
-                asks: endpoint.inbound_path.clone(),
+                application_path: endpoint.inbound_path.clone(),
             })
         };
-        Some(ProbesPlan { here, endpoints: probes.endpoints.iter().filter_map(endpoint).collect() })
+        Some(ProbesPlan {
+            bind_address,
+            endpoints: probes.endpoints.iter().filter_map(endpoint).collect(),
+        })
     }
 
-    /// A port of the proxy's own address.
-    fn address(&self, port: u16) -> Result<(IpAddr, u16), LeftOut> {
+    /// Combines the Dataplane's address with `port`.
+    fn address(&self, port: u16) -> Result<(IpAddr, u16), SkipReason> {
         let text = &self.dataplane.networking.address;
-        text.parse().map(|ip| (ip, port)).map_err(|_| LeftOut::NoAddress(text.clone()))
+        text.parse().map(|ip| (ip, port)).map_err(|_| SkipReason::InvalidAddress(text.clone()))
     }
 }
 
-/// What the proxy's process is asked for with each request. Applications default to the Dataplane's address, `own`.
-fn asks(conf: &Prometheus, own: &str) -> String {
+/// Encodes the scrape configuration that is sent to the agent with each request.
+fn scrape_config(conf: &Prometheus, default_address: &str) -> String {
     let envoy = conf.envoy.clone().unwrap_or_default();
-    let application = |one: &ApplicationMetrics| {
-        let address = if one.address.is_empty() { own } else { &one.address };
-        json!({"name": one.name, "address": address, "port": one.port, "path": one.path()})
+    let application = |app: &ApplicationMetrics| {
+        let address = if app.address.is_empty() { default_address } else { &app.address };
+        json!({"name": app.name, "address": address, "port": app.port, "path": app.path()})
     };
-    let applications = conf.aggregate.iter().filter(|one| one.is_enabled()).map(application);
-    let asks = json!({
+    let applications = conf.aggregate.iter().filter(|app| app.is_enabled()).map(application);
+    let scrape_config = json!({
         "filterRegex": envoy.filter_regex,
         "usedOnly": envoy.used_only.unwrap_or(false),
         "applications": applications.collect::<Vec<_>>(),
     });
-    hex::encode(asks.to_string())
+    hex::encode(scrape_config.to_string())
 }

@@ -1,12 +1,13 @@
-//! What a proxy does, in plain values: no protobuf. `envoy` says it in Envoy's words.
+//! Proxy plans: a protobuf-free description of a proxy, which `envoy` translates into resources.
 //!
 //! ```text
-//! World, Proxy ──► ProxyPlan ── inbounds: other proxies ──callers──► the application
-//!              │             └─ outbounds: the application ──shares──► subsets of services
-//!              └► problems (what was left out; shown, never fatal)
+//! World, Proxy ──► ProxyPlan ── inbounds: other proxies ──permissions──► the application
+//!              │             └─ outbounds: the application ──weights──► service subsets
+//!              └► problems (skipped parts; reported, never fatal)
 //! ```
 //!
-//! A plan is complete without any policy; policies overwrite what they set, and each value names the policy that did.
+//! A plan is complete without any policy. Policies override defaults, and each value records the
+//! policy that set it.
 
 mod inbound;
 mod ingress;
@@ -19,27 +20,27 @@ use std::sync::Arc;
 
 use higuma_model::Key;
 use higuma_model::spec::{Dataplane, Protocol, Selector};
-use higuma_policy::{Selected, TrafficPlan, Value};
+use higuma_policy::{Selection, TrafficPlan, Value};
 
 use crate::proxy::{Problem, Proxy, ProxyKind};
-use crate::world::{Door, MeshWorld, Subset, World};
+use crate::world::{MeshWorld, SniRoute, Subset, World};
 
 /// An IP address and a port.
 pub(crate) type Address = (IpAddr, u16);
 
 #[derive(Debug)]
 pub(crate) enum ProxyPlan {
-    /// Nothing is known of it, or not where it could listen.
-    Nothing,
+    /// The proxy is unknown or has no address to listen on.
+    Empty,
     Sidecar(SidecarPlan),
     Ingress(IngressPlan),
 }
 
-/// Of a proxy beside an application.
+/// The plan of a sidecar.
 #[derive(Debug)]
 pub(crate) struct SidecarPlan {
     pub(crate) mesh: Arc<str>,
-    /// Proxies prove to each other who they are.
+    /// Whether the mesh's proxies send or accept mTLS.
     pub(crate) mtls: bool,
     /// Every replica of the zone serves ECDS. Otherwise TCP filters are part of their listeners.
     pub(crate) ecds: bool,
@@ -49,20 +50,20 @@ pub(crate) struct SidecarPlan {
     pub(crate) probes: Option<ProbesPlan>,
 }
 
-/// Where Prometheus reads what the proxy's process says.
+/// The Prometheus endpoint, which Envoy proxies to the agent.
 #[derive(Debug)]
 pub(crate) struct MetricsPlan {
-    /// As if that process were an application.
+    /// An inbound whose application is the agent.
     pub(crate) inbound: InboundPlan,
     pub(crate) path: String,
-    /// What is asked for, for that process: JSON in hexadecimal.
-    pub(crate) asks: String,
+    /// Hex-encoded JSON that tells the agent what to scrape.
+    pub(crate) scrape_config: String,
 }
 
-/// Paths of applications that a platform's probes reach.
+/// Application paths exposed to platform health probes.
 #[derive(Debug)]
 pub(crate) struct ProbesPlan {
-    pub(crate) here: Address,
+    pub(crate) bind_address: Address,
     pub(crate) endpoints: Vec<ProbePlan>,
 }
 
@@ -71,91 +72,89 @@ pub(crate) struct ProbePlan {
     pub(crate) path: String,
     pub(crate) application: Address,
     pub(crate) protocol: Protocol,
-    /// The path that the application has.
-    pub(crate) asks: String,
+    pub(crate) application_path: String,
 }
 
 /// Traffic from other proxies to the application.
 #[derive(Debug)]
 pub(crate) struct InboundPlan {
-    /// Where the proxy listens.
-    pub(crate) here: Address,
+    pub(crate) bind_address: Address,
     pub(crate) application: Address,
     pub(crate) service: String,
     pub(crate) protocol: Protocol,
     pub(crate) traffic: TrafficPlan,
-    /// Who may call by mTLS. None: it is not taken.
+    /// The callers permitted over mTLS, or `None` if the inbound does not accept mTLS.
     pub(crate) callers: Option<Value<Vec<Selector>>>,
-    /// Whoever calls without a certificate is let in.
-    pub(crate) takes_plain: bool,
+    /// Whether clients may connect without a certificate.
+    pub(crate) accepts_plaintext: bool,
 }
 
 /// Traffic from the application to a service.
 #[derive(Debug)]
 pub(crate) struct OutboundPlan {
-    /// Where the proxy listens.
-    pub(crate) here: Address,
+    pub(crate) bind_address: Address,
     pub(crate) service: Arc<str>,
-    /// The cluster that it asks for by itself.
-    pub(crate) asked: Arc<str>,
-    /// What all who get its traffic speak. None: there is nobody.
+    /// The cluster that the outbound's own tags select, before routes apply.
+    pub(crate) default_cluster: Arc<str>,
+    /// The common protocol of all destinations, or `None` if they have no instances.
     pub(crate) protocol: Option<Protocol>,
     pub(crate) traffic: TrafficPlan,
-    /// At least one.
-    pub(crate) shares: Value<Vec<Share>>,
+    /// Never empty.
+    pub(crate) clusters: Value<Vec<WeightedCluster>>,
 }
 
-/// A share of an outbound's traffic.
+/// A weighted destination of an outbound.
 #[derive(Debug)]
-pub(crate) struct Share {
-    pub(crate) to: Arc<Subset>,
-    /// At least 1; all of an outbound together fit 32 bits.
+pub(crate) struct WeightedCluster {
+    pub(crate) subset: Arc<Subset>,
+    /// At least 1. The weights of an outbound sum to at most `u32::MAX`.
     pub(crate) weight: u32,
     pub(crate) traffic: TrafficPlan,
 }
 
-/// Of a zone's ingress: TLS from other zones goes, by its SNI and as it is, to an instance.
+/// The plan of a zone ingress, which passes TLS from other zones through to instances by SNI.
 #[derive(Debug)]
 pub(crate) struct IngressPlan {
-    pub(crate) here: Address,
-    /// By SNI, of which each has one.
-    pub(crate) doors: Vec<Arc<Door>>,
+    pub(crate) bind_address: Address,
+    /// Sorted and unique by SNI.
+    pub(crate) sni_routes: Vec<Arc<SniRoute>>,
     /// Two services claim the same SNI.
     pub(crate) has_conflict: bool,
 }
 
 impl SidecarPlan {
-    /// Whether it has traffic that goes with a certificate only.
+    /// Returns whether any of the proxy's traffic requires a certificate.
     pub(crate) fn needs_identity(&self) -> bool {
-        let talks = !(self.inbounds.is_empty() && self.outbounds.is_empty());
-        let shows = self.metrics.as_ref().is_some_and(|metrics| metrics.inbound.callers.is_some());
-        self.mtls && (talks || shows)
+        let has_traffic = !(self.inbounds.is_empty() && self.outbounds.is_empty());
+        let has_mtls_metrics =
+            self.metrics.as_ref().is_some_and(|metrics| metrics.inbound.callers.is_some());
+        self.mtls && (has_traffic || has_mtls_metrics)
     }
 }
 
-/// The plan of a proxy, and what was left out of it. Never fails: a bad policy costs that policy.
+/// Returns a proxy's plan and its problems. Never fails: invalid policies are skipped.
 pub(crate) fn plan(world: &World, proxy: &Proxy) -> (ProxyPlan, Vec<Problem>) {
-    let mut problems = world.faults(&proxy.key).to_vec();
-    let planned = match proxy.kind {
+    let mut problems = world.problems_for(&proxy.key).to_vec();
+    let result = match proxy.kind {
         ProxyKind::Sidecar => sidecar(world, proxy, &mut problems).map(ProxyPlan::Sidecar),
         ProxyKind::Ingress => ingress::plan(world, proxy, &mut problems).map(ProxyPlan::Ingress),
     };
-    let plan = planned.unwrap_or_else(|problem| {
+    let plan = result.unwrap_or_else(|problem| {
         problems.push(problem);
-        ProxyPlan::Nothing
+        ProxyPlan::Empty
     });
     (plan, problems)
 }
 
-/// What inbounds and outbounds are planned with.
+/// Context for planning a sidecar's inbounds and outbounds.
 struct Sidecar<'a> {
     key: &'a Key,
     world: &'a World,
     mesh: &'a MeshWorld,
     dataplane: &'a Dataplane,
-    policies: Selected<'a>,
+    policies: Selection<'a>,
     /// Addresses that have a listener.
-    bound: BTreeSet<Address>,
+    bound_addresses: BTreeSet<Address>,
     problems: &'a mut Vec<Problem>,
 }
 
@@ -168,30 +167,30 @@ fn sidecar(
     let found =
         world.mesh(mesh_name).and_then(|mesh| Some((mesh, mesh.dataplanes.get(&proxy.key)?)));
     let (mesh, dataplane) = found.ok_or_else(|| {
-        let message = format!("no such Dataplane in zone {}: nothing to configure", world.zone());
+        let message = format!("Dataplane not found in zone {}: nothing to configure", world.zone());
         Problem::new(&proxy.key, message)
     })?;
-    problems.extend(world.policy_faults(mesh_name).cloned());
+    problems.extend(world.policy_problems(mesh_name).cloned());
     if mesh.spec.is_none() {
-        let message = format!("its mesh {mesh_name:?} is not known here: nothing to configure");
+        let message = format!("mesh {mesh_name:?} not found: nothing to configure");
         return Err(Problem::new(&proxy.key, message));
     }
-    let ruled = mesh.proxy(&proxy.key, dataplane);
+    let target = mesh.proxy(&proxy.key, dataplane);
     let mut sidecar = Sidecar {
-        policies: mesh.policies.selecting(&ruled),
+        policies: mesh.policies.selecting(&target),
         key: &proxy.key,
         world,
         mesh,
         dataplane,
-        bound: BTreeSet::new(),
+        bound_addresses: BTreeSet::new(),
         problems,
     };
     let inbounds = sidecar.inbounds();
     let mut outbounds = sidecar.outbounds();
     if proxy.bind_outbounds {
-        outbounds.extend(sidecar.named_outbounds());
+        outbounds.extend(sidecar.vip_outbounds());
     }
-    let metrics = sidecar.metrics(proxy.metrics, ruled.inbounds.len());
+    let metrics = sidecar.metrics(proxy.metrics, target.inbounds.len());
     let probes = sidecar.probes(&inbounds);
     let mtls = mesh.mtls.takes_tls || mesh.mtls.sends_tls;
     Ok(SidecarPlan {
@@ -205,31 +204,35 @@ fn sidecar(
     })
 }
 
-/// Why an inbound or outbound has no listener.
+/// The reason an inbound or outbound gets no listener.
 #[derive(Debug, thiserror::Error)]
-enum LeftOut {
-    #[error("{0:?} is no IP address to listen on or connect to; left out")]
-    NoAddress(String),
-    #[error("{0:?} is no IP address to listen on; left out")]
-    ListensNowhere(String),
-    #[error("it names no service (tag {}); left out", higuma_policy::SERVICE_TAG)]
+enum SkipReason {
+    #[error("invalid address {0:?}: expected an IP address; skipped")]
+    InvalidAddress(String),
+    #[error("invalid bind address {0:?}: expected an IP address; skipped")]
+    InvalidBindAddress(String),
+    #[error("missing tag {}; skipped", higuma_policy::SERVICE_TAG)]
     NoService,
-    #[error("the proxy's process is of an older version, and has none to say; left out")]
-    NoMetrics,
-    #[error("another listener has its address already; left out")]
-    Taken,
-    #[error("the application has the listener's own address; left out")]
-    OwnAddress,
+    #[error("metrics require a newer `higuma dp`")]
+    MetricsUnsupported,
+    #[error("address already in use by another listener; skipped")]
+    AddressInUse,
+    #[error("the application and the listener have the same address; skipped")]
+    SelfLoop,
 }
 
 impl Sidecar<'_> {
-    fn problem(&mut self, message: String) {
+    fn report(&mut self, message: String) {
         self.problems.push(Problem::new(self.key, message));
     }
 
-    /// Takes an address for a listener.
-    fn bind(&mut self, here: Address) -> Result<(), LeftOut> {
-        if self.bound.insert(here) { Ok(()) } else { Err(LeftOut::Taken) }
+    /// Reserves an address for a listener.
+    fn bind(&mut self, bind_address: Address) -> Result<(), SkipReason> {
+        if self.bound_addresses.insert(bind_address) {
+            Ok(())
+        } else {
+            Err(SkipReason::AddressInUse)
+        }
     }
 }
 

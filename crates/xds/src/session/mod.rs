@@ -1,16 +1,16 @@
-//! The incremental (delta) variant of the aggregated discovery service, without IO: what one stream
-//! has asked for, what it has acknowledged, and what to send it next (Envoy, `xds_protocol`, "Incremental xDS").
+//! Sans-I/O state machine for one incremental (delta) ADS stream. It tracks subscriptions and ACKs,
+//! and decides what to send next. See "Incremental xDS" in Envoy's `xds_protocol` documentation.
 //!
-//! - **Order.** A listener, route or filter is sent only once the client has every cluster that it names, endpoints included;
-//!   a cluster is removed only once nothing that the client has names it. So a change drops no request.
-//! - **Refusals.** Of a response that is refused, the guilty resource is found by halving, and not sent again until
-//!   its bytes change. What the client had stays in force, with the clusters that it names.
-//! - One response of each type is in flight at most.
+//! - **Ordering.** A listener, route or filter is sent only after the client has its clusters and
+//!   their endpoints. A cluster is removed only once unreferenced. Updates thus drop no requests.
+//! - **NACKs.** A rejected response is bisected to find the invalid resource, which is not resent
+//!   until it changes. The previous version and its clusters stay in effect.
+//! - At most one response per type is in flight.
 //!
-//! Not here: the stream, authentication, and time.
+//! The caller handles transport, authentication and timers.
 
+mod client_state;
 mod continuity;
-mod had;
 mod order;
 mod subscription;
 #[cfg(test)]
@@ -22,57 +22,59 @@ use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse, Resource,
 };
 
-use crate::config::{Config, Encoded, Named, ResourceType, Resources};
+use crate::config::{Config, Encoded, NamedResource, ResourceType, Resources};
 use crate::world::Versions;
-use subscription::{Answer, Flight, Subscription};
+use subscription::{AckStatus, InFlight, Subscription};
 
 pub use subscription::MAX_NAMES;
 use subscription::MAX_NAMES_BYTES;
 
-/// Bytes of resources in one response: well below the 4 MiB that gRPC clients commonly take. A single larger
-/// resource goes alone.
+/// Maximum size of the resources in one response, well below the common 4 MiB gRPC limit. A larger
+/// resource is sent alone.
 pub const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
 
-/// Why a request cannot be served; the stream should end with it.
+/// An invalid discovery request. The caller should close the stream.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     #[error(
-        "resources of type {0:?} are not served; a proxy of this mesh asks for clusters, endpoints, listeners, routes, filters and secrets"
+        "resources of type {0:?} are not served: expected clusters, endpoints, listeners, \
+         routes, filters or secrets"
     )]
     UnknownType(String),
     #[error(
-        "over {MAX_NAMES} resources of type {0:?} asked for by name, or over {MAX_NAMES_BYTES} bytes of names"
+        "subscription to {0:?} exceeds {MAX_NAMES} resource names or {MAX_NAMES_BYTES} \
+         bytes of names"
     )]
     TooManyNames(String),
 }
 
-/// A resource that the client refused.
+/// A resource that the client rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Nack {
     pub kind: ResourceType,
     pub name: Arc<str>,
-    /// The version that was refused; what the client had before is in force.
+    /// The rejected version. The previous version stays in effect.
     pub version: String,
-    /// The client's words.
+    /// The error message from the client.
     pub error: String,
 }
 
-/// One client's stream.
+/// The protocol state of one client stream.
 #[derive(Debug, Default)]
 pub struct Session {
     target: Option<Target>,
-    types: [Subscription; ResourceType::ALL.len()],
+    subscriptions: [Subscription; ResourceType::ALL.len()],
     acked: Option<Versions>,
-    nonces: u64,
+    last_nonce: u64,
 }
 
-/// What the client is to run.
+/// The desired configuration.
 #[derive(Debug)]
 struct Target {
     config: Config,
     versions: Versions,
     /// The desired listeners whose service has no endpoints.
-    vacant: Vec<Arc<Encoded>>,
+    placeholders: Vec<Arc<Encoded>>,
 }
 
 impl Session {
@@ -80,7 +82,7 @@ impl Session {
         Self::default()
     }
 
-    /// Takes in a request, and gives what is to be sent next.
+    /// Handles a request and returns the responses to send.
     pub fn on_request(
         &mut self,
         request: &DeltaDiscoveryRequest,
@@ -88,47 +90,52 @@ impl Session {
         let Some(kind) = ResourceType::from_url(&request.type_url) else {
             return Err(RequestError::UnknownType(request.type_url.chars().take(128).collect()));
         };
-        let answer = self.of_mut(kind).answered(request);
-        self.learn(kind, &answer);
-        let is_first = !self.of(kind).is_asked();
+        let ack = self.subscription_mut(kind).handle_ack(request);
+        self.on_ack(kind, &ack);
+        let is_first = !self.subscription(kind).is_subscribed();
         let mut target = self.target.take();
-        let nothing = Resources::new();
-        let resources = target.as_ref().map_or(&nothing, |target| target.config.of(kind));
-        let taken = self.of_mut(kind).subscribe(kind, request, resources);
+        let empty = Resources::new();
+        let resources = target.as_ref().map_or(&empty, |target| target.config.resources(kind));
+        let within_limits = self.subscription_mut(kind).subscribe(kind, request, resources);
         if let Some(target) = &mut target {
             if is_first && kind == ResourceType::Listener {
-                self.continue_listeners(&mut target.config.listeners, &nothing);
+                self.continue_listeners(&mut target.config.listeners, &empty);
             }
             if !request.resource_names_subscribe.is_empty() {
                 self.add_standby(target);
             }
         }
         self.target = target;
-        if !taken {
+        if !within_limits {
             return Err(RequestError::TooManyNames(kind.url()));
         }
-        Ok(self.next())
+        Ok(self.next_responses())
     }
 
-    /// Sets what the client is to run, and gives what is to be sent next.
+    /// Sets the desired configuration and returns the responses to send.
     pub fn on_config(&mut self, config: Config, versions: Versions) -> Vec<DeltaDiscoveryResponse> {
         let before = self.target.take().map(|target| target.config).unwrap_or_default();
-        let vacant = config.listeners.values().filter(|one| one.uses().vacant).cloned().collect();
-        let mut target = Target { config, versions, vacant };
+        let placeholders = config
+            .listeners
+            .values()
+            .filter(|listener| listener.refs().is_placeholder)
+            .cloned()
+            .collect();
+        let mut target = Target { config, versions, placeholders };
         self.continue_listeners(&mut target.config.listeners, &before.listeners);
         self.add_standby(&mut target);
         for kind in ResourceType::ALL {
-            let (old, new) = (before.of(kind), target.config.of(kind));
-            let subscription = self.of_mut(kind);
-            subscription.forgive(new);
-            subscription.differs(differences(old, new));
+            let (old, new) = (before.resources(kind), target.config.resources(kind));
+            let subscription = self.subscription_mut(kind);
+            subscription.prune_rejected(new);
+            subscription.mark_dirty(changed_names(old, new));
         }
         self.target = Some(target);
-        self.next()
+        self.next_responses()
     }
 
-    /// As [`on_config`](Self::on_config), where nothing but these endpoints changed. Those that the client has no
-    /// cluster for are left out.
+    /// Applies an endpoint-only change, like [`on_config`](Self::on_config). Ignores endpoints of
+    /// clusters that are not in the configuration.
     pub fn on_endpoints(
         &mut self,
         changed: impl IntoIterator<Item = (Arc<str>, Arc<Encoded>)>,
@@ -140,107 +147,117 @@ impl Session {
                 && *before != encoded
             {
                 *before = encoded;
-                self.of_mut(ResourceType::Endpoints).differs([name]);
+                self.subscription_mut(ResourceType::Endpoints).mark_dirty([name]);
             }
         }
         target.versions = target.versions.max(versions);
         self.target = Some(target);
-        self.next()
+        self.next_responses()
     }
 
-    /// The last versions that the client runs in full. Versions that changed nothing for it
-    /// count as soon as all before them do.
+    /// Returns the latest fully acknowledged versions. A version that changes nothing for the
+    /// client counts once all earlier versions are acknowledged.
     pub fn acked_version(&self) -> Option<Versions> {
         self.acked
     }
 
-    /// Approximate bytes held for names and versions that the client sent and that are not part of
-    /// its configuration. Takes time linear in the number of names.
+    /// Estimates the bytes held for client-supplied names and versions that are not part of the
+    /// configuration. Takes time linear in the number of names.
     pub fn unmatched_bytes(&self) -> usize {
-        let nothing = Resources::new();
-        let target = |kind| self.target.as_ref().map_or(&nothing, |target| target.config.of(kind));
-        ResourceType::ALL.into_iter().map(|kind| self.of(kind).unmatched_bytes(target(kind))).sum()
+        let empty = Resources::new();
+        let target =
+            |kind| self.target.as_ref().map_or(&empty, |target| target.config.resources(kind));
+        ResourceType::ALL
+            .into_iter()
+            .map(|kind| self.subscription(kind).unmatched_bytes(target(kind)))
+            .sum()
     }
 
-    /// Whether the client runs in full what it was last given.
+    /// Returns whether the client has acknowledged the entire desired configuration.
     pub fn is_current(&self) -> bool {
         self.target.as_ref().is_some_and(|target| self.acked == Some(target.versions))
     }
 
-    /// What the client refused and has not been given anew, by type and name.
+    /// Returns the rejected resources that have not changed since, ordered by type and name.
     pub fn nacks(&self) -> Vec<Nack> {
         let Some(Target { config, .. }) = &self.target else { return Vec::new() };
-        let refused = |kind: ResourceType| {
-            self.of(kind).refused(config.of(kind)).map(move |(name, version, error)| Nack {
-                kind,
-                name: name.clone(),
-                version: version.to_owned(),
-                error: error.to_owned(),
-            })
+        let rejected = |kind: ResourceType| {
+            self.subscription(kind).rejected(config.resources(kind)).map(
+                move |(name, version, error)| Nack {
+                    kind,
+                    name: name.clone(),
+                    version: version.to_owned(),
+                    error: error.to_owned(),
+                },
+            )
         };
-        ResourceType::ALL.into_iter().flat_map(refused).collect()
+        ResourceType::ALL.into_iter().flat_map(rejected).collect()
     }
 
-    fn of(&self, kind: ResourceType) -> &Subscription {
-        &self.types[kind as usize]
+    fn subscription(&self, kind: ResourceType) -> &Subscription {
+        &self.subscriptions[kind as usize]
     }
 
-    fn of_mut(&mut self, kind: ResourceType) -> &mut Subscription {
-        &mut self.types[kind as usize]
+    fn subscription_mut(&mut self, kind: ResourceType) -> &mut Subscription {
+        &mut self.subscriptions[kind as usize]
     }
 
-    /// What an answer to one type means for others.
-    fn learn(&mut self, kind: ResourceType, answer: &Answer) {
-        // An address that a removed listener had is free: what was refused for it may fit now.
-        if kind == ResourceType::Listener && matches!(answer, Answer::Accepted { removed: true }) {
-            self.of_mut(ResourceType::Listener).retry_refused();
+    /// Applies the side effects of an ACK.
+    fn on_ack(&mut self, kind: ResourceType, ack: &AckStatus) {
+        // Removing a listener frees its address, so rejected listeners may now succeed.
+        if kind == ResourceType::Listener && matches!(ack, AckStatus::Accepted { removed: true }) {
+            self.subscription_mut(ResourceType::Listener).retry_rejected();
         }
     }
 
-    /// What a client needs again with what is sent. Envoy warms a changed cluster with endpoints that come after it,
-    /// a changed listener with its routes, and asks for neither. Until then it acknowledges no clusters.
-    fn send_with(&mut self, kind: ResourceType, upserts: &[Named]) {
-        let held = upserts.iter().filter(|(name, _)| self.of(kind).has(name));
+    /// Resends the endpoints of updated clusters and the routes of updated listeners. Envoy needs
+    /// them to finish warming but does not request them, and acknowledges no clusters until then.
+    fn resend_dependents(&mut self, kind: ResourceType, upserts: &[NamedResource]) {
+        let updated = upserts.iter().filter(|(name, _)| self.subscription(kind).has(name));
         match kind {
             ResourceType::Cluster => {
-                let names = held.map(|(name, _)| name.clone()).collect();
-                self.of_mut(ResourceType::Endpoints).send_again(names);
+                let names = updated.map(|(name, _)| name.clone()).collect();
+                self.subscription_mut(ResourceType::Endpoints).mark_for_resend(names);
             }
             ResourceType::Listener => {
                 let routes =
-                    held.flat_map(|(_, listener)| listener.uses().routes.clone()).collect();
-                self.of_mut(ResourceType::Route).send_again(routes);
+                    updated.flat_map(|(_, listener)| listener.refs().routes.clone()).collect();
+                self.subscription_mut(ResourceType::Route).mark_for_resend(routes);
             }
             _ => {}
         }
     }
 
-    /// At most one response of each type, in the order in which they go out.
-    fn next(&mut self) -> Vec<DeltaDiscoveryResponse> {
+    /// Returns at most one response per type, in send order.
+    fn next_responses(&mut self) -> Vec<DeltaDiscoveryResponse> {
         let Some(target) = self.target.take() else { return Vec::new() };
         let mut responses = Vec::new();
         for kind in ResourceType::ALL {
-            responses.extend(self.next_of(kind, &target));
+            responses.extend(self.next_response(kind, &target));
         }
-        if order::runs(self, &target.config) {
+        if order::is_synced(self, &target.config) {
             self.acked = Some(target.versions);
         }
         self.target = Some(target);
         responses
     }
 
-    fn next_of(&mut self, kind: ResourceType, target: &Target) -> Option<DeltaDiscoveryResponse> {
+    fn next_response(
+        &mut self,
+        kind: ResourceType,
+        target: &Target,
+    ) -> Option<DeltaDiscoveryResponse> {
         let Target { config, versions, .. } = target;
-        if !self.of(kind).may_send() {
+        if !self.subscription(kind).can_send() {
             return None;
         }
-        let (upserts, removed) = match order::due(self, config, kind) {
-            order::Due::Nothing => return None,
-            order::Due::Upserts(upserts) => (upserts, Vec::new()),
-            order::Due::Removed(names) => (Vec::new(), names),
+        let (upserts, removed) = match order::next_update(self, config, kind) {
+            order::Update::Nothing => return None,
+            order::Update::Upserts(upserts) => (upserts, Vec::new()),
+            order::Update::Removed(names) => (Vec::new(), names),
         };
-        self.nonces += 1;
-        let nonce = self.nonces.to_string();
+        self.last_nonce += 1;
+        let nonce = self.last_nonce.to_string();
         let response = DeltaDiscoveryResponse {
             system_version_info: format!("{}/{}", versions.owner, versions.local),
             resources: upserts.iter().map(|(name, encoded)| resource(name, encoded)).collect(),
@@ -249,20 +266,20 @@ impl Session {
             nonce: nonce.clone(),
             ..Default::default()
         };
-        self.send_with(kind, &upserts);
-        self.of_mut(kind).sent(Flight { nonce, upserts, removed });
+        self.resend_dependents(kind, &upserts);
+        self.subscription_mut(kind).mark_sent(InFlight { nonce, upserts, removed });
         Some(response)
     }
 }
 
-/// The names that stand for something else in `new` than in `old`.
-fn differences(old: &Resources, new: &Resources) -> Vec<Arc<str>> {
-    let same = |(name, encoded): &(&Arc<str>, &Arc<Encoded>)| {
+/// Returns the names that were added, changed or removed between `old` and `new`.
+fn changed_names(old: &Resources, new: &Resources) -> Vec<Arc<str>> {
+    let is_unchanged = |(name, encoded): &(&Arc<str>, &Arc<Encoded>)| {
         old.get(*name).is_some_and(|old| Arc::ptr_eq(old, encoded) || old == *encoded)
     };
-    let changed = new.iter().filter(|one| !same(one)).map(|(name, _)| name);
-    let gone = old.keys().filter(|name| !new.contains_key(*name));
-    changed.chain(gone).cloned().collect()
+    let changed = new.iter().filter(|entry| !is_unchanged(entry)).map(|(name, _)| name);
+    let removed = old.keys().filter(|name| !new.contains_key(*name));
+    changed.chain(removed).cloned().collect()
 }
 
 fn resource(name: &str, encoded: &Encoded) -> Resource {

@@ -1,128 +1,132 @@
-//! What may be sent now: what is named before what names it, removals last.
+//! Update ordering: referenced resources first, removals last.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{MAX_RESPONSE_BYTES, Session};
-use crate::config::{Config, Encoded, Named, ResourceType};
+use crate::config::{Config, Encoded, NamedResource, ResourceType};
 use crate::envoy::chains;
 
 /// The next response of a type.
-pub(super) enum Due {
+pub(super) enum Update {
     Nothing,
-    /// May be empty: a first response that says that there is nothing.
-    Upserts(Vec<Named>),
+    /// May be empty if it is the initial response.
+    Upserts(Vec<NamedResource>),
     Removed(Vec<Arc<str>>),
 }
 
-/// When a resource may be sent.
+/// Whether a resource can be sent.
 #[derive(PartialEq, Eq)]
-enum When {
-    Now,
-    /// The client will have what it names.
-    Later,
-    /// The client refused a cluster that it names.
-    Never,
+enum Readiness {
+    Ready,
+    /// The client does not have its dependencies yet.
+    Waiting,
+    /// The client rejected a cluster that it refers to.
+    Blocked,
 }
 
-pub(super) fn due(session: &mut Session, config: &Config, kind: ResourceType) -> Due {
-    let target = config.of(kind);
-    session.of_mut(kind).settle(target);
-    if let Some(suspects) = session.of_mut(kind).next_suspects(target) {
-        return Due::Upserts(suspects);
+pub(super) fn next_update(session: &mut Session, config: &Config, kind: ResourceType) -> Update {
+    let target = config.resources(kind);
+    session.subscription_mut(kind).prune_dirty(target);
+    if let Some(batch) = session.subscription_mut(kind).next_bisect_batch(target) {
+        return Update::Upserts(batch);
     }
-    let subscription = session.of(kind);
-    let lacking: Vec<Named> = subscription.lacks(target).collect();
-    let when = |named: &Named| match when(session, config, &named.1) {
-        When::Now if kind == ResourceType::Listener && awaits_rules(session, config, named) => {
-            When::Later
+    let subscription = session.subscription(kind);
+    let pending: Vec<NamedResource> = subscription.pending(target).collect();
+    let readiness = |resource: &NamedResource| match readiness(session, config, &resource.1) {
+        Readiness::Ready
+            if kind == ResourceType::Listener && awaits_rules(session, config, resource) =>
+        {
+            Readiness::Waiting
         }
-        when => when,
+        readiness => readiness,
     };
-    let waiting = lacking.iter().any(|named| when(named) == When::Later);
+    let waiting = pending.iter().any(|resource| readiness(resource) == Readiness::Waiting);
     let awaits_first = subscription.awaits_first();
     if waiting && awaits_first {
-        // A first response is taken for all there is: listeners would be reported ready too early.
-        return Due::Nothing;
+        // Envoy treats the initial response as complete, and would report readiness too early.
+        return Update::Nothing;
     }
-    let ready = bounded(lacking.into_iter().filter(|named| when(named) == When::Now));
+    let ready =
+        take_batch(pending.into_iter().filter(|resource| readiness(resource) == Readiness::Ready));
     if !ready.is_empty() || awaits_first {
-        return Due::Upserts(ready);
+        return Update::Upserts(ready);
     }
     let missing = subscription.missing(target);
     if !missing.is_empty() {
-        return Due::Removed(missing);
+        return Update::Removed(missing);
     }
     let stale = if waiting { Vec::new() } else { stale(session, config, kind) };
-    if stale.is_empty() { Due::Nothing } else { Due::Removed(stale) }
+    if stale.is_empty() { Update::Nothing } else { Update::Removed(stale) }
 }
 
-/// Whether the client has all of `config`, and no listener besides.
-pub(super) fn runs(session: &Session, config: &Config) -> bool {
-    let both_asked = session.of(ResourceType::Cluster).is_asked()
-        && session.of(ResourceType::Listener).is_asked();
+/// Returns whether the client has all of `config` and no other listeners.
+pub(super) fn is_synced(session: &Session, config: &Config) -> bool {
+    let subscribed = session.subscription(ResourceType::Cluster).is_subscribed()
+        && session.subscription(ResourceType::Listener).is_subscribed();
     let has_all = |kind: ResourceType| {
-        let subscription = session.of(kind);
-        let only = kind == ResourceType::Listener;
-        !subscription.awaits_answer() && subscription.has_all(config.of(kind), only)
+        let subscription = session.subscription(kind);
+        let exact = kind == ResourceType::Listener;
+        !subscription.awaits_ack() && subscription.has_all(config.resources(kind), exact)
     };
-    both_asked && ResourceType::ALL.into_iter().all(has_all)
+    subscribed && ResourceType::ALL.into_iter().all(has_all)
 }
 
-/// A listener that disconnects callers follows the rules that deny them. Otherwise they could reconnect in between.
-fn awaits_rules(session: &Session, config: &Config, (name, listener): &Named) -> bool {
+/// Returns whether a listener that disconnects callers must wait for the rules that deny them.
+/// Otherwise they could reconnect in between.
+fn awaits_rules(session: &Session, config: &Config, (name, listener): &NamedResource) -> bool {
     let is_outdated = |kind: ResourceType, name: &Arc<str>| {
-        let client = session.of(kind);
-        config.of(kind).get(name).is_some_and(|rules| {
-            let is_settled = client.has_version(name, rules.version()) && !client.awaits_answer();
-            !is_settled
-                && !client.has_refused(name, rules.version())
-                && when(session, config, rules) != When::Never
+        let client = session.subscription(kind);
+        config.resources(kind).get(name).is_some_and(|rules| {
+            let is_acked = client.has_version(name, rules.version()) && !client.awaits_ack();
+            !is_acked
+                && !client.has_rejected(name, rules.version())
+                && readiness(session, config, rules) != Readiness::Blocked
         })
     };
-    let (had, uses) = (session.of(ResourceType::Listener).version(name), listener.uses());
-    had.is_some_and(|had| chains::revokes_access(had, listener.version()))
-        && (uses.routes.iter().any(|name| is_outdated(ResourceType::Route, name))
-            || uses.filters.iter().any(|name| is_outdated(ResourceType::Filter, name)))
+    let (current, refs) =
+        (session.subscription(ResourceType::Listener).version(name), listener.refs());
+    current.is_some_and(|current| chains::revokes_access(current, listener.version()))
+        && (refs.routes.iter().any(|name| is_outdated(ResourceType::Route, name))
+            || refs.filters.iter().any(|name| is_outdated(ResourceType::Filter, name)))
 }
 
-fn when(session: &Session, config: &Config, encoded: &Encoded) -> When {
-    let uses = encoded.uses();
-    if uses.clusters.is_empty() && uses.routes.is_empty() && uses.filters.is_empty() {
-        return When::Now;
+fn readiness(session: &Session, config: &Config, encoded: &Encoded) -> Readiness {
+    let refs = encoded.refs();
+    if refs.clusters.is_empty() && refs.routes.is_empty() && refs.filters.is_empty() {
+        return Readiness::Ready;
     }
-    let clusters = session.of(ResourceType::Cluster);
-    let endpoints = session.of(ResourceType::Endpoints);
-    let secrets = session.of(ResourceType::Secret);
-    let mut when = When::Now;
-    for name in &uses.clusters {
+    let clusters = session.subscription(ResourceType::Cluster);
+    let endpoints = session.subscription(ResourceType::Endpoints);
+    let secrets = session.subscription(ResourceType::Secret);
+    let mut readiness = Readiness::Ready;
+    for name in &refs.clusters {
         let known = clusters.has(name);
-        let refused =
-            config.clusters.get(name).is_none_or(|c| clusters.has_refused(name, c.version()));
-        if !known && refused {
-            return When::Never;
+        let rejected =
+            config.clusters.get(name).is_none_or(|c| clusters.has_rejected(name, c.version()));
+        if !known && rejected {
+            return Readiness::Blocked;
         }
-        // Envoy refuses endpoints of a cluster, not the cluster: what names it may go on.
+        // Rejected endpoints leave the cluster in place, so they do not block its users.
         let warm = config.endpoints.get(name).is_none_or(|encoded| {
-            endpoints.has(name) || endpoints.has_refused(name, encoded.version())
+            endpoints.has(name) || endpoints.has_rejected(name, encoded.version())
         });
         if !known || !warm {
-            when = When::Later;
+            readiness = Readiness::Waiting;
         }
     }
-    let secrets_wait =
-        secrets.in_flight().next().is_some() || secrets.lacks(&config.secrets).next().is_some();
-    if secrets_wait { When::Later } else { when }
+    let secrets_pending =
+        secrets.in_flight().next().is_some() || secrets.pending(&config.secrets).next().is_some();
+    if secrets_pending { Readiness::Waiting } else { readiness }
 }
 
-/// What the client has and should not, as far as it may lose it now. It drops endpoints, routes and
-/// secrets by itself when nothing uses them, which for routes is after connections have drained.
+/// Returns the obsolete resources that are safe to remove. Envoy drops unused endpoints, routes and
+/// secrets automatically, routes only after their connections drain.
 fn stale(session: &Session, config: &Config, kind: ResourceType) -> Vec<Arc<str>> {
-    // A client drops the others by itself.
     if !matches!(kind, ResourceType::Listener | ResourceType::Cluster) {
         return Vec::new();
     }
-    let mut stale = session.of(kind).stale(config.of(kind));
+    let mut stale = session.subscription(kind).stale(config.resources(kind));
     if kind == ResourceType::Cluster && !stale.is_empty() {
         match used_clusters(session, config) {
             Some(used) => stale.retain(|name| !used.contains(name)),
@@ -132,39 +136,43 @@ fn stale(session: &Session, config: &Config, kind: ResourceType) -> Vec<Arc<str>
     stale
 }
 
-/// The clusters that listeners, routes and filters of the client name; `None` while some of those are not known.
+/// Returns the clusters that the client's listeners, routes and filters refer to, or `None` if any
+/// of those is unknown.
 fn used_clusters(session: &Session, config: &Config) -> Option<BTreeSet<Arc<str>>> {
-    let (listeners, routes) = (session.of(ResourceType::Listener), session.of(ResourceType::Route));
-    let filters = session.of(ResourceType::Filter);
-    if !listeners.is_asked() {
+    let (listeners, routes) =
+        (session.subscription(ResourceType::Listener), session.subscription(ResourceType::Route));
+    let filters = session.subscription(ResourceType::Filter);
+    if !listeners.is_subscribed() {
         return None;
     }
     let mut used = BTreeSet::new();
-    for (_, encoded) in listeners.all(&config.listeners) {
-        let uses = encoded?.uses();
-        if uses.routes.iter().any(|route| !routes.has(route))
-            || uses.filters.iter().any(|filter| !filters.has(filter))
+    for (_, encoded) in listeners.client_resources(&config.listeners) {
+        let refs = encoded?.refs();
+        if refs.routes.iter().any(|route| !routes.has(route))
+            || refs.filters.iter().any(|filter| !filters.has(filter))
         {
             return None;
         }
-        used.extend(uses.clusters.iter().cloned());
+        used.extend(refs.clusters.iter().cloned());
     }
-    for (_, encoded) in routes.all(&config.routes).chain(filters.all(&config.filters)) {
-        used.extend(encoded?.uses().clusters.iter().cloned());
+    for (_, encoded) in
+        routes.client_resources(&config.routes).chain(filters.client_resources(&config.filters))
+    {
+        used.extend(encoded?.refs().clusters.iter().cloned());
     }
     for (_, encoded) in listeners.in_flight().chain(routes.in_flight()).chain(filters.in_flight()) {
-        used.extend(encoded.uses().clusters.iter().cloned());
+        used.extend(encoded.refs().clusters.iter().cloned());
     }
     Some(used)
 }
 
-/// As many as fit one response, and at least one.
-fn bounded(named: impl Iterator<Item = Named>) -> Vec<Named> {
+/// Takes as many resources as fit in one response, but at least one.
+fn take_batch(resources: impl Iterator<Item = NamedResource>) -> Vec<NamedResource> {
     let mut bytes = 0;
-    let fits = |(_, encoded): &Named| {
+    let fits = |(_, encoded): &NamedResource| {
         let fits = bytes == 0 || bytes + encoded.any().value.len() <= MAX_RESPONSE_BYTES;
         bytes += encoded.any().value.len();
         fits
     };
-    named.take_while(fits).collect()
+    resources.take_while(fits).collect()
 }

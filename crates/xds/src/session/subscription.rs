@@ -1,147 +1,147 @@
-//! One type of one stream: what is asked for, what the client has, what is on its way, what it refused.
+//! Per-type state of a stream: subscribed, acknowledged, in-flight and rejected resources.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 
-use super::had::Had;
-use crate::config::{Encoded, Named, ResourceType, Resources};
+use super::client_state::ClientState;
+use crate::config::{Encoded, NamedResource, ResourceType, Resources};
 
-/// Names that one stream may ask for, of each type: far more than a proxy has services.
+/// Maximum subscribed names per stream and type, far more than a proxy has services.
 pub const MAX_NAMES: usize = 65_536;
 
-/// Bytes of those names, and of what a stream says that it has from an earlier one: the client chooses how
-/// long they are.
+/// Size limit for subscribed names and for initial resource versions, both client-controlled.
 pub(super) const MAX_NAMES_BYTES: usize = 4 << 20;
 
-/// Refusals kept besides those of what is to be sent: a proxy that refuses more has one cause for all.
-pub(super) const MAX_REFUSED: usize = 1024;
+/// Number of recorded NACKs above which outdated ones are pruned. That many likely share one cause.
+pub(super) const MAX_REJECTED: usize = 1024;
 
-/// Bytes kept of what a client says about a refusal.
+/// Maximum stored length of a NACK message.
 const MAX_ERROR_BYTES: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct Subscription {
-    /// The first request of the type has come.
-    asked: bool,
+    /// Whether the first request for this type has arrived.
+    subscribed: bool,
     wildcard: bool,
     names: BTreeSet<Arc<str>>,
-    has: BTreeMap<Arc<str>, Had>,
-    /// Names of which the client may have something else than it should. What there is to do is found
-    /// among these, so that a change costs what it changes.
-    open: BTreeSet<Arc<str>>,
-    flight: Option<Flight>,
-    /// Asked for again, or needed again: sent even if the client has it.
-    again: BTreeSet<Arc<str>>,
-    /// The client knows that these do not exist.
-    told_missing: BTreeSet<Arc<str>>,
-    /// By name and version, the client's words: a resource may go to and fro between versions that are refused.
-    refused: BTreeMap<Arc<str>, BTreeMap<String, String>>,
-    /// Parts of refused responses, to be sent one after another until the guilty are found.
-    suspects: VecDeque<Vec<Named>>,
-    /// A response has gone out, so that the client does not wait for a first one.
+    acked: BTreeMap<Arc<str>, ClientState>,
+    /// Names that may be out of sync. Only these are examined, so an update's cost is proportional
+    /// to its size.
+    dirty: BTreeSet<Arc<str>>,
+    in_flight: Option<InFlight>,
+    /// Names to send even if the client already has them.
+    resend: BTreeSet<Arc<str>>,
+    /// Names that were reported to the client as nonexistent.
+    reported_missing: BTreeSet<Arc<str>>,
+    /// NACK messages by name and version. A resource may alternate between rejected versions.
+    rejected: BTreeMap<Arc<str>, BTreeMap<String, String>>,
+    /// Halves of rejected responses, resent in turn to isolate the invalid resources.
+    bisect_queue: VecDeque<Vec<NamedResource>>,
+    /// Whether the initial response was sent.
     responded: bool,
 }
 
-/// A response that is not answered yet.
+/// A response that awaits an ACK or NACK.
 #[derive(Debug)]
-pub(super) struct Flight {
+pub(super) struct InFlight {
     pub(super) nonce: String,
-    pub(super) upserts: Vec<Named>,
+    pub(super) upserts: Vec<NamedResource>,
     pub(super) removed: Vec<Arc<str>>,
 }
 
-/// What a request says about the response in flight.
-pub(super) enum Answer {
-    /// It is about none, or an older one.
+/// The effect of a request on the in-flight response.
+pub(super) enum AckStatus {
+    /// The request's nonce is missing or stale.
     None,
     Accepted {
         removed: bool,
     },
-    Refused,
+    Rejected,
 }
 
 impl Subscription {
-    /// Takes in the answer to the response in flight.
-    pub(super) fn answered(&mut self, request: &DeltaDiscoveryRequest) -> Answer {
-        let current = |flight: &mut Flight| flight.nonce == request.response_nonce;
-        let Some(flight) = self.flight.take_if(current) else { return Answer::None };
+    /// Handles an ACK or NACK of the in-flight response.
+    pub(super) fn handle_ack(&mut self, request: &DeltaDiscoveryRequest) -> AckStatus {
+        let current = |in_flight: &mut InFlight| in_flight.nonce == request.response_nonce;
+        let Some(in_flight) = self.in_flight.take_if(current) else { return AckStatus::None };
         match &request.error_detail {
-            None => self.accept(flight),
+            None => self.accept(in_flight),
             Some(error) => {
-                self.refuse(flight, &error.message);
-                Answer::Refused
+                self.reject(in_flight, &error.message);
+                AckStatus::Rejected
             }
         }
     }
 
-    fn accept(&mut self, flight: Flight) -> Answer {
-        self.open.extend(flight.upserts.iter().map(|(name, _)| name.clone()));
-        let wanted = flight.upserts.into_iter().filter(|(name, _)| self.wants(name));
+    fn accept(&mut self, in_flight: InFlight) -> AckStatus {
+        self.dirty.extend(in_flight.upserts.iter().map(|(name, _)| name.clone()));
+        let wanted = in_flight.upserts.into_iter().filter(|(name, _)| self.wants(name));
         let mut accepted: BTreeMap<_, _> =
-            wanted.map(|(name, encoded)| (name, Had::Bytes(encoded))).collect();
-        if accepted.len() > self.has.len() {
-            // This makes the map anew, with full nodes. One that grew entry by entry takes twice the room.
-            self.has.append(&mut accepted);
+            wanted.map(|(name, encoded)| (name, ClientState::Bytes(encoded))).collect();
+        if accepted.len() > self.acked.len() {
+            // `append` rebuilds the map with full nodes. Inserting one by one uses twice the
+            // memory.
+            self.acked.append(&mut accepted);
         } else {
-            self.has.extend(accepted);
+            self.acked.extend(accepted);
         }
-        let removed = !flight.removed.is_empty();
-        for name in flight.removed {
-            self.has.remove(&name);
-            self.open.insert(name);
+        let removed = !in_flight.removed.is_empty();
+        for name in in_flight.removed {
+            self.acked.remove(&name);
+            self.dirty.insert(name);
         }
-        Answer::Accepted { removed }
+        AckStatus::Accepted { removed }
     }
 
-    fn refuse(&mut self, mut flight: Flight, error: &str) {
-        // A removal cannot be refused for its content: it is not repeated.
-        for name in &flight.removed {
-            self.has.remove(name);
+    fn reject(&mut self, mut in_flight: InFlight, error: &str) {
+        // A removal has no content to reject, so it is not resent.
+        for name in &in_flight.removed {
+            self.acked.remove(name);
         }
-        self.open.extend(flight.removed.iter().cloned());
-        self.open.extend(flight.upserts.iter().map(|(name, _)| name.clone()));
-        match flight.upserts.len() {
+        self.dirty.extend(in_flight.removed.iter().cloned());
+        self.dirty.extend(in_flight.upserts.iter().map(|(name, _)| name.clone()));
+        match in_flight.upserts.len() {
             0 => {}
             1 => {
-                let (name, encoded) = flight.upserts.remove(0);
+                let (name, encoded) = in_flight.upserts.remove(0);
                 let error = error.chars().take(MAX_ERROR_BYTES / 4).collect();
-                self.refused.entry(name).or_default().insert(encoded.version().to_owned(), error);
+                self.rejected.entry(name).or_default().insert(encoded.version().to_owned(), error);
             }
-            several => {
-                let second = flight.upserts.split_off(several / 2);
-                self.suspects.push_front(second);
-                self.suspects.push_front(flight.upserts);
+            len => {
+                let second = in_flight.upserts.split_off(len / 2);
+                self.bisect_queue.push_front(second);
+                self.bisect_queue.push_front(in_flight.upserts);
             }
         }
     }
 
-    /// Takes in what is asked for; false: it is too much.
+    /// Updates the subscribed names. Returns false if they exceed the limits.
     pub(super) fn subscribe(
         &mut self,
         kind: ResourceType,
         request: &DeltaDiscoveryRequest,
         target: &Resources,
     ) -> bool {
-        let first = !std::mem::replace(&mut self.asked, true);
+        let first = !std::mem::replace(&mut self.subscribed, true);
         if first {
-            let by_wildcard = matches!(kind, ResourceType::Cluster | ResourceType::Listener);
-            self.wildcard = by_wildcard && request.resource_names_subscribe.is_empty();
-            self.take_known(request, target);
+            let allows_wildcard = matches!(kind, ResourceType::Cluster | ResourceType::Listener);
+            self.wildcard = allows_wildcard && request.resource_names_subscribe.is_empty();
+            self.load_initial_versions(request, target);
         }
         for name in &request.resource_names_subscribe {
             if name == "*" {
                 self.wildcard = true;
-                self.open.extend(target.keys().cloned());
+                self.dirty.extend(target.keys().cloned());
                 continue;
             }
-            let name = shared(name, target);
-            if !first && (self.has.contains_key(&name) || self.is_in_flight(&name)) {
-                self.again.insert(name.clone());
+            let name = intern(name, target);
+            if !first && (self.acked.contains_key(&name) || self.is_in_flight(&name)) {
+                self.resend.insert(name.clone());
             }
-            self.told_missing.remove(&name);
-            self.open.insert(name.clone());
+            self.reported_missing.remove(&name);
+            self.dirty.insert(name.clone());
             self.names.insert(name);
         }
         for name in &request.resource_names_unsubscribe {
@@ -150,7 +150,7 @@ impl Subscription {
             }
             self.names.remove(&**name);
         }
-        // An acknowledgement changes nothing of what is wanted.
+        // A plain ACK does not change the subscription.
         if first || !request.resource_names_unsubscribe.is_empty() {
             self.drop_unwanted();
         }
@@ -159,34 +159,37 @@ impl Subscription {
             || self.names.len() <= MAX_NAMES && bytes() <= MAX_NAMES_BYTES
     }
 
-    /// What the client has from an earlier stream. What is forgotten of it is sent again.
-    fn take_known(&mut self, request: &DeltaDiscoveryRequest, target: &Resources) {
-        let mut room = MAX_NAMES_BYTES;
+    /// Records the versions that the client has from an earlier stream. Resources over the limits
+    /// are resent.
+    fn load_initial_versions(&mut self, request: &DeltaDiscoveryRequest, target: &Resources) {
+        let mut budget = MAX_NAMES_BYTES;
         let known = request.initial_resource_versions.iter().take(MAX_NAMES);
         let known = known.take_while(|(name, version)| {
-            let left = room.checked_sub(name.len() + version.len());
-            room = left.unwrap_or_default();
-            left.is_some()
+            let remaining = budget.checked_sub(name.len() + version.len());
+            budget = remaining.unwrap_or_default();
+            remaining.is_some()
         });
-        let had = |(name, version): (&String, &String)| {
-            (shared(name, target), Had::Version(version.as_str().into()))
+        let to_entry = |(name, version): (&String, &String)| {
+            (intern(name, target), ClientState::Version(version.as_str().into()))
         };
-        self.has = known.map(had).collect();
-        self.open = self.has.keys().chain(target.keys()).cloned().collect();
+        self.acked = known.map(to_entry).collect();
+        self.dirty = self.acked.keys().chain(target.keys()).cloned().collect();
     }
 
     pub(super) fn unmatched_bytes(&self, target: &Resources) -> usize {
         // The overhead of a map entry.
-        const ENTRY: usize = 64;
-        let removed = self.flight.iter().flat_map(|flight| &flight.removed);
-        let others = self.open.iter().chain(&self.again).chain(&self.told_missing).chain(removed);
-        let others = others.filter(|name| !self.has.contains_key(*name)).chain(self.has.keys());
+        const ENTRY_OVERHEAD: usize = 64;
+        let removed = self.in_flight.iter().flat_map(|in_flight| &in_flight.removed);
+        let others =
+            self.dirty.iter().chain(&self.resend).chain(&self.reported_missing).chain(removed);
+        let others = others.filter(|name| !self.acked.contains_key(*name)).chain(self.acked.keys());
         let all = others.filter(|name| !self.names.contains(*name)).chain(&self.names);
-        let names = all.filter(|name| !target.contains_key(*name)).map(|name| name.len() + ENTRY);
-        let stale = self.has.iter().filter(|(name, had)| {
-            target.get(*name).is_none_or(|encoded| encoded.version() != had.version())
+        let names =
+            all.filter(|name| !target.contains_key(*name)).map(|name| name.len() + ENTRY_OVERHEAD);
+        let stale = self.acked.iter().filter(|(name, state)| {
+            target.get(*name).is_none_or(|encoded| encoded.version() != state.version())
         });
-        names.chain(stale.map(|(_, had)| had.version().len())).sum()
+        names.chain(stale.map(|(_, state)| state.version().len())).sum()
     }
 
     fn drop_unwanted(&mut self) {
@@ -194,126 +197,132 @@ impl Subscription {
             return;
         }
         let names = &self.names;
-        self.has.retain(|name, _| names.contains(name));
-        self.again.retain(|name| names.contains(name));
-        self.told_missing.retain(|name| names.contains(name));
+        self.acked.retain(|name, _| names.contains(name));
+        self.resend.retain(|name| names.contains(name));
+        self.reported_missing.retain(|name| names.contains(name));
     }
 
     pub(super) fn wants(&self, name: &str) -> bool {
         self.wildcard || self.names.contains(name)
     }
 
-    pub(super) fn may_send(&self) -> bool {
-        self.asked && self.flight.is_none()
+    pub(super) fn can_send(&self) -> bool {
+        self.subscribed && self.in_flight.is_none()
     }
 
-    pub(super) fn is_asked(&self) -> bool {
-        self.asked
+    pub(super) fn is_subscribed(&self) -> bool {
+        self.subscribed
     }
 
-    /// Whether the client has some version of it, and will keep it.
+    /// Returns whether the client has any version of the resource and no removal is in flight.
     pub(super) fn has(&self, name: &str) -> bool {
-        self.has.contains_key(name) && !self.is_leaving(name)
+        self.acked.contains_key(name) && !self.is_being_removed(name)
     }
 
-    /// The version that the client has, and will keep.
+    /// Returns the client's version, unless a removal is in flight.
     pub(super) fn version(&self, name: &str) -> Option<&str> {
-        self.has.get(name).filter(|_| !self.is_leaving(name)).map(Had::version)
+        self.acked.get(name).filter(|_| !self.is_being_removed(name)).map(ClientState::version)
     }
 
     pub(super) fn has_version(&self, name: &str, version: &str) -> bool {
         self.version(name) == Some(version)
     }
 
-    fn is_leaving(&self, name: &str) -> bool {
-        self.flight.iter().any(|flight| flight.removed.iter().any(|removed| **removed == *name))
+    fn is_being_removed(&self, name: &str) -> bool {
+        self.in_flight
+            .iter()
+            .any(|in_flight| in_flight.removed.iter().any(|removed| **removed == *name))
     }
 
-    /// Whether these bytes were refused.
-    pub(super) fn has_refused(&self, name: &str, version: &str) -> bool {
-        self.refused.get(name).is_some_and(|versions| versions.contains_key(version))
+    pub(super) fn has_rejected(&self, name: &str, version: &str) -> bool {
+        self.rejected.get(name).is_some_and(|versions| versions.contains_key(version))
     }
 
     fn is_in_flight(&self, name: &str) -> bool {
         self.in_flight().any(|(sent, _)| **sent == *name)
     }
 
-    /// Whether the client has yet to say that it runs what it was sent.
-    pub(super) fn awaits_answer(&self) -> bool {
-        self.flight.as_ref().is_some_and(|flight| flight.removed.is_empty())
+    /// Returns whether a response other than a removal is unacknowledged.
+    pub(super) fn awaits_ack(&self) -> bool {
+        self.in_flight.as_ref().is_some_and(|in_flight| in_flight.removed.is_empty())
     }
 
-    /// What is on its way to the client.
+    /// Returns the resources of the in-flight response.
     pub(super) fn in_flight(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<Encoded>)> {
-        let upserts = self.flight.iter().flat_map(|flight| &flight.upserts);
+        let upserts = self.in_flight.iter().flat_map(|in_flight| &in_flight.upserts);
         upserts.map(|(name, encoded)| (name, encoded))
     }
 
-    /// Everything the client has, with its bytes where they are known: it may have told only the
-    /// version, which then may be that of `target`.
-    pub(super) fn all<'a>(
+    /// Returns the client's resources, with their content if known. If the client reported only a
+    /// version, the content comes from the matching resource in `target`.
+    pub(super) fn client_resources<'a>(
         &'a self,
         target: &'a Resources,
     ) -> impl Iterator<Item = (&'a Arc<str>, Option<&'a Arc<Encoded>>)> {
-        self.has.iter().map(|(name, had)| {
-            let same = target.get(name).filter(|encoded| encoded.version() == had.version());
-            (name, same.or_else(|| had.encoded()))
+        self.acked.iter().map(|(name, state)| {
+            let same = target.get(name).filter(|encoded| encoded.version() == state.version());
+            (name, same.or_else(|| state.encoded()))
         })
     }
 
-    /// What the client lacks of `target`, in order: asked for, not refused, not there or wanted again.
-    pub(super) fn lacks<'a>(&'a self, target: &'a Resources) -> impl Iterator<Item = Named> + 'a {
-        let lacking = |(name, encoded): &(&Arc<str>, &Arc<Encoded>)| {
-            self.asked
+    /// Returns the resources to send, in order: subscribed, not rejected, and outdated or marked
+    /// for resend.
+    pub(super) fn pending<'a>(
+        &'a self,
+        target: &'a Resources,
+    ) -> impl Iterator<Item = NamedResource> + 'a {
+        let is_pending = |(name, encoded): &(&Arc<str>, &Arc<Encoded>)| {
+            self.subscribed
                 && self.wants(name)
-                && !self.has_refused(name, encoded.version())
-                && (self.again.contains(*name) || !self.has_version(name, encoded.version()))
+                && !self.has_rejected(name, encoded.version())
+                && (self.resend.contains(*name) || !self.has_version(name, encoded.version()))
         };
-        let open = self.open.iter().filter_map(|name| target.get_key_value(name));
-        open.filter(lacking).map(|(name, encoded)| (name.clone(), encoded.clone()))
+        let dirty = self.dirty.iter().filter_map(|name| target.get_key_value(name));
+        dirty.filter(is_pending).map(|(name, encoded)| (name.clone(), encoded.clone()))
     }
 
-    /// Notes that something else is to be sent of these names, or nothing any more.
-    pub(super) fn differs(&mut self, names: impl IntoIterator<Item = Arc<str>>) {
-        self.open.extend(names);
+    /// Marks resources as changed or removed.
+    pub(super) fn mark_dirty(&mut self, names: impl IntoIterator<Item = Arc<str>>) {
+        self.dirty.extend(names);
     }
 
-    /// Forgets the names of which the client has what it should.
-    pub(super) fn settle(&mut self, target: &Resources) {
-        let open = std::mem::take(&mut self.open);
-        self.open = open.into_iter().filter(|name| !self.agrees(name, target)).collect();
+    /// Removes the names that are in sync from the dirty set.
+    pub(super) fn prune_dirty(&mut self, target: &Resources) {
+        let dirty = std::mem::take(&mut self.dirty);
+        self.dirty = dirty.into_iter().filter(|name| !self.is_in_sync(name, target)).collect();
     }
 
-    fn agrees(&self, name: &Arc<str>, target: &Resources) -> bool {
+    fn is_in_sync(&self, name: &Arc<str>, target: &Resources) -> bool {
         match target.get(name) {
             Some(encoded) => {
-                self.has_version(name, encoded.version()) && !self.again.contains(name)
+                self.has_version(name, encoded.version()) && !self.resend.contains(name)
             }
             None => {
-                let waits = self.names.contains(name) && !self.told_missing.contains(name);
-                !self.has.contains_key(name) && !waits
+                let is_awaited = self.names.contains(name) && !self.reported_missing.contains(name);
+                !self.acked.contains_key(name) && !is_awaited
             }
         }
     }
 
-    /// Whether the client has each resource of `target`, and no other where `only`.
-    pub(super) fn has_all(&self, target: &Resources, only: bool) -> bool {
+    /// Returns whether the client has every resource in `target` and, if `exact`, no others.
+    pub(super) fn has_all(&self, target: &Resources, exact: bool) -> bool {
         let differs = |name: &Arc<str>| {
-            let other = || only && self.has.contains_key(name);
-            !self.agrees(name, target) && (target.contains_key(name) || other())
+            let is_extra = || exact && self.acked.contains_key(name);
+            !self.is_in_sync(name, target) && (target.contains_key(name) || is_extra())
         };
-        !self.open.iter().any(differs)
+        !self.dirty.iter().any(differs)
     }
 
-    /// What the client has and `target` has not.
+    /// Returns the client's resources that are not in `target`.
     pub(super) fn stale(&self, target: &Resources) -> Vec<Arc<str>> {
-        let stale = |name: &&Arc<str>| self.has.contains_key(*name) && !target.contains_key(*name);
-        self.open.iter().filter(stale).cloned().collect()
+        let stale =
+            |name: &&Arc<str>| self.acked.contains_key(*name) && !target.contains_key(*name);
+        self.dirty.iter().filter(stale).cloned().collect()
     }
 
-    /// The part of a refused response that is to be tried next, as far as it is still wanted.
-    pub(super) fn next_suspects(&mut self, target: &Resources) -> Option<Vec<Named>> {
-        while let Some(mut group) = self.suspects.pop_front() {
+    /// Returns the next part of a rejected response to retry, without obsolete resources.
+    pub(super) fn next_bisect_batch(&mut self, target: &Resources) -> Option<Vec<NamedResource>> {
+        while let Some(mut group) = self.bisect_queue.pop_front() {
             group.retain(|(name, encoded)| target.get(name) == Some(encoded) && self.wants(name));
             if !group.is_empty() {
                 return Some(group);
@@ -322,49 +331,50 @@ impl Subscription {
         None
     }
 
-    /// Names asked for that do not exist, and of which the client does not know it yet.
+    /// Returns the subscribed names that do not exist and have not been reported yet.
     pub(super) fn missing(&self, target: &Resources) -> Vec<Arc<str>> {
         let unknown = |name: &&Arc<str>| {
-            !target.contains_key(*name) && !self.has(name) && !self.told_missing.contains(*name)
+            !target.contains_key(*name) && !self.has(name) && !self.reported_missing.contains(*name)
         };
-        let open = self.open.iter().filter(|name| self.names.contains(*name));
-        open.filter(unknown).cloned().collect()
+        let dirty = self.dirty.iter().filter(|name| self.names.contains(*name));
+        dirty.filter(unknown).cloned().collect()
     }
 
-    /// Whether the client waits for a first response even if it is empty.
+    /// Returns whether the client expects an initial response, even an empty one.
     pub(super) fn awaits_first(&self) -> bool {
         self.wildcard && !self.responded
     }
 
-    pub(super) fn sent(&mut self, flight: Flight) {
-        for (name, _) in &flight.upserts {
-            self.again.remove(name);
-            self.told_missing.remove(name);
+    pub(super) fn mark_sent(&mut self, in_flight: InFlight) {
+        for (name, _) in &in_flight.upserts {
+            self.resend.remove(name);
+            self.reported_missing.remove(name);
         }
-        let missing = flight.removed.iter().filter(|name| self.names.contains(*name));
-        self.told_missing.extend(missing.cloned());
+        let missing = in_flight.removed.iter().filter(|name| self.names.contains(*name));
+        self.reported_missing.extend(missing.cloned());
         self.responded = true;
-        self.flight = Some(flight);
+        self.in_flight = Some(in_flight);
     }
 
-    /// Has these sent though the client may have them: now, or once it asks for them on this stream.
-    pub(super) fn send_again(&mut self, names: Vec<Arc<str>>) {
-        let new = |name: &Arc<str>| {
-            !self.asked || self.has(name) || self.is_in_flight(name) || !self.wants(name)
+    /// Forces these resources to be sent, either now or when the client subscribes to them.
+    pub(super) fn mark_for_resend(&mut self, names: Vec<Arc<str>>) {
+        let needs_resend = |name: &Arc<str>| {
+            !self.subscribed || self.has(name) || self.is_in_flight(name) || !self.wants(name)
         };
-        let names: Vec<_> = names.into_iter().filter(new).collect();
-        self.open.extend(names.iter().cloned());
-        self.again.extend(names);
+        let names: Vec<_> = names.into_iter().filter(needs_resend).collect();
+        self.dirty.extend(names.iter().cloned());
+        self.resend.extend(names);
     }
 
-    pub(super) fn refusals(&self) -> usize {
-        self.refused.values().map(BTreeMap::len).sum()
+    pub(super) fn rejected_count(&self) -> usize {
+        self.rejected.values().map(BTreeMap::len).sum()
     }
 
-    /// Forgets refusals of what is not to be sent, if they are too many to keep for when it is again.
-    pub(super) fn forgive(&mut self, target: &Resources) {
-        if self.refusals() > MAX_REFUSED {
-            self.refused.retain(|name, versions| {
+    /// Drops NACKs of versions that are not in `target`, if more than [`MAX_REJECTED`] are
+    /// recorded.
+    pub(super) fn prune_rejected(&mut self, target: &Resources) {
+        if self.rejected_count() > MAX_REJECTED {
+            self.rejected.retain(|name, versions| {
                 let Some(encoded) = target.get(name) else { return false };
                 versions.retain(|version, _| version == encoded.version());
                 !versions.is_empty()
@@ -372,23 +382,23 @@ impl Subscription {
         }
     }
 
-    pub(super) fn retry_refused(&mut self) {
-        self.open.extend(std::mem::take(&mut self.refused).into_keys());
+    pub(super) fn retry_rejected(&mut self) {
+        self.dirty.extend(std::mem::take(&mut self.rejected).into_keys());
     }
 
-    /// What of `target` the client refused: name, version and the client's words.
-    pub(super) fn refused<'a>(
+    /// Returns the name, version and error message of each rejected resource in `target`.
+    pub(super) fn rejected<'a>(
         &'a self,
         target: &'a Resources,
     ) -> impl Iterator<Item = (&'a Arc<str>, &'a str, &'a str)> {
-        self.refused.iter().filter_map(|(name, versions)| {
+        self.rejected.iter().filter_map(|(name, versions)| {
             let (version, error) = versions.get_key_value(target.get(name)?.version())?;
             Some((name, &**version, &**error))
         })
     }
 }
 
-/// A name as the configuration has it: no stream keeps a text of its own.
-fn shared(name: &str, target: &Resources) -> Arc<str> {
+/// Reuses the name's allocation from `target`, so that streams do not keep their own copies.
+fn intern(name: &str, target: &Resources) -> Arc<str> {
     target.get_key_value(name).map_or_else(|| Arc::from(name), |(name, _)| name.clone())
 }

@@ -1,48 +1,48 @@
-//! Addresses that others connect to: which may be announced, and what DNS names stand for.
+//! Validation and DNS resolution of advertised addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use higuma_model::{Delta, Key, Snapshot, fair_order, unannounceable};
+use higuma_model::{Delta, Key, Snapshot, advertise_error, fair_order};
 
-use super::{Ingress, Touched, World};
+use super::{Affected, Ingress, World};
 use crate::proxy::Problem;
 
-/// DNS names and their addresses, as a resolver last found them.
+/// The most recently resolved addresses of each DNS name.
 pub type Hosts = BTreeMap<Arc<str>, Vec<IpAddr>>;
 
-/// Why others can't connect to an address that was announced.
+/// The reason an advertised address is unusable.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unreachable {
+pub(crate) enum AddressError {
     #[error("is empty")]
     Empty,
     #[error("{0:?} has no address in DNS")]
-    Nowhere(String),
-    #[error("{0:?} is not resolved: no name server answers for it")]
+    NoRecords(String),
+    #[error("{0:?} is not resolved: no response from any name server")]
     Unresolved(String),
-    #[error("{text:?} {why}")]
-    Unannounceable { text: String, why: &'static str },
+    #[error("{text:?} {reason}")]
+    NotRoutable { text: String, reason: &'static str },
 }
 
 impl World {
-    /// The DNS names that proxies of the zone and ingresses of any zone have for addresses.
-    pub fn wanted_hosts(&self) -> BTreeSet<Arc<str>> {
-        self.named_hosts.iter().map(|(_, name)| name.clone()).collect()
+    /// Returns the DNS names used as addresses by local proxies and by the ingresses of all zones.
+    pub fn dns_names(&self) -> BTreeSet<Arc<str>> {
+        self.host_refs.iter().map(|(_, name)| name.clone()).collect()
     }
 
-    /// At most `limit` of [`Self::wanted_hosts`]. The services and zones with the most names are
-    /// cut first; within each, names that are already resolved stay.
-    pub fn wanted_hosts_within(&self, limit: usize) -> BTreeSet<Arc<str>> {
-        if self.named_hosts.len() <= limit {
-            return self.wanted_hosts();
+    /// Returns at most `limit` of [`Self::dns_names`]. The services and zones with the most names
+    /// are truncated first; within each, resolved names are kept.
+    pub fn dns_names_up_to(&self, limit: usize) -> BTreeSet<Arc<str>> {
+        if self.host_refs.len() <= limit {
+            return self.dns_names();
         }
         let owner = |key: &Key| match self.ingresses.get(key) {
             Some(ingress) => Some(&*ingress.zone),
             None => self.meshes.get(key.mesh())?.dataplanes.get(key)?.services().next(),
         };
-        let mut all: Vec<_> = self.named_hosts.iter().collect();
+        let mut all: Vec<_> = self.host_refs.iter().collect();
         all.sort_by_key(|(_, name)| !self.hosts.contains_key(name));
         let all = fair_order(all, 1, |&(key, _)| ((key.mesh(), owner(key)), 1));
         let all = fair_order(all, 1, |&(key, _)| (key.mesh(), 1));
@@ -51,25 +51,26 @@ impl World {
         names.take(limit).cloned().collect()
     }
 
-    /// What DNS said of them, as far as it has.
+    /// Returns the DNS results received so far.
     pub fn hosts(&self) -> &Arc<Hosts> {
         &self.hosts
     }
 
-    /// Why ingresses of other zones are not used; not of those whose names are only being asked for.
+    /// Returns the problems of unusable remote ingresses, except those with a pending DNS lookup.
     pub fn unused_ingresses(&self) -> impl Iterator<Item = &Problem> {
         let address = |ingress: &Ingress| ingress.spec.networking.advertised_address.clone();
-        let asked = |text: &str| text.parse::<IpAddr>().is_err() && !self.hosts.contains_key(text);
-        let others = self.ingresses.values().filter(|ingress| ingress.zone != self.zone);
-        let settled = others.filter(move |ingress| !asked(&address(ingress)));
-        settled.flat_map(|ingress| self.faults(&ingress.key))
+        let is_pending =
+            |text: &str| text.parse::<IpAddr>().is_err() && !self.hosts.contains_key(text);
+        let remote = self.ingresses.values().filter(|ingress| ingress.zone != self.zone);
+        let resolved = remote.filter(move |ingress| !is_pending(&address(ingress)));
+        resolved.flat_map(|ingress| self.problems_for(&ingress.key))
     }
 
-    /// Takes new answers for them; what uses a name that changed is made anew.
-    pub fn resolve(&mut self, hosts: Arc<Hosts>, snapshot: &Snapshot) -> Touched {
+    /// Applies new DNS results and reindexes the resources whose addresses changed.
+    pub fn resolve(&mut self, hosts: Arc<Hosts>, snapshot: &Snapshot) -> Affected {
         let before = std::mem::replace(&mut self.hosts, hosts);
         let changed = self
-            .named_hosts
+            .host_refs
             .iter()
             .filter(|(_, name)| before.get(name.as_ref()) != self.hosts.get(name.as_ref()));
         let users: BTreeSet<&Key> = changed.map(|(key, _)| key).collect();
@@ -78,56 +79,60 @@ impl World {
         self.apply(&delta)
     }
 
-    /// Remembers that a resource's address is a DNS name.
-    pub(super) fn note_host(&mut self, key: &Key, address: &str) {
+    /// Tracks a resource's address if it is a DNS name.
+    pub(super) fn track_host(&mut self, key: &Key, address: &str) {
         if !address.is_empty() && address.parse::<IpAddr>().is_err() {
-            self.named_hosts.insert((key.clone(), address.into()));
+            self.host_refs.insert((key.clone(), address.into()));
         }
     }
 
-    pub(super) fn forget_hosts(&mut self, key: &Key) {
+    pub(super) fn untrack_hosts(&mut self, key: &Key) {
         let from = Bound::Included((key.clone(), Arc::<str>::from("")));
-        let of_key = self.named_hosts.range((from, Bound::Unbounded));
-        let of_key: Vec<_> = of_key.take_while(|(of, _)| of == key).cloned().collect();
-        for named in of_key {
-            self.named_hosts.remove(&named);
+        let entries = self.host_refs.range((from, Bound::Unbounded));
+        let entries: Vec<_> = entries.take_while(|(owner, _)| owner == key).cloned().collect();
+        for entry in entries {
+            self.host_refs.remove(&entry);
         }
     }
 
-    /// What an announced address stands for: at least one IP address.
-    pub(crate) fn announced(&self, text: &str) -> Result<Vec<IpAddr>, Unreachable> {
-        let found = match text.parse::<IpAddr>() {
+    /// Resolves an advertised address to at least one usable IP address.
+    pub(crate) fn resolve_address(&self, text: &str) -> Result<Vec<IpAddr>, AddressError> {
+        let ips = match text.parse::<IpAddr>() {
             Ok(ip) => vec![ip],
-            Err(_) if text.is_empty() => return Err(Unreachable::Empty),
+            Err(_) if text.is_empty() => return Err(AddressError::Empty),
             Err(_) => match self.hosts.get(text) {
-                Some(found) if !found.is_empty() => found.clone(),
-                Some(_) => return Err(Unreachable::Nowhere(text.to_owned())),
-                None => return Err(Unreachable::Unresolved(text.to_owned())),
+                Some(ips) if !ips.is_empty() => ips.clone(),
+                Some(_) => return Err(AddressError::NoRecords(text.to_owned())),
+                None => return Err(AddressError::Unresolved(text.to_owned())),
             },
         };
-        let refused = |ip: &IpAddr| unannounceable(*ip, self.loopback);
+        let rejection = |ip: &IpAddr| advertise_error(*ip, self.loopback);
         let usable: Vec<IpAddr> =
-            found.iter().copied().filter(|ip| refused(ip).is_none()).collect();
-        match found.first().and_then(refused) {
-            Some(why) if usable.is_empty() => {
-                Err(Unreachable::Unannounceable { text: text.to_owned(), why })
+            ips.iter().copied().filter(|ip| rejection(ip).is_none()).collect();
+        match ips.first().and_then(rejection) {
+            Some(reason) if usable.is_empty() => {
+                Err(AddressError::NotRoutable { text: text.to_owned(), reason })
             }
             _ => Ok(usable),
         }
     }
 
-    /// Where other zones reach an ingress.
-    pub(super) fn advertised(&self, ingress: &Ingress) -> Result<(Vec<IpAddr>, u16), Problem> {
+    /// Returns the addresses and port on which other zones reach an ingress.
+    pub(super) fn advertised_address(
+        &self,
+        ingress: &Ingress,
+    ) -> Result<(Vec<IpAddr>, u16), Problem> {
         let networking = &ingress.spec.networking;
-        let unused = |why: &str| {
-            Problem::new(&ingress.key, format!("not used to reach zone {}: {why}", ingress.zone))
+        let problem = |reason: &str| {
+            Problem::new(&ingress.key, format!("not used to reach zone {}: {reason}", ingress.zone))
         };
         let text = &networking.advertised_address;
         let port = networking.advertised_port.filter(|port| *port > 0 && !text.is_empty());
-        let port = port.ok_or_else(|| unused("it has no advertisedAddress and advertisedPort"))?;
-        let found = self.announced(text);
-        let found = found.map_err(|why| unused(&format!("its advertisedAddress {why}")))?;
-        Ok((found, port))
+        let port =
+            port.ok_or_else(|| problem("advertisedAddress and advertisedPort are required"))?;
+        let ips = self.resolve_address(text);
+        let ips = ips.map_err(|reason| problem(&format!("its advertisedAddress {reason}")))?;
+        Ok((ips, port))
     }
 }
 
@@ -139,13 +144,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_service_cannot_take_all_resolved_host_names() {
+    fn one_service_cannot_exhaust_dns_name_limit() {
         let proxies =
             [("a1", "a"), ("a2", "a"), ("a3", "a"), ("web", "web")].map(|(name, service)| {
                 let proxy = dataplane(name).address(&format!("{name}.test"));
                 proxy.tag("kuma.io/service", service).inbound(80).resource(Owner::zone("east"), 1)
             });
-        let world = World::new("east", Loopback::Refused, &snapshot(proxies));
-        assert_eq!(world.wanted_hosts_within(2), ["a1.test".into(), "web.test".into()].into());
+        let world = World::new("east", Loopback::Denied, &snapshot(proxies));
+        assert_eq!(world.dns_names_up_to(2), ["a1.test".into(), "web.test".into()].into());
     }
 }

@@ -17,7 +17,7 @@ const PLACEHOLDERS: u128 = 0x2001_0db8 << 96;
 
 /// A service, or a subset of one, that has endpoints in a draining zone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Undrained {
+pub struct UndrainedService {
     pub mesh: Arc<str>,
     pub service: Arc<str>,
     /// Empty for the whole service.
@@ -26,7 +26,7 @@ pub struct Undrained {
 
 /// Evaluates every other zone in the global control plane's snapshot, and returns the destinations that have
 /// endpoints in `zone`. Assumes that DNS names in addresses resolve.
-pub fn undrained(global: &Snapshot, zone: &str) -> BTreeSet<Undrained> {
+pub fn undrained(global: &Snapshot, zone: &str) -> BTreeSet<UndrainedService> {
     let (mut shared, mut owned) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
     for resource in global.iter() {
         match &resource.owner {
@@ -35,21 +35,22 @@ pub fn undrained(global: &Snapshot, zone: &str) -> BTreeSet<Undrained> {
         }
     }
     owned.retain(|owner, _| !global.is_disabled(owner));
-    let ingresses = owned.values().flatten().filter(|one| one.key.kind() == Kind::ZoneIngress);
+    let ingresses =
+        owned.values().flatten().filter(|resource| resource.key.kind() == Kind::ZoneIngress);
     shared.extend(ingresses.cloned());
-    // What all zones receive is indexed once. Each zone then costs only what it owns.
+    // Index the resources common to all zones once, then add only each zone's own.
     let mut base = World::new("", Loopback::Allowed, &Snapshot::new(global.cluster()));
-    base.take_in(&Delta { upserts: shared, removed: Vec::new() });
+    base.index(&Delta { upserts: shared, removed: Vec::new() });
     base.assume_resolved(global);
     let mut found = BTreeSet::new();
     for (caller, upserts) in owned.into_iter().filter(|(caller, _)| ***caller != *zone) {
         let mut world = World { zone: caller.clone(), ..base.clone() };
-        world.take_in(&Delta { upserts, removed: Vec::new() });
+        world.index(&Delta { upserts, removed: Vec::new() });
         world.assume_resolved(global);
         for subset in world.destinations() {
             if subset.endpoints.keys().any(|(_, locality)| **locality == *zone) {
-                let (mesh, service) = (subset.terms.mesh.clone(), subset.service.clone());
-                found.insert(Undrained { mesh, service, tags: subset.tags.clone() });
+                let (mesh, service) = (subset.settings.mesh.clone(), subset.service.clone());
+                found.insert(UndrainedService { mesh, service, tags: subset.tags.clone() });
             }
         }
     }
@@ -60,14 +61,14 @@ impl World {
     /// Gives each DNS name a distinct placeholder address. Only zones resolve names.
     fn assume_resolved(&mut self, snapshot: &Snapshot) {
         let mut hosts = Hosts::clone(&self.hosts);
-        for name in self.wanted_hosts() {
+        for name in self.dns_names() {
             let address = Ipv6Addr::from(PLACEHOLDERS + hosts.len() as u128);
             hosts.entry(name).or_insert_with(|| vec![address.into()]);
         }
         self.resolve(Arc::new(hosts), snapshot);
     }
 
-    /// Everything that a proxy of this zone can call.
+    /// Returns every subset that a proxy in this zone can call.
     fn destinations(&self) -> Vec<Arc<Subset>> {
         let mut subsets = Vec::new();
         for mesh in self.meshes.values().filter(|mesh| !mesh.dataplanes.is_empty()) {
@@ -77,8 +78,9 @@ impl World {
                 let (key, kind, zone) = (key.clone(), ProxyKind::Sidecar, self.zone.clone());
                 let proxy = Proxy { key, kind, zone, bind_outbounds: false, metrics: None };
                 let (ProxyPlan::Sidecar(sidecar), _) = plan(self, &proxy) else { continue };
-                let shares = sidecar.outbounds.iter().flat_map(|outbound| outbound.shares.iter());
-                subsets.extend(shares.map(|share| share.to.clone()));
+                let clusters =
+                    sidecar.outbounds.iter().flat_map(|outbound| outbound.clusters.iter());
+                subsets.extend(clusters.map(|cluster| cluster.subset.clone()));
             }
         }
         subsets
@@ -105,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn services_and_routed_subsets_without_an_alternative_are_listed() {
+    fn lists_destinations_without_alternative() {
         let any = [(SERVICE_TAG, "*")];
         let route = traffic_route("v2").source(&any).destination(&[(SERVICE_TAG, "api")]);
         let state = snapshot([
@@ -119,7 +121,8 @@ mod tests {
             zone_status("west", ZoneStatus { offline: false, draining: true }, 2),
         ]);
         let found = undrained(&state, "west").into_iter();
-        let found: Vec<_> = found.map(|one| format!("{} {:?}", one.service, one.tags)).collect();
+        let found: Vec<_> =
+            found.map(|entry| format!("{} {:?}", entry.service, entry.tags)).collect();
         assert_eq!(found, [r#"api {"version": "v2"}"#, "db {}"]);
     }
 }

@@ -1,4 +1,4 @@
-//! Who stands behind the services of a mesh, and which parts of them routes name.
+//! Service membership within a mesh, and the subsets that routes select.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -21,9 +21,9 @@ impl MeshWorld {
             && self.services.is_empty()
     }
 
-    pub(super) fn change(&mut self, service: &Arc<str>, change: impl FnOnce(&mut Members)) {
+    pub(super) fn update_members(&mut self, service: &Arc<str>, update: impl FnOnce(&mut Members)) {
         let mut members = self.members.get(service).cloned().unwrap_or_default();
-        change(&mut members);
+        update(&mut members);
         if members.is_empty() || service.is_empty() {
             self.members.remove(service);
         } else {
@@ -31,24 +31,24 @@ impl MeshWorld {
         }
     }
 
-    pub(super) fn forget(&mut self, name: &(Arc<str>, Tags)) {
-        match self.named.get_mut(name) {
+    pub(super) fn release_route_subset(&mut self, name: &(Arc<str>, Tags)) {
+        match self.route_subsets.get_mut(name) {
             Some(count) if *count > 1 => *count -= 1,
             _ => {
-                self.named.remove(name);
+                self.route_subsets.remove(name);
             }
         }
     }
 
-    /// The tag sets that routes name for a service, by its name or by `*`.
-    pub(super) fn named_for(&self, service: &str) -> BTreeSet<Tags> {
-        let of = |name: &str| {
+    /// Returns the tag sets that routes select for a service, by name or through `*`.
+    pub(super) fn route_subsets_for(&self, service: &str) -> BTreeSet<Tags> {
+        let by_name = |name: &str| {
             let from = (Arc::<str>::from(name), Tags::new());
             let name = from.0.clone();
-            let range = self.named.range((Bound::Included(from), Bound::Unbounded));
-            let of_name = range.take_while(move |((of, _), _)| *of == name);
-            of_name.map(|((_, tags), _)| tags.clone()).collect::<Vec<_>>()
+            let range = self.route_subsets.range((Bound::Included(from), Bound::Unbounded));
+            let entries = range.take_while(move |((by_name, _), _)| *by_name == name);
+            entries.map(|((_, tags), _)| tags.clone()).collect::<Vec<_>>()
         };
-        of(service).into_iter().chain(of("*")).collect()
+        by_name(service).into_iter().chain(by_name("*")).collect()
     }
 }

@@ -1,22 +1,22 @@
-//! What the generators look up, kept up to date at the cost of each change.
+//! An incrementally updated index of a zone's state, the input for planning proxies.
 //!
 //! ```text
-//! Snapshot, Delta ──update──► World ── services (instances, other zones' offers) ──► subsets, doors
+//! Snapshot, Delta ──update──► World ── services (local and remote endpoints) ──► subsets, SNI routes
 //!                                   ── dataplanes, ingresses, policies
 //! ```
 //!
-//! A clone shares everything (persistent maps): one task updates, and publishes clones to the tasks of the
-//! proxies. Not here: what a proxy makes of it (`plan`).
+//! Clones are cheap because the maps are persistent. One task applies updates and publishes clones
+//! to the per-proxy tasks, which pass them to `plan`.
 
 mod address;
-mod doors;
+mod affected;
+mod available;
 mod drain;
-mod follow;
 mod members;
-mod offers;
 mod service;
+mod sni_routes;
 mod subset;
-mod touch;
+mod update;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -32,16 +32,16 @@ use higuma_policy::{Labels, Policies, Proxy};
 use imbl::{OrdMap, OrdSet};
 
 pub use address::Hosts;
-pub use drain::{Undrained, undrained};
-pub use offers::{Offered, offered};
-pub use touch::{ServiceKey, Touched};
+pub use affected::{Affected, ServiceKey};
+pub use available::{AvailableServices, available_services};
+pub use drain::{UndrainedService, undrained};
 
-pub(crate) use doors::Door;
-pub(crate) use service::Terms;
+pub(crate) use affected::tags;
+pub(crate) use service::MeshSettings;
+pub(crate) use sni_routes::SniRoute;
 pub(crate) use subset::{Endpoint, Localities, Subset};
-pub(crate) use touch::tags;
 
-use crate::envoy::Shared;
+use crate::envoy::ResourceCache;
 use crate::proxy::Problem;
 use service::{Members, Service};
 
@@ -49,8 +49,8 @@ use service::{Members, Service};
 /// zones have a single control plane.
 const REPLICAS_WITHOUT_ECDS: ClusterVersion = ClusterVersion(8);
 
-/// Where a configuration stands: the owner's version (the global's, as far as this zone has
-/// followed it) and the local one.
+/// The versions behind a configuration: the last global version synced to this zone (`owner`), and
+/// the local version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Versions {
     pub owner: u64,
@@ -58,13 +58,13 @@ pub struct Versions {
 }
 
 impl Versions {
-    pub fn of(snapshot: &Snapshot) -> Self {
+    pub fn from_snapshot(snapshot: &Snapshot) -> Self {
         let owner = snapshot.upstream().map_or(0, |upstream| upstream.version);
         Self { owner, local: snapshot.version() }
     }
 }
 
-/// What the configurations of a zone's proxies are made of.
+/// The indexed state from which a zone's proxies are configured.
 #[derive(Debug, Clone)]
 pub struct World {
     zone: Arc<str>,
@@ -73,54 +73,54 @@ pub struct World {
     ecds: bool,
     meshes: OrdMap<Arc<str>, MeshWorld>,
     ingresses: OrdMap<Key, Arc<Ingress>>,
-    /// How zones are to be treated of which something is said.
-    statuses: OrdMap<Arc<str>, ZoneStatus>,
-    /// Host names of services, with their addresses and holders.
+    /// The status of each zone that has one.
+    zone_statuses: OrdMap<Arc<str>, ZoneStatus>,
+    /// Service host names, with their VIPs and owners.
     vips: OrdMap<Arc<str>, Arc<Vip>>,
-    /// The addresses of the DNS names that proxies have in place of an IP address.
+    /// Resolved addresses of the DNS names that proxies use instead of an IP address.
     hosts: Arc<Hosts>,
-    /// Who has which.
-    named_hosts: OrdSet<(Key, Arc<str>)>,
-    /// What single resources got wrong, whoever asks.
-    faults: OrdMap<Key, Arc<[Problem]>>,
-    /// Messages that proxies have in common, made from the rest.
-    shared: Arc<Shared>,
+    /// The DNS names that each proxy uses.
+    host_refs: OrdSet<(Key, Arc<str>)>,
+    /// Problems of individual resources, independent of any proxy.
+    problems: OrdMap<Key, Arc<[Problem]>>,
+    /// Encoded resources shared between proxies.
+    cache: Arc<ResourceCache>,
 }
 
-/// Whom a host name leads to that a service asks for.
-pub(crate) enum Held {
-    /// It has the name, at this address.
-    At(Ipv4Addr),
-    /// Another service of the mesh has it.
-    By(String),
+/// The result of a service's claim to a host name.
+pub(crate) enum VipClaim {
+    /// The service owns the name, which has this VIP.
+    Owned(Ipv4Addr),
+    /// Another service in the mesh owns the name.
+    TakenBy(String),
 }
 
-/// One mesh.
+/// The indexed state of one mesh.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MeshWorld {
     pub(crate) spec: Option<Arc<Mesh>>,
-    /// How far its proxies have followed its mTLS, where that is written down.
+    /// The stored progress of the mTLS rollout, if any.
     progress: Option<Arc<MtlsProgress>>,
-    /// How they talk to each other now.
+    /// The mTLS state in effect.
     pub(crate) mtls: Arc<MtlsProgress>,
-    /// What permissions know the proxies' metrics by. None: they serve none.
+    /// Tags by which permissions select the metrics endpoint, or `None` if metrics are disabled.
     metrics_tags: Option<Arc<Tags>>,
     pub(crate) dataplanes: OrdMap<Key, Arc<Dataplane>>,
-    /// The labels of each of them.
+    /// The Dataplane resources, kept for their labels.
     labels: OrdMap<Key, Arc<Resource>>,
-    /// The services that each of them stands for.
-    stand_for: OrdSet<(Arc<str>, Key)>,
+    /// Index of Dataplanes by service.
+    by_service: OrdSet<(Arc<str>, Key)>,
     pub(crate) permissions: OrdMap<Key, Arc<Legacy<TrafficPermission>>>,
     pub(crate) routes: OrdMap<Key, Arc<Legacy<TrafficRoute>>>,
-    /// Those with a targetRef.
+    /// The `targetRef` policies.
     pub(crate) policies: Policies<Key>,
     services: OrdMap<Arc<str>, Arc<Service>>,
     members: OrdMap<Arc<str>, Members>,
-    /// Services and tag sets that routes name as destinations, with the number of times.
-    named: OrdMap<(Arc<str>, Tags), usize>,
+    /// Reference counts of the subsets that routes use as destinations.
+    route_subsets: OrdMap<(Arc<str>, Tags), usize>,
 }
 
-/// A ZoneIngress and the zone that it leads into.
+/// A ZoneIngress and the zone that it belongs to.
 #[derive(Debug)]
 pub(crate) struct Ingress {
     pub(crate) key: Key,
@@ -130,8 +130,8 @@ pub(crate) struct Ingress {
 }
 
 impl World {
-    /// The world of a zone over a whole snapshot. Where all proxies are on one host, they may have
-    /// loopback addresses.
+    /// Indexes a full snapshot for `zone`. `loopback` can allow loopback addresses for single-host
+    /// deployments.
     pub fn new(zone: &str, loopback: Loopback, snapshot: &Snapshot) -> Self {
         let mut world = Self {
             zone: zone.into(),
@@ -140,55 +140,56 @@ impl World {
             ecds: snapshot.cluster_version() != REPLICAS_WITHOUT_ECDS,
             meshes: OrdMap::new(),
             ingresses: OrdMap::new(),
-            statuses: OrdMap::new(),
+            zone_statuses: OrdMap::new(),
             vips: OrdMap::new(),
             hosts: Arc::default(),
-            named_hosts: OrdSet::new(),
-            faults: OrdMap::new(),
-            shared: Arc::default(),
+            host_refs: OrdSet::new(),
+            problems: OrdMap::new(),
+            cache: Arc::default(),
         };
         let delta = Delta { upserts: snapshot.iter().cloned().collect(), removed: Vec::new() };
-        world.take_in(&delta);
-        world.versions = Versions::of(snapshot);
+        world.index(&delta);
+        world.versions = Versions::from_snapshot(snapshot);
         world
     }
 
-    /// Follows `delta` to `snapshot`, and says whose configuration that may alter. The cost follows the delta;
-    /// a change of a Mesh concerns all services of the mesh.
-    pub fn update(&mut self, snapshot: &Snapshot, delta: &Delta) -> Touched {
-        let mut touched = self.apply(delta);
+    /// Applies `delta`, which results in `snapshot`, and returns the affected proxies. The cost is
+    /// proportional to the delta, except that a Mesh change affects all of its services.
+    pub fn update(&mut self, snapshot: &Snapshot, delta: &Delta) -> Affected {
+        let mut affected = self.apply(delta);
         let ecds = snapshot.cluster_version() != REPLICAS_WITHOUT_ECDS;
         if std::mem::replace(&mut self.ecds, ecds) != ecds {
-            touched.meshes.extend(self.meshes.keys().cloned());
+            affected.meshes.extend(self.meshes.keys().cloned());
         }
-        self.versions = Versions::of(snapshot);
-        touched
+        self.versions = Versions::from_snapshot(snapshot);
+        affected
     }
 
     pub fn zone(&self) -> &str {
         &self.zone
     }
 
-    /// The versions of the snapshot that the world stands at.
+    /// Returns the versions of the last applied snapshot.
     pub fn versions(&self) -> Versions {
         self.versions
     }
 
-    /// Everything that is wrong with single resources, whichever proxy they concern.
+    /// Returns the problems of all individual resources.
     pub fn problems(&self) -> impl Iterator<Item = &Problem> {
-        self.faults.values().flat_map(|problems| problems.iter())
+        self.problems.values().flat_map(|problems| problems.iter())
     }
 
-    /// How the proxies of a mesh talk to each other; those that take or send mTLS need an
+    /// Returns a mesh's mTLS state. Proxies that accept or send mTLS need an
     /// [`Identity`](crate::Identity).
     pub fn mtls(&self, mesh: &str) -> Option<&MtlsProgress> {
         self.mesh(mesh).map(|mesh| &*mesh.mtls)
     }
 
-    /// The meshes whose proxies are to take a step, and which one. The first is to write down where they stand.
+    /// Returns the next mTLS rollout step of each mesh that has one. The first step records the
+    /// current state.
     pub fn mtls_steps(&self) -> impl Iterator<Item = (&Arc<str>, MtlsProgress)> {
         self.meshes.iter().filter_map(|(name, mesh)| {
-            let goal = MtlsProgress::goal(mesh.spec.as_ref()?);
+            let goal = MtlsProgress::target(mesh.spec.as_ref()?);
             let step = match &mesh.progress {
                 Some(progress) => progress.next(&goal)?,
                 None => goal,
@@ -201,8 +202,8 @@ impl World {
         self.ecds
     }
 
-    pub(crate) fn shared(&self) -> &Shared {
-        &self.shared
+    pub(crate) fn cache(&self) -> &ResourceCache {
+        &self.cache
     }
 
     pub(crate) fn mesh(&self, mesh: &str) -> Option<&MeshWorld> {
@@ -217,77 +218,83 @@ impl World {
         self.ingresses.get(key)
     }
 
-    /// [`vips`](Self::vips) as a value that is cheap to clone and to compare with an earlier one.
+    /// Returns [`vips`](Self::vips) as a map that is cheap to clone and compare.
     pub fn vip_table(&self) -> &OrdMap<Arc<str>, Arc<Vip>> {
         &self.vips
     }
 
-    /// All host names of services, with their addresses and holders.
+    /// Returns all service host names, with their VIPs and owners.
     pub fn vips(&self) -> impl Iterator<Item = (&str, &Vip)> + Clone {
         self.vips.iter().map(|(name, vip)| (&**name, &**vip))
     }
 
-    /// The host names of a service, as far as the zone has given them addresses.
-    pub(crate) fn addresses(
+    /// Returns the service's host names that have been allocated a VIP.
+    pub(crate) fn vip_claims(
         &self,
         mesh: &str,
         service: &str,
-    ) -> impl Iterator<Item = (String, Held)> {
+    ) -> impl Iterator<Item = (String, VipClaim)> {
         vip::names(service).filter_map(move |name| {
             let vip = self.vips.get(&*name)?;
-            let held = match vip.services.get(mesh) {
-                Some(holder) if holder != service => Held::By(holder.clone()),
-                _ => Held::At(vip.address),
+            let claim = match vip.services.get(mesh) {
+                Some(owner) if owner != service => VipClaim::TakenBy(owner.clone()),
+                _ => VipClaim::Owned(vip.address),
             };
-            Some((name, held))
+            Some((name, claim))
         })
     }
 
-    /// What is wrong with a resource itself.
-    pub fn faults(&self, key: &Key) -> &[Problem] {
-        self.faults.get(key).map_or(&[], |problems| problems)
+    /// Returns the problems of one resource.
+    pub fn problems_for(&self, key: &Key) -> &[Problem] {
+        self.problems.get(key).map_or(&[], |problems| problems)
     }
 
-    /// What is wrong with the policies of a mesh.
-    pub(crate) fn policy_faults<'a>(&'a self, mesh: &'a str) -> impl Iterator<Item = &'a Problem> {
+    /// Returns the problems of a mesh and its policies.
+    pub(crate) fn policy_problems<'a>(
+        &'a self,
+        mesh: &'a str,
+    ) -> impl Iterator<Item = &'a Problem> {
         let policy = |kind: Kind| {
             matches!(kind, Kind::TrafficPermission | Kind::TrafficRoute)
                 || kind.info().policy.is_some()
         };
-        let of_mesh = move |key: &Key| {
+        let in_mesh = move |key: &Key| {
             key.mesh() == mesh && policy(key.kind()) || *key == Key::mesh_resource(mesh)
         };
-        self.faults.iter().filter(move |(key, _)| of_mesh(key)).flat_map(|(_, found)| found.iter())
+        self.problems
+            .iter()
+            .filter(move |(key, _)| in_mesh(key))
+            .flat_map(|(_, problems)| problems.iter())
     }
 
-    /// A service that nobody has.
-    pub(crate) fn nobody(&self, mesh: &str, service: &str) -> Service {
+    /// Returns a service without instances.
+    pub(crate) fn empty_service(&self, mesh: &str, service: &str) -> Service {
         let empty = MeshWorld::default();
-        let terms = self.terms(&mesh.into(), self.mesh(mesh).unwrap_or(&empty));
-        Service::new(&service.into(), &terms, Members::default(), BTreeSet::new())
+        let settings = self.settings(&mesh.into(), self.mesh(mesh).unwrap_or(&empty));
+        Service::new(&service.into(), &settings, Members::default(), BTreeSet::new())
     }
 
-    fn terms(&self, name: &Arc<str>, mesh: &MeshWorld) -> Terms {
-        Terms {
+    fn settings(&self, name: &Arc<str>, mesh: &MeshWorld) -> MeshSettings {
+        MeshSettings {
             mesh: name.clone(),
             zone: self.zone.clone(),
             mtls: mesh.mtls.sends_tls,
-            local_first: mesh.spec.as_ref().is_some_and(|spec| spec.prefers_local_zone()),
+            locality_aware: mesh.spec.as_ref().is_some_and(|spec| spec.prefers_local_zone()),
         }
     }
 }
 
 impl MeshWorld {
-    /// Works out what follows from the Mesh, and from how far proxies have followed it.
-    fn settle(&mut self) {
-        let goal = || self.spec.as_ref().map(|mesh| Arc::new(MtlsProgress::goal(mesh)));
+    /// Recomputes the fields derived from the Mesh and its mTLS progress.
+    fn recompute(&mut self) {
+        let goal = || self.spec.as_ref().map(|mesh| Arc::new(MtlsProgress::target(mesh)));
         self.mtls = self.progress.clone().or_else(goal).unwrap_or_default();
         let metrics = self.spec.as_ref().and_then(|mesh| mesh.metrics.as_ref()?.enabled());
         let tags = |conf: Option<&Prometheus>| conf.cloned().unwrap_or_default().tags();
         self.metrics_tags = metrics.map(|backend| Arc::new(tags(backend.conf.as_ref())));
     }
 
-    /// How a proxy serves metrics, if it does.
+    /// Returns a proxy's metrics configuration, if metrics are enabled.
     pub(crate) fn metrics(&self, dataplane: &Dataplane) -> Option<(Prometheus, &Arc<Tags>)> {
         let enabled = self.spec.as_ref()?.metrics.as_ref()?.enabled()?;
         let conf = enabled.conf.clone().unwrap_or_default();
@@ -302,19 +309,20 @@ impl MeshWorld {
         self.services.values()
     }
 
-    /// A proxy as policies see it. Its metrics are its last inbound, if it serves any.
+    /// Returns the view of a proxy used for policy matching. The metrics endpoint, if any, is the
+    /// last inbound.
     pub(crate) fn proxy<'a>(&'a self, key: &'a Key, dataplane: &'a Dataplane) -> Proxy<'a> {
-        static NONE: Labels = Labels::new();
+        static NO_LABELS: Labels = Labels::new();
         let resource = self.labels.get(key);
         let name = resource.map_or_else(|| key.name(), |resource| resource.name_at_owner());
-        let labels = resource.map_or(&NONE, |resource| &resource.labels);
+        let labels = resource.map_or(&NO_LABELS, |resource| &resource.labels);
         dataplane.to_proxy(name, labels, self.metrics_tags.as_deref())
     }
 
-    /// The proxies of a service.
-    fn standing_for<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Key> {
+    /// Returns the Dataplanes of a service.
+    fn dataplanes_for<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Key> {
         let from = (Arc::<str>::from(service), Key::new(Kind::ALL[0], "", ""));
-        let range = self.stand_for.range((Bound::Included(from), Bound::Unbounded));
-        range.take_while(move |(of, _)| **of == *service).map(|(_, key)| key)
+        let range = self.by_service.range((Bound::Included(from), Bound::Unbounded));
+        range.take_while(move |(name, _)| **name == *service).map(|(_, key)| key)
     }
 }

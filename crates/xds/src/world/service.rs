@@ -1,5 +1,5 @@
-//! One service of a mesh as a zone sees it: its instances here, and the ingresses of the zones that
-//! have it too.
+//! A service as seen from one zone: its local instances and the ingresses of other zones that run
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -7,20 +7,20 @@ use std::sync::{Arc, OnceLock};
 
 use higuma_model::Key;
 use higuma_model::spec::{PROTOCOL_TAG, Protocol, Tags, ZoneStatus};
-use higuma_policy::narrowing;
+use higuma_policy::subset_tags;
 use imbl::OrdMap;
 
-use super::doors::{Door, doors};
+use super::sni_routes::{SniRoute, sni_routes};
 use super::subset::Subset;
 
-/// What holds for all services of a mesh.
+/// Settings common to all services of a mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Terms {
+pub(crate) struct MeshSettings {
     pub(crate) mesh: Arc<str>,
     pub(crate) zone: Arc<str>,
     pub(crate) mtls: bool,
-    /// Other zones only when this one has nothing healthy.
-    pub(crate) local_first: bool,
+    /// Whether other zones are used only for failover.
+    pub(crate) locality_aware: bool,
 }
 
 /// An inbound of a Dataplane of this zone.
@@ -29,17 +29,17 @@ pub(crate) struct Instance {
     pub(crate) dataplane: Key,
     pub(crate) address: IpAddr,
     pub(crate) port: u16,
-    /// Shared by instances that have the same.
+    /// Shared between instances with equal tags.
     pub(crate) tags: Arc<Tags>,
-    /// The application answers, as far as its proxy knows.
+    /// Whether the proxy last reported the application as healthy.
     pub(crate) ready: bool,
     /// Its proxy lost contact with the control plane, and may or may not be running.
     pub(crate) silent: bool,
 }
 
-/// What another zone offers of a service through one ingress: full tag sets and their instances.
+/// A service's tag sets and instance counts behind one ingress of another zone.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Offer {
+pub(crate) struct RemoteEndpoints {
     pub(crate) ingress: Key,
     pub(crate) zone: Arc<str>,
     pub(crate) status: ZoneStatus,
@@ -51,33 +51,33 @@ pub(crate) struct Offer {
     pub(crate) sets: Vec<(Tags, u32)>,
 }
 
-/// A service. Changed only by replacing it, so what was made of it stays true.
+/// An immutable service. Updates replace it, so derived values can be cached.
 #[derive(Debug)]
 pub(crate) struct Service {
     pub(crate) name: Arc<str>,
-    pub(crate) terms: Terms,
+    pub(crate) settings: MeshSettings,
     pub(crate) members: Members,
-    /// By the tags that routes name, and the whole of it; others are made for the proxy that asks.
+    /// Cached subsets: the whole service and those that routes select. Others are built on demand.
     subsets: BTreeMap<Tags, OnceLock<Arc<Subset>>>,
-    doors: OnceLock<Arc<[Arc<Door>]>>,
+    sni_routes: OnceLock<Arc<[Arc<SniRoute>]>>,
 }
 
-/// Who stands behind a service.
+/// The local instances and remote endpoints of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Members {
     pub(crate) instances: OrdMap<InstanceId, Arc<Instance>>,
-    /// The distinct tag sets of the instances, and how many have each.
+    /// Instance counts by distinct tag set.
     pub(crate) sets: OrdMap<Arc<Tags>, Count>,
-    pub(crate) offers: OrdMap<Key, Arc<Offer>>,
+    pub(crate) remotes: OrdMap<Key, Arc<RemoteEndpoints>>,
 }
 
-/// A Dataplane and the place of one of its inbounds.
+/// A Dataplane key and an inbound index.
 pub(crate) type InstanceId = (Key, usize);
 
 /// Instances with one tag set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Count {
-    pub(crate) all: u32,
+    pub(crate) total: u32,
     pub(crate) ready: u32,
     /// The ready instances that are silent.
     pub(crate) silent: u32,
@@ -85,119 +85,126 @@ pub(crate) struct Count {
 
 impl Members {
     pub(crate) fn is_empty(&self) -> bool {
-        self.instances.is_empty() && self.offers.is_empty()
+        self.instances.is_empty() && self.remotes.is_empty()
     }
 
-    pub(crate) fn join(&mut self, id: InstanceId, mut instance: Instance) {
-        self.leave(&id);
+    pub(crate) fn insert(&mut self, id: InstanceId, mut instance: Instance) {
+        self.remove(&id);
         if let Some((shared, _)) = self.sets.get_key_value(&instance.tags) {
             instance.tags = shared.clone();
         }
         let count = self.sets.entry(instance.tags.clone()).or_default();
-        count.all += 1;
+        count.total += 1;
         count.ready += u32::from(instance.ready);
         count.silent += u32::from(instance.ready && instance.silent);
         self.instances.insert(id, Arc::new(instance));
     }
 
-    pub(crate) fn leave(&mut self, id: &InstanceId) {
+    pub(crate) fn remove(&mut self, id: &InstanceId) {
         let Some(instance) = self.instances.remove(id) else { return };
         let Some(count) = self.sets.get_mut(&instance.tags) else { return };
-        count.all -= 1;
+        count.total -= 1;
         count.ready -= u32::from(instance.ready);
         count.silent -= u32::from(instance.ready && instance.silent);
-        if count.all == 0 {
+        if count.total == 0 {
             self.sets.remove(&instance.tags);
         }
     }
 }
 
-/// In what a service is not as it was.
+/// The difference between two versions of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Difference {
-    /// Something is.
+pub(crate) struct ServiceDiff {
+    /// Whether anything changed.
     pub(crate) any: bool,
-    /// What the configurations of its clients say beside endpoints.
+    /// Whether client configuration other than endpoints changed.
     pub(crate) for_clients: bool,
-    /// The doors that an ingress opens for it.
-    pub(crate) doors: bool,
+    /// Whether the set of SNI routes changed.
+    pub(crate) sni_routes: bool,
 }
 
-impl Difference {
-    pub(crate) const NONE: Self = Self { any: false, for_clients: false, doors: false };
+impl ServiceDiff {
+    pub(crate) const NONE: Self = Self { any: false, for_clients: false, sni_routes: false };
 
     pub(crate) fn between(before: Option<&Service>, after: Option<&Service>) -> Self {
         let (Some(before), Some(after)) = (before, after) else {
             let any = before.is_some() || after.is_some();
-            return Self { any, for_clients: any, doors: any };
+            return Self { any, for_clients: any, sni_routes: any };
         };
-        let for_clients = before.terms != after.terms || before.protocol() != after.protocol();
-        let doors = before.terms != after.terms
+        let for_clients =
+            before.settings != after.settings || before.protocol() != after.protocol();
+        let sni_routes = before.settings != after.settings
             || !before.subsets.keys().eq(after.subsets.keys())
             || !before.members.sets.keys().eq(after.members.sets.keys());
-        Self { any: for_clients || doors || before.members != after.members, for_clients, doors }
+        Self {
+            any: for_clients || sni_routes || before.members != after.members,
+            for_clients,
+            sni_routes,
+        }
     }
 }
 
-/// Whether a full tag set has all that is wanted.
-pub(crate) fn includes(tags: &Tags, wanted: &Tags) -> bool {
-    wanted.iter().all(|(key, value)| tags.get(key) == Some(value))
+/// Returns whether `tags` contains every tag in `selector`.
+pub(crate) fn includes(tags: &Tags, selector: &Tags) -> bool {
+    selector.iter().all(|(key, value)| tags.get(key) == Some(value))
 }
 
 impl Service {
-    /// `named` are the tag sets that routes of the mesh name for this service.
+    /// Creates a service. `route_subsets` are the tag sets that routes select for it.
     pub(crate) fn new(
         name: &Arc<str>,
-        terms: &Terms,
+        settings: &MeshSettings,
         members: Members,
-        named: BTreeSet<Tags>,
+        route_subsets: BTreeSet<Tags>,
     ) -> Self {
-        let all = named.into_iter().chain([Tags::new()]);
+        let all = route_subsets.into_iter().chain([Tags::new()]);
         Self {
             name: name.clone(),
-            terms: terms.clone(),
+            settings: settings.clone(),
             members,
             subsets: all.map(|tags| (tags, OnceLock::new())).collect(),
-            doors: OnceLock::new(),
+            sni_routes: OnceLock::new(),
         }
     }
 
-    /// The instances with these tags (without the service's own).
+    /// Returns the subset that matches `tags`, which exclude the service tag.
     pub(crate) fn subset(&self, tags: &Tags) -> Arc<Subset> {
-        let make = || Arc::new(Subset::new(self, tags));
-        self.subsets.get(tags).map_or_else(make, |subset| subset.get_or_init(make).clone())
+        let build = || Arc::new(Subset::new(self, tags));
+        self.subsets.get(tags).map_or_else(build, |subset| subset.get_or_init(build).clone())
     }
 
-    /// All subsets that its clients share.
+    /// Returns the cached subsets that all clients share.
     pub(crate) fn shared_subsets(&self) -> impl Iterator<Item = Arc<Subset>> {
         self.subsets.keys().map(|tags| self.subset(tags))
     }
 
-    /// What the ingress of this zone opens for the service.
-    pub(crate) fn doors(&self) -> &Arc<[Arc<Door>]> {
-        self.doors.get_or_init(|| doors(self, self.subsets.keys()))
+    /// Returns the service's SNI routes for this zone's ingress.
+    pub(crate) fn sni_routes(&self) -> &Arc<[Arc<SniRoute>]> {
+        self.sni_routes.get_or_init(|| sni_routes(self, self.subsets.keys()))
     }
 
-    /// The protocol that the ready instances have in common, or all if none is ready; `None` without
-    /// instances. A change closes connections, so an instance that gets no traffic must not cause one.
+    /// Returns the common protocol of the ready instances, or of all if none is ready. A change
+    /// closes connections, so an instance that gets no traffic must not cause one.
     pub(crate) fn protocol(&self) -> Option<Protocol> {
-        let of = |tags: &Tags| {
+        let from_tags = |tags: &Tags| {
             tags.get(PROTOCOL_TAG).map_or(Protocol::Tcp, |tag| Protocol::from_tag(tag))
         };
         let sets = &self.members.sets;
-        let here = sets.iter().filter(|(_, count)| count.ready > 0).map(|(tags, _)| of(tags));
-        let there = self.offers().flat_map(|offer| offer.sets.iter().map(|(tags, _)| of(tags)));
-        here.chain(there).min().or_else(|| sets.keys().map(|tags| of(tags)).min())
+        let local =
+            sets.iter().filter(|(_, count)| count.ready > 0).map(|(tags, _)| from_tags(tags));
+        let remote =
+            self.remotes().flat_map(|remote| remote.sets.iter().map(|(tags, _)| from_tags(tags)));
+        local.chain(remote).min().or_else(|| sets.keys().map(|tags| from_tags(tags)).min())
     }
 
-    /// What other zones offer; they are reached by mTLS only.
-    pub(crate) fn offers(&self) -> impl Iterator<Item = &Arc<Offer>> {
-        self.members.offers.values().filter(|_| self.terms.mtls)
+    /// Returns the endpoints in other zones, which are reachable only with mTLS.
+    pub(crate) fn remotes(&self) -> impl Iterator<Item = &Arc<RemoteEndpoints>> {
+        self.members.remotes.values().filter(|_| self.settings.mtls)
     }
 
-    /// The distinct tag sets of the instances here, each without the service's own tag.
+    /// Returns the distinct tag sets of the local instances, without the service tag.
     pub(crate) fn tag_sets(&self) -> BTreeSet<Tags> {
-        self.members.sets.keys().map(|tags| narrowing(tags)).collect()
+        self.members.sets.keys().map(|tags| subset_tags(tags)).collect()
     }
 }
 
@@ -206,19 +213,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unready_instance_does_not_change_the_protocol() {
+    fn unready_instance_does_not_change_protocol() {
         let protocol = |instances: &[(&str, bool)]| {
             let mut members = Members::default();
             for (protocol, ready) in instances {
                 let tags: Tags =
                     [(PROTOCOL_TAG.to_owned(), (*protocol).to_owned())].into_iter().collect();
-                members
-                    .sets
-                    .insert(Arc::new(tags), Count { all: 1, ready: u32::from(*ready), silent: 0 });
+                members.sets.insert(
+                    Arc::new(tags),
+                    Count { total: 1, ready: u32::from(*ready), silent: 0 },
+                );
             }
-            let terms =
-                Terms { mesh: "m".into(), zone: "east".into(), mtls: true, local_first: false };
-            Service::new(&"api".into(), &terms, members, BTreeSet::new()).protocol()
+            let settings = MeshSettings {
+                mesh: "m".into(),
+                zone: "east".into(),
+                mtls: true,
+                locality_aware: false,
+            };
+            Service::new(&"api".into(), &settings, members, BTreeSet::new()).protocol()
         };
         assert_eq!(protocol(&[("http", true), ("tcp", false)]), Some(Protocol::Http));
         assert_eq!(protocol(&[("http", true), ("tcp", true)]), Some(Protocol::Tcp));

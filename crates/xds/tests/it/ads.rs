@@ -1,5 +1,4 @@
-//! A control plane of a few lines for tests: the world, the generator and the session over a real
-//! stream, with TLS.
+//! A minimal test control plane that serves delta ADS over TLS.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -16,53 +15,53 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::transport::{Server, ServerTlsConfig};
 use tonic::{Request, Response, Status, Streaming};
 
-/// Far longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Generous enough for a heavily loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// By node: the local version that it runs in full, and what it refused.
+/// The acknowledged local version and the NACKs of each node.
 type Progress = BTreeMap<String, (u64, Vec<String>)>;
 
 pub(crate) struct ControlPlane {
     pub(crate) port: u16,
-    /// While it is false, streams wait before a response with routes.
+    /// While false, streams block before sending an RDS response.
     pub(crate) routes: watch::Sender<bool>,
     state: watch::Sender<State>,
     progress: watch::Receiver<Progress>,
     _tasks: JoinSet<()>,
 }
 
-/// What its streams are about.
+/// The state that all streams serve.
 struct State {
     snapshot: Snapshot,
     world: World,
     restarts: u32,
 }
 
-/// Certificates of this test: the control plane's, and those of the mesh.
+/// A test CA for both control plane and workload certificates.
 pub(crate) struct Authority {
     pub(crate) pem: String,
-    /// What its proxies take from others: certificates of these.
+    /// The roots that its proxies trust.
     pub(crate) trusted: String,
-    /// And none that these lists name.
+    /// The CRLs that its proxies enforce.
     pub(crate) revoked: String,
-    /// What its proxies show after their own certificate.
-    above: String,
+    /// Appended to each leaf certificate.
+    intermediate_pem: String,
     issuer: rcgen::Issuer<'static, rcgen::KeyPair>,
 }
 
 impl Authority {
     pub(crate) fn new() -> Self {
-        Self::named("a mesh")
+        Self::named("test mesh")
     }
 
-    /// Two of one name cannot be told apart where both are trusted.
+    /// Creates a root CA. Roots that are trusted together need distinct names.
     pub(crate) fn named(name: &str) -> Self {
-        // As Kuma's roots, and the first ones here: no CA below them, by the letter.
+        // Path length 0, like Kuma's roots and early Higuma roots.
         let params = Self::params(name);
         let key = rcgen::KeyPair::generate().unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
-        let (trusted, revoked, above) = (pem.clone(), String::new(), String::new());
-        Self { trusted, pem, revoked, above, issuer: rcgen::Issuer::new(params, key) }
+        let (trusted, revoked, intermediate_pem) = (pem.clone(), String::new(), String::new());
+        Self { trusted, pem, revoked, intermediate_pem, issuer: rcgen::Issuer::new(params, key) }
     }
 
     fn params(name: &str) -> rcgen::CertificateParams {
@@ -74,20 +73,21 @@ impl Authority {
         params
     }
 
-    /// A zone's CA, which this one vouches for.
-    pub(crate) fn of_zone(&self, zone: &str) -> Self {
+    /// Issues an intermediate CA for a zone.
+    pub(crate) fn zone_ca(&self, zone: &str) -> Self {
         let params = Self::params(zone);
         let key = rcgen::KeyPair::generate().unwrap();
-        let above = params.signed_by(&key, &self.issuer).unwrap().pem();
+        let intermediate_pem = params.signed_by(&key, &self.issuer).unwrap().pem();
         let (pem, trusted, revoked) = (self.pem.clone(), self.pem.clone(), String::new());
-        Self { pem, trusted, revoked, above, issuer: rcgen::Issuer::new(params, key) }
+        Self { pem, trusted, revoked, intermediate_pem, issuer: rcgen::Issuer::new(params, key) }
     }
 
-    /// The list of what this CA revoked: the CAs of these zones.
+    /// Returns a CRL that revokes these zone CAs.
     pub(crate) fn revoke(&self, zones: &[&Self]) -> String {
         let now = time::OffsetDateTime::now_utc();
         let revoked = |zone: &&Self| {
-            let (_, pem) = x509_parser::pem::parse_x509_pem(zone.above.as_bytes()).unwrap();
+            let (_, pem) =
+                x509_parser::pem::parse_x509_pem(zone.intermediate_pem.as_bytes()).unwrap();
             let serial = pem.parse_x509().unwrap().serial.to_bytes_be();
             let (serial_number, reason_code) = (rcgen::SerialNumber::from(serial), None);
             let (revocation_time, invalidity_date) = (now, None);
@@ -98,7 +98,7 @@ impl Authority {
                 invalidity_date,
             }
         };
-        let list = rcgen::CertificateRevocationListParams {
+        let crl = rcgen::CertificateRevocationListParams {
             this_update: now - time::Duration::HOUR,
             next_update: now + time::Duration::DAY,
             crl_number: 1_u64.into(),
@@ -106,7 +106,7 @@ impl Authority {
             revoked_certs: zones.iter().map(revoked).collect(),
             key_identifier_method: rcgen::KeyIdMethod::Sha256,
         };
-        list.signed_by(&self.issuer).unwrap().pem().unwrap()
+        crl.signed_by(&self.issuer).unwrap().pem().unwrap()
     }
 
     pub(crate) fn identity(&self, names: Vec<rcgen::SanType>) -> Identity {
@@ -116,10 +116,12 @@ impl Authority {
         let key = rcgen::KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         Identity {
-            cert_chain_pem: format!("{}{}", certificate.pem(), self.above).as_bytes().into(),
+            cert_chain_pem: format!("{}{}", certificate.pem(), self.intermediate_pem)
+                .as_bytes()
+                .into(),
             key_pem: key.serialize_pem().as_bytes().into(),
             ca_pem: self.trusted.as_bytes().into(),
-            revoked_pem: self.revoked.as_bytes().into(),
+            crl_pem: self.revoked.as_bytes().into(),
         }
     }
 }
@@ -128,23 +130,24 @@ impl ControlPlane {
     pub(crate) async fn start(zone: &str, snapshot: Snapshot, authority: &Arc<Authority>) -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let own = authority.identity(vec![rcgen::SanType::IpAddress([127, 0, 0, 1].into())]);
-        let own = tonic::transport::Identity::from_pem(own.cert_chain_pem, own.key_pem);
+        let identity = authority.identity(vec![rcgen::SanType::IpAddress([127, 0, 0, 1].into())]);
+        let identity =
+            tonic::transport::Identity::from_pem(identity.cert_chain_pem, identity.key_pem);
         let world = World::new(zone, Loopback::Allowed, &snapshot);
-        let (state, seen) = watch::channel(State { snapshot, world, restarts: 0 });
-        let (told, progress) = watch::channel(Progress::new());
-        let (routes, may_send) = watch::channel(true);
-        let service = Streams {
-            state: seen,
-            routes: may_send,
-            told,
+        let (state, state_rx) = watch::channel(State { snapshot, world, restarts: 0 });
+        let (progress_tx, progress) = watch::channel(Progress::new());
+        let (routes, routes_rx) = watch::channel(true);
+        let service = AdsService {
+            state: state_rx,
+            routes: routes_rx,
+            progress_tx,
             authority: authority.clone(),
             streams: Mutex::new(JoinSet::new()),
         };
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
             Server::builder()
-                .tls_config(ServerTlsConfig::new().identity(own))
+                .tls_config(ServerTlsConfig::new().identity(identity))
                 .unwrap()
                 .add_service(server::AggregatedDiscoveryServiceServer::new(service))
                 .serve_with_incoming(TcpListenerStream::new(listener))
@@ -154,7 +157,7 @@ impl ControlPlane {
         Self { port, routes, state, progress, _tasks: tasks }
     }
 
-    /// Follows to another snapshot by its difference.
+    /// Updates incrementally to `snapshot`.
     pub(crate) fn set(&self, snapshot: Snapshot) {
         self.state.send_modify(|state| {
             state.world.update(&snapshot, &snapshot.since(&state.snapshot));
@@ -170,29 +173,29 @@ impl ControlPlane {
         });
     }
 
-    /// Waits until the nodes run the current version in full.
-    pub(crate) async fn converged(&self, nodes: &[&str]) {
+    /// Waits until the nodes have acknowledged the current version.
+    pub(crate) async fn wait_converged(&self, nodes: &[&str]) {
         let version = self.state.borrow().snapshot.version();
-        let runs = |progress: &Progress| {
+        let is_synced = |progress: &Progress| {
             nodes.iter().all(|node| progress.get(*node).is_some_and(|(acked, _)| *acked >= version))
         };
         let mut progress = self.progress.clone();
-        let waited = tokio::time::timeout(PATIENCE, progress.wait_for(runs)).await;
+        let result = tokio::time::timeout(TIMEOUT, progress.wait_for(is_synced)).await;
         let last = self.progress.borrow().clone();
-        assert!(waited.is_ok(), "{nodes:?} do not run version {version}: {last:?}");
+        assert!(result.is_ok(), "{nodes:?} did not acknowledge version {version}: {last:?}");
     }
 }
 
-struct Streams {
+struct AdsService {
     state: watch::Receiver<State>,
     routes: watch::Receiver<bool>,
-    told: watch::Sender<Progress>,
+    progress_tx: watch::Sender<Progress>,
     authority: Arc<Authority>,
     streams: Mutex<JoinSet<()>>,
 }
 
 #[tonic::async_trait]
-impl server::AggregatedDiscoveryService for Streams {
+impl server::AggregatedDiscoveryService for AdsService {
     type StreamAggregatedResourcesStream = ReceiverStream<Result<pb::DiscoveryResponse, Status>>;
     type DeltaAggregatedResourcesStream =
         ReceiverStream<Result<pb::DeltaDiscoveryResponse, Status>>;
@@ -212,7 +215,7 @@ impl server::AggregatedDiscoveryService for Streams {
         let stream = Stream {
             state: self.state.clone(),
             routes: self.routes.clone(),
-            told: self.told.clone(),
+            progress_tx: self.progress_tx.clone(),
             authority: self.authority.clone(),
             requests: request.into_inner(),
             responses: sender,
@@ -225,18 +228,18 @@ impl server::AggregatedDiscoveryService for Streams {
 struct Stream {
     state: watch::Receiver<State>,
     routes: watch::Receiver<bool>,
-    told: watch::Sender<Progress>,
+    progress_tx: watch::Sender<Progress>,
     authority: Arc<Authority>,
     requests: Streaming<pb::DeltaDiscoveryRequest>,
     responses: mpsc::Sender<Result<pb::DeltaDiscoveryResponse, Status>>,
 }
 
 impl Stream {
-    /// Ends with the stream.
+    /// Runs until the stream closes.
     async fn serve(mut self) {
         let Ok(Some(first)) = self.requests.message().await else { return };
-        let node = first.node.as_ref().expect("the first request names its node").id.clone();
-        let (proxy, identity) = self.who(&node);
+        let node = first.node.as_ref().expect("first request has a node").id.clone();
+        let (proxy, identity) = self.identify(&node);
         let restarts = self.state.borrow().restarts;
         let mut session = Session::new();
         let generate = |State { world, .. }: &State| {
@@ -244,12 +247,12 @@ impl Stream {
         };
         let (config, versions) = generate(&self.state.borrow_and_update());
         session.on_config(config, versions);
-        let mut next = session.on_request(&first).expect("a request that is served");
+        let mut next = session.on_request(&first).expect("valid request");
         loop {
-            self.tell(&node, &session);
+            self.report_progress(&node, &session);
             for response in next {
                 if response.type_url == ResourceType::Route.url()
-                    && self.routes.wait_for(|may| *may).await.is_err()
+                    && self.routes.wait_for(|enabled| *enabled).await.is_err()
                 {
                     return;
                 }
@@ -259,7 +262,7 @@ impl Stream {
             }
             next = tokio::select! {
                 request = self.requests.message() => match request {
-                    Ok(Some(request)) => session.on_request(&request).expect("it is served"),
+                    Ok(Some(request)) => session.on_request(&request).expect("valid request"),
                     _ => return,
                 },
                 changed = self.state.changed() => {
@@ -273,7 +276,7 @@ impl Stream {
         }
     }
 
-    fn who(&self, node: &str) -> (Proxy, Identity) {
+    fn identify(&self, node: &str) -> (Proxy, Identity) {
         let (mesh, name) = node.split_once('.').expect("mesh.name");
         let state = self.state.borrow();
         let zone: Arc<str> = state.world.zone().into();
@@ -286,8 +289,8 @@ impl Stream {
             );
         }
         let key = Key::new(Kind::Dataplane, mesh, name);
-        let dataplane = state.snapshot.get(&key).expect("a Dataplane for each proxy");
-        let dataplane: Dataplane = dataplane.decode().expect("a Dataplane");
+        let dataplane = state.snapshot.get(&key).expect("Dataplane exists");
+        let dataplane: Dataplane = dataplane.decode().expect("valid Dataplane");
         let tags = dataplane.networking.inbound.iter().flat_map(|inbound| &inbound.tags);
         let uri = |(tag, value): (&String, &String)| match tag.as_str() {
             SERVICE_TAG => format!("spiffe://{mesh}/{value}"),
@@ -302,10 +305,10 @@ impl Stream {
         )
     }
 
-    fn tell(&self, node: &str, session: &Session) {
+    fn report_progress(&self, node: &str, session: &Session) {
         let acked = session.acked_version().map_or(0, |versions| versions.local);
         let nacks = session.nacks().iter().map(|nack| format!("{nack:?}")).collect();
-        self.told.send_modify(|progress| {
+        self.progress_tx.send_modify(|progress| {
             progress.insert(node.to_owned(), (acked, nacks));
         });
     }

@@ -1,4 +1,4 @@
-//! The real Envoy reads each golden file.
+//! Validation of the golden files by a real Envoy.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,53 +14,53 @@ const HCM: &str = "type.googleapis.com/envoy.extensions.filters.network.http_con
 const ECHO: &str = "type.googleapis.com/envoy.extensions.filters.network.echo.v3.Echo";
 const ROUTER: &str = "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router";
 
-/// Envoy 1.40.0, where the set-up script puts it or `HIGUMA_ENVOY` says.
+/// Returns the path of Envoy 1.40.0: `HIGUMA_ENVOY`, or the setup script's install location.
 pub(crate) fn envoy() -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let path = std::env::var_os("HIGUMA_ENVOY")
         .map_or_else(|| root.join(".tools/envoy-1.40.0/envoy"), PathBuf::from);
-    assert!(path.is_file(), "no Envoy at {}: run `make setup`", path.display());
+    assert!(path.is_file(), "Envoy not found at {}: run `make setup`", path.display());
     path
 }
 
-/// Fails with what Envoy says if it does not take the bootstrap.
-fn validate(what: &str, bootstrap: &Json) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let path = folder.path().join("bootstrap.json");
-    std::fs::write(&path, bootstrap.to_string()).expect("the bootstrap is written");
+/// Panics with Envoy's output if it rejects the bootstrap.
+fn validate(name: &str, bootstrap: &Json) {
+    let dir = tempfile::tempdir().expect("create temp dir");
+    let path = dir.path().join("bootstrap.json");
+    std::fs::write(&path, bootstrap.to_string()).expect("write bootstrap");
     let output = Command::new(envoy())
         .args(["--mode", "validate", "--use-dynamic-base-id", "-l", "error", "-c"])
         .arg(&path)
         .output()
-        .expect("Envoy runs");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "Envoy refuses {what}:\n{said}");
+        .expect("run Envoy");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "Envoy rejected {name}:\n{stderr}");
 }
 
-/// A golden file as a static bootstrap. What comes by EDS, RDS and ECDS stands beside it as a static
-/// cluster and a listener, so that Envoy reads it too.
+/// Converts a golden file to a static bootstrap. EDS, RDS and ECDS resources are wrapped in static
+/// clusters and listeners, so that Envoy validates them too.
 fn bootstrap(golden: &Json, secrets: Vec<Json>) -> Json {
     let part = |name: &str| golden[name].as_object().cloned().unwrap_or_default();
     let endpoints = part("endpoints").into_iter().map(|(name, assignment)| {
         json!({"name": format!("{name} by EDS"), "type": "STATIC", "connectTimeout": "1s",
                "loadAssignment": assignment})
     });
-    let routes = part("routes").into_iter().enumerate().map(|(at, (name, route))| {
+    let routes = part("routes").into_iter().enumerate().map(|(i, (name, route))| {
         let manager = json!({"@type": HCM, "statPrefix": "rds", "routeConfig": route,
             "httpFilters": [{"name": "envoy.filters.http.router", "typedConfig": {"@type": ROUTER}}]});
         json!({"name": format!("{name} by RDS"),
-            "address": {"socketAddress": {"address": "127.0.0.1", "portValue": 40_000 + at}},
+            "address": {"socketAddress": {"address": "127.0.0.1", "portValue": 40_000 + i}},
             "filterChains": [{"filters": [
                 {"name": "envoy.filters.network.http_connection_manager", "typedConfig": manager}]}]})
     });
-    let filters = part("filters").into_iter().enumerate().map(|(at, (name, filter))| {
+    let filters = part("filters").into_iter().enumerate().map(|(i, (name, filter))| {
         let mut filters = vec![filter];
         // A chain must end in a terminal filter.
         if name.ends_with("rbac") {
             filters.push(json!({"name": "echo", "typedConfig": {"@type": ECHO}}));
         }
         json!({"name": format!("{name} by ECDS"), "filterChains": [{"filters": filters}],
-            "address": {"socketAddress": {"address": "127.0.0.1", "portValue": 41_000 + at}}})
+            "address": {"socketAddress": {"address": "127.0.0.1", "portValue": 41_000 + i}}})
     });
     let values = |map: Map<String, Json>| map.into_iter().map(|(_, value)| value);
     let ads = json!({"name": "ads", "type": "STATIC", "connectTimeout": "1s"});
@@ -76,13 +76,13 @@ fn bootstrap(golden: &Json, secrets: Vec<Json>) -> Json {
 }
 
 fn golden(case: &Case, name: &str) -> Json {
-    let path = case.folder.join(format!("{name}.golden.yaml"));
-    let yaml = std::fs::read_to_string(&path).expect("the golden file of a proxy");
-    serde_saphyr::from_str(&yaml).expect("a golden file is YAML")
+    let path = case.dir.join(format!("{name}.golden.yaml"));
+    let yaml = std::fs::read_to_string(&path).expect("read golden file");
+    serde_saphyr::from_str(&yaml).expect("valid YAML")
 }
 
 #[test]
-fn envoy_takes_every_golden() {
+fn envoy_accepts_golden_files() {
     for case in cases::all() {
         for proxy in case.proxies() {
             let (config, _) = case.config(&proxy);
@@ -100,7 +100,7 @@ fn envoy_takes_every_golden() {
 }
 
 #[test]
-fn envoy_takes_every_bootstrap() {
+fn envoy_accepts_bootstraps() {
     let ca_pem = String::from_utf8(cases::identity().ca_pem.to_vec()).unwrap();
     let sidecar = BootstrapRequest {
         kind: ProxyKind::Sidecar,
@@ -132,13 +132,13 @@ fn envoy_takes_every_bootstrap() {
     }
 }
 
-/// The check above can fail: Envoy refuses what its rules forbid.
+/// Verifies that `validate` can fail.
 #[test]
-#[should_panic(expected = "Envoy refuses two chains of one SNI")]
-fn envoy_refuses_what_it_should() {
+#[should_panic(expected = "Envoy rejected duplicate SNI")]
+fn envoy_rejects_invalid_config() {
     let chain = json!({"filterChainMatch": {"serverNames": ["a"]}, "filters": []});
     let listener = json!({"name": "l", "filterChains": [chain, chain],
         "address": {"socketAddress": {"address": "127.0.0.1", "portValue": 40_000}}});
     let golden = json!({"listeners": {"l": listener}});
-    validate("two chains of one SNI", &bootstrap(&golden, Vec::new()));
+    validate("duplicate SNI", &bootstrap(&golden, Vec::new()));
 }

@@ -1,4 +1,4 @@
-//! Each case's configurations are those of its golden files. `UPDATE_GOLDEN=1` writes them anew: read the diff.
+//! Golden file tests. Run with `UPDATE_GOLDEN=1` to regenerate the files, then review the diff.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,15 +10,15 @@ use serde_json::{Map, Value as Json, json};
 use crate::cases::{self, Case};
 use crate::reflect;
 
-/// The configuration as it is written to a golden file; secrets by name only.
+/// Renders a configuration for a golden file. Secrets are listed by name only.
 pub(crate) fn document(config: &Config, problems: &[Problem]) -> Json {
     let decoded = |resources: &Resources| -> Json {
-        let one = |any: &envoy_types::pb::google::protobuf::Any| {
+        let to_json = |any: &envoy_types::pb::google::protobuf::Any| {
             let mut json = reflect::json(&any.type_url, &any.value);
             json.as_object_mut().unwrap().shift_remove("@type");
             json
         };
-        resources.iter().map(|(name, encoded)| (name.to_string(), one(encoded.any()))).collect()
+        resources.iter().map(|(name, encoded)| (name.to_string(), to_json(encoded.any()))).collect()
     };
     let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
     let secrets: Vec<&str> = config.secrets.keys().map(|name| &**name).collect();
@@ -44,30 +44,30 @@ pub(crate) fn document(config: &Config, problems: &[Problem]) -> Json {
 }
 
 fn golden_path(case: &Case, name: &str) -> PathBuf {
-    case.folder.join(format!("{name}.golden.yaml"))
+    case.dir.join(format!("{name}.golden.yaml"))
 }
 
 fn check(path: &Path, yaml: &str, failures: &mut Vec<String>) {
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(path, yaml).expect("a golden file is written");
+        std::fs::write(path, yaml).expect("write golden file");
         return;
     }
     let golden = std::fs::read_to_string(path).unwrap_or_default();
     if golden != yaml {
         let line = golden.lines().zip(yaml.lines()).position(|(a, b)| a != b).unwrap_or(0);
-        let at = |text: &str| text.lines().nth(line).unwrap_or("(end)").to_owned();
+        let line_of = |text: &str| text.lines().nth(line).unwrap_or("(end)").to_owned();
         failures.push(format!(
-            "{} differs at line {}:\n  golden: {}\n  now:    {}",
+            "{} differs at line {}:\n  golden: {}\n  actual: {}",
             path.display(),
             line + 1,
-            at(&golden),
-            at(yaml)
+            line_of(&golden),
+            line_of(yaml)
         ));
     }
 }
 
 #[test]
-fn configurations_are_the_golden_ones() {
+fn configs_match_golden_files() {
     let mut failures = Vec::new();
     for case in cases::all() {
         let mut expected = BTreeSet::new();
@@ -75,37 +75,37 @@ fn configurations_are_the_golden_ones() {
             let (config, problems) = case.config(&proxy);
             let mut document = document(&config, &problems);
             if proxy.kind == ProxyKind::Ingress {
-                let offered = higuma_xds::offered(&World::new(
+                let available = higuma_xds::available_services(&World::new(
                     cases::ZONE,
                     Loopback::Allowed,
                     &case.snapshot,
                 ));
-                document["availableServices"] = json!(offered.services);
+                document["availableServices"] = json!(available.services);
             }
             let path = golden_path(&case, proxy.key.name());
             let yaml = serde_saphyr::to_string(&document).expect("YAML");
             check(&path, &yaml, &mut failures);
             expected.insert(path);
         }
-        let files = std::fs::read_dir(&case.folder).unwrap().map(|entry| entry.unwrap().path());
+        let files = std::fs::read_dir(&case.dir).unwrap().map(|entry| entry.unwrap().path());
         for path in files.filter(|path| !path.ends_with("in.yaml") && !expected.contains(path)) {
-            failures.push(format!("{}: no proxy of the case has this name", path.display()));
+            failures.push(format!("{}: no matching proxy in the test case", path.display()));
         }
     }
-    assert!(failures.is_empty(), "UPDATE_GOLDEN=1 rewrites:\n{}", failures.join("\n"));
+    assert!(failures.is_empty(), "set UPDATE_GOLDEN=1 to update:\n{}", failures.join("\n"));
 }
 
-/// Maps of protobuf have no order: with two entries equal configurations could differ in bytes.
+/// Protobuf maps are unordered, so two entries would make the encoding nondeterministic.
 #[test]
-fn no_map_has_two_entries() {
+fn maps_have_at_most_one_entry() {
     for case in cases::all() {
         for proxy in case.proxies() {
             let (config, _) = case.config(&proxy);
             for kind in ResourceType::ALL {
-                for (name, encoded) in config.of(kind) {
+                for (name, encoded) in config.resources(kind) {
                     let message = reflect::message(&encoded.any().type_url, &encoded.any().value);
-                    let widest = reflect::widest_map(&message);
-                    assert!(widest <= 1, "{}: {kind:?} {name}: {widest} entries", case.name());
+                    let max_len = reflect::max_map_len(&message);
+                    assert!(max_len <= 1, "{}: {kind:?} {name}: {max_len} entries", case.name());
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Black-box tests of the generators: golden files, and the real Envoy's opinion of them.
+//! Black-box tests of the generated configuration, using golden files and real Envoys.
 
 #[cfg(test)]
 mod ads;
@@ -17,9 +17,9 @@ mod goldens;
 #[cfg(test)]
 mod invariants;
 #[cfg(test)]
-mod reflect;
+mod process;
 #[cfg(test)]
-mod running;
+mod reflect;
 #[cfg(test)]
 mod timeouts;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Envoy's messages as JSON, by the descriptors that come with `envoy-types`.
+//! Conversion of Envoy messages to JSON, using the descriptors shipped with `envoy-types`.
 
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -6,30 +6,31 @@ use std::sync::OnceLock;
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, Value};
 use serde_json::Value as Json;
 
-/// The descriptors of the very version that is linked: its source folder is what cargo says it is.
+/// Loads the descriptors of the linked version, located through `cargo metadata`.
 fn pool() -> &'static DescriptorPool {
     static POOL: OnceLock<DescriptorPool> = OnceLock::new();
     POOL.get_or_init(|| {
         let mut command = cargo_metadata::MetadataCommand::new();
-        // Without the filter it wants the dependencies of every platform, which no build fetches.
+        // Without the filter, cargo needs the dependencies of all platforms, which builds do not
+        // fetch.
         let options = ["--locked", "--offline", "--filter-platform=host-tuple"];
         command.other_options(options.map(str::to_owned));
         let metadata = command.exec().expect("cargo metadata");
         let package = metadata.packages.iter().find(|package| *package.name == *"envoy-types");
-        let manifest = &package.expect("a dependency of this crate").manifest_path;
+        let manifest = &package.expect("envoy-types is a dependency").manifest_path;
         let types = manifest.parent().unwrap().join("src/generated/types.bin");
-        let bytes = std::fs::read(PathBuf::from(&types)).expect("the descriptors of envoy-types");
-        DescriptorPool::decode(&*bytes).expect("a descriptor set")
+        let bytes = std::fs::read(PathBuf::from(&types)).expect("read descriptors");
+        DescriptorPool::decode(&*bytes).expect("valid descriptor set")
     })
 }
 
 pub(crate) fn message(type_url: &str, bytes: &[u8]) -> DynamicMessage {
     let name = type_url.rsplit('/').next().unwrap();
     let descriptor = pool().get_message_by_name(name).unwrap_or_else(|| panic!("no type {name}"));
-    DynamicMessage::decode(descriptor, bytes).expect("a message of its type")
+    DynamicMessage::decode(descriptor, bytes).expect("valid message")
 }
 
-/// Canonical JSON with keys in order.
+/// Returns canonical JSON with sorted keys.
 pub(crate) fn json(type_url: &str, bytes: &[u8]) -> Json {
     let message = message(type_url, bytes);
     sorted(serde_json::to_value(&message).expect("all nested types are known"))
@@ -47,24 +48,24 @@ pub(crate) fn sorted(json: Json) -> Json {
     }
 }
 
-/// The most entries of any map in a message, `Any`s inside included.
-pub(crate) fn widest_map(message: &DynamicMessage) -> usize {
+/// Returns the length of the largest map in a message, including nested `Any`s.
+pub(crate) fn max_map_len(message: &DynamicMessage) -> usize {
     if message.descriptor().full_name() == "google.protobuf.Any" {
         let url = message.get_field_by_name("type_url").unwrap();
         let bytes = message.get_field_by_name("value").unwrap();
         let inner = self::message(url.as_str().unwrap(), bytes.as_bytes().unwrap());
-        return widest_map(&inner);
+        return max_map_len(&inner);
     }
-    message.fields().map(|(_, value)| widest_in(value)).max().unwrap_or(0)
+    message.fields().map(|(_, value)| max_map_len_in(value)).max().unwrap_or(0)
 }
 
-fn widest_in(value: &Value) -> usize {
+fn max_map_len_in(value: &Value) -> usize {
     match value {
-        Value::Message(message) => widest_map(message),
-        Value::List(items) => items.iter().map(widest_in).max().unwrap_or(0),
+        Value::Message(message) => max_map_len(message),
+        Value::List(items) => items.iter().map(max_map_len_in).max().unwrap_or(0),
         Value::Map(map) => {
-            let inside = map.values().map(widest_in).max().unwrap_or(0);
-            inside.max(map.len())
+            let nested = map.values().map(max_map_len_in).max().unwrap_or(0);
+            nested.max(map.len())
         }
         _ => 0,
     }

@@ -1,4 +1,5 @@
-//! MeshTimeout at a real Envoy: in force at once, on open connections, for whom it selects.
+//! MeshTimeout with real Envoys: it applies immediately to the selected proxies, including open
+//! connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,23 +10,23 @@ use tokio::task::JoinSet;
 
 use crate::ads::{Authority, ControlPlane};
 use crate::cases::state;
-use crate::running::{Envoy, admin};
+use crate::process::{Envoy, admin};
 use crate::traffic::{ALLOW, Client, MESH, api, host, web};
 
-/// Longer than the limits here, shorter than anybody's patience.
-const BUSY: Duration = Duration::from_secs(1);
+/// Longer than the request timeouts under test.
+const RESPONSE_DELAY: Duration = Duration::from_secs(1);
 
-/// Answers each request when it has been busy for a while.
-async fn slowly(mut stream: TcpStream) {
-    let (mut seen, mut buffer) = (Vec::new(), [0; 4096]);
+/// Responds to each request after [`RESPONSE_DELAY`].
+async fn respond_slowly(mut stream: TcpStream) {
+    let (mut received, mut buffer) = (Vec::new(), [0; 4096]);
     while let Ok(read @ 1..) = stream.read(&mut buffer).await {
-        seen.extend_from_slice(&buffer[..read]);
-        if seen.ends_with(b"\r\n\r\n") {
-            seen.clear();
-            // Or until its caller has gone.
-            let _ = tokio::time::timeout(BUSY, stream.ready(Interest::ERROR)).await;
-            let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
-            if stream.write_all(answer).await.is_err() {
+        received.extend_from_slice(&buffer[..read]);
+        if received.ends_with(b"\r\n\r\n") {
+            received.clear();
+            // Stop waiting if the caller disconnects.
+            let _ = tokio::time::timeout(RESPONSE_DELAY, stream.ready(Interest::ERROR)).await;
+            let response = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
+            if stream.write_all(response).await.is_err() {
                 return;
             }
         }
@@ -37,7 +38,7 @@ fn timeout(spec: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_takes_as_long_as_policies_let_it() {
+async fn request_timeout_follows_policy() {
     let authority = Arc::new(Authority::new());
     let (web_host, api_host) = (host(), host());
     let listener = TcpListener::bind((api_host.as_str(), 18080)).await.unwrap();
@@ -45,7 +46,7 @@ async fn a_request_takes_as_long_as_policies_let_it() {
     application.spawn(async move {
         let mut connections = JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {
-            connections.spawn(slowly(stream));
+            connections.spawn(respond_slowly(stream));
         }
     });
     let (web, api) = (web(&web_host), api("api-1", &api_host));
@@ -57,9 +58,9 @@ async fn a_request_takes_as_long_as_policies_let_it() {
         Envoy::start("default", "api-1", &api_host, &east, ca),
     ];
     let both = ["default.web-1", "default.api-1"];
-    east.converged(&both).await;
+    east.wait_converged(&both).await;
     let mut client = Client::connect(&web_host, 9001).await;
-    assert_eq!(client.get().await.0, 200, "without a policy nothing is cut");
+    assert_eq!(client.get().await.0, 200, "no timeout by default");
     let short = "default: {http: {requestTimeout: 200ms}}";
     for (version, (spec, status)) in (2..).zip([
         (format!("{{to: [{{targetRef: {{kind: Mesh}}, {short}}}]}}"), 504),
@@ -76,12 +77,12 @@ async fn a_request_takes_as_long_as_policies_let_it() {
     ]) {
         let policy = timeout(&spec);
         east.set(state(version, "east", &[MESH, ALLOW, &policy, &web, &api]));
-        east.converged(&both).await;
+        east.wait_converged(&both).await;
         assert_eq!(client.get().await.0, status, "on the same connection: {spec}");
     }
-    // A changed cluster is used once its endpoints have come again, or 15 s later.
-    let waits = admin(&web_host, "/stats?filter=init_fetch_timeout").await;
-    let counts = waits.lines().filter_map(|line| line.split_once("init_fetch_timeout: "));
+    // A changed cluster warms until its endpoints are resent, or times out after 15 s.
+    let stats = admin(&web_host, "/stats?filter=init_fetch_timeout").await;
+    let counts = stats.lines().filter_map(|line| line.split_once("init_fetch_timeout: "));
     let counts: Vec<&str> = counts.map(|(_, count)| count).collect();
-    assert!(!counts.is_empty() && counts.iter().all(|count| *count == "0"), "in vain: {waits}");
+    assert!(!counts.is_empty() && counts.iter().all(|count| *count == "0"), "timed out: {stats}");
 }

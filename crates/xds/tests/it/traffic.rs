@@ -1,5 +1,5 @@
-//! Real Envoys over the real protocol: permissions bind open connections, requests cross zones, and
-//! a change drops none.
+//! Traffic tests with real Envoys: permissions apply to open connections, requests cross zones, and
+//! updates drop no requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -11,34 +11,34 @@ use tokio::task::JoinSet;
 
 use crate::ads::{Authority, ControlPlane};
 use crate::cases::state;
-use crate::running::{Envoy, admin};
+use crate::process::{Envoy, admin};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A loopback address that no other test has: of this process alone, and each time another one.
+/// Returns a new loopback address, derived from the process ID to avoid other tests.
 pub(crate) fn host() -> String {
     static NEXT: AtomicU8 = AtomicU8::new(1);
-    let (id, at) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-    format!("127.{}.{}.{at}", 16 + (id >> 8) % 200, id % 256)
+    let (id, i) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+    format!("127.{}.{}.{i}", 16 + (id >> 8) % 200, id % 256)
 }
 
-/// An application that answers each request with its name.
+/// Spawns an application that responds to each request with `name`.
 pub(crate) fn serve(tasks: &mut JoinSet<()>, listener: TcpListener, name: &'static str) {
     tasks.spawn(async move {
         let mut connections = JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {
-            connections.spawn(answer(stream, name));
+            connections.spawn(respond(stream, name));
         }
     });
 }
 
-async fn answer(mut stream: TcpStream, name: &'static str) {
-    let mut seen = Vec::new();
+async fn respond(mut stream: TcpStream, name: &'static str) {
+    let mut received = Vec::new();
     let mut buffer = [0; 4096];
     while let Ok(read @ 1..) = stream.read(&mut buffer).await {
-        seen.extend_from_slice(&buffer[..read]);
-        while let Some(end) = seen.windows(4).position(|window| window == b"\r\n\r\n") {
-            seen.drain(..end + 4);
+        received.extend_from_slice(&buffer[..read]);
+        while let Some(end) = received.windows(4).position(|window| window == b"\r\n\r\n") {
+            received.drain(..end + 4);
             let length = name.len();
             let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{name}");
             if stream.write_all(response.as_bytes()).await.is_err() {
@@ -48,37 +48,37 @@ async fn answer(mut stream: TcpStream, name: &'static str) {
     }
 }
 
-/// One connection that is kept open.
+/// An HTTP client with one persistent connection.
 pub(crate) struct Client {
     stream: TcpStream,
 }
 
 impl Client {
     pub(crate) async fn connect(host: &str, port: u16) -> Self {
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
         let mut ticks = tokio::time::interval(Duration::from_millis(20));
         loop {
             match TcpStream::connect((host, port)).await {
                 Ok(stream) => return Self { stream },
                 Err(error) => assert!(
                     tokio::time::Instant::now() < deadline,
-                    "nothing listens on {host}:{port}: {error}"
+                    "failed to connect to {host}:{port}: {error}"
                 ),
             }
             ticks.tick().await;
         }
     }
 
-    /// Status and body.
+    /// Sends a GET and returns the status and body.
     pub(crate) async fn get(&mut self) -> (u16, String) {
         self.stream.write_all(b"GET / HTTP/1.1\r\nhost: api\r\n\r\n").await.unwrap();
-        let mut seen = String::new();
+        let mut received = String::new();
         let mut buffer = [0; 4096];
         loop {
             let read = self.stream.read(&mut buffer).await.unwrap();
-            assert!(read > 0, "the connection ends after {seen:?}");
-            seen.push_str(std::str::from_utf8(&buffer[..read]).unwrap());
-            let Some((head, body)) = seen.split_once("\r\n\r\n") else { continue };
+            assert!(read > 0, "connection closed after {received:?}");
+            received.push_str(std::str::from_utf8(&buffer[..read]).unwrap());
+            let Some((head, body)) = received.split_once("\r\n\r\n") else { continue };
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
             if body.len() >= length.map_or(0, |length| length.parse().unwrap()) {
                 let status = head.split(' ').nth(1).unwrap().parse().unwrap();
@@ -93,14 +93,14 @@ pub(crate) const MESH: &str = "type: Mesh\nname: default\n\
 pub(crate) const ALLOW: &str = "type: TrafficPermission\nname: web-to-api\nmesh: default\n\
     sources: [{match: {kuma.io/service: web}}]\ndestinations: [{match: {kuma.io/service: api}}]\n";
 
-const LOCAL_FIRST: &str = "type: Mesh\nname: default\n\
+const LOCALITY_AWARE: &str = "type: Mesh\nname: default\n\
     mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}\n\
     routing: {localityAwareLoadBalancing: true}\n";
 const TO_WEST: &str = "type: TrafficRoute\nname: to-west\nmesh: default\n\
     sources: [{match: {kuma.io/service: web}}]\ndestinations: [{match: {kuma.io/service: api}}]\n\
     conf: {destination: {kuma.io/service: api, kuma.io/zone: west}}\n";
-/// Of routes, clusters and listeners.
-const TIMES: &str = "type: MeshTimeout\nname: all\nmesh: default\nspec: {to: [{targetRef: {kind: Mesh}, \
+/// Timeouts that affect routes, clusters and listeners.
+const TIMEOUTS: &str = "type: MeshTimeout\nname: all\nmesh: default\nspec: {to: [{targetRef: {kind: Mesh}, \
     default: {connectionTimeout: 2s, idleTimeout: 1m, http: {requestTimeout: 30s}}}]}\n";
 
 pub(crate) fn web(host: &str) -> String {
@@ -129,48 +129,48 @@ fn ingress(host: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_follow_permissions_and_cross_zones() {
     let authority = Arc::new(Authority::new());
-    let (web_host, east_host, west_host, door) = (host(), host(), host(), host());
+    let (web_host, east_host, west_host, ingress_host) = (host(), host(), host(), host());
     let mut apps = JoinSet::new();
     for (host, name) in [(&east_host, "east"), (&west_host, "west")] {
         let listener = TcpListener::bind((host.as_str(), 18080)).await.unwrap();
         serve(&mut apps, listener, name);
     }
     let (web, api_1, api_2) = (web(&web_host), api("api-1", &east_host), api("api-2", &west_host));
-    let door_1 = ingress(&door);
+    let ingress_doc = ingress(&ingress_host);
     let east =
         ControlPlane::start("east", state(1, "east", &[MESH, &web, &api_1]), &authority).await;
-    let west = state(1, "west", &[MESH, ALLOW, &api_2, &door_1]);
+    let west = state(1, "west", &[MESH, ALLOW, &api_2, &ingress_doc]);
     let west = ControlPlane::start("west", west, &authority).await;
     let ca = &authority.pem;
     let mut envoys = [
         Envoy::start("default", "web-1", &web_host, &east, ca),
         Envoy::start("default", "api-1", &east_host, &east, ca),
         Envoy::start("default", "api-2", &west_host, &west, ca),
-        Envoy::start("", "west-1", &door, &west, ca),
+        Envoy::start("", "west-1", &ingress_host, &west, ca),
     ];
     let sidecars = ["default.web-1", "default.api-1"];
-    east.converged(&sidecars).await;
-    west.converged(&["default.api-2", ".west-1"]).await;
+    east.wait_converged(&sidecars).await;
+    west.wait_converged(&["default.api-2", ".west-1"]).await;
 
     let mut client = Client::connect(&web_host, 9001).await;
     let (status, body) = client.get().await;
     assert_eq!((status, body.as_str()), (403, "RBAC: access denied"), "no permission");
     east.set(state(2, "east", &[MESH, ALLOW, &web, &api_1]));
-    east.converged(&sidecars).await;
+    east.wait_converged(&sidecars).await;
     assert_eq!(client.get().await, (200, "east".to_owned()), "on the same connection");
     east.set(state(3, "east", &[MESH, &web, &api_1]));
-    east.converged(&sidecars).await;
+    east.wait_converged(&sidecars).await;
     assert_eq!(client.get().await.0, 403, "on the same connection");
 
-    // Invariant 13: instances, clusters and routes come and go, and no request is lost.
-    let both = [MESH, ALLOW, &web, &api_1, &door_1];
-    let only_west = [MESH, ALLOW, &web, &door_1];
-    let routed = [MESH, ALLOW, TO_WEST, &web, &api_1, &door_1];
-    let local_first = [LOCAL_FIRST, ALLOW, &web, &api_1, &door_1];
-    let timed = [MESH, ALLOW, TIMES, &web, &api_1, &door_1];
-    let states: [&[&str]; 5] = [&only_west, &both, &routed, &timed, &local_first];
+    // Invariant 13: adding and removing instances, clusters and routes drops no requests.
+    let both = [MESH, ALLOW, &web, &api_1, &ingress_doc];
+    let only_west = [MESH, ALLOW, &web, &ingress_doc];
+    let routed = [MESH, ALLOW, TO_WEST, &web, &api_1, &ingress_doc];
+    let locality_aware = [LOCALITY_AWARE, ALLOW, &web, &api_1, &ingress_doc];
+    let with_timeouts = [MESH, ALLOW, TIMEOUTS, &web, &api_1, &ingress_doc];
+    let states: [&[&str]; 5] = [&only_west, &both, &routed, &with_timeouts, &locality_aware];
     east.set(state(4, "east", &both));
-    east.converged(&sidecars).await;
+    east.wait_converged(&sidecars).await;
     let mut seen = std::collections::BTreeSet::new();
     for (round, documents) in (0..).zip(states.iter().chain(&states).chain(&states)) {
         east.set(state(5 + round, "east", documents));
@@ -179,26 +179,26 @@ async fn requests_follow_permissions_and_cross_zones() {
             assert_eq!(status, 200, "in round {round}: {body}");
             seen.insert(body);
         }
-        east.converged(&["default.web-1"]).await;
+        east.wait_converged(&["default.web-1"]).await;
     }
     assert_eq!(seen.into_iter().collect::<Vec<_>>(), ["east", "west"]);
     east.set(state(30, "east", &only_west));
-    east.converged(&["default.web-1"]).await;
+    east.wait_converged(&["default.web-1"]).await;
     assert_eq!(client.get().await, (200, "west".to_owned()), "through the ingress");
 
-    // A proxy dies and nobody says so: what fails to connect is tried elsewhere.
-    east.set(state(31, "east", &local_first));
-    east.converged(&sidecars).await;
-    assert_eq!(client.get().await, (200, "east".to_owned()), "the own zone first");
+    // A proxy dies without being deregistered. Failed connections are retried in the other zone.
+    east.set(state(31, "east", &locality_aware));
+    east.wait_converged(&sidecars).await;
+    assert_eq!(client.get().await, (200, "east".to_owned()), "the local zone is preferred");
     envoys[1].process.kill().unwrap();
     envoys[1].process.wait().unwrap();
-    for at in 0..20 {
-        assert_eq!(client.get().await, (200, "west".to_owned()), "request {at}");
+    for i in 0..20 {
+        assert_eq!(client.get().await, (200, "west".to_owned()), "request {i}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_source_with_any_value_of_a_tag_has_the_tag() {
+async fn wildcard_source_tag_requires_tag() {
     let authority = Arc::new(Authority::new());
     let (web_host, api_host) = (host(), host());
     let mut apps = JoinSet::new();
@@ -208,25 +208,25 @@ async fn a_source_with_any_value_of_a_tag_has_the_tag() {
     let _envoys = [("web-1", &web_host), ("api-1", &api_host)]
         .map(|(name, host)| Envoy::start("default", name, host, &east, &authority.pem));
     let both = ["default.web-1", "default.api-1"];
-    east.converged(&both).await;
+    east.wait_converged(&both).await;
     let mut client = Client::connect(&web_host, 9001).await;
     for (version, (tag, status)) in (2..).zip([
         ("team", 200),
         ("floor", 403),
         ("lead/of", 200),
-        // It has `lead/of`, which is another tag.
+        // `lead/of` is a different tag.
         ("lead", 403),
     ]) {
         let allow = ALLOW.replace("service: web", &format!("service: '*', {tag}: '*'"));
         east.set(state(version, "east", &[MESH, &allow, &web, &api]));
-        east.converged(&both).await;
+        east.wait_converged(&both).await;
         assert_eq!(client.get().await.0, status, "{tag}");
     }
 }
 
-/// One intent in both forms of MeshTrafficPermission, and what turns it off again.
+/// Covers allow and deny in both MeshTrafficPermission syntaxes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_permission_with_a_target_binds_the_next_request() {
+async fn mesh_traffic_permission_applies_to_next_request() {
     let authority = Arc::new(Authority::new());
     let (web_host, api_host) = (host(), host());
     let mut apps = JoinSet::new();
@@ -236,7 +236,7 @@ async fn a_permission_with_a_target_binds_the_next_request() {
     let _envoys = [("web-1", &web_host), ("api-1", &api_host)]
         .map(|(name, host)| Envoy::start("default", name, host, &east, &authority.pem));
     let both = ["default.web-1", "default.api-1"];
-    east.converged(&both).await;
+    east.wait_converged(&both).await;
     let mut client = Client::connect(&web_host, 9001).await;
     assert_eq!(client.get().await.0, 403, "without a permission");
     let permission = |name: &str, spec: &str| {
@@ -248,74 +248,73 @@ async fn a_permission_with_a_target_binds_the_next_request() {
             &format!("{{from: [{{targetRef: {kind}, default: {{action: {action}}}}}]}}"),
         )
     };
-    let rule = |list: &str, how: &str, id: &str| {
-        let id = format!("[{{spiffeID: {{type: {how}, value: '{id}'}}}}]");
+    let rule = |list: &str, match_type: &str, id: &str| {
+        let id = format!("[{{spiffeID: {{type: {match_type}, value: '{id}'}}}}]");
         permission("rules", &format!("{{rules: [{{default: {{{list}: {id}}}}}]}}"))
     };
     let by_name = from("{kind: MeshService, name: web}", "Allow");
     let by_id = rule("allow", "Exact", "spiffe://default/web");
     let denied = rule("deny", "Exact", "spiffe://default/web");
-    for (version, (what, policies, status)) in (2..).zip([
-        ("by its service", vec![&*by_name], 200),
+    for (version, (case, policies, status)) in (2..).zip([
+        ("service name", vec![&*by_name], 200),
         ("another service", vec![&*from("{kind: MeshService, name: db}", "Allow")], 403),
-        ("by its identity", vec![&*by_id], 200),
-        ("by the beginning of it", vec![&*rule("allow", "Prefix", "spiffe://default")], 200),
+        ("exact SPIFFE ID", vec![&*by_id], 200),
+        ("SPIFFE ID prefix", vec![&*rule("allow", "Prefix", "spiffe://default")], 200),
         (
-            "which is no part of a segment",
+            "prefix ends within a segment",
             vec![&*rule("allow", "Prefix", "spiffe://default/we")],
             403,
         ),
-        ("a denial holds against all", vec![&*by_name, ALLOW, &*denied], 403),
-        ("it takes the older one's place", vec![&*from("{kind: Mesh}", "Deny"), ALLOW], 403),
-        ("allowed, and counted", vec![&*from("{kind: Mesh}", "AllowWithShadowDeny")], 200),
+        ("deny overrides allow", vec![&*by_name, ALLOW, &*denied], 403),
+        ("overrides TrafficPermission", vec![&*from("{kind: Mesh}", "Deny"), ALLOW], 403),
+        ("shadow deny", vec![&*from("{kind: Mesh}", "AllowWithShadowDeny")], 200),
     ]) {
         let documents = [&[MESH, &web, &api][..], &policies].concat();
         east.set(state(version, "east", &documents));
-        east.converged(&both).await;
-        assert_eq!(client.get().await.0, status, "{what}");
+        east.wait_converged(&both).await;
+        assert_eq!(client.get().await.0, status, "{case}");
     }
     let counts = admin(&api_host, "/stats?filter=rbac.*shadow_denied").await;
     assert!(counts.lines().any(|line| line.ends_with(": 1")), "{counts}");
 }
 
-/// A connection that got through before the listener knows the service's protocol would be cut
-/// when it does.
+/// A connection accepted before the listener has the service's protocol would be cut by the update.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_that_appears_is_called_by_its_protocol_or_not_at_all() {
+async fn new_service_is_unreachable_until_protocol_is_known() {
     let authority = Arc::new(Authority::new());
     let (web_host, api_host) = (host(), host());
     let mut apps = JoinSet::new();
     serve(&mut apps, TcpListener::bind((api_host.as_str(), 18080)).await.unwrap(), "api");
     let (web, api) = (web(&web_host), api("api-1", &api_host));
     let both = |version| state(version, "east", &[MESH, ALLOW, &web, &api]);
-    let alone = state(1, "east", &[MESH, ALLOW, &web]);
-    let of_web = ControlPlane::start("east", alone, &authority).await;
-    let of_api = ControlPlane::start("east", both(1), &authority).await;
+    let web_only = state(1, "east", &[MESH, ALLOW, &web]);
+    let web_cp = ControlPlane::start("east", web_only, &authority).await;
+    let api_cp = ControlPlane::start("east", both(1), &authority).await;
     let _envoys = [
-        Envoy::start("default", "web-1", &web_host, &of_web, &authority.pem),
-        Envoy::start("default", "api-1", &api_host, &of_api, &authority.pem),
+        Envoy::start("default", "web-1", &web_host, &web_cp, &authority.pem),
+        Envoy::start("default", "api-1", &api_host, &api_cp, &authority.pem),
     ];
-    of_web.converged(&["default.web-1"]).await;
-    of_api.converged(&["default.api-1"]).await;
+    web_cp.wait_converged(&["default.web-1"]).await;
+    api_cp.wait_converged(&["default.api-1"]).await;
 
-    of_web.routes.send_replace(false);
-    of_web.set(both(2));
-    let known = format!("::{api_host}:8080::");
-    let endpoints = async { while !admin(&web_host, "/clusters").await.contains(&known) {} };
-    tokio::time::timeout(PATIENCE, endpoints).await.expect("web's Envoy has the endpoint");
+    web_cp.routes.send_replace(false);
+    web_cp.set(both(2));
+    let endpoint = format!("::{api_host}:8080::");
+    let endpoints = async { while !admin(&web_host, "/clusters").await.contains(&endpoint) {} };
+    tokio::time::timeout(TIMEOUT, endpoints).await.expect("web's Envoy has the endpoint");
     let mut early = TcpStream::connect((web_host.as_str(), 9001)).await.unwrap();
     let _ = early.write_all(b"GET / HTTP/1.1\r\nhost: api\r\n\r\n").await;
-    let answered = early.read(&mut [0; 64]).await.unwrap_or(0);
-    assert_eq!(answered, 0, "it is closed without an answer");
+    let bytes_read = early.read(&mut [0; 64]).await.unwrap_or(0);
+    assert_eq!(bytes_read, 0, "closed without a response");
 
-    of_web.routes.send_replace(true);
-    of_web.converged(&["default.web-1"]).await;
+    web_cp.routes.send_replace(true);
+    web_cp.wait_converged(&["default.web-1"]).await;
     assert_eq!(Client::connect(&web_host, 9001).await.get().await, (200, "api".to_owned()));
 }
 
-/// As most Dataplanes are written. The application is on the loopback then.
+/// Most Dataplanes omit `servicePort`. The application then listens on loopback.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_application_may_have_the_port_of_its_inbound() {
+async fn application_can_share_inbound_port() {
     let authority = Arc::new(Authority::new());
     let (web_host, api_host) = (host(), host());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -330,45 +329,45 @@ async fn an_application_may_have_the_port_of_its_inbound() {
         Envoy::start("default", "web-1", &web_host, &plane, &authority.pem),
         Envoy::start("default", "api-1", &api_host, &plane, &authority.pem),
     ];
-    plane.converged(&["default.web-1", "default.api-1"]).await;
+    plane.wait_converged(&["default.web-1", "default.api-1"]).await;
     assert_eq!(Client::connect(&web_host, 9001).await.get().await, (200, "api".to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_instance_that_joins_behind_an_ingress_gets_its_share() {
+async fn new_instance_behind_ingress_receives_traffic() {
     let authority = Arc::new(Authority::new());
-    let (web_host, first_host, second_host, door) = (host(), host(), host(), host());
+    let (web_host, first_host, second_host, ingress_host) = (host(), host(), host(), host());
     let mut apps = JoinSet::new();
     for (host, name) in [(&first_host, "first"), (&second_host, "second")] {
         let listener = TcpListener::bind((host.as_str(), 18080)).await.unwrap();
         serve(&mut apps, listener, name);
     }
-    let (web, door_1) = (web(&web_host), ingress(&door));
+    let (web, ingress_doc) = (web(&web_host), ingress(&ingress_host));
     let (first, second) = (api("api-1", &first_host), api("api-2", &second_host));
-    let east = state(1, "east", &[MESH, ALLOW, &web, &door_1]);
+    let east = state(1, "east", &[MESH, ALLOW, &web, &ingress_doc]);
     let east = ControlPlane::start("east", east, &authority).await;
-    let west = state(1, "west", &[MESH, ALLOW, &first, &door_1]);
+    let west = state(1, "west", &[MESH, ALLOW, &first, &ingress_doc]);
     let west = ControlPlane::start("west", west, &authority).await;
     let ca = &authority.pem;
     let _envoys = [
         Envoy::start("default", "web-1", &web_host, &east, ca),
         Envoy::start("default", "api-1", &first_host, &west, ca),
-        Envoy::start("", "west-1", &door, &west, ca),
+        Envoy::start("", "west-1", &ingress_host, &west, ca),
     ];
-    east.converged(&["default.web-1"]).await;
-    west.converged(&["default.api-1", ".west-1"]).await;
+    east.wait_converged(&["default.web-1"]).await;
+    west.wait_converged(&["default.api-1", ".west-1"]).await;
     let mut client = Client::connect(&web_host, 9001).await;
     assert_eq!(client.get().await, (200, "first".to_owned()));
 
-    west.set(state(2, "west", &[MESH, ALLOW, &first, &second, &door_1]));
+    west.set(state(2, "west", &[MESH, ALLOW, &first, &second, &ingress_doc]));
     let _joined = Envoy::start("default", "api-2", &second_host, &west, ca);
-    west.converged(&["default.api-1", "default.api-2", ".west-1"]).await;
-    // East is told nothing: for it there is the ingress as before.
-    let mut seen = std::collections::BTreeMap::new();
-    for at in 0..1000 {
+    west.wait_converged(&["default.api-1", "default.api-2", ".west-1"]).await;
+    // East is not updated and still sees the same ingress.
+    let mut counts = std::collections::BTreeMap::new();
+    for i in 0..1000 {
         let (status, body) = client.get().await;
-        assert_eq!(status, 200, "request {at}: {body}");
-        *seen.entry(body).or_insert(0) += 1;
+        assert_eq!(status, 200, "request {i}: {body}");
+        *counts.entry(body).or_insert(0) += 1;
     }
-    assert!(seen.get("first") >= Some(&100) && seen.get("second") >= Some(&100), "{seen:?}");
+    assert!(counts.get("first") >= Some(&100) && counts.get("second") >= Some(&100), "{counts:?}");
 }

@@ -2,7 +2,7 @@ use higuma_model::testing::{mesh, secret, snapshot, zone};
 use higuma_model::{
     Owner, Snapshot, Spec, ca_certificate_key, ca_revocations_key, ca_spares_key, zone_ca_key,
 };
-use higuma_serve::pki::{Authority, Described, revocation_lists};
+use higuma_serve::pki::{Authority, CertInfo, revocation_lists};
 use higuma_store::preview;
 
 use super::super::issue;
@@ -15,19 +15,19 @@ fn root() -> Root {
     Root { mesh: "shop".to_owned(), backend: "ca-1".to_owned() }
 }
 
-/// A mesh whose CA was made before zones had their own: all of them got its key.
+/// A mesh that predates zone CAs, so all zones have its root key.
 struct World(Snapshot);
 
 impl World {
     fn new(zones: &[(&str, &str)]) -> Self {
-        let ca = Authority::generate("shop", super::super::LIFE).unwrap();
-        let of_ca = |key: Key, pem: &str, version| {
+        let ca = Authority::generate("shop", super::super::CA_VALIDITY).unwrap();
+        let ca_secret = |key: Key, pem: &str, version| {
             secret(key.mesh(), key.name(), pem.as_bytes(), Owner::Global, version)
         };
         let mut world = Self(snapshot([
             mesh("shop").mtls("ca-1").resource(Owner::Global, 1),
-            of_ca(ca_certificate_key("shop", "ca-1"), ca.certificate_pem(), 2),
-            of_ca(ca_private_key_key("shop", "ca-1"), &ca.key_pem(), 3),
+            ca_secret(ca_certificate_key("shop", "ca-1"), ca.certificate_pem(), 2),
+            ca_secret(ca_private_key_key("shop", "ca-1"), &ca.key_pem(), 3),
         ]));
         zones.iter().for_each(|(name, spec)| world.zone(name, spec));
         world
@@ -57,7 +57,7 @@ impl World {
     }
 
     /// Reconciles with these zones connected, and returns those that got a new CA.
-    fn look(&mut self, connected: &[&str]) -> Vec<String> {
+    fn reconcile(&mut self, connected: &[&str]) -> Vec<String> {
         let connected = connected.iter().map(|&zone| zone.into()).collect();
         let plan = self.apply(Goal::Serve(&connected), 0);
         assert!(self.apply(Goal::Serve(&connected), 0).is_none(), "nothing is left to do");
@@ -65,7 +65,7 @@ impl World {
     }
 
     fn serial(&self, zone: &str) -> Vec<u8> {
-        Described::of_pem(&self.bundle(zone).unwrap()).unwrap().serial
+        CertInfo::from_pem(&self.bundle(zone).unwrap()).unwrap().serial
     }
 
     fn remove(&mut self, key: &Key) -> Resource {
@@ -78,8 +78,8 @@ impl World {
         self.0.put(Arc::new(Resource { created, modified_at, ..old }));
     }
 
-    /// Which zones get the mesh's own key.
-    fn shared(&self) -> Vec<&str> {
+    /// Returns the zones that receive the root key.
+    fn root_key_holders(&self) -> Vec<&str> {
         let audience = &self.0.get(&ca_private_key_key("shop", "ca-1")).unwrap().audience;
         ["east", "kuma", "west"].into_iter().filter(|zone| audience.includes(zone)).collect()
     }
@@ -95,7 +95,7 @@ impl World {
         }
     }
 
-    /// Serial numbers of the CAs that are revoked, by the lists that zones have.
+    /// Returns the revoked serial numbers in the lists that zones receive.
     fn revoked(&self) -> Vec<Vec<u8>> {
         let key = ca_revocations_key("shop", "ca-1");
         let shared = self.0.get(&key).is_some_and(|lists| lists.audience.includes("east"));
@@ -103,46 +103,46 @@ impl World {
         revocation_lists(&lists).next().map(|list| list.serials).unwrap_or_default()
     }
 
-    /// By whose CA zones have a list.
+    /// Returns the issuers of all revocation lists.
     fn issuers(&self) -> BTreeSet<String> {
         let lists = self.text(&ca_revocations_key("shop", "ca-1")).unwrap_or_default();
         revocation_lists(&lists).map(|list| list.issuer).collect()
     }
 
-    /// How lists name a zone's CA.
-    fn name(&self, zone: &str) -> String {
+    /// Returns the issuer name of a zone's CA.
+    fn issuer(&self, zone: &str) -> String {
         let ca = Authority::from_bundle(&self.bundle(zone).unwrap()).unwrap();
-        let list = ca.revocations(&[]).unwrap();
+        let list = ca.sign_crl(&[]).unwrap();
         revocation_lists(&list).next().unwrap().issuer
     }
 }
 
 #[test]
-fn zones_cross_over_one_by_one_and_the_mesh_keeps_its_key_in_the_end() {
+fn migration_withdraws_root_key_zone_by_zone() {
     let mut world = World::new(&[("east", "{}"), ("west", "{}"), ("kuma", r#"{"sharedCA":true}"#)]);
-    assert_eq!(world.shared(), ["east", "kuma", "west"]);
-    assert_eq!(world.look(&["east"]), ["east"]);
-    assert_eq!(world.shared(), ["kuma", "west"], "west has no other yet");
+    assert_eq!(world.root_key_holders(), ["east", "kuma", "west"]);
+    assert_eq!(world.reconcile(&["east"]), ["east"]);
+    assert_eq!(world.root_key_holders(), ["kuma", "west"], "west has no zone CA yet");
     let audience = &world.0.get(&zone_ca_key("shop", "ca-1", "east")).unwrap().audience;
-    assert!(audience.includes("east") && !audience.includes("west"), "of its own");
-    world.look(&["west"]);
-    assert_eq!(world.shared(), ["kuma"]);
+    assert!(audience.includes("east") && !audience.includes("west"), "only east gets its CA");
+    world.reconcile(&["west"]);
+    assert_eq!(world.root_key_holders(), ["kuma"]);
     assert!(world.revoked().is_empty());
-    assert_eq!(world.look(&["kuma"]), ["kuma"]);
-    assert!(world.shared().is_empty());
+    assert_eq!(world.reconcile(&["kuma"]), ["kuma"]);
+    assert!(world.root_key_holders().is_empty());
     assert_eq!(super::super::exposed_meshes(&world.0, "kuma"), ["shop".to_owned()].into());
-    // Whoever comes later and can't do with one of its own gets none.
+    // A zone created later never receives the root key, even with `sharedCA`.
     world.0.remove(&Key::new(Kind::Zone, "", "west"), 100);
-    world.look(&[]);
+    world.reconcile(&[]);
     world.zone("west", r#"{"sharedCA":true}"#);
-    assert!(world.look(&[]).is_empty());
-    assert!(world.shared().is_empty());
+    assert!(world.reconcile(&[]).is_empty());
+    assert!(world.root_key_holders().is_empty());
 }
 
 #[test]
-fn another_ca_of_the_mesh_signs_anew() {
+fn new_root_reissues_zone_cas() {
     let mut world = World::new(&[("east", "{}")]);
-    world.look(&["east"]);
+    world.reconcile(&["east"]);
     let before = world.bundle("east");
     let spares = world.text(&ca_spares_key("shop", "ca-1")).unwrap();
     let (other, at) = (World::new(&[]), world.0.version() + 1);
@@ -150,19 +150,23 @@ fn another_ca_of_the_mesh_signs_anew() {
         .into_iter()
         .zip(at..)
     {
-        let another = (**other.0.get(&key).unwrap()).clone();
-        world.0.put(Arc::new(Resource { modified_at: at, audience: Audience::None, ..another }));
+        let replacement = (**other.0.get(&key).unwrap()).clone();
+        world.0.put(Arc::new(Resource {
+            modified_at: at,
+            audience: Audience::None,
+            ..replacement
+        }));
     }
-    assert_eq!(world.look(&["east"]), ["east"]);
+    assert_eq!(world.reconcile(&["east"]), ["east"]);
     assert_ne!(world.bundle("east"), before);
-    let given = Authority::from_bundle(&world.bundle("east").unwrap()).unwrap();
-    assert!(!spares.contains(&given.key_pem()), "the earlier one signed them");
+    let issued = Authority::from_bundle(&world.bundle("east").unwrap()).unwrap();
+    assert!(!spares.contains(&issued.key_pem()), "spares of the old root must not be used");
 }
 
 #[test]
-fn a_ca_is_renewed_with_its_key_long_before_it_ends() {
+fn renews_ca_early_with_same_key() {
     let mut world = World::new(&[("east", "{}")]);
-    world.look(&["east"]);
+    world.reconcile(&["east"]);
     let (before, after) = (world.bundle("east").unwrap(), |world: &World| world.bundle("east"));
     let (connected, serial) = (BTreeSet::from(["east".into()]), world.serial("east"));
     assert!(world.apply(Goal::Serve(&connected), 121).is_none());
@@ -174,81 +178,81 @@ fn a_ca_is_renewed_with_its_key_long_before_it_ends() {
 }
 
 #[test]
-fn every_ca_that_a_zone_had_is_revoked() {
-    for why in [r#"{"meshes":["other"]}"#, "revoked", "deleted", "recreated"] {
+fn revokes_all_past_cas_of_zone() {
+    for case in [r#"{"meshes":["other"]}"#, "revoked", "deleted", "recreated"] {
         let mut world = World::new(&[("east", "{}"), ("west", "{}")]);
-        world.look(&["east", "west"]);
+        world.reconcile(&["east", "west"]);
         let mut serials = BTreeSet::from([world.serial("west")]);
         for zone in ["west", "east", "west"] {
             world.rotate(zone);
             serials.insert(world.serial("west"));
         }
         let key = Key::new(Kind::Zone, "", "west");
-        match why {
+        match case {
             "deleted" => drop(world.remove(&key)),
             "recreated" => world.recreate(&key),
             "revoked" => world.revoke("west"),
             spec => world.zone("west", spec),
         }
-        assert!(world.apply(Goal::Rotate("west"), 0).unwrap().new.is_empty(), "{why}");
+        assert!(world.apply(Goal::Rotate("west"), 0).unwrap().new.is_empty(), "{case}");
         assert_eq!(world.bundle("west"), None);
-        assert_eq!(world.revoked(), Vec::from_iter(serials), "{why}");
-        let comes_back = usize::from(matches!(why, "revoked" | "recreated"));
-        assert_eq!(world.look(&["west"]).len(), comes_back, "{why}");
+        assert_eq!(world.revoked(), Vec::from_iter(serials), "{case}");
+        let reissued = usize::from(matches!(case, "revoked" | "recreated"));
+        assert_eq!(world.reconcile(&["west"]).len(), reissued, "{case}");
     }
 }
 
 #[test]
-fn a_mesh_recreated_with_the_same_root_trusts_no_earlier_ca() {
+fn recreated_mesh_with_same_root_revokes_earlier_cas() {
     let mut world = World::new(&[("east", "{}"), ("west", "{}")]);
-    world.look(&["east", "west"]);
+    world.reconcile(&["east", "west"]);
     let serials = BTreeSet::from([world.serial("east"), world.serial("west")]);
     world.revoke("west");
-    world.look(&[]);
+    world.reconcile(&[]);
     world.remove(&zone_ca_key("shop", "ca-1", "east"));
     world.remove(&ca_revocations_key("shop", "ca-1"));
     world.remove(&ca_spares_key("shop", "ca-1"));
     world.recreate(&Key::mesh_resource("shop"));
-    assert_eq!(world.look(&["east"]), ["east"]);
+    assert_eq!(world.reconcile(&["east"]), ["east"]);
     assert_eq!(world.revoked(), Vec::from_iter(serials));
 }
 
 #[test]
-fn a_backend_that_is_no_longer_listed_still_revokes() {
+fn unlisted_backend_still_revokes() {
     let mut world = World::new(&[("east", "{}"), ("west", "{}")]);
-    world.look(&["west"]);
+    world.reconcile(&["west"]);
     let serial = world.serial("west");
     let old = world.remove(&Key::mesh_resource("shop"));
     let (spec, modified_at) = (Spec::Json("{}".into()), world.0.version() + 1);
     world.0.put(Arc::new(Resource { spec, modified_at, ..old }));
     assert_eq!(roots(&Input::new(&world.0)), [root()]);
-    assert!(world.look(&["east"]).is_empty() && world.revoked().is_empty());
-    assert!(world.shared().is_empty());
+    assert!(world.reconcile(&["east"]).is_empty() && world.revoked().is_empty());
+    assert!(world.root_key_holders().is_empty());
     world.revoke("west");
-    world.look(&[]);
+    world.reconcile(&[]);
     assert_eq!(world.revoked(), [serial]);
 }
 
 #[test]
-fn cas_from_before_the_ledger_are_revoked_too() {
+fn revokes_cas_that_predate_ledger() {
     let mut world = World::new(&[("east", "{}"), ("west", "{}")]);
-    world.look(&["east", "west"]);
-    let rotated = world.name("west");
+    world.reconcile(&["east", "west"]);
+    let rotated = world.issuer("west");
     world.rotate("west");
     let serial = world.serial("west");
     world.remove(&Ledger::key(&root().authority(&Input::new(&world.0)).unwrap().fingerprint()));
-    assert!(world.look(&["east", "west"]).is_empty() && world.issuers().contains(&rotated));
+    assert!(world.reconcile(&["east", "west"]).is_empty() && world.issuers().contains(&rotated));
     world.revoke("west");
-    world.look(&[]);
+    world.reconcile(&[]);
     assert_eq!(world.revoked(), [serial]);
-    assert!(!world.issuers().contains(&rotated) && world.issuers().contains(&world.name("east")));
+    assert!(!world.issuers().contains(&rotated) && world.issuers().contains(&world.issuer("east")));
 }
 
 #[test]
-fn a_plan_reruns_when_its_input_changes_or_its_deadline_passes() {
-    use super::super::{RESYNC, Reconciler};
+fn plan_reruns_on_input_change_or_deadline() {
+    use super::super::{RESYNC_INTERVAL, Reconciler};
     let mut world = World::new(&[("east", "{}")]);
-    world.look(&["east"]);
+    world.reconcile(&["east"]);
     let [mut by_input, mut by_time] = [(); 2].map(|()| {
         let input = Input::new(&world.0);
         assert!(plan(&input, &root(), Goal::RevokeOnly, crate::zones::now()).unwrap().is_none());
@@ -263,29 +267,29 @@ fn a_plan_reruns_when_its_input_changes_or_its_deadline_passes() {
     revoked.revoke("east");
     assert!(reruns(&mut by_input, &revoked));
     for is_due in [false, true] {
-        by_time.resync_at -= RESYNC / 2;
+        by_time.resync_at -= RESYNC_INTERVAL / 2;
         world.0.put(Arc::new(mesh("other").resource(Owner::Global, world.0.version() + 1)));
         assert_eq!(reruns(&mut by_time, &world), is_due);
     }
 }
 
-/// Where Envoy has lists, it trusts no CA that has none.
+/// Once Envoy has any revocation list, it rejects CAs without one.
 #[test]
-fn zones_have_the_lists_of_cas_before_and_after_they_are_used() {
+fn distributes_crls_for_past_and_future_cas() {
     let mut world = World::new(&[("east", "{}"), ("west", "{}"), ("lost", "{}")]);
-    world.look(&["east", "west", "lost"]);
-    let first = world.name("east");
+    world.reconcile(&["east", "west", "lost"]);
+    let first = world.issuer("east");
     world.rotate("east");
     world.revoke("lost");
-    world.look(&[]);
-    let cut_off = world.issuers();
-    assert!(cut_off.contains(&first) && cut_off.contains(&world.name("east")));
-    // A zone that is cut off from here on goes on with these.
+    world.reconcile(&[]);
+    let distributed = world.issuers();
+    assert!(distributed.contains(&first) && distributed.contains(&world.issuer("east")));
+    // A zone partitioned from this point on keeps using these lists.
     world.rotate("east");
     world.zone("south", "{}");
-    world.look(&["south", "lost"]);
+    world.reconcile(&["south", "lost"]);
     for zone in ["east", "west", "south", "lost"] {
-        assert!(cut_off.contains(&world.name(zone)), "{zone}");
+        assert!(distributed.contains(&world.issuer(zone)), "{zone}");
     }
-    assert_eq!(world.revoked().len(), 1, "what is revoked stays so");
+    assert_eq!(world.revoked().len(), 1, "revocations are permanent");
 }

@@ -1,4 +1,4 @@
-//! What one zone can make the global hold.
+//! Tests of per-zone resource limits.
 
 use higuma_kds::proto::kuma::mesh::v1alpha1::kds_sync_service_client::KdsSyncServiceClient;
 
@@ -23,11 +23,11 @@ async fn streams_are_limited_per_zone_across_connections() {
     assert_eq!(open("east").await.unwrap_err().code(), tonic::Code::ResourceExhausted);
     open("west").await.unwrap();
     streams.pop();
-    poll_until("a free slot", PATIENCE, || open("east"), Result::is_ok).await.unwrap().unwrap();
+    poll_until("a free slot", TIMEOUT, || open("east"), Result::is_ok).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_zone_stores_at_most_half_of_the_quota() {
+async fn zone_is_limited_to_half_of_quota() {
     let mut global = Global::start().await;
     let batch = |zone: &str, name: &str, version: u64| Batch {
         direction: Direction::ToGlobal(zone.into()),
@@ -36,14 +36,14 @@ async fn a_zone_stores_at_most_half_of_the_quota() {
         replaces: None,
         upserts: vec![testing::dataplane(name).inbound(80).resource(Owner::zone(zone), version)],
         removed: vec![],
-        refused: vec![],
+        rejected: vec![],
     };
-    global.endpoint.quota = 3 * batch("east", "a", 1).upserts[0].size() as u64;
+    global.registry.quota = 3 * batch("east", "a", 1).upserts[0].size() as u64;
     for (zone, name) in [("east", "a"), ("west", "b")] {
         put(&global.store, Role::Global, zone, &Zone::default()).await;
-        global.endpoint.apply(batch(zone, name, 1)).await.unwrap();
+        global.registry.apply(batch(zone, name, 1)).await.unwrap();
     }
-    let error = global.endpoint.apply(batch("east", "c", 2)).await.unwrap_err();
+    let error = global.registry.apply(batch("east", "c", 2)).await.unwrap_err();
     assert!(error.to_string().contains("--state-quota"), "{error}");
-    global.endpoint.apply(batch("east", "a", 2)).await.expect("an update that does not grow");
+    global.registry.apply(batch("east", "a", 2)).await.expect("an update that does not grow");
 }

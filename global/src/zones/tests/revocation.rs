@@ -2,7 +2,7 @@
 
 use higuma_kds::Certificate;
 use higuma_model::{Audience, Draft, Spec, ca_private_key_key, ca_revocations_key, zone_ca_key};
-use higuma_serve::pki::{Described, revocation_lists};
+use higuma_serve::pki::{CertInfo, revocation_lists};
 
 use super::*;
 
@@ -11,7 +11,7 @@ fn text<'a>(state: &'a Snapshot, key: &Key) -> Option<&'a str> {
 }
 
 fn serial(state: &Snapshot) -> Option<Vec<u8>> {
-    Some(Described::of_pem(text(state, &zone_ca_key("shop", "ca-1", "east"))?).unwrap().serial)
+    Some(CertInfo::from_pem(text(state, &zone_ca_key("shop", "ca-1", "east"))?).unwrap().serial)
 }
 
 fn revoked(state: &Snapshot) -> BTreeSet<Vec<u8>> {
@@ -19,23 +19,23 @@ fn revoked(state: &Snapshot) -> BTreeSet<Vec<u8>> {
     revocation_lists(lists).flat_map(|list| list.serials).collect()
 }
 
-/// A global whose zone `east` got a CA and disconnected, and its reconciler. The Mesh is written
-/// at once, without waiting for the cluster version to rise.
+/// Returns a global and its reconciler after zone `east` received a CA and disconnected. The Mesh
+/// is written immediately, without waiting for the cluster version upgrade.
 async fn with_offline_zone() -> (Global, JoinSet<anyhow::Result<()>>) {
     let (global, mut reconciler) = (Global::start().await, JoinSet::new());
-    reconciler.spawn(crate::zone_cas::keep(global.endpoint.clone(), CancellationToken::new()));
+    reconciler.spawn(crate::zone_cas::run(global.registry.clone(), CancellationToken::new()));
     let mesh = json!({"type": "Mesh", "name": "shop", "mtls": {
         "enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]}});
     global.send("PUT", "/meshes/shop", mesh.to_string().into()).await;
-    let site = Site::start(&global).await;
-    global.until("a CA", |state| serial(state).is_some() && online(state) == Some(true)).await;
-    site.leave().await;
-    global.until("offline", |state| online(state) == Some(false)).await;
+    let zone_cp = TestZone::start(&global).await;
+    global.wait_until("a CA", |state| serial(state).is_some() && online(state) == Some(true)).await;
+    zone_cp.disconnect().await;
+    global.wait_until("offline", |state| online(state) == Some(false)).await;
     (global, reconciler)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_returns_once_every_ca_of_the_zone_is_revoked() {
+async fn request_returns_after_all_zone_cas_are_revoked() {
     let run = async |method: &str, path: &str, body: Value| {
         let (global, mut reconciler) = with_offline_zone().await;
         reconciler.shutdown().await;
@@ -54,11 +54,11 @@ async fn a_request_returns_once_every_ca_of_the_zone_is_revoked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_reconciler_finishes_an_interrupted_revocation() {
+async fn reconciler_finishes_interrupted_revocation() {
     let (global, _reconciler) = with_offline_zone().await;
     let state = global.store.snapshot();
     global.store.write(&revoke(&state, "east", None).unwrap().0).await.unwrap();
-    global.until("the list", |now| revoked(now).contains(&serial(&state).unwrap())).await;
+    global.wait_until("the list", |now| revoked(now).contains(&serial(&state).unwrap())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,13 +74,14 @@ async fn shared_ca_is_rejected_and_removed_from_stored_zones() {
     let put = vec![Operation::Put(Draft { spec, ..draft })];
     global.store.write(&compare_and_swap(&global.store.snapshot(), put)).await.unwrap();
     let cleaned = Spec::Json(r#"{"meshes":["shop"]}"#.into());
-    let state = global.until("cleanup", |state| state.get(&key).unwrap().spec == cleaned).await;
+    let state =
+        global.wait_until("cleanup", |state| state.get(&key).unwrap().spec == cleaned).await;
     assert_eq!(state.get(&ca_private_key_key("shop", "ca-1")).unwrap().audience, Audience::None);
     assert!(serial(&state).is_some());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revoked_certificate_is_rejected_under_another_zones_name() {
+async fn rejects_revoked_certificate_under_another_zone_name() {
     let global = Global::start().await;
     let state = global.store.snapshot();
     let state = higuma_store::preview(&state, &revoke(&state, "east", None).unwrap().0).unwrap();
@@ -90,11 +91,11 @@ async fn a_revoked_certificate_is_rejected_under_another_zones_name() {
             zone: "west".into(),
             position: None,
             store: None,
-            followed: None,
+            synced_kinds: None,
             version: String::new(),
-            own_cas: true,
-            certificate: Some(Certificate { serial: "0a".to_owned(), begins: 1, zones }),
+            supports_zone_cas: true,
+            certificate: Some(Certificate { serial: "0a".to_owned(), not_before: 1, zones }),
         };
-        assert_eq!(global.endpoint.may_stay(&hello, &state).is_ok(), accepted, "{issued_to}");
+        assert_eq!(global.registry.check_admitted(&hello, &state).is_ok(), accepted, "{issued_to}");
     }
 }

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use super::namespace::Namespace;
 use super::processes::Plan;
 use super::{Alive, Cluster, FaultError, Node, Role};
-use crate::nemesis::{Fault, Refusal};
+use crate::nemesis::{FailStop, Fault};
 use state::State;
 
 /// Where processes have diagnostics, and remotes DNS.
@@ -121,7 +121,7 @@ fn in_the_lab(nodes: &[Node], node: &str, to: SocketAddr) -> SocketAddr {
 }
 
 fn supported(fault: &Fault) -> bool {
-    fault.is_of_links() || matches!(fault, Fault::Kill { .. } | Fault::Pause { .. })
+    fault.is_network_fault() || matches!(fault, Fault::Kill { .. } | Fault::Pause { .. })
 }
 
 #[async_trait]
@@ -142,7 +142,7 @@ impl Cluster for Compose {
         supported(fault)
     }
 
-    async fn install(&self, fault: &Fault) -> Result<Option<Refusal>, FaultError> {
+    async fn install(&self, fault: &Fault) -> Result<Option<FailStop>, FaultError> {
         if !supported(fault) {
             return Err(FaultError::Unsupported(format!("{fault} in the lab's containers")));
         }
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn disks_and_clocks_are_not_within_reach() {
-        use crate::nemesis::Damage;
+        use crate::nemesis::DiskFault;
         let nodes = || vec!["global-1".to_owned()];
         assert!(supported(&Fault::Kill { nodes: nodes() }));
         assert!(supported(&Fault::HalfOpen { left: nodes(), right: nodes() }));
@@ -227,7 +227,7 @@ mod tests {
             Fault::PowerCut { nodes: nodes() },
             Fault::Rollback { nodes: nodes() },
             Fault::DiskFull { node: "global-1".to_owned() },
-            Fault::Damage { node: "global-1".to_owned(), how: Damage::Wiped },
+            Fault::Disk { node: "global-1".to_owned(), kind: DiskFault::Wiped },
             Fault::SlowSync { node: "global-1".to_owned(), delay_ms: 1 },
             Fault::ClockJump { node: "global-1".to_owned(), seconds: 1 },
         ] {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 
-use crate::draw::Draw;
+use crate::rng::Rng;
 
 /// What ends the name of a segment of the log.
 const SEGMENT: &str = ".wal";
@@ -26,7 +26,7 @@ pub(super) fn tear(data: &Path, bytes: u32) -> anyhow::Result<()> {
     let (file, content) = read_last(&mut segments(data)?, data)?;
     let begin = used(&content).next_multiple_of(APART);
     let end = begin.saturating_add(usize::try_from(bytes)?).min(content.len());
-    let mut draw = Draw::new(u64::from(bytes), "torn");
+    let mut draw = Rng::new(u64::from(bytes), "torn");
     // No frame begins with a zero, and none is made by chance.
     let torn: Vec<u8> =
         (begin..end).map(|_| u8::try_from(draw.between(1, 255)).unwrap_or(1)).collect();

@@ -43,7 +43,7 @@ use tokio::time::Instant;
 
 use super::namespace::Namespace;
 use super::{Alive, Cluster, FaultError, Node};
-use crate::nemesis::{Damage, Fault, Refusal};
+use crate::nemesis::{DiskFault, FailStop, Fault};
 use state::State;
 
 /// How long a workload may take to join or to leave; faults can pause it meanwhile.
@@ -181,12 +181,12 @@ impl Cluster for Processes {
     fn supports(&self, fault: &Fault) -> bool {
         match fault {
             Fault::ClockJump { .. } => self.clocks,
-            Fault::SlowSync { .. } | Fault::Damage { how: Damage::SyncFails, .. } => self.traces,
+            Fault::SlowSync { .. } | Fault::Disk { kind: DiskFault::SyncFails, .. } => self.traces,
             _ => true,
         }
     }
 
-    async fn install(&self, fault: &Fault) -> Result<Option<Refusal>, FaultError> {
+    async fn install(&self, fault: &Fault) -> Result<Option<FailStop>, FaultError> {
         if !self.supports(fault) {
             let why = match fault {
                 Fault::ClockJump { .. } => {

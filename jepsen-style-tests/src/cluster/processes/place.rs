@@ -17,7 +17,7 @@ use crate::cluster::command::run;
 use crate::cluster::links::Links;
 use crate::cluster::namespace::Namespace;
 use crate::cluster::{Alive, Node};
-use crate::nemesis::{Damage, Fault, Refusal};
+use crate::nemesis::{DiskFault, FailStop, Fault};
 
 /// How long a node may take to end by itself that has to.
 const ENDS: Duration = Duration::from_secs(20);
@@ -71,12 +71,12 @@ impl Wanted {
         });
         Self {
             ahead: ahead.sum(),
-            down: any(Fault::ends_processes),
+            down: any(Fault::kills_processes),
             paused: any(|fault| matches!(fault, Fault::Pause { .. })),
             cut: any(|fault| {
                 matches!(
                     fault,
-                    Fault::PowerCut { .. } | Fault::Damage { how: Damage::Torn { .. }, .. }
+                    Fault::PowerCut { .. } | Fault::Disk { kind: DiskFault::Torn { .. }, .. }
                 )
             }),
             full: any(|fault| matches!(fault, Fault::DiskFull { .. })),
@@ -218,21 +218,21 @@ impl Place {
         &mut self,
         launch: &Launch,
         data: &Path,
-        how: &Damage,
-    ) -> anyhow::Result<Option<Refusal>> {
+        how: &DiskFault,
+    ) -> anyhow::Result<Option<FailStop>> {
         let disk = self.disk_or_error()?;
         if disk.is_cut() {
             disk.remount()?;
         }
         let harm = match how {
-            Damage::Torn { bytes } => {
+            DiskFault::Torn { bytes } => {
                 harm::tear(data, *bytes)?;
                 self.disk_or_error()?.sync()?;
                 return Ok(None);
             }
-            Damage::SyncFails => return Ok(None),
-            Damage::Flipped { percent } => harm::flip(data, *percent)?,
-            Damage::Wiped => harm::set_aside(data)?,
+            DiskFault::SyncFails => return Ok(None),
+            DiskFault::Flipped { percent } => harm::flip(data, *percent)?,
+            DiskFault::Wiped => harm::set_aside(data)?,
         };
         let must_say = harm.must_say();
         self.harm = Some(harm);
@@ -250,7 +250,7 @@ impl Place {
     }
 
     /// Its syncs fail until it has ended: what it said then, if it came to sync anything.
-    pub(super) fn fail_syncs(&mut self, launch: &Launch) -> anyhow::Result<Option<Refusal>> {
+    pub(super) fn fail_syncs(&mut self, launch: &Launch) -> anyhow::Result<Option<FailStop>> {
         let running = self.processes.first().and_then(Process::now);
         let Some(running) = running else { return Ok(None) };
         let calls = launch.calls(&self.node.name);
@@ -260,23 +260,23 @@ impl Place {
         // Without a sync there was nothing to refuse.
         let answered = trace.answered();
         trace.detach()?;
-        Ok((refusal.ended || answered).then_some(refusal))
+        Ok((refusal.exited || answered).then_some(refusal))
     }
 
     /// Waits until it has ended by itself, at most [`ENDS`], and ends it if it has not.
-    fn refusal(&mut self, launch: &Launch, must_say: String) -> anyhow::Result<Refusal> {
+    fn refusal(&mut self, launch: &Launch, expected_message: String) -> anyhow::Result<FailStop> {
         let name = &self.node.name;
         let end = Instant::now() + ENDS;
         let process = self.processes.first_mut().with_context(|| format!("{name} runs nothing"))?;
         while process.runs()? && Instant::now() < end {
             std::thread::sleep(LOOK);
         }
-        let ended = !process.runs()?;
+        let exited = !process.runs()?;
         let words = process.last_words();
         let since = words.rfind(process::STARTS).unwrap_or_default();
-        let words = words[since..].to_owned();
+        let log_tail = words[since..].to_owned();
         self.end(launch)?;
-        Ok(Refusal { ended, must_say, words })
+        Ok(FailStop { exited, expected_message, log_tail })
     }
 
     /// Brings its syncs to what is wanted of them.

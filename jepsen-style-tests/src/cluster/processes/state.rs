@@ -20,7 +20,7 @@ use crate::clean;
 use crate::cluster::command::run;
 use crate::cluster::namespace::Namespace;
 use crate::cluster::{Alive, Node, Role};
-use crate::nemesis::{Damage, Fault, Refusal};
+use crate::nemesis::{DiskFault, FailStop, Fault};
 use crate::registry::Entry;
 
 /// From the start of a program to its readiness.
@@ -125,7 +125,7 @@ impl State {
         self.places.iter().map(named).collect()
     }
 
-    pub(super) fn install(&mut self, fault: &Fault) -> anyhow::Result<Option<Refusal>> {
+    pub(super) fn install(&mut self, fault: &Fault) -> anyhow::Result<Option<FailStop>> {
         self.check_names(fault)?;
         let ended = self.fail_syncs(fault)?;
         self.faults.push(fault.clone());
@@ -152,19 +152,19 @@ impl State {
     }
 
     /// What [`Damage::SyncFails`] does, while the node still runs.
-    fn fail_syncs(&mut self, fault: &Fault) -> anyhow::Result<Option<Refusal>> {
-        let Fault::Damage { node, how: Damage::SyncFails } = fault else { return Ok(None) };
+    fn fail_syncs(&mut self, fault: &Fault) -> anyhow::Result<Option<FailStop>> {
+        let Fault::Disk { node, kind: DiskFault::SyncFails } = fault else { return Ok(None) };
         let Self { places, launch, .. } = self;
         let mut places = places.iter_mut().filter(|place| place.node.name == *node);
         places.next().map_or(Ok(None), |place| place.fail_syncs(launch))
     }
 
-    /// What [`Fault::Damage`] does once its node is down.
-    fn harm(&mut self, fault: &Fault) -> anyhow::Result<Option<Refusal>> {
-        let Fault::Damage { node, how } = fault else { return Ok(None) };
+    /// What [`Fault::Disk`] does once its node is down.
+    fn harm(&mut self, fault: &Fault) -> anyhow::Result<Option<FailStop>> {
+        let Fault::Disk { node, kind } = fault else { return Ok(None) };
         let Self { places, launch, folders, .. } = self;
         let mut places = places.iter_mut().filter(|place| place.node.name == *node);
-        places.next().map_or(Ok(None), |place| place.harm(launch, &folders.data(node), how))
+        places.next().map_or(Ok(None), |place| place.harm(launch, &folders.data(node), kind))
     }
 
     /// Undoes that.
@@ -172,7 +172,7 @@ impl State {
         if let Fault::LoseZone { node } = fault {
             return self.replace_zone(node);
         }
-        let Fault::Damage { node, .. } = fault else { return Ok(()) };
+        let Fault::Disk { node, .. } = fault else { return Ok(()) };
         let mut places = self.places.iter_mut().filter(|place| place.node.name == *node);
         places.next().map_or(Ok(()), Place::mend)
     }
@@ -182,7 +182,7 @@ impl State {
         let Self { launch, places, faults, addresses, .. } = self;
         let named = fault.nodes();
         for place in places.iter_mut().filter(|place| named.contains(&&*place.node.name)) {
-            let settled = if fault.is_of_links() {
+            let settled = if fault.is_network_fault() {
                 place.links.settle(faults, addresses)
             } else {
                 place.settle(launch, Wanted::of(faults, &place.node.name))

@@ -352,14 +352,14 @@ async fn damage_is_refused_and_undone() {
     put(&cluster, "before").await;
     let node = || "global-1".to_owned();
     let mut written = 0;
-    for how in [
-        Damage::Flipped { percent: 40 },
-        Damage::Wiped,
-        Damage::SyncFails,
-        Damage::Torn { bytes: 777 },
+    for kind in [
+        DiskFault::Flipped { percent: 40 },
+        DiskFault::Wiped,
+        DiskFault::SyncFails,
+        DiskFault::Torn { bytes: 777 },
     ] {
-        let torn = matches!(how, Damage::Torn { .. });
-        let damage = Fault::Damage { node: node(), how };
+        let torn = matches!(kind, DiskFault::Torn { .. });
+        let damage = Fault::Disk { node: node(), kind };
         // So that there is something to sync while it is held.
         let mut installing = std::pin::pin!(cluster.install(&damage));
         let refusal = loop {
@@ -372,7 +372,10 @@ async fn damage_is_refused_and_undone() {
         };
         assert_eq!(refusal.is_none(), torn, "{damage}: {refusal:?}");
         if let Some(refusal) = refusal {
-            assert!(refusal.ended && refusal.words.contains(&refusal.must_say), "{refusal:?}");
+            assert!(
+                refusal.exited && refusal.log_tail.contains(&refusal.expected_message),
+                "{refusal:?}"
+            );
         }
         assert!(get(&cluster, "global-1", REST, "/").await.is_err());
         cluster.heal(&damage).await.unwrap();

@@ -1,78 +1,78 @@
-//! The verdicts on a history of lists.
+//! Checkers for the `append` workload.
 
 use std::path::Path;
 
 use super::cycle::{self, Cycle};
-use super::graph::{Because, graph};
-use super::lists::{self, Taken};
-use super::{Answer, CLASSES, COMMIT, LOOK, Op};
+use super::graph::{Dependency, graph};
+use super::lists::{self, Committed};
+use super::{CLASSES, COMMIT, Op, READ, Response};
 use crate::history::{self, Outcome};
-use crate::run::Folder;
-use crate::verdict::{Finding, Verdict};
-use crate::workload::{self, Wrong, availability};
+use crate::run::RunDir;
+use crate::verdict::{CheckResult, Verdict};
+use crate::workload::{self, Violation, availability};
 
-/// Fewer transactions, or looks, say nothing.
-const ENOUGH: usize = 20;
+/// With fewer transactions or reads, the result is undecided.
+const MIN_OPERATIONS: usize = 20;
 
-pub(super) fn check(folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-    let folder = Folder::open(folder);
-    let ops: Vec<Op> = history::read_classes(&folder.history(), &CLASSES)?;
-    let sorts: [(&str, &[&str]); 2] = [("read", &[LOOK]), ("transaction", &[COMMIT])];
-    let available = availability::verdict(&folder, &sorts)?;
-    Ok(vec![serializable(&ops), workload::whole(&ops), available])
+pub(super) fn check(dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+    let dir = RunDir::open(dir);
+    let ops: Vec<Op> = history::read_classes(&dir.history(), &CLASSES)?;
+    let groups: [(&str, &[&str]); 2] = [("read", &[READ]), ("transaction", &[COMMIT])];
+    let available = availability::verdict(&dir, &groups)?;
+    Ok(vec![serializable(&ops), workload::check_well_formed(&ops), available])
 }
 
 fn serializable(ops: &[Op]) -> Verdict {
-    let taken = lists::taken(ops);
-    let (wrong, edges) = match lists::strange(ops).map_or_else(|| lists::orders(&taken), Err) {
-        Err(wrong) => (Some(wrong), 0),
-        Ok(orders) => {
-            let graph = graph(&taken, &orders);
-            let edges = graph.iter().map(Vec::len).sum();
-            (cycle::shortest(&graph).map(|cycle| told(&taken, &cycle)), edges)
-        }
-    };
-    let of = |wanted: fn(&Op) -> bool| ops.iter().filter(|op| wanted(op)).count();
-    let applied = of(|op| matches!(op.outcome.answer(), Some(Answer::Applied { .. })));
-    let looks = of(|op| matches!(op.outcome.answer(), Some(Answer::Lists { .. })));
-    let mut finding = workload::finding(wrong.as_slice());
-    if finding == Finding::Held && (applied < ENOUGH || looks < ENOUGH) {
-        let why = format!("only {applied} transactions were applied and {looks} looks answered");
-        finding = Finding::Undecided { why };
+    let committed = lists::committed(ops);
+    let (violation, edges) =
+        match lists::find_invalid_value(ops).map_or_else(|| lists::orders(&committed), Err) {
+            Err(violation) => (Some(violation), 0),
+            Ok(orders) => {
+                let graph = graph(&committed, &orders);
+                let edges = graph.iter().map(Vec::len).sum();
+                (cycle::shortest(&graph).map(|cycle| describe_cycle(&committed, &cycle)), edges)
+            }
+        };
+    let count = |wanted: fn(&Op) -> bool| ops.iter().filter(|op| wanted(op)).count();
+    let applied = count(|op| matches!(op.outcome.response(), Some(Response::Applied { .. })));
+    let reads = count(|op| matches!(op.outcome.response(), Some(Response::Lists { .. })));
+    let mut result = workload::to_result(violation.as_slice());
+    if result == CheckResult::Held && (applied < MIN_OPERATIONS || reads < MIN_OPERATIONS) {
+        let reason = format!("only {applied} transactions and {reads} reads succeeded");
+        result = CheckResult::Undecided { reason };
     }
-    let mismatched = of(|op| matches!(op.outcome.answer(), Some(Answer::Mismatch)));
-    let figures = vec![
+    let mismatched = count(|op| matches!(op.outcome.response(), Some(Response::Mismatch)));
+    let stats = vec![
         ("transactions applied".to_owned(), applied.to_string()),
         (
-            "of unknown fate".to_owned(),
-            of(|op| matches!(op.outcome, Outcome::Unknown { .. })).to_string(),
+            "unknown outcomes".to_owned(),
+            count(|op| matches!(op.outcome, Outcome::Unknown { .. })).to_string(),
         ),
-        ("of a list that had changed".to_owned(), mismatched.to_string()),
-        ("looks".to_owned(), looks.to_string()),
+        ("conflicts".to_owned(), mismatched.to_string()),
+        ("reads".to_owned(), reads.to_string()),
         ("dependencies".to_owned(), edges.to_string()),
     ];
-    Verdict { checker: "strictly serializable".to_owned(), finding, figures }
+    Verdict { checker: "strictly serializable".to_owned(), result, stats }
 }
 
-/// A cycle in words.
-fn told(taken: &[Taken<'_>], cycle: &Cycle) -> Wrong {
-    let id = |place: usize| taken[place].op.id;
+fn describe_cycle(committed: &[Committed<'_>], cycle: &Cycle) -> Violation {
+    let id = |index: usize| committed[index].op.id;
     let steps: Vec<String> = cycle
         .iter()
         .map(|(from, edge)| {
             let (from, to, key) = (id(*from), id(edge.to), &edge.key);
-            match edge.because {
-                Because::Wrote => format!("#{to} appended to {key} right behind #{from}"),
-                Because::WasRead => format!("#{to} read in {key} what #{from} appended last"),
-                Because::ReadBefore => {
-                    format!("#{from} read {key} without what #{to} appended next")
+            match edge.kind {
+                Dependency::WriteWrite => format!("#{to} appended to {key} directly after #{from}"),
+                Dependency::WriteRead => format!("#{to} read the append to {key} by #{from}"),
+                Dependency::ReadWrite => {
+                    format!("#{from} read {key} before the append by #{to}")
                 }
-                Because::Ended => format!("#{to} began after #{from} was acknowledged"),
+                Dependency::RealTime => format!("#{to} began after #{from} was acknowledged"),
             }
         })
         .collect();
-    let why = format!("{}: no order explains that {}", cycle::name(cycle), steps.join(", and "));
-    Wrong { why, operations: cycle.iter().map(|(from, _)| id(*from)).collect() }
+    let reason = format!("{}: dependency cycle: {}", cycle::name(cycle), steps.join(", and "));
+    Violation { reason, operations: cycle.iter().map(|(from, _)| id(*from)).collect() }
 }
 
 #[cfg(test)]

@@ -1,70 +1,69 @@
-//! The shortest cycle of a graph, and what it is called.
+//! Search for the shortest dependency cycle, and its classification.
 
 use std::collections::VecDeque;
 
-use super::graph::{Because, Edge, Graph};
+use super::graph::{Dependency, Edge, Graph};
 
-/// So many transactions are tried as the begin of a cycle; what is shown need not be the very
-/// shortest of a history that is all wrong.
-const TRIED: usize = 400;
+/// Bounds the search. In a history with many cycles, the reported one may not be the shortest.
+const MAX_START_NODES: usize = 400;
 
-/// Transactions, each with the edge that leads to the next; the last one's to the first.
+/// The transactions of a cycle, each with its edge to the next.
 pub(super) type Cycle = Vec<(usize, Edge)>;
 
-/// What dependencies are looked at, one after the other: the first in which there is a cycle names it
-/// (Adya: G0, G1c, G-single, G2).
-const LEVELS: [&[Because]; 4] = {
-    use Because::{Ended, ReadBefore, WasRead, Wrote};
+/// Edge sets to search, in order. The first with a cycle determines the anomaly (Adya's G0, G1c,
+/// G-single, G2).
+const LEVELS: [&[Dependency]; 4] = {
+    use Dependency::{ReadWrite, RealTime, WriteRead, WriteWrite};
     [
-        &[Wrote],
-        &[Wrote, WasRead],
-        &[Wrote, WasRead, ReadBefore],
-        &[Wrote, WasRead, ReadBefore, Ended],
+        &[WriteWrite],
+        &[WriteWrite, WriteRead],
+        &[WriteWrite, WriteRead, ReadWrite],
+        &[WriteWrite, WriteRead, ReadWrite, RealTime],
     ]
 };
 
 pub(super) fn shortest(graph: &Graph) -> Option<Cycle> {
     LEVELS.iter().find_map(|level| {
-        let inside = in_cycles(graph, level);
-        let begins = (0..graph.len()).filter(|at| inside[*at]).take(TRIED);
-        begins.filter_map(|begin| back_to(graph, level, begin)).min_by_key(Vec::len)
+        let candidates = cycle_candidates(graph, level);
+        let starts = (0..graph.len()).filter(|node| candidates[*node]).take(MAX_START_NODES);
+        starts.filter_map(|start| shortest_through(graph, level, start)).min_by_key(Vec::len)
     })
 }
 
-/// What a cycle of dependencies is called.
+/// Returns the name of the anomaly that a cycle represents.
 pub(super) fn name(cycle: &Cycle) -> String {
-    let count = |because| cycle.iter().filter(|(_, edge)| edge.because == because).count();
-    let name = match (count(Because::ReadBefore), count(Because::WasRead)) {
+    let count = |kind| cycle.iter().filter(|(_, edge)| edge.kind == kind).count();
+    let name = match (count(Dependency::ReadWrite), count(Dependency::WriteRead)) {
         (0, 0) => "G0",
         (0, _) => "G1c",
         (1, _) => "G-single",
         _ => "G2",
     };
-    let time = if count(Because::Ended) > 0 { "-realtime" } else { "" };
+    let time = if count(Dependency::RealTime) > 0 { "-realtime" } else { "" };
     format!("{name}{time}")
 }
 
-/// Those that may be in a cycle: what is left when all without an edge to them, or from them, are taken
-/// away again and again.
-fn in_cycles(graph: &Graph, level: &[Because]) -> Vec<bool> {
-    let mut forth: Vec<Vec<usize>> = vec![Vec::new(); graph.len()];
-    let mut back: Vec<Vec<usize>> = vec![Vec::new(); graph.len()];
+/// Returns the nodes that remain after repeatedly removing those without incoming or outgoing
+/// edges.
+fn cycle_candidates(graph: &Graph, level: &[Dependency]) -> Vec<bool> {
+    let mut successors: Vec<Vec<usize>> = vec![Vec::new(); graph.len()];
+    let mut predecessors: Vec<Vec<usize>> = vec![Vec::new(); graph.len()];
     for (from, edges) in graph.iter().enumerate() {
-        for edge in edges.iter().filter(|edge| level.contains(&edge.because)) {
-            forth[from].push(edge.to);
-            back[edge.to].push(from);
+        for edge in edges.iter().filter(|edge| level.contains(&edge.kind)) {
+            successors[from].push(edge.to);
+            predecessors[edge.to].push(from);
         }
     }
-    let mut inside = vec![true; graph.len()];
-    for (incoming, outgoing) in [(&back, &forth), (&forth, &back)] {
+    let mut candidates = vec![true; graph.len()];
+    for (incoming, outgoing) in [(&predecessors, &successors), (&successors, &predecessors)] {
         let mut count: Vec<usize> = (0..graph.len())
-            .map(|at| incoming[at].iter().filter(|other| inside[**other]).count())
+            .map(|node| incoming[node].iter().filter(|other| candidates[**other]).count())
             .collect();
         let mut free: Vec<usize> =
-            (0..graph.len()).filter(|at| inside[*at] && count[*at] == 0).collect();
-        while let Some(at) = free.pop() {
-            inside[at] = false;
-            for next in outgoing[at].iter().filter(|next| inside[**next]) {
+            (0..graph.len()).filter(|node| candidates[*node] && count[*node] == 0).collect();
+        while let Some(node) = free.pop() {
+            candidates[node] = false;
+            for next in outgoing[node].iter().filter(|next| candidates[**next]) {
                 count[*next] -= 1;
                 if count[*next] == 0 {
                     free.push(*next);
@@ -72,21 +71,21 @@ fn in_cycles(graph: &Graph, level: &[Because]) -> Vec<bool> {
             }
         }
     }
-    inside
+    candidates
 }
 
-/// The shortest way from a transaction back to it.
-fn back_to(graph: &Graph, level: &[Because], begin: usize) -> Option<Cycle> {
-    let mut came: Vec<Option<(usize, &Edge)>> = vec![None; graph.len()];
-    let mut queue = VecDeque::from([begin]);
-    while let Some(at) = queue.pop_front() {
-        for edge in graph[at].iter().filter(|edge| level.contains(&edge.because)) {
-            if came[edge.to].is_some() {
+/// Finds the shortest cycle through `start` by breadth-first search.
+fn shortest_through(graph: &Graph, level: &[Dependency], start: usize) -> Option<Cycle> {
+    let mut parents: Vec<Option<(usize, &Edge)>> = vec![None; graph.len()];
+    let mut queue = VecDeque::from([start]);
+    while let Some(node) = queue.pop_front() {
+        for edge in graph[node].iter().filter(|edge| level.contains(&edge.kind)) {
+            if parents[edge.to].is_some() {
                 continue;
             }
-            came[edge.to] = Some((at, edge));
-            if edge.to == begin {
-                return Some(way(&came, begin));
+            parents[edge.to] = Some((node, edge));
+            if edge.to == start {
+                return Some(trace_cycle(&parents, start));
             }
             queue.push_back(edge.to);
         }
@@ -94,13 +93,13 @@ fn back_to(graph: &Graph, level: &[Because], begin: usize) -> Option<Cycle> {
     None
 }
 
-fn way(came: &[Option<(usize, &Edge)>], begin: usize) -> Cycle {
+fn trace_cycle(parents: &[Option<(usize, &Edge)>], start: usize) -> Cycle {
     let mut cycle = Cycle::new();
-    let mut at = begin;
-    while let Some((from, edge)) = came[at] {
+    let mut node = start;
+    while let Some((from, edge)) = parents[node] {
         cycle.push((from, edge.clone()));
-        at = from;
-        if at == begin {
+        node = from;
+        if node == start {
             break;
         }
     }
@@ -112,43 +111,54 @@ fn way(came: &[Option<(usize, &Edge)>], begin: usize) -> Cycle {
 mod tests {
     use super::*;
 
-    fn graph(edges: &[(usize, usize, Because)]) -> Graph {
+    fn graph(edges: &[(usize, usize, Dependency)]) -> Graph {
         let size = edges.iter().map(|(from, to, _)| from.max(to) + 1).max().unwrap_or(0);
         let mut graph: Graph = vec![Vec::new(); size];
-        for (from, to, because) in edges {
-            graph[*from].push(Edge { to: *to, because: *because, key: "k".to_owned() });
+        for (from, to, kind) in edges {
+            graph[*from].push(Edge { to: *to, kind: *kind, key: "k".to_owned() });
         }
         graph
     }
 
-    fn found(edges: &[(usize, usize, Because)]) -> Option<(String, Vec<usize>)> {
+    fn find_cycle(edges: &[(usize, usize, Dependency)]) -> Option<(String, Vec<usize>)> {
         let cycle = shortest(&graph(edges))?;
-        let mut through: Vec<usize> = cycle.iter().map(|(at, _)| *at).collect();
-        through.sort_unstable();
-        Some((name(&cycle), through))
+        let mut nodes: Vec<usize> = cycle.iter().map(|(node, _)| *node).collect();
+        nodes.sort_unstable();
+        Some((name(&cycle), nodes))
     }
 
     #[test]
-    fn a_cycle_is_named_by_the_dependencies_that_it_needs() {
-        use Because::{Ended, ReadBefore, WasRead, Wrote};
-        assert_eq!(found(&[(0, 1, Wrote), (1, 2, WasRead), (0, 2, Ended)]), None);
-        let named = |edges: &[(usize, usize, Because)]| found(edges).unwrap().0;
-        assert_eq!(named(&[(0, 1, Wrote), (1, 0, Wrote)]), "G0");
-        assert_eq!(named(&[(0, 1, Wrote), (1, 0, WasRead)]), "G1c");
-        assert_eq!(named(&[(0, 1, WasRead), (1, 0, ReadBefore)]), "G-single");
-        assert_eq!(named(&[(0, 1, ReadBefore), (1, 0, ReadBefore)]), "G2");
-        assert_eq!(named(&[(0, 1, Ended), (1, 0, ReadBefore)]), "G-single-realtime");
-        // One that needs no time is told before a shorter one that does.
-        let both = [(0, 1, Wrote), (1, 2, Wrote), (2, 0, Wrote), (0, 3, Ended), (3, 0, Wrote)];
-        assert_eq!(found(&both), Some(("G0".to_owned(), vec![0, 1, 2])));
+    fn classifies_cycles_by_edge_kinds() {
+        use Dependency::{ReadWrite, RealTime, WriteRead, WriteWrite};
+        assert_eq!(find_cycle(&[(0, 1, WriteWrite), (1, 2, WriteRead), (0, 2, RealTime)]), None);
+        let classify = |edges: &[(usize, usize, Dependency)]| find_cycle(edges).unwrap().0;
+        assert_eq!(classify(&[(0, 1, WriteWrite), (1, 0, WriteWrite)]), "G0");
+        assert_eq!(classify(&[(0, 1, WriteWrite), (1, 0, WriteRead)]), "G1c");
+        assert_eq!(classify(&[(0, 1, WriteRead), (1, 0, ReadWrite)]), "G-single");
+        assert_eq!(classify(&[(0, 1, ReadWrite), (1, 0, ReadWrite)]), "G2");
+        assert_eq!(classify(&[(0, 1, RealTime), (1, 0, ReadWrite)]), "G-single-realtime");
+        // A cycle without real-time edges is preferred, even if it is longer.
+        let both = [
+            (0, 1, WriteWrite),
+            (1, 2, WriteWrite),
+            (2, 0, WriteWrite),
+            (0, 3, RealTime),
+            (3, 0, WriteWrite),
+        ];
+        assert_eq!(find_cycle(&both), Some(("G0".to_owned(), vec![0, 1, 2])));
     }
 
     #[test]
-    fn the_shortest_is_shown_without_what_only_leads_to_it() {
-        use Because::Wrote;
-        let mut edges: Vec<(usize, usize, Because)> =
-            (0..50).map(|at| (at, at + 1, Wrote)).collect();
-        edges.extend([(50, 0, Wrote), (20, 18, Wrote), (50, 51, Wrote), (51, 52, Wrote)]);
-        assert_eq!(found(&edges), Some(("G0".to_owned(), vec![18, 19, 20])));
+    fn reports_only_the_shortest_cycle() {
+        use Dependency::WriteWrite;
+        let mut edges: Vec<(usize, usize, Dependency)> =
+            (0..50).map(|node| (node, node + 1, WriteWrite)).collect();
+        edges.extend([
+            (50, 0, WriteWrite),
+            (20, 18, WriteWrite),
+            (50, 51, WriteWrite),
+            (51, 52, WriteWrite),
+        ]);
+        assert_eq!(find_cycle(&edges), Some(("G0".to_owned(), vec![18, 19, 20])));
     }
 }

@@ -1,90 +1,95 @@
-//! What has to come before what: the dependencies between transactions.
+//! The dependency graph between transactions.
 
 use std::collections::BTreeMap;
 
-use super::lists::{Orders, Taken};
+use super::lists::{Committed, Orders};
 use crate::history::Micros;
 
-/// Why one comes before another.
+/// The reason an edge's source must precede its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Because {
-    /// The other appended right behind what it appended.
-    Wrote,
-    /// The other read what it appended.
-    WasRead,
-    /// It read the list before the other appended to it.
-    ReadBefore,
-    /// It was acknowledged before the other began.
-    Ended,
+pub(super) enum Dependency {
+    /// The target appended directly after the source's value.
+    WriteWrite,
+    /// The target read the source's value.
+    WriteRead,
+    /// The source read the list before the target appended to it.
+    ReadWrite,
+    /// The source was acknowledged before the target started.
+    RealTime,
 }
 
-/// An edge: to which transaction, why, and about which list.
+/// A dependency on the list `key`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Edge {
     pub(super) to: usize,
-    pub(super) because: Because,
+    pub(super) kind: Dependency,
     pub(super) key: String,
 }
 
-/// By the place of a transaction, the edges that leave it.
+/// Outgoing edges, indexed by transaction.
 pub(super) type Graph = Vec<Vec<Edge>>;
 
-pub(super) fn graph(taken: &[Taken<'_>], orders: &Orders<'_>) -> Graph {
-    let mut graph: Graph = vec![Vec::new(); taken.len()];
+pub(super) fn graph(committed: &[Committed<'_>], orders: &Orders<'_>) -> Graph {
+    let mut graph: Graph = vec![Vec::new(); committed.len()];
     let mut writers: BTreeMap<(&str, &str), usize> = BTreeMap::new();
-    for (at, transaction) in taken.iter().enumerate() {
-        writers.extend(transaction.appends.iter().map(|append| (*append, at)));
+    for (index, transaction) in committed.iter().enumerate() {
+        writers.extend(transaction.appends.iter().map(|append| (*append, index)));
     }
     let writer = |key: &str, value: Option<&&str>| writers.get(&(key, *value?)).copied();
-    let mut join = |from: Option<usize>, to: Option<usize>, because: Because, key: &str| {
+    let mut add_edge = |from: Option<usize>, to: Option<usize>, kind: Dependency, key: &str| {
         if let (Some(from), Some(to)) = (from, to)
             && from != to
         {
-            graph[from].push(Edge { to, because, key: key.to_owned() });
+            graph[from].push(Edge { to, kind, key: key.to_owned() });
         }
     };
     for (key, order) in orders {
-        for two in order.windows(2) {
-            join(writer(key, two.first()), writer(key, two.last()), Because::Wrote, key);
+        for pair in order.windows(2) {
+            add_edge(
+                writer(key, pair.first()),
+                writer(key, pair.last()),
+                Dependency::WriteWrite,
+                key,
+            );
         }
     }
-    for (at, transaction) in taken.iter().enumerate() {
+    for (index, transaction) in committed.iter().enumerate() {
         for (key, read) in &transaction.reads {
             let Some(order) = orders.get(key) else { continue };
             let last = read.len().checked_sub(1).and_then(|last| order.get(last));
-            join(writer(key, last), Some(at), Because::WasRead, key);
-            join(Some(at), writer(key, order.get(read.len())), Because::ReadBefore, key);
+            add_edge(writer(key, last), Some(index), Dependency::WriteRead, key);
+            add_edge(Some(index), writer(key, order.get(read.len())), Dependency::ReadWrite, key);
         }
     }
-    in_time(taken, &mut graph);
+    add_real_time_edges(committed, &mut graph);
     graph
 }
 
-/// From each that was acknowledged to those that began after it. What follows from others is left
-/// out: an edge to a transaction stands for those to all that begin after its end.
-fn in_time(taken: &[Taken<'_>], graph: &mut Graph) {
+/// Adds edges from each acknowledged transaction to those that started later, omitting edges
+/// implied by transitivity.
+fn add_real_time_edges(committed: &[Committed<'_>], graph: &mut Graph) {
     let mut events: Vec<(Micros, bool, usize)> = Vec::new();
-    for (at, transaction) in taken.iter().enumerate().filter(|(_, one)| one.current) {
-        events.push((transaction.op.start, false, at));
-        if transaction.ended {
-            events.push((transaction.op.end, true, at));
+    for (index, transaction) in committed.iter().enumerate().filter(|(_, txn)| txn.linearizable) {
+        events.push((transaction.op.start, false, index));
+        if transaction.acknowledged {
+            events.push((transaction.op.end, true, index));
         }
     }
-    // A begin at the moment of an end is not after it.
+    // Starts sort before ends, so equal times count as concurrent.
     events.sort_unstable();
-    let mut last_ended: Vec<usize> = Vec::new();
-    let mut before: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-    for (_, ends, at) in events {
-        if !ends {
-            for from in &last_ended {
+    let mut frontier: Vec<usize> = Vec::new();
+    let mut predecessors: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+    for (_, is_end, index) in events {
+        if !is_end {
+            for from in &frontier {
                 let key = String::new();
-                graph[*from].push(Edge { to: at, because: Because::Ended, key });
+                graph[*from].push(Edge { to: index, kind: Dependency::RealTime, key });
             }
-            before.insert(at, last_ended.clone());
+            predecessors.insert(index, frontier.clone());
             continue;
         }
-        let earlier = before.remove(&at).unwrap_or_default();
-        last_ended.retain(|one| !earlier.contains(one));
-        last_ended.push(at);
+        let earlier = predecessors.remove(&index).unwrap_or_default();
+        frontier.retain(|txn| !earlier.contains(txn));
+        frontier.push(index);
     }
 }

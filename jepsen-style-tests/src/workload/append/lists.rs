@@ -1,42 +1,41 @@
-//! What each transaction read and wrote, and the one order of each list's values that all of them
-//! must agree on.
+//! Read and write sets of transactions, and the version order of each list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Answer, Call, KEYS, Op, key};
+use super::{Call, KEYS, Op, Response, key};
 use crate::history::Outcome;
-use crate::workload::Wrong;
+use crate::workload::Violation;
 
-/// A list as a transaction read it: its key and the values.
+/// The key and observed values of a list.
 pub(super) type Read<'a> = (String, &'a [String]);
 
-/// A transaction that took effect, for certain or because somebody saw what it wrote.
+/// A transaction that was acknowledged or whose writes were observed.
 #[derive(Debug)]
-pub(super) struct Taken<'a> {
+pub(super) struct Committed<'a> {
     pub(super) op: &'a Op,
     pub(super) reads: Vec<Read<'a>>,
     /// Key and value.
     pub(super) appends: Vec<(&'a str, &'a str)>,
-    /// It was acknowledged: whoever begins after that comes after it.
-    pub(super) ended: bool,
-    /// It sees everything that was acknowledged before it began.
-    pub(super) current: bool,
+    /// If set, the transaction precedes all that start after its end.
+    pub(super) acknowledged: bool,
+    /// If set, the transaction sees all that were acknowledged before its start.
+    pub(super) linearizable: bool,
 }
 
-/// By key, all values that were ever in the list, in their order.
+/// The order of all appended values, by key.
 pub(super) type Orders<'a> = BTreeMap<String, Vec<&'a str>>;
 
-/// The transactions that took effect.
-pub(super) fn taken(ops: &[Op]) -> Vec<Taken<'_>> {
-    let lists = ops.iter().flat_map(looked);
+/// Returns the transactions known to have committed.
+pub(super) fn committed(ops: &[Op]) -> Vec<Committed<'_>> {
+    let lists = ops.iter().flat_map(reads);
     let seen: BTreeSet<&str> = lists.flat_map(|(_, values)| values).map(String::as_str).collect();
-    let each = ops.iter().filter_map(|op| {
-        let (ended, current) = match (&op.call, &op.outcome) {
-            (Call::Look { stale, .. }, Outcome::Done { .. }) => (true, !stale),
-            (_, Outcome::Done { answer: Answer::Applied { .. } }) => (true, true),
+    let transactions = ops.iter().filter_map(|op| {
+        let (acknowledged, linearizable) = match (&op.call, &op.outcome) {
+            (Call::Read { stale, .. }, Outcome::Done { .. }) => (true, !stale),
+            (_, Outcome::Done { response: Response::Applied { .. } }) => (true, true),
             (Call::Commit { lists }, Outcome::Unknown { .. }) => {
                 let appended = lists.iter().filter_map(|list| list.appends.as_deref());
-                // As all its conditions held, what it read was so then.
+                // If it committed, its preconditions held, so its reads were current.
                 if !appended.into_iter().any(|value| seen.contains(value)) {
                     return None;
                 }
@@ -45,19 +44,19 @@ pub(super) fn taken(ops: &[Op]) -> Vec<Taken<'_>> {
             _ => return None,
         };
         let appends = appends(op).collect();
-        Some(Taken { op, reads: looked(op), appends, ended, current })
+        Some(Committed { op, reads: reads(op), appends, acknowledged, linearizable })
     });
-    each.collect()
+    transactions.collect()
 }
 
-/// What an operation says that the lists were.
-fn looked(op: &Op) -> Vec<Read<'_>> {
-    match (&op.call, op.outcome.answer()) {
-        // Before those that others appended had been read and confirmed.
+/// Returns the list contents that an operation observed.
+fn reads(op: &Op) -> Vec<Read<'_>> {
+    match (&op.call, op.outcome.response()) {
+        // The values read before the commit.
         (Call::Commit { lists }, _) => {
             lists.iter().map(|list| (list.key.clone(), &*list.read)).collect()
         }
-        (Call::Look { set, .. }, Some(Answer::Lists { lists, .. })) => {
+        (Call::Read { set, .. }, Some(Response::Lists { lists, .. })) => {
             let keys = (0..KEYS).map(|number| key(*set, number));
             keys.map(|key| {
                 let values = lists.get(&key).map_or(&[][..], Vec::as_slice);
@@ -72,45 +71,45 @@ fn looked(op: &Op) -> Vec<Read<'_>> {
 fn appends(op: &Op) -> impl Iterator<Item = (&str, &str)> {
     let lists = match &op.call {
         Call::Commit { lists } => &**lists,
-        Call::Look { .. } => &[],
+        Call::Read { .. } => &[],
     };
     lists.iter().filter_map(|list| Some((&*list.key, list.appends.as_deref()?)))
 }
 
-/// A value that nobody appended there, that was refused, or that is there twice.
-pub(super) fn strange(ops: &[Op]) -> Option<Wrong> {
+/// Finds a value that was never appended, was rejected, or appears twice.
+pub(super) fn find_invalid_value(ops: &[Op]) -> Option<Violation> {
     let writers: BTreeMap<(&str, &str), &Op> =
         ops.iter().flat_map(|op| appends(op).map(move |append| (append, op))).collect();
     for op in ops {
-        for (key, values) in looked(op) {
-            let mut met = BTreeSet::new();
+        for (key, values) in reads(op) {
+            let mut seen = BTreeSet::new();
             for value in values {
                 let writer = writers.get(&(&*key, value.as_str()));
-                let why = match writer.map(|writer| &writer.outcome) {
+                let reason = match writer.map(|writer| &writer.outcome) {
                     None => "was never appended to it".to_owned(),
-                    Some(Outcome::Refused { why }) => format!("was refused ({why})"),
-                    Some(Outcome::Done { answer: Answer::Mismatch }) => {
-                        "was refused (mismatch)".to_owned()
+                    Some(Outcome::Rejected { reason }) => format!("was rejected ({reason})"),
+                    Some(Outcome::Done { response: Response::Mismatch }) => {
+                        "was rejected (mismatch)".to_owned()
                     }
-                    Some(_) if !met.insert(value) => "is there twice".to_owned(),
+                    Some(_) if !seen.insert(value) => "appears twice".to_owned(),
                     Some(_) => continue,
                 };
                 let operations = writer.map(|writer| writer.id).into_iter().chain([op.id]);
-                let why = format!("{key} holds {value}, which {why}");
-                return Some(Wrong { why, operations: operations.collect() });
+                let reason = format!("{key} contains {value}, which {reason}");
+                return Some(Violation { reason, operations: operations.collect() });
             }
         }
     }
     None
 }
 
-/// The order of each list's values.
+/// Infers the order of each list's values.
 ///
 /// # Errors
-/// Two that read or wrote a list do not agree: neither is a beginning of the other.
-pub(super) fn orders<'a>(taken: &[Taken<'a>]) -> Result<Orders<'a>, Wrong> {
+/// Fails if neither of two observations of a list is a prefix of the other.
+pub(super) fn orders<'a>(committed: &[Committed<'a>]) -> Result<Orders<'a>, Violation> {
     let mut longest: BTreeMap<&str, (Vec<&'a str>, u64)> = BTreeMap::new();
-    for transaction in taken {
+    for transaction in committed {
         for (key, read) in &transaction.reads {
             let appended = transaction.appends.iter().filter(|(to, _)| to == key);
             let values: Vec<&str> =
@@ -119,13 +118,13 @@ pub(super) fn orders<'a>(taken: &[Taken<'a>]) -> Result<Orders<'a>, Wrong> {
             let (known, witness) = longest.entry(key).or_insert_with(|| (values.clone(), id));
             let common = known.iter().zip(&values).take_while(|(a, b)| a == b).count();
             if common < known.len().min(values.len()) {
-                let why = format!(
-                    "{key} has {} at place {} for one and {} for another",
+                let reason = format!(
+                    "{key} has {} at position {} in one operation and {} in another",
                     known[common],
                     common + 1,
                     values[common]
                 );
-                return Err(Wrong { why, operations: vec![*witness, id] });
+                return Err(Violation { reason, operations: vec![*witness, id] });
             }
             if values.len() > known.len() {
                 (*known, *witness) = (values, id);

@@ -1,10 +1,8 @@
-//! `append`: lists in resources. A transaction reads some of them and appends to others, each only if
-//! it is as it was read, those that it only reads too. All that anybody read or wrote must be of one
-//! order of all transactions: the one in which they happened, without a cycle (Elle's list-append,
-//! Kingsbury and Alvaro 2020).
+//! The `append` workload, after Elle's list-append (Kingsbury and Alvaro, 2020). Each transaction
+//! reads several lists and appends to some, provided that none has changed. The history must be
+//! strictly serializable, so its dependency graph must be acyclic.
 //!
-//! Lists are replaced by fresh ones when they are long, so that a read stays small however long the
-//! run is.
+//! Long lists are replaced with new ones to keep reads small.
 
 mod check;
 mod cycle;
@@ -22,39 +20,39 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Context, Workload, everywhere, globals, mesh, pace, permission, plain_mesh, recovery, together,
-    understood,
+    Context, Workload, create_mesh, globals, pace, parse_outcome, permission, plain_mesh, recovery,
+    run_all, wait_for_replication,
 };
 use crate::client::{self, Client};
-use crate::draw::Draw;
 use crate::history::{Operation, Outcome};
+use crate::rng::Rng;
 use crate::verdict::Verdict;
 
-/// Its resources are in a mesh without proxies: they change no traffic.
+/// A mesh without proxies, so that writes do not affect traffic.
 const MESH: &str = "append";
 
-/// More contend for the same lists until most are refused.
+/// With more clients, most transactions would conflict.
 const CLIENTS_PER_NODE: usize = 2;
 
-/// Lists at a time.
+/// Number of lists in a set.
 const KEYS: u64 = 5;
-/// Transactions begun on a set of lists, before the next set: some 20 values in each.
+/// Transactions started on a set before moving to the next. Yields about 20 values per list.
 const TRANSACTIONS_PER_SET: u64 = 120;
-/// The most lists in a transaction.
-const MOST: u64 = 3;
-/// Of 100 lists in a transaction, so many are appended to; the first always is.
-const APPENDED: u64 = 50;
-/// What a page holds at most; there are [`KEYS`].
-const PAGE: u64 = 1000;
+/// Maximum lists per transaction.
+const MAX_LISTS: u64 = 3;
+/// Probability of appending to each list after the first, which is always appended to.
+const APPEND_PERCENT: u64 = 50;
+/// Large enough to return all [`KEYS`] lists in one page.
+const PAGE_SIZE: u64 = 1000;
 
-/// What a client asks.
+/// A client request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
 enum Call {
-    /// Appends, if all lists are as they were read.
+    /// Appends if no list has changed since it was read.
     Commit { lists: Vec<List> },
-    /// All lists of a set, of one version; `stale`: as the node has them.
-    Look { set: u64, stale: bool },
+    /// Reads all lists of a set at one version, from local state if `stale`.
+    Read { set: u64, stale: bool },
 }
 
 /// A list in a transaction.
@@ -62,43 +60,42 @@ enum Call {
 #[serde(rename_all = "camelCase")]
 struct List {
     key: String,
-    /// As it was read; empty: there is none.
+    /// The values read; empty if the list does not exist.
     read: Vec<String>,
-    /// Its ETag.
-    tag: Option<u64>,
+    etag: Option<u64>,
     appends: Option<String>,
 }
 
-/// What it is told.
+/// The response to a [`Call`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
-enum Answer {
+enum Response {
     Applied {
         version: u64,
     },
-    /// A list was not as it was read (412): nothing was changed.
+    /// A list changed since it was read (412), so nothing was written.
     Mismatch,
     Lists {
         version: u64,
-        /// Those that there are.
+        /// The lists that exist.
         lists: BTreeMap<String, Vec<String>>,
     },
 }
 
-type Op = Operation<Call, Answer>;
+type Op = Operation<Call, Response>;
 
-/// Their classes.
-const LOOK: &str = "look";
-const STALE_LOOK: &str = "stale look";
+/// Operation classes.
+const READ: &str = "read";
+const STALE_READ: &str = "stale read";
 const COMMIT: &str = "commit";
-const CLASSES: [&str; 3] = [LOOK, STALE_LOOK, COMMIT];
+const CLASSES: [&str; 3] = [READ, STALE_READ, COMMIT];
 
-/// `s3-k1`. What is before the dash is in the names of this set only.
+/// Returns a key such as `s3-k1`, whose prefix is unique to the set.
 fn key(set: u64, number: u64) -> String {
     format!("s{set}-k{number}")
 }
 
-/// The workload.
+/// The `append` workload.
 pub(crate) struct Append;
 
 #[async_trait]
@@ -112,36 +109,36 @@ impl Workload for Append {
     }
 
     async fn prepare(&self, context: &Context) -> anyhow::Result<()> {
-        mesh(context, MESH).await?;
-        everywhere(context, &plain_mesh(MESH).0).await
+        create_mesh(context, MESH).await?;
+        wait_for_replication(context, &plain_mesh(MESH).0).await
     }
 
     async fn run(&self, context: &Context, stop: CancellationToken) -> anyhow::Result<()> {
-        let begun = Arc::new(Mutex::new(0));
+        let started = Arc::new(Mutex::new(0));
         let mut clients = Vec::new();
         for node in globals(&*context.cluster) {
             for number in 1..=CLIENTS_PER_NODE {
-                let actor = Actor::new(context, &node, number, begun.clone());
-                clients.push(actor.work(stop.clone()));
+                let actor = Actor::new(context, &node, number, started.clone());
+                clients.push(actor.run(stop.clone()));
             }
         }
-        together(clients).await
+        run_all(clients).await
     }
 
-    /// Every list is looked at once more, for what was appended and is not there.
+    /// Reads every list once more to detect lost appends.
     async fn finish(&self, context: &Context) -> anyhow::Result<()> {
-        recovery::globals_agree(context, MESH).await?;
-        let node = globals(&*context.cluster).into_iter().next().context("there is no global")?;
+        recovery::wait_for_globals(context, MESH).await?;
+        let node = globals(&*context.cluster).into_iter().next().context("no global nodes")?;
         let mut actor = Actor::new(context, &node, 0, Arc::default());
         let mut set = 0;
-        while actor.look(set, false).await? > 0 {
+        while actor.read_set(set, false).await? > 0 {
             set += 1;
         }
         Ok(())
     }
 
-    fn check(&self, folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-        check::check(folder)
+    fn check(&self, dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+        check::check(dir)
     }
 }
 
@@ -149,101 +146,106 @@ struct Actor {
     context: Context,
     name: String,
     appended: u64,
-    draw: Draw,
+    rng: Rng,
     client: Client,
-    /// Transactions that anybody began.
-    begun: Arc<Mutex<u64>>,
+    /// Number of transactions started by all clients.
+    started: Arc<Mutex<u64>>,
 }
 
 impl Actor {
-    fn new(context: &Context, node: &str, number: usize, begun: Arc<Mutex<u64>>) -> Self {
+    fn new(context: &Context, node: &str, number: usize, started: Arc<Mutex<u64>>) -> Self {
         let name = format!("{node}/{number}");
         Self {
-            draw: Draw::new(context.seed, &format!("append {name}")),
+            rng: Rng::new(context.seed, &format!("append {name}")),
             client: Client::new(context.cluster.clone(), node),
             context: context.clone(),
             name,
             appended: 0,
-            begun,
+            started,
         }
     }
 
-    async fn work(mut self, stop: CancellationToken) -> anyhow::Result<()> {
+    async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
         while !stop.is_cancelled() {
-            let set = *self.begun() / TRANSACTIONS_PER_SET;
-            let done = match self.draw.below(100) {
-                0..25 => self.look(set, false).await? > 0,
-                25..35 => self.look(set, true).await? > 0,
+            let set = *self.started() / TRANSACTIONS_PER_SET;
+            let done = match self.rng.below(100) {
+                0..25 => self.read_set(set, false).await? > 0,
+                25..35 => self.read_set(set, true).await? > 0,
                 _ => self.transact(set).await?,
             };
-            pace(&mut self.draw, done, &stop).await;
+            pace(&mut self.rng, done, &stop).await;
         }
         Ok(())
     }
 
-    fn begun(&self) -> std::sync::MutexGuard<'_, u64> {
-        self.begun.lock().unwrap_or_else(PoisonError::into_inner)
+    fn started(&self) -> std::sync::MutexGuard<'_, u64> {
+        self.started.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at all lists of a set; how many there are.
-    async fn look(&mut self, set: u64, stale: bool) -> anyhow::Result<usize> {
-        let class = if stale { STALE_LOOK } else { LOOK };
-        let fresh = if stale { "&consistency=stale" } else { "" };
-        let path = format!("/meshes/{MESH}/traffic-permissions?size={PAGE}&name=s{set}-{fresh}");
-        let call = Call::Look { set, stale };
-        let begun = self.context.recorder.begin(&self.name, self.client.node(), class, call);
-        let read = client::of_read(self.client.call(client::Call::get(path)).await);
-        let ended = self.context.recorder.end(begun, understood(read, lists))?;
-        Ok(match ended.outcome.answer() {
-            Some(Answer::Lists { lists, .. }) => lists.len(),
+    /// Reads all lists of a set and returns how many exist.
+    async fn read_set(&mut self, set: u64, stale: bool) -> anyhow::Result<usize> {
+        let class = if stale { STALE_READ } else { READ };
+        let consistency = if stale { "&consistency=stale" } else { "" };
+        let path = format!(
+            "/meshes/{MESH}/traffic-permissions?size={PAGE_SIZE}&name=s{set}-{consistency}"
+        );
+        let call = Call::Read { set, stale };
+        let pending = self.context.recorder.begin(&self.name, self.client.node(), class, call);
+        let read = client::read_outcome(self.client.call(client::Call::get(path)).await);
+        let op = self.context.recorder.end(pending, parse_outcome(read, parse_lists))?;
+        Ok(match op.outcome.response() {
+            Some(Response::Lists { lists, .. }) => lists.len(),
             _ => 0,
         })
     }
 
-    /// Reads some lists and appends to some of them; whether that was answered.
+    /// Runs one transaction and returns whether it got a definite result.
     async fn transact(&mut self, set: u64) -> anyhow::Result<bool> {
-        *self.begun() += 1;
+        *self.started() += 1;
         let mut numbers: Vec<u64> = (0..KEYS).collect();
         let mut lists = Vec::new();
-        for place in 0..self.draw.between(1, MOST) {
-            let at = usize::try_from(self.draw.below(numbers.len() as u64))?;
-            let key = key(set, numbers.swap_remove(at));
+        for position in 0..self.rng.between(1, MAX_LISTS) {
+            let index = usize::try_from(self.rng.below(numbers.len() as u64))?;
+            let key = key(set, numbers.swap_remove(index));
             let path = permission(MESH, &key, "", "").0;
-            let read = client::of_read(self.client.call(client::Call::get(path)).await);
-            let Outcome::Done { answer } = read else { return Ok(false) };
-            // What is not there can't be kept as it is but by making it.
-            let appends = place == 0 || answer.status == 404 || self.draw.percent(APPENDED);
-            let read = if answer.status == 404 { Vec::new() } else { values(&answer.body)? };
-            let appends = appends.then(|| self.fresh());
-            lists.push(List { key, read, tag: answer.tag, appends });
+            let read = client::read_outcome(self.client.call(client::Call::get(path)).await);
+            let Outcome::Done { response } = read else { return Ok(false) };
+            // The only way to guard a missing list is to create it.
+            let appends =
+                position == 0 || response.status == 404 || self.rng.percent(APPEND_PERCENT);
+            let read = if response.status == 404 { Vec::new() } else { values(&response.body)? };
+            let appends = appends.then(|| self.next_value());
+            lists.push(List { key, read, etag: response.etag, appends });
         }
         let operations: Vec<Value> = lists.iter().map(operation).collect();
         let http = client::Call::post("/_transactions", json!({"operations": operations}));
         let call = Call::Commit { lists };
-        let begun = self.context.recorder.begin(&self.name, self.client.node(), COMMIT, call);
+        let pending = self.context.recorder.begin(&self.name, self.client.node(), COMMIT, call);
         let outcome = match self.client.call(http).await {
-            Ok(answer) if answer.status == 412 => Outcome::Done { answer: Answer::Mismatch },
-            answered => understood(client::of_write(answered), applied),
+            Ok(response) if response.status == 412 => {
+                Outcome::Done { response: Response::Mismatch }
+            }
+            result => parse_outcome(client::write_outcome(result), parse_commit),
         };
-        let ended = self.context.recorder.end(begun, outcome)?;
-        Ok(ended.outcome.answer().is_some())
+        let op = self.context.recorder.end(pending, outcome)?;
+        Ok(op.outcome.response().is_some())
     }
 
-    /// A value that nobody appended before.
-    fn fresh(&mut self) -> String {
+    /// Returns a globally unique value.
+    fn next_value(&mut self) -> String {
         self.appended += 1;
         format!("{}-{}", self.name.replace('/', "-"), self.appended)
     }
 }
 
-/// Puts a list as it is to be. One that is only read is put as it was: it is not changed, but has to
-/// be as it was read.
+/// Builds a conditional put. A list that is only read is written back unchanged, so that its
+/// precondition is still checked.
 fn operation(list: &List) -> Value {
     let (_, mut body) = permission(MESH, &list.key, "list", "");
     let values = list.read.iter().chain(&list.appends);
     body["sources"] = values.map(|value| json!({"match": {"kuma.io/service": value}})).collect();
-    match list.tag {
-        Some(tag) => json!({"put": body, "ifMatch": tag}),
+    match list.etag {
+        Some(etag) => json!({"put": body, "ifMatch": etag}),
         None => json!({"put": body, "ifAbsent": true}),
     }
 }
@@ -258,17 +260,17 @@ fn values(item: &Value) -> anyhow::Result<Vec<String>> {
         .with_context(|| format!("no list in {item}"))
 }
 
-fn applied(answer: &client::Answer) -> anyhow::Result<Answer> {
-    Ok(Answer::Applied { version: answer.version.context("no version")? })
+fn parse_commit(response: &client::ApiResponse) -> anyhow::Result<Response> {
+    Ok(Response::Applied { version: response.version.context("missing version")? })
 }
 
-fn lists(answer: &client::Answer) -> anyhow::Result<Answer> {
-    let version = answer.version.context("no version")?;
-    let items = answer.body["items"].as_array().context("no items")?;
+fn parse_lists(response: &client::ApiResponse) -> anyhow::Result<Response> {
+    let version = response.version.context("missing version")?;
+    let items = response.body["items"].as_array().context("missing items")?;
     let list = |item: &Value| {
-        let name = item["name"].as_str().context("an item without a name")?;
+        let name = item["name"].as_str().context("item has no name")?;
         Ok((name.to_owned(), values(item)?))
     };
     let lists = items.iter().map(list).collect::<anyhow::Result<_>>()?;
-    Ok(Answer::Lists { version, lists })
+    Ok(Response::Lists { version, lists })
 }

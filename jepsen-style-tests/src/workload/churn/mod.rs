@@ -1,5 +1,5 @@
-//! `churn`: proxies join and leave in both zones while callers send requests to the services they
-//! belong to.
+//! The `churn` workload: proxies join and leave both zones while clients send requests to their
+//! services.
 
 mod check;
 
@@ -12,42 +12,40 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use super::requests::{self, Lane, Pair, WORKLOADS, all_answer, pause, remotes};
-use super::{Context, Workload, apply, globals, recovery, restore, together};
+use super::requests::{self, Lane, Pair, WORKLOADS, probe_all, remotes, sleep_or_stop};
+use super::{Context, Workload, apply, globals, recovery, restore, run_all};
 use crate::client::{self, Client};
-use crate::draw::Draw;
 use crate::history::{Operation, Outcome};
+use crate::rng::Rng;
 use crate::verdict::Verdict;
 
-/// Milliseconds between two requests of a lane.
-const APART: (u64, u64) = (200, 320);
-/// Milliseconds between two looks at the Dataplanes of a control plane.
-const LOOK: u64 = 400;
-/// Milliseconds for which a proxy stays: at times longer than what it has to be asked.
-const STAYS: (u64, u64) = (6000, check::SERVED / 1000 + 3000);
-/// Milliseconds until it joins again: longer than what its Dataplane has to go.
-const AWAY: (u64, u64) = (500, check::GONE / 1000 + 3000);
-/// At the end every lane makes so many requests more.
-const LAST: usize = 5;
+/// Interval between requests in one lane.
+const REQUEST_INTERVAL_MS: (u64, u64) = (200, 320);
+/// Interval between Dataplane listings on each control plane.
+const POLL_INTERVAL_MS: u64 = 400;
+/// Sometimes exceeds the deadline for a new proxy to receive traffic.
+const UPTIME_MS: (u64, u64) = (6000, check::JOIN_DEADLINE / 1000 + 3000);
+/// Sometimes exceeds the deadline for the proxy's Dataplane to be deleted.
+const DOWNTIME_MS: (u64, u64) = (500, check::LEAVE_DEADLINE / 1000 + 3000);
+/// Requests per lane after recovery.
+const FINAL_REQUESTS: usize = 5;
 
-const CHANGE: [&str; 2] = ["join", "leave"];
+const CHANGE_CLASSES: [&str; 2] = ["join", "leave"];
 const LIST: &str = "dataplanes";
-const LIST_AT_END: &str = "dataplanes at the end";
+const FINAL_LIST: &str = "final dataplanes";
 
-/// A proxy joins or leaves; the operation's node is its workload.
+/// A join (`true`) or leave (`false`). The operation's node is the proxy's workload.
 type ChangeOp = Operation<bool, Value>;
-/// The names of the Dataplanes that a control plane has; the call is what it should have, where
-/// that is known.
+/// A listing of Dataplane names. The call holds the expected names, if known.
 type ListOp = Operation<Option<BTreeSet<String>>, BTreeSet<String>>;
 
-/// The workload.
+/// The `churn` workload.
 #[derive(Default)]
 pub(crate) struct Churn {
-    /// Spares that run.
+    /// The running spare workloads.
     joined: Mutex<BTreeSet<&'static str>>,
-    /// By zone, the Dataplanes that were there at the start and belong to no workload: the lab's
-    /// gateway. They neither come nor go.
-    others: OnceLock<BTreeMap<String, BTreeSet<String>>>,
+    /// Preexisting Dataplanes that belong to no workload, such as the lab's gateway, by zone.
+    unmanaged: OnceLock<BTreeMap<String, BTreeSet<String>>>,
 }
 
 impl Churn {
@@ -55,28 +53,28 @@ impl Churn {
         self.joined.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Joins and leaves, again and again, with one of the spares.
+    /// Repeatedly starts and stops one spare workload.
     async fn churn(
         &self,
         context: &Context,
         spare: &'static str,
         stop: &CancellationToken,
     ) -> anyhow::Result<()> {
-        let mut draw = Draw::new(context.seed, &format!("churn {spare}"));
+        let mut rng = Rng::new(context.seed, &format!("churn {spare}"));
         while !stop.is_cancelled() {
-            pause(draw.between(AWAY.0, AWAY.1), stop).await;
+            sleep_or_stop(rng.between(DOWNTIME_MS.0, DOWNTIME_MS.1), stop).await;
             if stop.is_cancelled() {
                 break;
             }
             self.change(context, spare, true).await?;
-            let stays = stop.child_token();
-            let calls = calls(context, spare, stays.clone());
-            let waits = async {
-                pause(draw.between(STAYS.0, STAYS.1), stop).await;
-                stays.cancel();
+            let leaving = stop.child_token();
+            let traffic = send_requests(context, spare, leaving.clone());
+            let timer = async {
+                sleep_or_stop(rng.between(UPTIME_MS.0, UPTIME_MS.1), stop).await;
+                leaving.cancel();
                 Ok(())
             };
-            futures::try_join!(calls, waits)?;
+            futures::try_join!(traffic, timer)?;
             if stop.is_cancelled() {
                 break;
             }
@@ -92,7 +90,8 @@ impl Churn {
         joins: bool,
     ) -> anyhow::Result<()> {
         let client = format!("churn {spare}");
-        let begun = context.recorder.begin(&client, spare, CHANGE[usize::from(!joins)], joins);
+        let pending =
+            context.recorder.begin(&client, spare, CHANGE_CLASSES[usize::from(!joins)], joins);
         if joins {
             context.cluster.join(spare).await?;
         } else {
@@ -105,33 +104,33 @@ impl Churn {
             joined.remove(spare);
         }
         drop(joined);
-        context.recorder.end(begun, Outcome::Done { answer: Value::Null })?;
+        context.recorder.end(pending, Outcome::Done { response: Value::Null })?;
         Ok(())
     }
 
-    /// All that run now and call something.
+    /// Returns the caller and service pairs of all running workloads.
     fn pairs(&self) -> Vec<Pair> {
         let joined = self.joined();
         requests::pairs(|workload| !workload.spare || joined.contains(workload.name))
     }
 
-    /// The Dataplanes that there should be: of one zone, or of all.
+    /// Returns the expected Dataplanes of one zone, or of all zones.
     fn running(&self, context: &Context, zone: Option<&str>) -> BTreeSet<String> {
         let joined = self.joined();
-        let runs = |name: &str| {
+        let is_running = |name: &str| {
             WORKLOADS.iter().any(|w| w.name == name && (!w.spare || joined.contains(w.name)))
         };
-        let here =
-            context.cluster.nodes().iter().filter(|node| {
-                runs(&node.name) && (zone.is_none() || node.zone.as_deref() == zone)
-            });
-        let others = self.others.get().into_iter().flatten();
-        let others = others.filter(|(of, _)| zone.is_none_or(|zone| zone == of.as_str()));
-        let others = others.flat_map(|(_, names)| names.iter().cloned());
-        here.map(|node| node.name.clone()).chain(others).collect()
+        let nodes = context.cluster.nodes().iter().filter(|node| {
+            is_running(&node.name) && (zone.is_none() || node.zone.as_deref() == zone)
+        });
+        let unmanaged = self.unmanaged.get().into_iter().flatten();
+        let unmanaged =
+            unmanaged.filter(|(owner, _)| zone.is_none_or(|zone| zone == owner.as_str()));
+        let unmanaged = unmanaged.flat_map(|(_, names)| names.iter().cloned());
+        nodes.map(|node| node.name.clone()).chain(unmanaged).collect()
     }
 
-    /// Every control plane with what it should have.
+    /// Returns the expected Dataplanes for each control plane.
     fn expected(&self, context: &Context) -> Vec<(String, BTreeSet<String>)> {
         let all = self.running(context, None);
         let zones = remotes(context).into_iter();
@@ -152,73 +151,72 @@ impl Workload for Churn {
         apply(context, &path, body).await?;
         let (path, body) = requests::allow_all();
         apply(context, &path, body).await?;
-        requests::ready(context, &self.pairs()).await?;
-        let mut others = BTreeMap::new();
+        requests::wait_ready(context, &self.pairs()).await?;
+        let mut unmanaged = BTreeMap::new();
         for (zone, node) in remotes(context) {
             let listed = list(&mut Client::new(context.cluster.clone(), node.name.clone())).await;
-            let mut names = listed.map_err(|why| anyhow::anyhow!("{}: {why}", node.name))?;
+            let mut names = listed.map_err(|reason| anyhow::anyhow!("{}: {reason}", node.name))?;
             names.retain(|name| WORKLOADS.iter().all(|workload| workload.name != name));
-            others.insert(zone, names);
+            unmanaged.insert(zone, names);
         }
-        // It is prepared once.
-        self.others.get_or_init(|| others);
+        // `prepare` runs only once.
+        self.unmanaged.get_or_init(|| unmanaged);
         Ok(())
     }
 
     async fn run(&self, context: &Context, stop: CancellationToken) -> anyhow::Result<()> {
         requests::record_nodes(context)?;
         let mut clients: Vec<BoxFuture<'static, anyhow::Result<()>>> = Vec::new();
-        for lane in Lane::both(context, &self.pairs()) {
-            clients.push(Box::pin(lane.run(context.clone(), APART, stop.clone())));
+        for lane in Lane::for_pairs(context, &self.pairs()) {
+            clients.push(Box::pin(lane.run(context.clone(), REQUEST_INTERVAL_MS, stop.clone())));
         }
         let remotes = remotes(context).into_iter().map(|(_, node)| node.name);
         for node in remotes.chain(globals(&*context.cluster)) {
-            clients.push(Box::pin(watch(context.clone(), node, stop.clone())));
+            clients.push(Box::pin(poll_dataplanes(context.clone(), node, stop.clone())));
         }
-        let there = |name: &str| context.cluster.nodes().iter().any(|node| node.name == name);
-        let spares = WORKLOADS.iter().filter(|w| w.spare && there(w.name));
+        let exists = |name: &str| context.cluster.nodes().iter().any(|node| node.name == name);
+        let spares = WORKLOADS.iter().filter(|w| w.spare && exists(w.name));
         let churning = spares.map(|w| self.churn(context, w.name, &stop));
-        futures::try_join!(together(clients), futures::future::try_join_all(churning))?;
+        futures::try_join!(run_all(clients), futures::future::try_join_all(churning))?;
         Ok(())
     }
 
     async fn finish(&self, context: &Context) -> anyhow::Result<()> {
         restore(context, &[requests::mesh(), requests::allow_all()]).await?;
-        recovery::wait_until(context, "the Dataplanes are the running proxies", || async {
+        recovery::wait_until(context, "Dataplanes match running proxies", || async {
             for (node, expected) in self.expected(context) {
                 let mut client = Client::new(context.cluster.clone(), node.clone());
-                let listed = list(&mut client).await.map_err(|why| format!("{node}: {why}"))?;
+                let listed =
+                    list(&mut client).await.map_err(|reason| format!("{node}: {reason}"))?;
                 if listed != expected {
-                    return Err(format!("{node} has {listed:?}, not {expected:?}"));
+                    return Err(format!("{node} has {listed:?}, expected {expected:?}"));
                 }
             }
             Ok(())
         })
         .await?;
         let pairs = self.pairs();
-        recovery::wait_until(context, "every pair of workloads is served", || {
-            all_answer(context, &pairs)
-        })
-        .await?;
-        for mut lane in Lane::both(context, &pairs) {
-            for _ in 0..LAST {
+        recovery::wait_until(context, "all services reachable", || probe_all(context, &pairs))
+            .await?;
+        for mut lane in Lane::for_pairs(context, &pairs) {
+            for _ in 0..FINAL_REQUESTS {
                 lane.request(context).await?;
             }
         }
         for (node, expected) in self.expected(context) {
             let mut client = Client::new(context.cluster.clone(), node.clone());
-            record(context, &mut client, LIST_AT_END, Some(expected)).await?;
+            record(context, &mut client, FINAL_LIST, Some(expected)).await?;
         }
         Ok(())
     }
 
-    fn check(&self, folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-        check::check(folder)
+    fn check(&self, dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+        check::check(dir)
     }
 }
 
-/// What a joined proxy's own application calls, from its first good answers until it leaves.
-async fn calls(
+/// Sends requests from a new workload, from its first success until it leaves.
+async fn send_requests(
     context: &Context,
     spare: &'static str,
     stop: CancellationToken,
@@ -227,23 +225,27 @@ async fn calls(
     if pairs.is_empty() {
         return Ok(());
     }
-    while all_answer(context, &pairs).await.is_err() {
+    while probe_all(context, &pairs).await.is_err() {
         if stop.is_cancelled() {
             return Ok(());
         }
-        pause(LOOK, &stop).await;
+        sleep_or_stop(POLL_INTERVAL_MS, &stop).await;
     }
-    let lanes = Lane::both(context, &pairs).into_iter();
-    let running = lanes.map(|lane| lane.run(context.clone(), APART, stop.clone()));
+    let lanes = Lane::for_pairs(context, &pairs).into_iter();
+    let running = lanes.map(|lane| lane.run(context.clone(), REQUEST_INTERVAL_MS, stop.clone()));
     futures::future::try_join_all(running).await?;
     Ok(())
 }
 
-async fn watch(context: Context, node: String, stop: CancellationToken) -> anyhow::Result<()> {
+async fn poll_dataplanes(
+    context: Context,
+    node: String,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
     let mut client = Client::new(context.cluster.clone(), node);
     while !stop.is_cancelled() {
         record(&context, &mut client, LIST, None).await?;
-        pause(LOOK, &stop).await;
+        sleep_or_stop(POLL_INTERVAL_MS, &stop).await;
     }
     Ok(())
 }
@@ -255,29 +257,30 @@ async fn record(
     expected: Option<BTreeSet<String>>,
 ) -> anyhow::Result<()> {
     let name = format!("dataplanes at {}", client.node());
-    let begun = context.recorder.begin(&name, client.node(), class, expected);
+    let pending = context.recorder.begin(&name, client.node(), class, expected);
     let outcome = match list(client).await {
-        Ok(answer) => Outcome::Done { answer },
-        Err(why) => Outcome::Refused { why },
+        Ok(response) => Outcome::Done { response },
+        Err(reason) => Outcome::Rejected { reason },
     };
-    context.recorder.end(begun, outcome)?;
+    context.recorder.end(pending, outcome)?;
     Ok(())
 }
 
-/// The Dataplanes that a control plane has, by the names that their zones gave them. Excludes those
-/// labelled silent: a proxy that could not reach its zone to leave is kept as a last resort for some minutes.
+/// Lists Dataplanes by their zone-local names. Excludes those labeled silent: a proxy that could
+/// not deregister is retained as a last resort for a few minutes.
 async fn list(client: &mut Client) -> Result<BTreeSet<String>, String> {
     let path = format!("/meshes/{}/dataplanes?size=1000&consistency=stale", requests::MESH);
-    let answer = client.call(client::Call::get(path)).await.map_err(|why| why.to_string())?;
-    if !answer.is_success() {
-        return Err(answer.detail());
+    let response =
+        client.call(client::Call::get(path)).await.map_err(|reason| reason.to_string())?;
+    if !response.is_success() {
+        return Err(response.detail());
     }
-    let items = answer.body["items"].as_array().ok_or("a list without items")?;
+    let items = response.body["items"].as_array().ok_or("missing items")?;
     let active = items.iter().filter(|item| item["labels"]["higuma.io/silent"].is_null());
     let names = active.map(|item| {
-        let shown =
+        let name =
             item["labels"]["kuma.io/display-name"].as_str().or_else(|| item["name"].as_str());
-        shown.map(str::to_owned).ok_or_else(|| "a Dataplane without a name".to_owned())
+        name.map(str::to_owned).ok_or_else(|| "Dataplane has no name".to_owned())
     });
     names.collect()
 }

@@ -1,68 +1,72 @@
-//! The verdicts on a history of members that come and go.
+//! Checkers for the `membership` workload.
 
 use std::path::Path;
 
-use super::{Answer, Call, Op, orders};
+use super::{Call, Op, Response, model};
 use crate::history::{self, Outcome};
-use crate::run::Folder;
-use crate::verdict::{Finding, Verdict};
-use crate::workload::{self, Wrong, availability, register};
+use crate::run::RunDir;
+use crate::verdict::{CheckResult, Verdict};
+use crate::workload::{self, Violation, availability, register};
 
-/// What a node that was removed has to say.
+/// The message that a removed node must log.
 const REMOVED: &str = "was removed from cluster";
 
-pub(super) fn check(folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-    let run = Folder::open(folder);
+pub(super) fn check(dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+    let run = RunDir::open(dir);
     let ops: Vec<Op> = history::read_classes(&run.history(), &Call::CLASSES)?;
-    let course = orders::follow(&ops);
-    let mut verdicts = register::check::values(folder)?;
-    verdicts.push(availability::verdict_over(&run, &register::check::SORTS, &course.eras)?);
-    verdicts.push(as_ordered(&ops, &course));
-    verdicts.push(told(&ops));
+    let replay = model::replay(&ops);
+    let mut verdicts = register::check::check_safety(dir)?;
+    verdicts.push(availability::verdict_with_epochs(
+        &run,
+        &register::check::OP_GROUPS,
+        &replay.epochs,
+    )?);
+    verdicts.push(check_members(&ops, &replay));
+    verdicts.push(check_exits(&ops));
     Ok(verdicts)
 }
 
-/// The members are those that the acknowledged orders lead to, and hold the same.
-fn as_ordered(ops: &[Op], course: &orders::Course) -> Verdict {
-    let mut wrong: Vec<Wrong> = course.wrong.iter().cloned().collect();
-    if wrong.is_empty() {
-        wrong = orders::told_wrongly(ops, &course.last);
+/// Checks that the final members match the acknowledged changes and have identical state.
+fn check_members(ops: &[Op], replay: &model::Replay) -> Verdict {
+    let mut violations: Vec<Violation> = replay.violation.iter().cloned().collect();
+    if violations.is_empty() {
+        violations = model::check_final_reports(ops, &replay.final_states);
     }
     let done = |class: &str| {
-        ops.iter().filter(|op| op.class == class && op.outcome.answer().is_some()).count()
+        ops.iter().filter(|op| op.class == class && op.outcome.response().is_some()).count()
     };
-    let mut finding = workload::finding(&wrong);
-    if finding == Finding::Held && (done("give vote") == 0 || done("members") == 0) {
-        finding =
-            Finding::Undecided { why: "no member came, or none was asked at the end".to_owned() };
+    let mut result = workload::to_result(&violations);
+    if result == CheckResult::Held && (done("promote") == 0 || done("members") == 0) {
+        result =
+            CheckResult::Undecided { reason: "no promotion or no final member list".to_owned() };
     }
     let classes = Call::CLASSES.iter().filter(|class| **class != "members");
-    let mut figures: Vec<_> =
+    let mut stats: Vec<_> =
         classes.map(|class| (format!("{class}, done"), done(class).to_string())).collect();
     let unknown = ops.iter().filter(|op| matches!(op.outcome, Outcome::Unknown { .. })).count();
-    figures.push(("unknown".to_owned(), unknown.to_string()));
-    Verdict { checker: "members are as ordered".to_owned(), finding, figures }
+    stats.push(("unknown".to_owned(), unknown.to_string()));
+    Verdict { checker: "membership matches changes".to_owned(), result, stats }
 }
 
-/// Who was removed ends, and says so.
-fn told(ops: &[Op]) -> Verdict {
-    let wrong = ops.iter().filter_map(|op| {
-        let Call::Farewell { id } = &op.call else { return None };
-        let why = match &op.outcome {
-            Outcome::Done { answer: Answer::Ended { words } } if words.contains(REMOVED) => {
+/// Checks that removed nodes exit and log the reason.
+fn check_exits(ops: &[Op]) -> Verdict {
+    let violations = ops.iter().filter_map(|op| {
+        let Call::Exit { id } = &op.call else { return None };
+        let reason = match &op.outcome {
+            Outcome::Done { response: Response::Exited { log_tail } }
+                if log_tail.contains(REMOVED) =>
+            {
                 return None;
             }
-            Outcome::Done { answer: Answer::Ended { words } } => {
-                format!(
-                    "node {id} was removed, and does not say so ({REMOVED:?} is missing): {words}"
-                )
+            Outcome::Done { response: Response::Exited { log_tail } } => {
+                format!("removed node {id} did not log {REMOVED:?}: {log_tail}")
             }
-            _ => format!("node {id} was removed, and goes on"),
+            _ => format!("removed node {id} is still running"),
         };
-        Some(Wrong { why, operations: vec![op.id] })
+        Some(Violation { reason, operations: vec![op.id] })
     });
-    let finding = workload::finding(&wrong.collect::<Vec<_>>());
-    Verdict { checker: "the removed are told".to_owned(), finding, figures: Vec::new() }
+    let result = workload::to_result(&violations.collect::<Vec<_>>());
+    Verdict { checker: "removed nodes exit".to_owned(), result, stats: Vec::new() }
 }
 
 #[cfg(test)]

@@ -1,94 +1,94 @@
-//! What the operator believes of each host.
+//! The operator's view of each host.
 
 use std::collections::BTreeMap;
 
-use super::Id;
+use super::NodeId;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stand {
-    /// Nothing that matters runs there. Its last node's number, if it had one that was removed.
+pub(super) enum HostState {
+    /// Available for a new node. `previous_id` is the node last removed from it, if any.
     Free {
-        had: Option<Id>,
+        previous_id: Option<NodeId>,
     },
-    /// Its node may be a member, or become one.
-    Unclear(Id),
-    Votes(Id),
-    /// Its node was removed, and has to end by itself.
-    Leaves(Id),
+    /// The node may already be a member, or may become one.
+    Joining(NodeId),
+    Voter(NodeId),
+    /// The node was removed and must exit on its own.
+    Leaving(NodeId),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Hosts {
-    stands: BTreeMap<String, Stand>,
-    highest: Id,
-    /// The member whose disk was lost, until the new node of its host has its vote.
-    pub(super) lost: Option<Lost>,
+    states: BTreeMap<String, HostState>,
+    max_id: NodeId,
+    /// The member whose disk was lost, until its replacement is promoted.
+    pub(super) lost: Option<LostNode>,
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Lost {
+pub(super) struct LostNode {
     pub(super) host: String,
-    pub(super) old: Id,
-    pub(super) new: Id,
+    pub(super) old: NodeId,
+    pub(super) new: NodeId,
 }
 
 impl Hosts {
-    /// The first three have members that know each other from a list.
+    /// Creates the initial state, in which the first three hosts are voters.
     pub(super) fn new(names: &[String]) -> Self {
-        const LISTED: Id = 3;
-        let stands = names.iter().cloned().zip(1..).map(|(name, id)| match id {
-            ..=LISTED => (name, Stand::Votes(id)),
-            _ => (name, Stand::Free { had: None }),
+        const INITIAL_MEMBERS: NodeId = 3;
+        let states = names.iter().cloned().zip(1..).map(|(name, id)| match id {
+            ..=INITIAL_MEMBERS => (name, HostState::Voter(id)),
+            _ => (name, HostState::Free { previous_id: None }),
         });
-        Self { stands: stands.collect(), highest: LISTED, lost: None }
+        Self { states: states.collect(), max_id: INITIAL_MEMBERS, lost: None }
     }
 
-    /// A number that nobody had.
-    pub(super) fn number(&mut self) -> Id {
-        self.highest += 1;
-        self.highest
+    /// Allocates an unused node ID.
+    pub(super) fn next_id(&mut self) -> NodeId {
+        self.max_id += 1;
+        self.max_id
     }
 
-    pub(super) fn set(&mut self, host: &str, stand: Stand) {
-        self.stands.insert(host.to_owned(), stand);
+    pub(super) fn set(&mut self, host: &str, state: HostState) {
+        self.states.insert(host.to_owned(), state);
     }
 
-    /// The hosts with what is chosen of them.
-    pub(super) fn with<T>(&self, choose: impl Fn(Stand) -> Option<T>) -> Vec<(String, T)> {
-        let chosen = self.stands.iter().filter_map(|(host, stand)| Some((host, choose(*stand)?)));
-        chosen.map(|(host, one)| (host.clone(), one)).collect()
+    /// Returns the hosts for which `filter` yields a value.
+    pub(super) fn select<T>(&self, filter: impl Fn(HostState) -> Option<T>) -> Vec<(String, T)> {
+        let selected = self.states.iter().filter_map(|(host, state)| Some((host, filter(*state)?)));
+        selected.map(|(host, value)| (host.clone(), value)).collect()
     }
 
-    pub(super) fn voters(&self) -> Vec<(String, Id)> {
-        self.with(|stand| match stand {
-            Stand::Votes(id) => Some(id),
+    pub(super) fn voters(&self) -> Vec<(String, NodeId)> {
+        self.select(|state| match state {
+            HostState::Voter(id) => Some(id),
             _ => None,
         })
     }
 
-    pub(super) fn free(&self) -> Vec<(String, Option<Id>)> {
-        self.with(|stand| match stand {
-            Stand::Free { had } => Some(had),
+    pub(super) fn free(&self) -> Vec<(String, Option<NodeId>)> {
+        self.select(|state| match state {
+            HostState::Free { previous_id } => Some(previous_id),
             _ => None,
         })
     }
 
-    pub(super) fn leaving(&self) -> Vec<(String, Id)> {
-        self.with(|stand| match stand {
-            Stand::Leaves(id) => Some(id),
+    pub(super) fn leaving(&self) -> Vec<(String, NodeId)> {
+        self.select(|state| match state {
+            HostState::Leaving(id) => Some(id),
             _ => None,
         })
     }
 
-    pub(super) fn unclear(&self) -> Vec<(String, Id)> {
-        self.with(|stand| match stand {
-            Stand::Unclear(id) => Some(id),
+    pub(super) fn joining(&self) -> Vec<(String, NodeId)> {
+        self.select(|state| match state {
+            HostState::Joining(id) => Some(id),
             _ => None,
         })
     }
 
-    /// The host whose node has this number and votes.
-    pub(super) fn of(&self, id: Id) -> Option<String> {
+    /// Returns the host of voter `id`.
+    pub(super) fn voter_host(&self, id: NodeId) -> Option<String> {
         self.voters().into_iter().find(|(_, other)| *other == id).map(|(host, _)| host)
     }
 }

@@ -1,15 +1,15 @@
-//! `membership`: an operator adds, replaces and removes globals and moves leadership, while clients at all
-//! of them read, write and compare-and-set as in `register`.
+//! The `membership` workload: an operator adds, replaces and removes global nodes and transfers
+//! leadership, while clients run the `register` workload.
 //!
-//! There are more hosts than members. A host whose node was removed is emptied and becomes that of a new
-//! node under a new number, as `docs/operating.md` says; at times the operator tries the old number, which
-//! has to be refused.
+//! There are more hosts than members. A removed node's host is wiped and reused with a new node ID,
+//! as described in `docs/operating.md`. The operator occasionally tries the old ID, which must be
+//! rejected.
 
 mod check;
-mod end;
+mod finish;
 mod hosts;
+mod model;
 mod operator;
-mod orders;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,21 +19,20 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::{Context, Workload, mesh, register, together};
+use super::{Context, Workload, create_mesh, register, run_all};
 use crate::history::Operation;
 use crate::verdict::Verdict;
 use operator::Operator;
 
-/// Beside three members, so that one can be replaced while another that was removed still has to be
-/// told.
+/// Allows one member to be replaced while a previously removed one has not yet exited.
 const SPARES: u8 = 2;
 
-/// Times 5 hosts: below the 10 concurrent clients for which the search is quick, since not all hosts
-/// have a member.
+/// Not all 5 hosts run a member, so concurrency stays below 10 and the linearizability search is
+/// fast.
 const CLIENTS_PER_NODE: usize = 2;
 
-/// Those that leave a majority now and then, and every folder to its node: a host that lost what its node
-/// had acknowledged beside one that is replaced is more than Raft promises anything for.
+/// Nemeses that sometimes leave a quorum and never destroy data. Losing acknowledged data on one
+/// node while another is replaced exceeds Raft's guarantees.
 const NEMESES: [&str; 11] = [
     "none",
     "kill",
@@ -48,69 +47,69 @@ const NEMESES: [&str; 11] = [
     "everything",
 ];
 
-/// A member's number.
-type Id = u64;
+/// A Raft node ID.
+type NodeId = u64;
 
-/// What an operator asks, of any global.
+/// An operator action or observation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
 enum Call {
-    /// Takes in the node that waits on `host`. In the place of another it may have its address.
+    /// Adds the node waiting on `host`. A replacement may reuse the old node's address.
     Add {
-        id: Id,
+        id: NodeId,
         host: String,
-        replaces: Option<Id>,
+        replaces: Option<NodeId>,
     },
-    /// Gives it its vote, and takes another out in the same change.
-    Vote {
-        id: Id,
-        replaces: Option<Id>,
+    /// Promotes a learner, optionally removing another member in the same change.
+    Promote {
+        id: NodeId,
+        replaces: Option<NodeId>,
     },
     Remove {
-        id: Id,
+        id: NodeId,
     },
     Transfer {
-        to: Id,
+        to: NodeId,
     },
-    /// The disk of its host is lost, and it with it.
-    Lose {
-        id: Id,
+    /// Destroys the node and its data.
+    LoseDisk {
+        id: NodeId,
     },
-    /// What became of a node that was removed.
-    Farewell {
-        id: Id,
+    /// Observes whether a removed node exited.
+    Exit {
+        id: NodeId,
     },
-    /// At the end: who the members are, as a member tells it.
+    /// Reads the final member list from one member.
     Members,
 }
 
 impl Call {
     const CLASSES: [&'static str; 7] =
-        ["add", "give vote", "remove", "transfer", "lose", "farewell", "members"];
+        ["add", "promote", "remove", "transfer", "lose", "exit", "members"];
 
     fn class(&self) -> &'static str {
         match self {
             Self::Add { .. } => "add",
-            Self::Vote { .. } => "give vote",
+            Self::Promote { .. } => "promote",
             Self::Remove { .. } => "remove",
             Self::Transfer { .. } => "transfer",
-            Self::Lose { .. } => "lose",
-            Self::Farewell { .. } => "farewell",
+            Self::LoseDisk { .. } => "lose",
+            Self::Exit { .. } => "exit",
             Self::Members => "members",
         }
     }
 }
 
-/// What it is told.
+/// The response to a [`Call`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
-enum Answer {
-    Obeyed,
-    /// It has ended by itself; the end of its log.
-    Ended {
-        words: String,
+enum Response {
+    Applied,
+    /// The process exited on its own.
+    Exited {
+        log_tail: String,
     },
-    Told {
+    Members {
         members: Vec<Member>,
     },
 }
@@ -118,21 +117,21 @@ enum Answer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Member {
-    id: Id,
-    votes: bool,
-    /// Of its state; none where it did not answer.
+    id: NodeId,
+    is_voter: bool,
+    /// State version; `None` if the member did not respond.
     version: Option<u64>,
-    /// Of all that the state holds.
+    /// Hash of the entire state.
     hash: Option<String>,
 }
 
-type Op = Operation<Call, Answer>;
+type Op = Operation<Call, Response>;
 
-/// The workload.
+/// The `membership` workload.
 #[derive(Default)]
 pub(crate) struct Membership {
-    /// What its operator knows when the clients have ended.
-    hosts: operator::Shared,
+    /// The operator's view of the hosts, carried over to `finish`.
+    hosts: operator::SharedHosts,
 }
 
 #[async_trait]
@@ -149,42 +148,44 @@ impl Workload for Membership {
         SPARES
     }
 
-    fn refuses(&self, nemesis: &str) -> Option<String> {
+    fn incompatibility(&self, nemesis: &str) -> Option<String> {
         (!NEMESES.contains(&nemesis)).then(|| {
             format!(
-                "test membership says nothing under {nemesis}: a node that lost its data or its clock is \
-                 looked at while members stay. It works with {}",
+                "test membership does not support nemesis {nemesis}: data loss and clock \
+                 faults require fixed membership; use one of {}",
                 NEMESES.join(", ")
             )
         })
     }
 
     async fn prepare(&self, context: &Context) -> anyhow::Result<()> {
-        mesh(context, register::MESH).await
+        create_mesh(context, register::MESH).await
     }
 
     async fn run(&self, context: &Context, stop: CancellationToken) -> anyhow::Result<()> {
-        let (operator, dismissing) = (Operator::new(context, self.hosts.clone()), context.clone());
-        let known = Arc::clone(&operator.known);
+        let (operator, cleanup_context) =
+            (Operator::new(context, self.hosts.clone()), context.clone());
+        let shared = Arc::clone(&operator.shared);
         let (context, token) = (context.clone(), stop.clone());
-        let clients =
-            async move { register::clients(&context, &token, (CLIENTS_PER_NODE, known)).await };
-        let all: Vec<BoxFuture<'static, anyhow::Result<()>>> =
-            vec![Box::pin(clients), Box::pin(operator.work(stop))];
-        let ended = together(all).await;
-        if ended.is_err() {
-            // Whoever was removed, or was being made anew, is not dead: the harness gave up.
+        let clients = async move {
+            register::run_clients(&context, &token, (CLIENTS_PER_NODE, shared)).await
+        };
+        let tasks: Vec<BoxFuture<'static, anyhow::Result<()>>> =
+            vec![Box::pin(clients), Box::pin(operator.run(stop))];
+        let result = run_all(tasks).await;
+        if result.is_err() {
+            // The harness aborted, so removed or joining nodes must not be reported as crashed.
             let voters = operator::lock(&self.hosts).voters();
-            end::dismiss_others(&dismissing, &voters).await?;
+            finish::stop_non_voters(&cleanup_context, &voters).await?;
         }
-        ended
+        result
     }
 
     async fn finish(&self, context: &Context) -> anyhow::Result<()> {
-        end::finish(context, self.hosts.clone()).await
+        finish::finish(context, self.hosts.clone()).await
     }
 
-    fn check(&self, folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-        check::check(folder)
+    fn check(&self, dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+        check::check(dir)
     }
 }

@@ -1,129 +1,134 @@
-//! The verdicts on a history of registers.
+//! Checkers for the `register` workload.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::linear::{Search, search};
+use super::linear::{SearchResult, search};
 use super::shrink::shrink;
 use super::{Call, Op, versions};
 use crate::history::{self, Outcome};
-use crate::run::Folder;
-use crate::verdict::{Finding, Verdict};
+use crate::run::RunDir;
+use crate::verdict::{CheckResult, Verdict};
 use crate::workload;
-use crate::workload::availability::{self, Sort};
+use crate::workload::availability::{self, OpGroup};
 
-/// How long the search may take over all keys. Usually it takes below a second.
-const SEARCH_LIMIT: Duration = Duration::from_secs(90);
+/// Search budget for all keys. The search usually takes less than a second.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// How long fewer operations are looked for once there is a violation.
-const SHRINK_LIMIT: Duration = Duration::from_secs(20);
+/// Budget for shrinking a counterexample.
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Fewer reads and writes that were done say nothing.
-const ENOUGH: usize = 20;
+/// With fewer successful reads or writes, the result is undecided.
+const MIN_OPERATIONS: usize = 20;
 
 const CLASSES: [&str; 5] = ["read", "stale read", "read since", "write", "swap"];
 
-/// Calls that are measured together.
-pub(in crate::workload) const SORTS: [Sort<'_>; 2] =
+/// Operation groups for the availability checker.
+pub(in crate::workload) const OP_GROUPS: [OpGroup<'_>; 2] =
     [("read", &["read"]), ("write", &["write", "swap"])];
 
-pub(super) fn check(folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-    let mut verdicts = values(folder)?;
-    verdicts.push(availability::verdict(&Folder::open(folder), &SORTS)?);
+pub(super) fn check(dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+    let mut verdicts = check_safety(dir)?;
+    verdicts.push(availability::verdict(&RunDir::open(dir), &OP_GROUPS)?);
     Ok(verdicts)
 }
 
-/// What was read and written, whoever was there to serve it.
-pub(in crate::workload) fn values(folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-    let ops: Vec<Op> = history::read_classes(&Folder::open(folder).history(), &CLASSES)?;
-    Ok(vec![linearizable(&ops, SEARCH_LIMIT), agreeing(&ops), workload::whole(&ops)])
+/// Runs the checkers that do not depend on membership.
+pub(in crate::workload) fn check_safety(dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+    let ops: Vec<Op> = history::read_classes(&RunDir::open(dir).history(), &CLASSES)?;
+    Ok(vec![
+        linearizable(&ops, SEARCH_TIMEOUT),
+        check_versions(&ops),
+        workload::check_well_formed(&ops),
+    ])
 }
 
-fn done(ops: &[Op], class: &str) -> usize {
-    ops.iter().filter(|op| op.class == class && op.outcome.answer().is_some()).count()
+fn count_done(ops: &[Op], class: &str) -> usize {
+    ops.iter().filter(|op| op.class == class && op.outcome.response().is_some()).count()
 }
 
-fn linearizable(ops: &[Op], limit: Duration) -> Verdict {
+fn linearizable(ops: &[Op], timeout: Duration) -> Verdict {
     let mut keys: BTreeMap<&str, Vec<&Op>> = BTreeMap::new();
     for op in ops {
         keys.entry(op.call.key()).or_default().push(op);
     }
-    let began = Instant::now();
-    let mut finding = Finding::Held;
+    let started = Instant::now();
+    let mut result = CheckResult::Held;
     for (key, ops) in &keys {
-        match search(ops, limit.saturating_sub(began.elapsed())) {
-            Search::Linearizable => {}
-            Search::NotLinearizable => {
-                let few = shrink(ops, SHRINK_LIMIT);
-                finding = Finding::Violated {
-                    why: format!("{key}: no order explains {}", told(&few)),
-                    operations: few.iter().map(|op| op.id).collect(),
+        match search(ops, timeout.saturating_sub(started.elapsed())) {
+            SearchResult::Linearizable => {}
+            SearchResult::NotLinearizable => {
+                let minimal = shrink(ops, SHRINK_TIMEOUT);
+                result = CheckResult::Violated {
+                    reason: format!("{key}: not linearizable: {}", describe(&minimal)),
+                    operations: minimal.iter().map(|op| op.id).collect(),
                 };
                 break;
             }
-            Search::TimedOut => {
-                let why = format!(
-                    "{key}: {} operations were too many to search in {} s",
+            SearchResult::TimedOut => {
+                let reason = format!(
+                    "{key}: search over {} operations timed out after {} s",
                     ops.len(),
-                    limit.as_secs()
+                    timeout.as_secs()
                 );
-                finding = Finding::Undecided { why };
+                result = CheckResult::Undecided { reason };
             }
         }
     }
-    let (reads, writes) = (done(ops, "read"), done(ops, "write") + done(ops, "swap"));
-    if finding == Finding::Held && (reads < ENOUGH || writes < ENOUGH) {
-        let why = format!("only {reads} reads and {writes} writes were done");
-        finding = Finding::Undecided { why };
+    let (reads, writes) =
+        (count_done(ops, "read"), count_done(ops, "write") + count_done(ops, "swap"));
+    if result == CheckResult::Held && (reads < MIN_OPERATIONS || writes < MIN_OPERATIONS) {
+        let reason = format!("only {reads} reads and {writes} writes succeeded");
+        result = CheckResult::Undecided { reason };
     }
-    Verdict { checker: "linearizable".to_owned(), finding, figures: figures(ops, keys.len()) }
+    Verdict { checker: "linearizable".to_owned(), result, stats: stats(ops, keys.len()) }
 }
 
-/// The operations of an example in a sentence.
-fn told(ops: &[Op]) -> String {
-    const SHOWN: usize = 8;
-    let one = |op: &Op| {
-        let does = match &op.call {
+/// Describes a counterexample on one line.
+fn describe(ops: &[Op]) -> String {
+    const MAX_REPORTED: usize = 8;
+    let describe_op = |op: &Op| {
+        let action = match &op.call {
             Call::Swap { from, value, .. } => format!("swaps {from} for {value}"),
             Call::Write { value, .. } => format!("writes {value}"),
             Call::Read { .. } | Call::StaleRead { .. } | Call::ReadSince { .. } => {
                 "reads".to_owned()
             }
         };
-        let saw = match &op.outcome {
-            Outcome::Done { answer: super::Answer::Value { found, .. } } => {
+        let result = match &op.outcome {
+            Outcome::Done { response: super::Response::Value { found, .. } } => {
                 format!(" {}", found.as_ref().map_or("nothing", |found| &found.value))
             }
-            Outcome::Done { answer: super::Answer::Mismatch } => " (mismatch)".to_owned(),
+            Outcome::Done { response: super::Response::Mismatch } => " (mismatch)".to_owned(),
             Outcome::Done { .. } => String::new(),
-            Outcome::Refused { .. } => " (refused)".to_owned(),
+            Outcome::Rejected { .. } => " (rejected)".to_owned(),
             Outcome::Unknown { .. } => " (unknown)".to_owned(),
         };
-        format!("#{} at {} {does}{saw}", op.id, op.node)
+        format!("#{} at {} {action}{result}", op.id, op.node)
     };
-    let mut told: Vec<String> = ops.iter().take(SHOWN).map(one).collect();
-    if ops.len() > SHOWN {
-        told.push(format!("and {} more", ops.len() - SHOWN));
+    let mut parts: Vec<String> = ops.iter().take(MAX_REPORTED).map(describe_op).collect();
+    if ops.len() > MAX_REPORTED {
+        parts.push(format!("and {} more", ops.len() - MAX_REPORTED));
     }
-    told.join("; ")
+    parts.join("; ")
 }
 
-fn figures(ops: &[Op], keys: usize) -> Vec<(String, String)> {
-    let mut figures = vec![("keys".to_owned(), keys.to_string())];
+fn stats(ops: &[Op], keys: usize) -> Vec<(String, String)> {
+    let mut stats = vec![("keys".to_owned(), keys.to_string())];
     for class in CLASSES {
-        figures.push((format!("{class}, done"), done(ops, class).to_string()));
+        stats.push((format!("{class}, done"), count_done(ops, class).to_string()));
     }
     let unknown = ops.iter().filter(|op| matches!(op.outcome, Outcome::Unknown { .. })).count();
-    let refused = ops.iter().filter(|op| matches!(op.outcome, Outcome::Refused { .. })).count();
-    figures.push(("refused".to_owned(), refused.to_string()));
-    figures.push(("unknown".to_owned(), unknown.to_string()));
-    figures
+    let rejected = ops.iter().filter(|op| matches!(op.outcome, Outcome::Rejected { .. })).count();
+    stats.push(("rejected".to_owned(), rejected.to_string()));
+    stats.push(("unknown".to_owned(), unknown.to_string()));
+    stats
 }
 
-fn agreeing(ops: &[Op]) -> Verdict {
-    let finding = workload::finding(&versions::check(ops));
-    Verdict { checker: "versions agree".to_owned(), finding, figures: Vec::new() }
+fn check_versions(ops: &[Op]) -> Verdict {
+    let result = workload::to_result(&versions::check(ops));
+    Verdict { checker: "consistent versions".to_owned(), result, stats: Vec::new() }
 }
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
-//! Linearizability of one key, by search (porcupine).
+//! Single-key linearizability check using Porcupine.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use porcupine_rs::{CheckResult, Model, Operation as Entry, check_operations_timeout};
 
-use super::{Answer, Call, Op};
+use super::{Call, Op, Response};
 use crate::history::Outcome;
 
-/// A register; 0 is the absence of a resource, other numbers stand for values.
+/// The register model. State 0 means that the resource does not exist; other states are value IDs.
 #[derive(Debug, Clone)]
 struct Register;
 
@@ -39,27 +39,26 @@ impl Model for Register {
     }
 }
 
-/// What the search says of the operations on one key.
+/// The result of the search on one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Search {
+pub(super) enum SearchResult {
     Linearizable,
     NotLinearizable,
-    /// Not decided within its limit.
     TimedOut,
 }
 
-/// Searches for an order of `ops`, all on one key, in which each sees what the one before left.
+/// Searches for a linearization of `ops`, which must all use the same key.
 ///
-/// An operation whose fate is unknown takes part if somebody saw what it wrote: then it took
-/// effect before they were answered. One that nobody saw may have taken effect or not; as values
-/// are unique, only a mismatch could have been caused by it, so that the mismatches which may
-/// have been are left out, and it with them. This makes the check weaker, never wrong.
-pub(super) fn search(ops: &[&Op], limit: Duration) -> Search {
+/// A write with an unknown outcome is included if its value was observed, and must take effect
+/// before that observation ends. Since values are unique, an unobserved write can only cause
+/// mismatches, so it is omitted along with those. This weakens the check but causes no false
+/// positives.
+pub(super) fn search(ops: &[&Op], timeout: Duration) -> SearchResult {
     let entries = entries(ops);
-    match check_operations_timeout(&entries, limit) {
-        CheckResult::Ok => Search::Linearizable,
-        CheckResult::Illegal => Search::NotLinearizable,
-        CheckResult::Unknown => Search::TimedOut,
+    match check_operations_timeout(&entries, timeout) {
+        CheckResult::Ok => SearchResult::Linearizable,
+        CheckResult::Illegal => SearchResult::NotLinearizable,
+        CheckResult::Unknown => SearchResult::TimedOut,
     }
 }
 
@@ -70,10 +69,10 @@ fn entries(ops: &[&Op]) -> Vec<Entry<Register>> {
         .filter(|op| is_unknown(op) && op.call.value().is_some_and(|v| !seen.contains_key(v)))
         .map(|op| op.start)
         .min();
-    let mut numbers = Numbers::default();
+    let mut ids = ValueIds::default();
     ops.iter()
         .filter_map(|op| {
-            let step = step(op, unseen, &mut numbers)?;
+            let step = step(op, unseen, &mut ids)?;
             let end = match op.call.value().filter(|_| is_unknown(op)) {
                 Some(value) => *seen.get(value)?,
                 None => op.end,
@@ -90,20 +89,20 @@ fn entries(ops: &[&Op]) -> Vec<Entry<Register>> {
         .collect()
 }
 
-/// The step of an operation; None if it says nothing.
-fn step<'a>(op: &'a Op, unseen: Option<u64>, numbers: &mut Numbers<'a>) -> Option<Step> {
+/// Maps an operation to a model step, or `None` if it imposes no constraint.
+fn step<'a>(op: &'a Op, unseen: Option<u64>, ids: &mut ValueIds<'a>) -> Option<Step> {
     match (&op.call, &op.outcome) {
-        (_, Outcome::Refused { .. }) => None,
-        (Call::Read { .. }, Outcome::Done { answer: Answer::Value { found, .. } }) => {
-            Some(Step::Read(found.as_ref().map_or(0, |found| numbers.of(&found.value))))
+        (_, Outcome::Rejected { .. }) => None,
+        (Call::Read { .. }, Outcome::Done { response: Response::Value { found, .. } }) => {
+            Some(Step::Read(found.as_ref().map_or(0, |found| ids.intern(&found.value))))
         }
-        (Call::Write { value, .. }, _) => Some(Step::Write(numbers.of(value))),
-        (Call::Swap { from, .. }, Outcome::Done { answer: Answer::Mismatch }) => {
-            let sure = unseen.is_none_or(|start| op.end < start);
-            sure.then(|| Step::Mismatch { from: numbers.of(from) })
+        (Call::Write { value, .. }, _) => Some(Step::Write(ids.intern(value))),
+        (Call::Swap { from, .. }, Outcome::Done { response: Response::Mismatch }) => {
+            let certain = unseen.is_none_or(|start| op.end < start);
+            certain.then(|| Step::Mismatch { from: ids.intern(from) })
         }
         (Call::Swap { from, value, .. }, _) => {
-            Some(Step::Swap { from: numbers.of(from), to: numbers.of(value) })
+            Some(Step::Swap { from: ids.intern(from), to: ids.intern(value) })
         }
         _ => None,
     }
@@ -113,14 +112,16 @@ fn is_unknown(op: &Op) -> bool {
     matches!(op.outcome, Outcome::Unknown { .. })
 }
 
-/// When the first of those who saw a value had their answer. Whatever kind of read it was: what a
-/// node shows is committed.
+/// Returns the earliest end time of an operation that observed each value. Stale reads count too,
+/// because nodes serve only committed data.
 fn first_seen<'a>(ops: &[&'a Op]) -> BTreeMap<&'a str, u64> {
     let mut seen = BTreeMap::new();
     for op in ops {
         let value = match (&op.call, &op.outcome) {
-            (_, Outcome::Done { answer: Answer::Value { found: Some(found), .. } }) => &found.value,
-            (Call::Swap { from, .. }, Outcome::Done { answer: Answer::Written { .. } }) => from,
+            (_, Outcome::Done { response: Response::Value { found: Some(found), .. } }) => {
+                &found.value
+            }
+            (Call::Swap { from, .. }, Outcome::Done { response: Response::Written { .. } }) => from,
             _ => continue,
         };
         let end = seen.entry(value.as_str()).or_insert(op.end);
@@ -129,12 +130,12 @@ fn first_seen<'a>(ops: &[&'a Op]) -> BTreeMap<&'a str, u64> {
     seen
 }
 
-/// Values as numbers, from 1.
+/// Interned values, numbered from 1.
 #[derive(Default)]
-struct Numbers<'a>(BTreeMap<&'a str, u32>);
+struct ValueIds<'a>(BTreeMap<&'a str, u32>);
 
-impl<'a> Numbers<'a> {
-    fn of(&mut self, value: &'a str) -> u32 {
+impl<'a> ValueIds<'a> {
+    fn intern(&mut self, value: &'a str) -> u32 {
         let next = u32::try_from(self.0.len()).unwrap_or(u32::MAX).saturating_add(1);
         *self.0.entry(value).or_insert(next)
     }

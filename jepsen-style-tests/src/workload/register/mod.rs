@@ -1,9 +1,8 @@
-//! `register`: a few resources that clients at every global read, write and compare-and-set. Each
-//! value is written once, so that a read says which write it saw.
+//! The `register` workload: clients on every global node read, write and compare-and-set a few
+//! resources. Values are unique, so each read identifies the write it saw.
 //!
-//! Clients are pinned to a node: one that hangs at a paused global does not hide that others are
-//! served. Keys are replaced by fresh ones after [`OPERATIONS_PER_KEY`] operations, so that the
-//! search of the linearizability checker stays small however long the run is.
+//! Clients are pinned to a node, so a paused node stalls only its own clients. Keys are replaced
+//! after [`OPERATIONS_PER_KEY`] operations to bound the linearizability search.
 
 pub(super) mod check;
 mod linear;
@@ -20,36 +19,37 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Context, Workload, globals, mesh, pace, permission, recovery, service, together, understood,
+    Context, Workload, create_mesh, globals, pace, parse_outcome, permission, recovery, run_all,
+    service,
 };
 use crate::client::{self, Client};
-use crate::draw::Draw;
 use crate::history::{Operation, Outcome};
+use crate::rng::Rng;
 use crate::verdict::Verdict;
 
-/// Its resources are in a mesh without proxies: they change no traffic.
+/// A mesh without proxies, so that writes do not affect traffic.
 pub(super) const MESH: &str = "register";
 
-/// Times 3 globals: below the 10 concurrent clients for which the search is quick.
+/// With 3 nodes, concurrency stays below 10 and the linearizability search is fast.
 const CLIENTS_PER_NODE: usize = 3;
 
 const KEYS: u64 = 4;
 
-/// Well below the 10,000 that the checker does in half a second.
+/// The checker handles 10,000 operations in half a second.
 const OPERATIONS_PER_KEY: u64 = 3000;
 
-/// What a client asks.
+/// A client request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
 enum Call {
     Read {
         key: String,
     },
-    /// Whatever the node has.
+    /// Reads the node's local state.
     StaleRead {
         key: String,
     },
-    /// At least as new as `version`, which was acknowledged somewhere.
+    /// Reads at or after `version`, which some node has acknowledged.
     ReadSince {
         key: String,
         version: u64,
@@ -58,11 +58,11 @@ enum Call {
         key: String,
         value: String,
     },
-    /// Replaces `from`, whose ETag is `tag`, by `value`.
+    /// Replaces `from`, identified by `etag`, with `value`.
     Swap {
         key: String,
         from: String,
-        tag: u64,
+        etag: u64,
         value: String,
     },
 }
@@ -88,7 +88,7 @@ impl Call {
         }
     }
 
-    /// What it would write.
+    /// Returns the value to write, if any.
     fn value(&self) -> Option<&str> {
         match self {
             Self::Write { value, .. } | Self::Swap { value, .. } => Some(value),
@@ -97,40 +97,40 @@ impl Call {
     }
 }
 
-/// What it is told.
+/// The response to a [`Call`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
-enum Answer {
-    /// The value with its ETag, none if there is no such resource, at a version of the state.
-    Value { version: u64, found: Option<Found> },
-    /// Written with this ETag, at this version.
-    Written { version: u64, tag: u64 },
-    /// The ETag was not the one that was asked for (412): nothing was changed.
+enum Response {
+    /// The value at `version`, or `None` if the resource does not exist.
+    Value { version: u64, found: Option<TaggedValue> },
+    /// The write was applied.
+    Written { version: u64, etag: u64 },
+    /// The ETag did not match (412), so nothing was written.
     Mismatch,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Found {
+struct TaggedValue {
     value: String,
-    tag: u64,
+    etag: u64,
 }
 
-type Op = Operation<Call, Answer>;
+type Op = Operation<Call, Response>;
 
-/// The workload.
+/// The `register` workload.
 pub(crate) struct Register;
 
-/// What clients know of each other's: the version to read since, and tags to swap.
+/// State shared by all clients: the latest acknowledged version and ETags.
 #[derive(Debug, Default)]
-pub(super) struct Known {
-    /// Nodes that belong to no cluster yet: whoever asks them waits for nothing.
-    pub(super) closed: BTreeSet<String>,
+pub(super) struct SharedState {
+    /// Nodes outside the cluster, whose clients stay idle.
+    pub(super) non_members: BTreeSet<String>,
     acknowledged: u64,
-    /// By key.
-    last: BTreeMap<String, Found>,
-    /// Operations begun on each slot's keys.
-    begun: BTreeMap<u64, u64>,
+    /// The latest observed value of each key.
+    last: BTreeMap<String, TaggedValue>,
+    /// Number of operations started per key slot.
+    started: BTreeMap<u64, u64>,
 }
 
 #[async_trait]
@@ -144,122 +144,122 @@ impl Workload for Register {
     }
 
     async fn prepare(&self, context: &Context) -> anyhow::Result<()> {
-        mesh(context, MESH).await
+        create_mesh(context, MESH).await
     }
 
     async fn run(&self, context: &Context, stop: CancellationToken) -> anyhow::Result<()> {
-        clients(context, &stop, (CLIENTS_PER_NODE, Arc::default())).await
+        run_clients(context, &stop, (CLIENTS_PER_NODE, Arc::default())).await
     }
 
     async fn finish(&self, context: &Context) -> anyhow::Result<()> {
-        recovery::globals_agree(context, MESH).await
+        recovery::wait_for_globals(context, MESH).await
     }
 
-    fn check(&self, folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-        check::check(folder)
+    fn check(&self, dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+        check::check(dir)
     }
 }
 
-/// So many at each global, until `stop`.
-pub(super) async fn clients(
+/// Runs `per_node` clients on each global node until `stop`.
+pub(super) async fn run_clients(
     context: &Context,
     stop: &CancellationToken,
-    (each, known): (usize, Arc<Mutex<Known>>),
+    (per_node, shared): (usize, Arc<Mutex<SharedState>>),
 ) -> anyhow::Result<()> {
     let mut clients = Vec::new();
     for node in globals(&*context.cluster) {
-        for number in 1..=each {
+        for number in 1..=per_node {
             let name = format!("{node}/{number}");
-            let draw = Draw::new(context.seed, &format!("register {name}"));
+            let rng = Rng::new(context.seed, &format!("register {name}"));
             let client = Client::new(context.cluster.clone(), node.clone());
-            let actor = Actor { name, written: 0, draw, client, known: known.clone() };
-            clients.push(actor.work(context.clone(), stop.clone()));
+            let actor = Actor { name, written: 0, rng, client, shared: shared.clone() };
+            clients.push(actor.run(context.clone(), stop.clone()));
         }
     }
-    together(clients).await
+    run_all(clients).await
 }
 
 /// One client.
 struct Actor {
     name: String,
     written: u64,
-    draw: Draw,
+    rng: Rng,
     client: Client,
-    known: Arc<Mutex<Known>>,
+    shared: Arc<Mutex<SharedState>>,
 }
 
 impl Actor {
-    async fn work(mut self, context: Context, stop: CancellationToken) -> anyhow::Result<()> {
+    async fn run(mut self, context: Context, stop: CancellationToken) -> anyhow::Result<()> {
         while !stop.is_cancelled() {
-            if self.is_closed() {
-                pace(&mut self.draw, false, &stop).await;
+            if self.is_non_member() {
+                pace(&mut self.rng, false, &stop).await;
                 continue;
             }
-            let call = self.choose();
-            let begun =
+            let call = self.next_call();
+            let pending =
                 context.recorder.begin(&self.name, self.client.node(), call.class(), call.clone());
-            let outcome = ask(&mut self.client, &call).await;
-            self.learn(&call, &outcome);
+            let outcome = execute(&mut self.client, &call).await;
+            self.observe(&call, &outcome);
             let done = matches!(outcome, Outcome::Done { .. });
-            context.recorder.end(begun, outcome)?;
-            pace(&mut self.draw, done, &stop).await;
+            context.recorder.end(pending, outcome)?;
+            pace(&mut self.rng, done, &stop).await;
         }
         Ok(())
     }
 
-    fn is_closed(&self) -> bool {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.closed.contains(self.client.node())
+    fn is_non_member(&self) -> bool {
+        let shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        shared.non_members.contains(self.client.node())
     }
 
-    fn choose(&mut self) -> Call {
-        let slot = self.draw.below(KEYS);
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let begun = known.begun.entry(slot).or_default();
-        let key = format!("r{slot}-{}", *begun / OPERATIONS_PER_KEY);
-        *begun += 1;
-        let version = known.acknowledged;
-        let last = known.last.get(&key).cloned();
-        drop(known);
-        match (self.draw.below(100), last) {
+    fn next_call(&mut self) -> Call {
+        let slot = self.rng.below(KEYS);
+        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let started = shared.started.entry(slot).or_default();
+        let key = format!("r{slot}-{}", *started / OPERATIONS_PER_KEY);
+        *started += 1;
+        let version = shared.acknowledged;
+        let last = shared.last.get(&key).cloned();
+        drop(shared);
+        match (self.rng.below(100), last) {
             (0..40, _) => Call::Read { key },
             (40..48, _) => Call::StaleRead { key },
             (48..55, _) => Call::ReadSince { key, version },
-            (55..75, Some(Found { value: from, tag })) => {
-                Call::Swap { key, from, tag, value: self.fresh() }
+            (55..75, Some(TaggedValue { value: from, etag })) => {
+                Call::Swap { key, from, etag, value: self.next_value() }
             }
-            _ => Call::Write { key, value: self.fresh() },
+            _ => Call::Write { key, value: self.next_value() },
         }
     }
 
-    /// A value that nobody wrote before, as the value of a tag.
-    fn fresh(&mut self) -> String {
+    /// Returns a globally unique value that is valid as a tag value.
+    fn next_value(&mut self) -> String {
         self.written += 1;
         format!("{}-{}", self.name.replace('/', "-"), self.written)
     }
 
-    fn learn(&self, call: &Call, outcome: &Outcome<Answer>) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let (version, found) = match outcome.answer() {
-            Some(Answer::Value { version, found }) if matches!(call, Call::Read { .. }) => {
+    fn observe(&self, call: &Call, outcome: &Outcome<Response>) {
+        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let (version, found) = match outcome.response() {
+            Some(Response::Value { version, found }) if matches!(call, Call::Read { .. }) => {
                 (*version, found.clone())
             }
-            Some(Answer::Written { version, tag }) => {
+            Some(Response::Written { version, etag }) => {
                 let value = call.value().unwrap_or_default().to_owned();
-                (*version, Some(Found { value, tag: *tag }))
+                (*version, Some(TaggedValue { value, etag: *etag }))
             }
             _ => return,
         };
-        known.acknowledged = known.acknowledged.max(version);
+        shared.acknowledged = shared.acknowledged.max(version);
         let Some(found) = found else { return };
-        let last = known.last.entry(call.key().to_owned()).or_insert_with(|| found.clone());
-        if last.tag < found.tag {
+        let last = shared.last.entry(call.key().to_owned()).or_insert_with(|| found.clone());
+        if last.etag < found.etag {
             *last = found;
         }
     }
 }
 
-async fn ask(client: &mut Client, call: &Call) -> Outcome<Answer> {
+async fn execute(client: &mut Client, call: &Call) -> Outcome<Response> {
     let key = call.key();
     let (path, body) = permission(MESH, key, key, call.value().unwrap_or_default());
     let http = match call {
@@ -269,36 +269,37 @@ async fn ask(client: &mut Client, call: &Call) -> Outcome<Answer> {
             client::Call::get(format!("{path}?min-version={version}"))
         }
         Call::Write { .. } => client::Call::put(path, body),
-        Call::Swap { tag, .. } => client::Call::put(path, body).if_match(*tag),
+        Call::Swap { etag, .. } => client::Call::put(path, body).if_match(*etag),
     };
-    let answered = client.call(http).await;
+    let result = client.call(http).await;
     if call.value().is_none() {
-        return understood(client::of_read(answered), found);
+        return parse_outcome(client::read_outcome(result), parse_read);
     }
-    match answered {
-        Ok(answer) if answer.status == 412 && matches!(call, Call::Swap { .. }) => {
-            Outcome::Done { answer: Answer::Mismatch }
+    match result {
+        Ok(response) if response.status == 412 && matches!(call, Call::Swap { .. }) => {
+            Outcome::Done { response: Response::Mismatch }
         }
-        answered => understood(client::of_write(answered), written),
+        result => parse_outcome(client::write_outcome(result), parse_write),
     }
 }
 
-/// At the end: whoever is asked has what was acknowledged of every key. Keys of a slot follow each
-/// other, so the first that is not there is behind the last.
+/// Reads every key from each node. A slot's keys are numbered consecutively, so the first missing
+/// key ends the scan.
 pub(super) async fn read_all(context: &Context, nodes: &[String]) -> anyhow::Result<()> {
     for node in nodes {
         let mut client = Client::new(context.cluster.clone(), node.clone());
         for slot in 0..KEYS {
             for key in (0..).map(|number| format!("r{slot}-{number}")) {
-                let mut is_there = false;
+                let mut exists = false;
                 for call in [Call::StaleRead { key: key.clone() }, Call::Read { key }] {
-                    let begun = context.recorder.begin("harness", node, call.class(), call.clone());
-                    let outcome = ask(&mut client, &call).await;
-                    is_there =
-                        matches!(outcome.answer(), Some(Answer::Value { found: Some(_), .. }));
-                    context.recorder.end(begun, outcome)?;
+                    let pending =
+                        context.recorder.begin("harness", node, call.class(), call.clone());
+                    let outcome = execute(&mut client, &call).await;
+                    exists =
+                        matches!(outcome.response(), Some(Response::Value { found: Some(_), .. }));
+                    context.recorder.end(pending, outcome)?;
                 }
-                if !is_there {
+                if !exists {
                     break;
                 }
             }
@@ -307,18 +308,18 @@ pub(super) async fn read_all(context: &Context, nodes: &[String]) -> anyhow::Res
     Ok(())
 }
 
-fn found(answer: &client::Answer) -> anyhow::Result<Answer> {
-    let version = answer.version.context("no version")?;
-    if answer.status == 404 {
-        return Ok(Answer::Value { version, found: None });
+fn parse_read(response: &client::ApiResponse) -> anyhow::Result<Response> {
+    let version = response.version.context("missing version")?;
+    if response.status == 404 {
+        return Ok(Response::Value { version, found: None });
     }
-    let value = service(&answer.body);
-    let value = value.with_context(|| format!("no value in {}", answer.body))?.to_owned();
-    let tag = answer.tag.context("no ETag")?;
-    Ok(Answer::Value { version, found: Some(Found { value, tag }) })
+    let value = service(&response.body);
+    let value = value.with_context(|| format!("no value in {}", response.body))?.to_owned();
+    let etag = response.etag.context("missing ETag")?;
+    Ok(Response::Value { version, found: Some(TaggedValue { value, etag }) })
 }
 
-fn written(answer: &client::Answer) -> anyhow::Result<Answer> {
-    let version = answer.version.context("no version")?;
-    Ok(Answer::Written { version, tag: answer.tag.context("no ETag")? })
+fn parse_write(response: &client::ApiResponse) -> anyhow::Result<Response> {
+    let version = response.version.context("missing version")?;
+    Ok(Response::Written { version, etag: response.etag.context("missing ETag")? })
 }

@@ -1,93 +1,95 @@
-//! The fewest operations that still show a violation.
+//! Shrinking of a non-linearizable history to a small counterexample.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::linear::{Search, search};
-use super::{Answer, Call, Op};
+use super::linear::{SearchResult, search};
+use super::{Call, Op, Response};
 use crate::history::Outcome;
 
-/// How long one attempt may search. What takes longer is kept: a longer example is still one.
-const SEARCH_LIMIT: Duration = Duration::from_secs(2);
+/// Budget per attempt. On timeout the operations are kept, so the counterexample stays valid.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Of `ops`, all on one key and not linearizable: few that are not linearizable by themselves.
-/// It stops looking for fewer after `limit`.
-pub(super) fn shrink(ops: &[&Op], limit: Duration) -> Vec<Op> {
-    let began = Instant::now();
-    let mut left = shortest_prefix(ops);
-    let mut size = left.len().div_ceil(2);
-    while size > 0 && began.elapsed() < limit {
-        let mut at = 0;
-        let before = left.len();
-        while at < left.len() && began.elapsed() < limit {
-            let end = (at + size).min(left.len());
-            let fewer: Vec<Op> = left[..at].iter().chain(&left[end..]).cloned().collect();
-            if is_sound(&fewer, &left) && fails(&fewer) {
-                left = fewer;
+/// Returns a small non-linearizable subset of `ops`, which must all use the same key. Stops
+/// shrinking after `timeout`.
+pub(super) fn shrink(ops: &[&Op], timeout: Duration) -> Vec<Op> {
+    let started = Instant::now();
+    let mut remaining = shortest_prefix(ops);
+    let mut size = remaining.len().div_ceil(2);
+    while size > 0 && started.elapsed() < timeout {
+        let mut start = 0;
+        let before = remaining.len();
+        while start < remaining.len() && started.elapsed() < timeout {
+            let end = (start + size).min(remaining.len());
+            let candidate: Vec<Op> =
+                remaining[..start].iter().chain(&remaining[end..]).cloned().collect();
+            if is_sound(&candidate, &remaining) && fails(&candidate) {
+                remaining = candidate;
             } else {
-                at = end;
+                start = end;
             }
         }
-        // Again with the same size as long as that helps; a single pass of ones is not enough.
-        if left.len() == before {
+        // Repeat a chunk size while it makes progress; one pass at size 1 is not enough.
+        if remaining.len() == before {
             size = if size == 1 { 0 } else { size.div_ceil(2) };
         } else {
-            size = size.min(left.len());
+            size = size.min(remaining.len());
         }
     }
-    left.sort_by_key(|op| (op.start, op.id));
-    left
+    remaining.sort_by_key(|op| (op.start, op.id));
+    remaining
 }
 
-/// What was known when the n-th operation ended, for the smallest n that is not linearizable.
+/// Returns the shortest non-linearizable prefix in completion order.
 fn shortest_prefix(ops: &[&Op]) -> Vec<Op> {
     let mut by_end: Vec<&Op> = ops.to_vec();
     by_end.sort_by_key(|op| (op.end, op.id));
-    let (mut holds, mut fails_at) = (0, by_end.len());
-    while holds + 1 < fails_at {
-        let middle = usize::midpoint(holds, fails_at);
+    let (mut passes_at, mut fails_at) = (0, by_end.len());
+    while passes_at + 1 < fails_at {
+        let middle = usize::midpoint(passes_at, fails_at);
         if fails(&prefix(&by_end, middle)) {
             fails_at = middle;
         } else {
-            holds = middle;
+            passes_at = middle;
         }
     }
     prefix(&by_end, fails_at)
 }
 
-/// The first `count` that ended; writes that had begun by then are of an unknown fate.
+/// Returns the first `count` completed operations, plus in-flight writes with an unknown outcome.
 fn prefix(by_end: &[&Op], count: usize) -> Vec<Op> {
     let (ended, later) = by_end.split_at(count);
     let now = ended.last().map_or(0, |op| op.end);
-    let begun = later.iter().filter(|op| op.start <= now && op.call.value().is_some());
-    let pending = begun.filter(|op| !matches!(op.outcome, Outcome::Refused { .. })).map(|op| {
-        let outcome = Outcome::Unknown { why: "had not ended".to_owned() };
-        Op { outcome, ..(*op).clone() }
-    });
+    let in_flight = later.iter().filter(|op| op.start <= now && op.call.value().is_some());
+    let pending =
+        in_flight.filter(|op| !matches!(op.outcome, Outcome::Rejected { .. })).map(|op| {
+            let outcome = Outcome::Unknown { reason: "in flight".to_owned() };
+            Op { outcome, ..(*op).clone() }
+        });
     ended.iter().map(|op| (*op).clone()).chain(pending).collect()
 }
 
 fn fails(ops: &[Op]) -> bool {
     let ops: Vec<&Op> = ops.iter().collect();
-    search(&ops, SEARCH_LIMIT) == Search::NotLinearizable
+    search(&ops, SEARCH_TIMEOUT) == SearchResult::NotLinearizable
 }
 
-/// Whether leaving out what `fewer` has not got can only make it easier to linearize: reads
-/// always; a write only if nothing that is left says anything of it.
-fn is_sound(fewer: &[Op], all: &[Op]) -> bool {
+/// Returns whether reducing `all` to `candidate` cannot introduce a violation. Reads can always be
+/// removed; a write only if no remaining operation depends on it.
+fn is_sound(candidate: &[Op], all: &[Op]) -> bool {
     let writes = |ops: &[Op]| -> BTreeSet<String> {
-        let writing = ops.iter().filter(|op| !matches!(op.outcome, Outcome::Refused { .. }));
+        let writing = ops.iter().filter(|op| !matches!(op.outcome, Outcome::Rejected { .. }));
         writing.filter_map(|op| op.call.value().map(str::to_owned)).collect()
     };
-    let kept = writes(fewer);
-    let gone: BTreeSet<String> = writes(all).difference(&kept).cloned().collect();
-    let says_something = |op: &Op| match (&op.call, &op.outcome) {
-        (_, Outcome::Done { answer: Answer::Value { found: Some(found), .. } }) => {
-            gone.contains(&found.value)
+    let retained = writes(candidate);
+    let removed: BTreeSet<String> = writes(all).difference(&retained).cloned().collect();
+    let depends_on_removed = |op: &Op| match (&op.call, &op.outcome) {
+        (_, Outcome::Done { response: Response::Value { found: Some(found), .. } }) => {
+            removed.contains(&found.value)
         }
-        (Call::Swap { .. }, Outcome::Done { answer: Answer::Mismatch }) => true,
-        (Call::Swap { from, .. }, _) => gone.contains(from),
+        (Call::Swap { .. }, Outcome::Done { response: Response::Mismatch }) => true,
+        (Call::Swap { from, .. }, _) => removed.contains(from),
         _ => false,
     };
-    gone.is_empty() || !fewer.iter().any(says_something)
+    removed.is_empty() || !candidate.iter().any(depends_on_removed)
 }

@@ -1,156 +1,157 @@
-//! What versions promise, over any number of operations: each write has a place in one order, and
-//! everybody's view agrees with it. O(n log n).
+//! Version consistency: writes are totally ordered, and every read agrees with that order. Checked
+//! in O(n log n).
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use super::{Answer, Call, Found, Op};
+use super::{Call, Op, Response, TaggedValue};
 use crate::history::Outcome;
-use crate::workload::Wrong;
-use crate::workload::order::{self, Moment};
+use crate::workload::Violation;
+use crate::workload::order::{self, VersionedOp};
 
-/// All that is known of the values of one key: by ETag, the value and who says so.
+/// The observed values of one key by ETag, each with the ID of an operation that saw it.
 type Values<'a> = BTreeMap<u64, (&'a str, u64)>;
 
-/// The first value after an ETag, with its own and who says so.
-fn first_after<'a>(values: &Values<'a>, tag: u64) -> Option<(u64, &'a str, u64)> {
-    let later = values.range((Bound::Excluded(tag), Bound::Unbounded)).next();
+/// Returns the ETag, value and witness of the first value after `etag`.
+fn first_after<'a>(values: &Values<'a>, etag: u64) -> Option<(u64, &'a str, u64)> {
+    let later = values.range((Bound::Excluded(etag), Bound::Unbounded)).next();
     later.map(|(at, (value, witness))| (*at, *value, *witness))
 }
 
-/// The first contradiction of each sort.
-pub(super) fn check(ops: &[Op]) -> Vec<Wrong> {
-    let mut wrong = Vec::new();
+/// Returns the first violation of each rule.
+pub(super) fn check(ops: &[Op]) -> Vec<Violation> {
+    let mut violations = Vec::new();
     let values = match values(ops) {
         Ok(values) => values,
-        Err(why) => return vec![why],
+        Err(violation) => return vec![violation],
     };
-    wrong.extend(from_nowhere(ops));
-    wrong.extend(ops.iter().find_map(|op| inconsistent(op, values.get(op.call.key()))));
-    wrong.extend(ops.iter().find_map(|op| swapped_too_late(op, values.get(op.call.key()))));
-    wrong.extend(ops.iter().find_map(too_old));
-    wrong.extend(back_in_time(ops));
-    wrong
+    violations.extend(invalid_read(ops));
+    violations.extend(ops.iter().find_map(|op| inconsistent_read(op, values.get(op.call.key()))));
+    violations.extend(ops.iter().find_map(|op| stale_swap(op, values.get(op.call.key()))));
+    violations.extend(ops.iter().find_map(below_min_version));
+    violations.extend(version_regression(ops));
+    violations
 }
 
-fn found(op: &Op) -> Option<(&Found, u64)> {
-    match op.outcome.answer()? {
-        Answer::Value { version, found } => Some((found.as_ref()?, *version)),
-        Answer::Written { .. } | Answer::Mismatch => None,
+fn read_value(op: &Op) -> Option<(&TaggedValue, u64)> {
+    match op.outcome.response()? {
+        Response::Value { version, found } => Some((found.as_ref()?, *version)),
+        Response::Written { .. } | Response::Mismatch => None,
     }
 }
 
-/// The value and ETag that an operation shows.
-fn shown(op: &Op) -> Option<(u64, &str)> {
-    if let Some((found, _)) = found(op) {
-        return Some((found.tag, &found.value));
+/// Returns the ETag and value that an operation read or wrote.
+fn observed(op: &Op) -> Option<(u64, &str)> {
+    if let Some((found, _)) = read_value(op) {
+        return Some((found.etag, &found.value));
     }
-    match op.outcome.answer()? {
-        Answer::Written { tag, .. } => Some((*tag, op.call.value()?)),
-        Answer::Value { .. } | Answer::Mismatch => None,
+    match op.outcome.response()? {
+        Response::Written { etag, .. } => Some((*etag, op.call.value()?)),
+        Response::Value { .. } | Response::Mismatch => None,
     }
 }
 
-/// By key; fails if an ETag stands for two values or a value has two ETags.
-fn values(ops: &[Op]) -> Result<BTreeMap<&str, Values<'_>>, Wrong> {
+/// Collects values by key. Fails unless ETags and values map one to one.
+fn values(ops: &[Op]) -> Result<BTreeMap<&str, Values<'_>>, Violation> {
     let mut values: BTreeMap<&str, Values<'_>> = BTreeMap::new();
-    let mut tags: BTreeMap<(&str, &str), (u64, u64)> = BTreeMap::new();
+    let mut etags: BTreeMap<(&str, &str), (u64, u64)> = BTreeMap::new();
     for op in ops {
-        let (key, Some((tag, value))) = (op.call.key(), shown(op)) else { continue };
-        let (known, first) = *values.entry(key).or_default().entry(tag).or_insert((value, op.id));
+        let (key, Some((etag, value))) = (op.call.key(), observed(op)) else { continue };
+        let (known, first) = *values.entry(key).or_default().entry(etag).or_insert((value, op.id));
         if known != value {
-            let why = format!("{key}: ETag {tag} is {known} to one client and {value} to another");
-            return Err(Wrong { why, operations: vec![first, op.id] });
+            let reason = format!("{key}: ETag {etag} was observed with both {known} and {value}");
+            return Err(Violation { reason, operations: vec![first, op.id] });
         }
-        let (known, first) = *tags.entry((key, value)).or_insert((tag, op.id));
-        if known != tag {
-            let why =
-                format!("{key}: {value} was written once and has the ETags {known} and {tag}");
-            return Err(Wrong { why, operations: vec![first, op.id] });
+        let (known, first) = *etags.entry((key, value)).or_insert((etag, op.id));
+        if known != etag {
+            let reason =
+                format!("{key}: {value} was written once but has ETags {known} and {etag}");
+            return Err(Violation { reason, operations: vec![first, op.id] });
         }
     }
     Ok(values)
 }
 
-/// A value that nobody wrote, or that was refused.
-fn from_nowhere(ops: &[Op]) -> Option<Wrong> {
+/// Finds a read of a value that was never written or was rejected.
+fn invalid_read(ops: &[Op]) -> Option<Violation> {
     let written: BTreeMap<(&str, &str), &Op> =
         ops.iter().filter_map(|op| Some(((op.call.key(), op.call.value()?), op))).collect();
     ops.iter().find_map(|op| {
-        let (found, _) = found(op)?;
+        let (found, _) = read_value(op)?;
         let key = op.call.key();
         let Some(write) = written.get(&(key, found.value.as_str())) else {
-            let why = format!("{key}: {} was read and never written", found.value);
-            return Some(Wrong { why, operations: vec![op.id] });
+            let reason = format!("{key}: {} was read but never written", found.value);
+            return Some(Violation { reason, operations: vec![op.id] });
         };
-        let why = match &write.outcome {
-            Outcome::Refused { why } => format!("refused ({why})"),
-            Outcome::Done { answer: Answer::Mismatch } => "refused (mismatch)".to_owned(),
-            _ if write.start > op.end => "begun only later".to_owned(),
+        let reason = match &write.outcome {
+            Outcome::Rejected { reason } => format!("rejected ({reason})"),
+            Outcome::Done { response: Response::Mismatch } => "rejected (mismatch)".to_owned(),
+            _ if write.start > op.end => "started after the read".to_owned(),
             _ => return None,
         };
-        let why = format!("{key}: {} was read, and its write was {why}", found.value);
-        Some(Wrong { why, operations: vec![write.id, op.id] })
+        let reason = format!("{key}: {} was read, but its write was {reason}", found.value);
+        Some(Violation { reason, operations: vec![write.id, op.id] })
     })
 }
 
-/// A read at version V shows the last value up to V, whatever kind of read it is.
-fn inconsistent(op: &Op, values: Option<&Values<'_>>) -> Option<Wrong> {
-    let Some(Answer::Value { version, found }) = op.outcome.answer() else { return None };
+/// Checks that any read at version V returns the last value written up to V.
+fn inconsistent_read(op: &Op, values: Option<&Values<'_>>) -> Option<Violation> {
+    let Some(Response::Value { version, found }) = op.outcome.response() else { return None };
     let key = op.call.key();
-    let tag = found.as_ref().map_or(0, |found| found.tag);
-    if tag > *version {
-        let why = format!("{key}: read at version {version} with the later ETag {tag}");
-        return Some(Wrong { why, operations: vec![op.id] });
+    let etag = found.as_ref().map_or(0, |found| found.etag);
+    if etag > *version {
+        let reason = format!("{key}: read at version {version} with the later ETag {etag}");
+        return Some(Violation { reason, operations: vec![op.id] });
     }
-    let (between, value, witness) = first_after(values?, tag).filter(|(at, ..)| at <= version)?;
-    let saw = found.as_ref().map_or("nothing", |found| &found.value);
-    let why = format!("{key}: read {saw} at version {version}, and {value} is of {between}");
-    Some(Wrong { why, operations: vec![witness, op.id] })
+    let (between, value, witness) = first_after(values?, etag).filter(|(at, ..)| at <= version)?;
+    let seen = found.as_ref().map_or("nothing", |found| &found.value);
+    let reason =
+        format!("{key}: read {seen} at version {version}, but {value} was written at {between}");
+    Some(Violation { reason, operations: vec![witness, op.id] })
 }
 
-/// A swap replaces the value that it names.
-fn swapped_too_late(op: &Op, values: Option<&Values<'_>>) -> Option<Wrong> {
-    let Call::Swap { key, tag: from, .. } = &op.call else { return None };
-    let Some(Answer::Written { tag, .. }) = op.outcome.answer() else { return None };
-    if tag <= from {
-        let why = format!("{key}: what replaced ETag {from} has the earlier ETag {tag}");
-        return Some(Wrong { why, operations: vec![op.id] });
+/// Checks that a swap replaced the expected value.
+fn stale_swap(op: &Op, values: Option<&Values<'_>>) -> Option<Violation> {
+    let Call::Swap { key, etag: from, .. } = &op.call else { return None };
+    let Some(Response::Written { etag, .. }) = op.outcome.response() else { return None };
+    if etag <= from {
+        let reason = format!("{key}: swap of ETag {from} returned the earlier ETag {etag}");
+        return Some(Violation { reason, operations: vec![op.id] });
     }
-    let (between, value, witness) = first_after(values?, *from).filter(|(at, ..)| at < tag)?;
-    let why = format!(
-        "{key}: ETag {from} was swapped at {tag}, although {value} had replaced it at {between}"
+    let (between, value, witness) = first_after(values?, *from).filter(|(at, ..)| at < etag)?;
+    let reason = format!(
+        "{key}: ETag {from} was swapped at {etag}, although {value} had replaced it at {between}"
     );
-    Some(Wrong { why, operations: vec![witness, op.id] })
+    Some(Violation { reason, operations: vec![witness, op.id] })
 }
 
-/// A read with `min-version` is at least of that version.
-fn too_old(op: &Op) -> Option<Wrong> {
-    let Call::ReadSince { key, version: asked } = &op.call else { return None };
-    let Some(Answer::Value { version, .. }) = op.outcome.answer() else { return None };
-    (version < asked).then(|| {
-        let why = format!("{key}: asked for version {asked} at least and given {version}");
-        Wrong { why, operations: vec![op.id] }
+/// Checks that a read honors its `min-version`.
+fn below_min_version(op: &Op) -> Option<Violation> {
+    let Call::ReadSince { key, version: requested } = &op.call else { return None };
+    let Some(Response::Value { version, .. }) = op.outcome.response() else { return None };
+    (version < requested).then(|| {
+        let reason = format!("{key}: requested at least version {requested}, got {version}");
+        Violation { reason, operations: vec![op.id] }
     })
 }
 
-/// What began after somebody was answered is not older than that answer: over all keys.
-fn back_in_time(ops: &[Op]) -> Option<Wrong> {
-    let moment = |op: &Op| {
-        let version = match (&op.call, op.outcome.answer()?) {
-            (Call::Read { .. }, Answer::Value { version, .. }) => *version,
-            (_, Answer::Written { tag, .. }) => *tag,
+/// Checks the real-time order of versions across all keys.
+fn version_regression(ops: &[Op]) -> Option<Violation> {
+    let to_versioned = |op: &Op| {
+        let version = match (&op.call, op.outcome.response()?) {
+            (Call::Read { .. }, Response::Value { version, .. }) => *version,
+            (_, Response::Written { etag, .. }) => *etag,
             _ => return None,
         };
-        let writes = op.call.value().is_some();
-        Some(Moment { id: op.id, start: op.start, end: op.end, version, writes })
+        let is_write = op.call.value().is_some();
+        Some(VersionedOp { id: op.id, start: op.start, end: op.end, version, is_write })
     };
-    let moments: Vec<Moment> = ops.iter().filter_map(moment).collect();
-    let (before, after) = order::back_in_time(&moments)?;
+    let versioned: Vec<VersionedOp> = ops.iter().filter_map(to_versioned).collect();
+    let (before, after) = order::find_regression(&versioned)?;
     let by_id = |id| ops.iter().find(|op| op.id == id);
     let (witness, op) = (by_id(before.id)?, by_id(after.id)?);
-    let why = format!(
-        "{}: {} at {} is of version {}, and began after version {} was answered at {}",
+    let reason = format!(
+        "{}: {} on {} returned version {}, but started after version {} was acknowledged by {}",
         op.call.key(),
         op.call.class(),
         op.node,
@@ -158,5 +159,5 @@ fn back_in_time(ops: &[Op]) -> Option<Wrong> {
         before.version,
         witness.node,
     );
-    Some(Wrong { why, operations: vec![witness.id, op.id] })
+    Some(Violation { reason, operations: vec![witness.id, op.id] })
 }

@@ -1,4 +1,4 @@
-//! Requests of applications through their proxies, which `traffic` and `churn` have in common.
+//! Application traffic through the proxies, shared by `traffic` and `churn`.
 
 pub(crate) mod check;
 pub(crate) mod path;
@@ -11,26 +11,26 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::Context;
-use crate::client::request::{Caller, Connections};
+use crate::client::request::{Caller, ConnectionMode};
 use crate::client::{self, CallError, Client};
 use crate::cluster::Role;
-use crate::draw::Draw;
 use crate::history::{Operation, Outcome};
-use path::Place;
+use crate::rng::Rng;
+use path::NodeInfo;
 
 /// The mesh of all workloads.
 pub(crate) const MESH: &str = "default";
 
-/// A proxy starts, waits for its mesh, and gets its first configuration.
-const READY: Duration = Duration::from_secs(60);
+/// Time allowed for a proxy to start and receive its first configuration.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A workload and what it is, as both databases have them.
+/// An application instance, identical in both backends.
 pub(crate) struct Workload {
     pub(crate) name: &'static str,
     pub(crate) service: &'static str,
     /// Does not run until it joins.
     pub(crate) spare: bool,
-    /// What it calls, by the ports of its outbounds.
+    /// The services that it calls, with their outbound ports.
     pub(crate) calls: &'static [(&'static str, u16)],
 }
 
@@ -49,7 +49,7 @@ pub(crate) const WORKLOADS: [Workload; 8] = {
     ]
 };
 
-/// Who calls what.
+/// A caller and its target service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Pair {
     pub(crate) from: &'static str,
@@ -57,16 +57,16 @@ pub(crate) struct Pair {
     port: u16,
 }
 
-/// What these workloads call.
-pub(crate) fn pairs(chosen: impl Fn(&Workload) -> bool) -> Vec<Pair> {
-    let chosen = WORKLOADS.iter().filter(|workload| chosen(workload));
-    let calls = chosen.flat_map(|workload| {
+/// Returns the pairs of the selected workloads.
+pub(crate) fn pairs(selected: impl Fn(&Workload) -> bool) -> Vec<Pair> {
+    let selected = WORKLOADS.iter().filter(|workload| selected(workload));
+    let calls = selected.flat_map(|workload| {
         workload.calls.iter().map(|&(service, port)| Pair { from: workload.name, service, port })
     });
     calls.collect()
 }
 
-/// Calls of all workloads to a service are measured together.
+/// One operation class per target service.
 const CLASSES: [(&str, &str); 2] =
     [("backend", "request to backend"), ("billing", "request to billing")];
 
@@ -75,21 +75,21 @@ fn class(service: &str) -> &'static str {
     found.map_or("request", |(_, class)| class)
 }
 
-/// The classes of all requests.
+/// Returns all request classes.
 pub(crate) fn classes() -> Vec<&'static str> {
     CLASSES.iter().map(|(_, class)| *class).collect()
 }
 
-/// One request. Whose it is, the operation's node says.
+/// An application request. The operation's node is the caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Request {
     pub(crate) service: String,
-    /// On a connection that stays open, or on a new one.
-    pub(crate) open: bool,
+    /// Whether the connection is reused.
+    pub(crate) keep_alive: bool,
 }
 
-/// An answer of HTTP. Who gave it is empty where it was a proxy.
+/// An HTTP response. The instance fields are empty if a proxy generated it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Response {
@@ -107,92 +107,92 @@ pub(crate) type RequestOp = Operation<Request, Response>;
 /// One caller of one service.
 pub(crate) struct Lane {
     pub(crate) pair: Pair,
-    connections: Connections,
+    mode: ConnectionMode,
     client: String,
     caller: Caller,
-    draw: Draw,
+    rng: Rng,
 }
 
 impl Lane {
-    pub(crate) fn new(context: &Context, pair: Pair, connections: Connections) -> Self {
-        let kind = if connections == Connections::StayOpen { "open" } else { "new" };
+    pub(crate) fn new(context: &Context, pair: Pair, mode: ConnectionMode) -> Self {
+        let kind = if mode == ConnectionMode::KeepAlive { "open" } else { "new" };
         let client = format!("{} to {} ({kind})", pair.from, pair.service);
-        let caller = Caller::new(context.cluster.clone(), pair.from, pair.port, connections);
-        let draw = Draw::new(context.seed, &client);
-        Self { pair, connections, client, caller, draw }
+        let caller = Caller::new(context.cluster.clone(), pair.from, pair.port, mode);
+        let rng = Rng::new(context.seed, &client);
+        Self { pair, mode, client, caller, rng }
     }
 
-    /// For each pair one with a connection that stays open, and one with new ones.
-    pub(crate) fn both(context: &Context, pairs: &[Pair]) -> Vec<Self> {
-        let kinds = [Connections::StayOpen, Connections::New];
+    /// Creates two lanes per pair, one for each connection mode.
+    pub(crate) fn for_pairs(context: &Context, pairs: &[Pair]) -> Vec<Self> {
+        let kinds = [ConnectionMode::KeepAlive, ConnectionMode::PerRequest];
         let lanes = pairs.iter().flat_map(|pair| kinds.map(|kind| Self::new(context, *pair, kind)));
         lanes.collect()
     }
 
-    /// One request, recorded.
+    /// Sends and records one request.
     pub(crate) async fn request(&mut self, context: &Context) -> anyhow::Result<RequestOp> {
         let service = self.pair.service.to_owned();
-        let call = Request { service, open: self.connections == Connections::StayOpen };
+        let call = Request { service, keep_alive: self.mode == ConnectionMode::KeepAlive };
         let (class, recorder) = (class(self.pair.service), &context.recorder);
-        let begun = recorder.begin(&self.client, self.pair.from, class, call);
+        let pending = recorder.begin(&self.client, self.pair.from, class, call);
         let outcome = match self.caller.get().await {
-            Ok(answer) => Outcome::Done { answer: response(&answer) },
-            Err(CallError::NotSent(why)) => Outcome::Refused { why },
-            Err(CallError::Broken(why)) => Outcome::Unknown { why },
+            Ok(response) => Outcome::Done { response: to_response(&response) },
+            Err(CallError::NotSent(reason)) => Outcome::Rejected { reason },
+            Err(CallError::NoResponse(reason)) => Outcome::Unknown { reason },
         };
-        recorder.end(begun, outcome)
+        recorder.end(pending, outcome)
     }
 
-    /// Requests until `stop`, so many milliseconds apart.
+    /// Sends requests at random intervals until `stop`.
     pub(crate) async fn run(
         mut self,
         context: Context,
-        apart: (u64, u64),
+        interval_ms: (u64, u64),
         stop: CancellationToken,
     ) -> anyhow::Result<()> {
         while !stop.is_cancelled() {
             self.request(&context).await?;
-            pause(self.draw.between(apart.0, apart.1), &stop).await;
+            sleep_or_stop(self.rng.between(interval_ms.0, interval_ms.1), &stop).await;
         }
         Ok(())
     }
 }
 
-/// So many milliseconds, or until `stop`.
-pub(crate) async fn pause(millis: u64, stop: &CancellationToken) {
-    let pause = tokio::time::sleep(Duration::from_millis(millis));
+/// Sleeps for `millis`, or until `stop`.
+pub(crate) async fn sleep_or_stop(millis: u64, stop: &CancellationToken) {
+    let delay = tokio::time::sleep(Duration::from_millis(millis));
     tokio::select! {
-        () = pause => {}
+        () = delay => {}
         () = stop.cancelled() => {}
     }
 }
 
-fn response(answer: &client::Answer) -> Response {
-    let text = |field: &str| answer.body[field].as_str().unwrap_or_default().to_owned();
+fn to_response(response: &client::ApiResponse) -> Response {
+    let text = |field: &str| response.body[field].as_str().unwrap_or_default().to_owned();
     Response {
-        status: answer.status,
+        status: response.status,
         instance: text("instance"),
         version: text("version"),
         zone: text("zone"),
     }
 }
 
-/// Whether each pair is answered now, on a new connection; says which is not.
-pub(crate) async fn all_answer(context: &Context, pairs: &[Pair]) -> Result<(), String> {
+/// Sends one request per pair on a new connection and returns the first failure.
+pub(crate) async fn probe_all(context: &Context, pairs: &[Pair]) -> Result<(), String> {
     for pair in pairs {
         let cluster = context.cluster.clone();
-        let mut caller = Caller::new(cluster, pair.from, pair.port, Connections::New);
-        let seen = match caller.get().await {
-            Ok(answer) if answer.status == 200 => continue,
-            Ok(answer) => answer.status.to_string(),
-            Err(why) => why.to_string(),
+        let mut caller = Caller::new(cluster, pair.from, pair.port, ConnectionMode::PerRequest);
+        let failure = match caller.get().await {
+            Ok(response) if response.status == 200 => continue,
+            Ok(response) => response.status.to_string(),
+            Err(reason) => reason.to_string(),
         };
-        return Err(format!("{} calls {}: {seen}", pair.from, pair.service));
+        return Err(format!("request from {} to {} failed: {failure}", pair.from, pair.service));
     }
     Ok(())
 }
 
-/// The mesh with mTLS.
+/// Returns the path and body of the mesh, with mTLS enabled.
 pub(crate) fn mesh() -> (String, Value) {
     let body = json!({
         "type": "Mesh", "name": MESH,
@@ -201,7 +201,7 @@ pub(crate) fn mesh() -> (String, Value) {
     (format!("/meshes/{MESH}"), body)
 }
 
-/// The permission of everybody to call everything.
+/// Returns the path and body of a TrafficPermission that allows all traffic.
 pub(crate) fn allow_all() -> (String, Value) {
     let any = json!([{"match": {"kuma.io/service": "*"}}]);
     let body = json!({
@@ -211,55 +211,55 @@ pub(crate) fn allow_all() -> (String, Value) {
     (format!("/meshes/{MESH}/traffic-permissions/who-may-call"), body)
 }
 
-/// Before any fault: waits until all proxies are there and every pair is served.
-pub(crate) async fn ready(context: &Context, pairs: &[Pair]) -> anyhow::Result<()> {
-    let began = Instant::now();
-    while let Err(why) = all_answer(context, pairs).await {
-        if began.elapsed() > READY {
-            bail!("not within {} s: {why}", READY.as_secs());
+/// Waits during setup until requests succeed for every pair.
+pub(crate) async fn wait_ready(context: &Context, pairs: &[Pair]) -> anyhow::Result<()> {
+    let started = Instant::now();
+    while let Err(reason) = probe_all(context, pairs).await {
+        if started.elapsed() > READY_TIMEOUT {
+            bail!("not ready after {} s: {reason}", READY_TIMEOUT.as_secs());
         }
         tokio::time::sleep(Duration::from_millis(250)).await;
     }
     Ok(())
 }
 
-/// The class of the nodes of a run, which its checkers have to know.
+/// Operation class of the recorded node list.
 const NODES: &str = "nodes";
 
-/// Records which nodes there are.
+/// Records the cluster's nodes for the checkers.
 pub(crate) fn record_nodes(context: &Context) -> anyhow::Result<()> {
-    let begun = context.recorder.begin("harness", "all", NODES, Value::Null);
-    let places: Vec<Place> = context.cluster.nodes().iter().map(Place::of).collect();
-    context.recorder.end(begun, Outcome::Done { answer: places })?;
+    let pending = context.recorder.begin("harness", "all", NODES, Value::Null);
+    let nodes: Vec<NodeInfo> = context.cluster.nodes().iter().map(NodeInfo::from_node).collect();
+    context.recorder.end(pending, Outcome::Done { response: nodes })?;
     Ok(())
 }
 
-/// How far a zone is, as a control plane says it.
+/// A zone's configuration progress, as reported by a control plane.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ZoneProgress {
-    /// Every proxy that is connected runs all up to here.
+    /// The version that all connected proxies have applied.
     pub(crate) version: u64,
     pub(crate) proxies: usize,
 }
 
-/// What `GET /_progress` of a control plane says of each zone.
+/// Fetches the progress of each zone from `GET /_progress`.
 pub(crate) async fn progress(client: &mut Client) -> Result<Vec<(String, ZoneProgress)>, String> {
-    let answer = client.call(client::Call::get("/_progress")).await.map_err(|e| e.to_string())?;
-    if !answer.is_success() {
-        return Err(answer.detail());
+    let response = client.call(client::Call::get("/_progress")).await.map_err(|e| e.to_string())?;
+    if !response.is_success() {
+        return Err(response.detail());
     }
-    let zones = answer.body["zones"].as_object().ok_or("no zones in the answer")?;
-    let each = zones.iter().map(|(zone, said)| {
+    let zones = response.body["zones"].as_object().ok_or("response is missing `zones`")?;
+    let entries = zones.iter().map(|(zone, status)| {
         let number =
-            |field: &str| said[field].as_u64().ok_or_else(|| format!("{field} is no number"));
+            |field: &str| status[field].as_u64().ok_or_else(|| format!("{field} is not a number"));
         let proxies = usize::try_from(number("proxies")?).map_err(|e| e.to_string())?;
         Ok((zone.clone(), ZoneProgress { version: number("version")?, proxies }))
     });
-    each.collect()
+    entries.collect()
 }
 
-/// The control plane of each zone: zone and node.
+/// Returns the zone name and node of each zone control plane.
 pub(crate) fn remotes(context: &Context) -> Vec<(String, crate::cluster::Node)> {
     let nodes = context.cluster.nodes().iter();
     let remotes = nodes.filter(|node| node.role == Role::Remote);

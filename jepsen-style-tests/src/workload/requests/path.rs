@@ -1,8 +1,8 @@
-//! What a request crosses, and when a fault excuses that it failed.
+//! Request paths, and the periods in which a fault exempts a failed request.
 //!
-//! A request goes from its caller's proxy to an instance of the service: in the caller's zone
-//! directly, to another zone through that zone's ingress. Only faults of these nodes, and of the
-//! links between them, excuse it; none of a control plane does.
+//! A request goes from the caller's proxy to a service instance, directly within a zone or through
+//! the target's zone ingress. Only faults on these nodes and links exempt a failure; control plane
+//! faults do not.
 
 use std::collections::BTreeSet;
 
@@ -14,23 +14,23 @@ use super::{NODES, WORKLOADS};
 use crate::cluster::{Node, Role};
 use crate::history::{self, Micros, Operation};
 use crate::nemesis::Fault;
-use crate::run::{FaultEvent, Folder};
+use crate::run::{FaultEvent, RunDir};
 
-/// How long after its healing a fault still excuses: proxies start and connect again, and outlier
-/// detection takes an endpoint back, on a machine that does much else.
-pub(crate) const SLACK: Micros = 10_000_000;
+/// Extends an exemption past healing, so that proxies can restart and reconnect and outlier
+/// detection can restore endpoints, even on a busy machine.
+pub(crate) const GRACE_PERIOD: Micros = 10_000_000;
 
-/// A node, as a history has it.
+/// A node as recorded in the history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Place {
+pub(crate) struct NodeInfo {
     pub(crate) name: String,
     pub(crate) role: String,
     pub(crate) zone: Option<String>,
 }
 
-impl Place {
-    pub(crate) fn of(node: &Node) -> Self {
+impl NodeInfo {
+    pub(crate) fn from_node(node: &Node) -> Self {
         let role = match node.role {
             Role::Global => "global",
             Role::Remote => "remote",
@@ -41,58 +41,58 @@ impl Place {
     }
 }
 
-/// Where everything is.
+/// The nodes of a run, with their roles and zones.
 #[derive(Debug, Clone)]
 pub(crate) struct Topology {
-    pub(crate) places: Vec<Place>,
+    pub(crate) nodes: Vec<NodeInfo>,
 }
 
-/// Nodes and links that something needs.
+/// The nodes and links that an operation depends on.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Path {
     nodes: BTreeSet<String>,
     links: Vec<(String, String)>,
-    /// Whether a full disk of a node is in its way.
-    disks: bool,
+    /// Whether a full disk on one of the nodes affects the path.
+    needs_disks: bool,
 }
 
 impl Topology {
-    /// As the run recorded it.
-    pub(crate) fn read(folder: &Folder) -> anyhow::Result<Self> {
-        let recorded: Vec<Operation<Value, Vec<Place>>> =
-            history::read_classes(&folder.history(), &[NODES])?;
-        let first = recorded.first().and_then(|operation| operation.outcome.answer());
-        Ok(Self { places: first.context("the history does not name the nodes")?.clone() })
+    /// Reads the topology from a run's history.
+    pub(crate) fn read(dir: &RunDir) -> anyhow::Result<Self> {
+        let recorded: Vec<Operation<Value, Vec<NodeInfo>>> =
+            history::read_classes(&dir.history(), &[NODES])?;
+        let first = recorded.first().and_then(|operation| operation.outcome.response());
+        Ok(Self { nodes: first.context("node list not found in the history")?.clone() })
     }
 
     pub(crate) fn zone(&self, node: &str) -> Option<&str> {
-        self.places.iter().find(|place| place.name == node)?.zone.as_deref()
+        self.nodes.iter().find(|info| info.name == node)?.zone.as_deref()
     }
 
-    fn of_role<'a>(&'a self, role: &'a str) -> impl Iterator<Item = &'a Place> {
-        self.places.iter().filter(move |place| place.role == role)
+    fn with_role<'a>(&'a self, role: &'a str) -> impl Iterator<Item = &'a NodeInfo> {
+        self.nodes.iter().filter(move |info| info.role == role)
     }
 
-    /// All workloads of a service that are or may join.
-    fn instances(&self, service: &str) -> Vec<&Place> {
+    /// Returns all instances of a service, including spares.
+    fn instances(&self, service: &str) -> Vec<&NodeInfo> {
         let serves = |name: &str| WORKLOADS.iter().any(|w| w.name == name && w.service == service);
-        self.of_role("workload").filter(|place| serves(&place.name)).collect()
+        self.with_role("workload").filter(|info| serves(&info.name)).collect()
     }
 
-    /// The zones that have instances of a service.
+    /// Returns the zones that have instances of a service.
     pub(crate) fn zones_of(&self, service: &str) -> BTreeSet<&str> {
-        self.instances(service).iter().filter_map(|place| place.zone.as_deref()).collect()
+        self.instances(service).iter().filter_map(|info| info.zone.as_deref()).collect()
     }
 
-    /// How many proxies a zone has while no spare has joined.
+    /// Returns the number of proxies in a zone, excluding spares.
     pub(crate) fn proxies(&self, zone: &str) -> usize {
         let spare = |name: &str| WORKLOADS.iter().any(|w| w.name == name && w.spare);
-        let with_envoy = self.of_role("workload").chain(self.of_role("ingress"));
+        let with_envoy = self.with_role("workload").chain(self.with_role("ingress"));
         with_envoy.filter(|p| p.zone.as_deref() == Some(zone) && !spare(&p.name)).count()
     }
 
-    /// What a request of `from` to a service may cross.
-    pub(crate) fn request(&self, from: &str, service: &str) -> Path {
+    /// Returns every node and link that a request from `from` to `service` may use.
+    pub(crate) fn request_path(&self, from: &str, service: &str) -> Path {
         let mut path = Path::default();
         path.nodes.insert(from.to_owned());
         for instance in self.instances(service) {
@@ -101,7 +101,7 @@ impl Topology {
                 path.links.push((from.to_owned(), instance.name.clone()));
                 continue;
             }
-            for ingress in self.of_role("ingress").filter(|place| place.zone == instance.zone) {
+            for ingress in self.with_role("ingress").filter(|info| info.zone == instance.zone) {
                 path.nodes.insert(ingress.name.clone());
                 path.links.push((from.to_owned(), ingress.name.clone()));
                 path.links.push((ingress.name.clone(), instance.name.clone()));
@@ -110,107 +110,107 @@ impl Topology {
         path
     }
 
-    /// What a node needs to talk to its zone's control plane.
-    pub(crate) fn control(&self, node: &str) -> Path {
-        let mut path = Path { disks: true, ..Path::default() };
+    /// Returns the path from a node to its zone control plane.
+    pub(crate) fn control_path(&self, node: &str) -> Path {
+        let mut path = Path { needs_disks: true, ..Path::default() };
         path.nodes.insert(node.to_owned());
         let zone = self.zone(node);
-        for remote in self.of_role("remote").filter(|place| place.zone.as_deref() == zone) {
+        for remote in self.with_role("remote").filter(|info| info.zone.as_deref() == zone) {
             path.nodes.insert(remote.name.clone());
             path.links.push((node.to_owned(), remote.name.clone()));
         }
         path
     }
 
-    /// What a zone needs to follow the global and to tell it of its proxies.
-    pub(crate) fn upward(&self, zone: &str) -> Path {
-        let mut path = Path { disks: true, ..Path::default() };
-        let globals: Vec<&Place> = self.of_role("global").collect();
-        path.nodes.extend(globals.iter().map(|place| place.name.clone()));
-        for (number, one) in globals.iter().enumerate() {
-            let others = globals.iter().skip(number + 1);
-            path.links.extend(others.map(|other| (one.name.clone(), other.name.clone())));
+    /// Returns the path that a zone needs to sync with the global.
+    pub(crate) fn global_path(&self, zone: &str) -> Path {
+        let mut path = Path { needs_disks: true, ..Path::default() };
+        let globals: Vec<&NodeInfo> = self.with_role("global").collect();
+        path.nodes.extend(globals.iter().map(|info| info.name.clone()));
+        for (index, global) in globals.iter().enumerate() {
+            let others = globals.iter().skip(index + 1);
+            path.links.extend(others.map(|other| (global.name.clone(), other.name.clone())));
         }
-        for remote in self.of_role("remote").filter(|place| place.zone.as_deref() == Some(zone)) {
+        for remote in self.with_role("remote").filter(|info| info.zone.as_deref() == Some(zone)) {
             path.nodes.insert(remote.name.clone());
-            let links = globals.iter().map(|place| (remote.name.clone(), place.name.clone()));
+            let links = globals.iter().map(|info| (remote.name.clone(), info.name.clone()));
             path.links.extend(links);
         }
         path
     }
 
-    /// When faults excuse what needs `path`, each from its installation to its end and the slack.
-    pub(crate) fn excuses(&self, path: &Path, faults: &[FaultEvent]) -> Excuses {
-        let touching = faults.iter().filter(|event| path.is_touched(&event.fault));
-        let spans = touching.map(|event| (event.installing, self.ends(event, faults)));
-        Excuses(spans.collect())
+    /// Returns the periods in which faults affect `path`, including the grace period.
+    pub(crate) fn exemptions(&self, path: &Path, faults: &[FaultEvent]) -> Exemptions {
+        let relevant = faults.iter().filter(|event| path.is_affected_by(&event.fault));
+        let spans = relevant.map(|event| (event.installing, self.effect_end(event, faults)));
+        Exemptions(spans.collect())
     }
 
-    /// When a fault's effect has ended. A node whose processes were ended or stopped is back once
-    /// it has been able to talk to its control plane again.
-    fn ends(&self, event: &FaultEvent, faults: &[FaultEvent]) -> Micros {
+    /// Returns when a fault's effect ends. A killed or paused node recovers only once it can reach
+    /// its control plane again.
+    fn effect_end(&self, event: &FaultEvent, faults: &[FaultEvent]) -> Micros {
         let mut end = event.healed.unwrap_or(Micros::MAX);
         if let Fault::Kill { nodes } | Fault::Pause { nodes } | Fault::PowerCut { nodes } =
             &event.fault
         {
-            let controls: Vec<Path> = nodes.iter().map(|node| self.control(node)).collect();
+            let controls: Vec<Path> = nodes.iter().map(|node| self.control_path(node)).collect();
             let mut last = 0;
             while last != end {
                 last = end;
                 for other in faults {
-                    let holds = other.installing <= end.saturating_add(SLACK);
-                    if holds && controls.iter().any(|path| path.is_touched(&other.fault)) {
+                    let overlaps = other.installing <= end.saturating_add(GRACE_PERIOD);
+                    if overlaps && controls.iter().any(|path| path.is_affected_by(&other.fault)) {
                         end = end.max(other.healed.unwrap_or(Micros::MAX));
                     }
                 }
             }
         }
-        end.saturating_add(SLACK)
+        end.saturating_add(GRACE_PERIOD)
     }
 }
 
 impl Path {
-    /// And what another needs.
-    pub(crate) fn and(mut self, other: Self) -> Self {
+    /// Returns the union of two paths.
+    pub(crate) fn merge(mut self, other: Self) -> Self {
         self.nodes.extend(other.nodes);
         self.links.extend(other.links);
-        self.disks |= other.disks;
+        self.needs_disks |= other.needs_disks;
         self
     }
 
-    fn is_touched(&self, fault: &Fault) -> bool {
-        let of_nodes = |nodes: &[String]| nodes.iter().any(|node| self.nodes.contains(node));
+    fn is_affected_by(&self, fault: &Fault) -> bool {
+        let includes_any = |nodes: &[String]| nodes.iter().any(|node| self.nodes.contains(node));
         match fault {
             Fault::Kill { nodes }
             | Fault::Pause { nodes }
             | Fault::PowerCut { nodes }
             | Fault::Rollback { nodes }
             | Fault::Empty { nodes }
-            | Fault::Restore { nodes } => of_nodes(nodes),
+            | Fault::Restore { nodes } => includes_any(nodes),
             Fault::Partition { left, right }
             | Fault::OneWay { from: left, to: right }
             | Fault::HalfOpen { left, right }
             | Fault::Slow { left, right, .. }
-            | Fault::Lossy { left, right, .. } => self.is_cut(left, right),
-            Fault::DiskFull { node } => self.disks && self.nodes.contains(node),
-            Fault::LoseZone { node } | Fault::Damage { node, .. } => self.nodes.contains(node),
+            | Fault::Lossy { left, right, .. } => self.crosses(left, right),
+            Fault::DiskFull { node } => self.needs_disks && self.nodes.contains(node),
+            Fault::LoseZone { node } | Fault::Disk { node, .. } => self.nodes.contains(node),
             Fault::SlowSync { .. } | Fault::ClockJump { .. } => false,
         }
     }
 
-    fn is_cut(&self, left: &[String], right: &[String]) -> bool {
+    fn crosses(&self, left: &[String], right: &[String]) -> bool {
         self.links.iter().any(|(a, b)| {
             (left.contains(a) && right.contains(b)) || (left.contains(b) && right.contains(a))
         })
     }
 }
 
-/// Times in which a failure is excused.
+/// Periods in which failures are tolerated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Excuses(Vec<(Micros, Micros)>);
+pub(crate) struct Exemptions(Vec<(Micros, Micros)>);
 
-impl Excuses {
-    /// Whether something that lasted from `start` to `end` is excused.
+impl Exemptions {
+    /// Returns whether any period overlaps `start..=end`.
     pub(crate) fn cover(&self, start: Micros, end: Micros) -> bool {
         self.0.iter().any(|&(from, to)| from <= end && start <= to)
     }

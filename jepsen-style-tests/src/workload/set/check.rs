@@ -1,138 +1,138 @@
-//! The verdicts on a history of a set.
+//! Checkers for the `set` workload.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::{Answer, Call, Op};
+use super::{Call, Op, Response};
 use crate::history::{self, Outcome};
-use crate::run::Folder;
-use crate::verdict::{Finding, Verdict};
+use crate::run::RunDir;
+use crate::verdict::{CheckResult, Verdict};
 use crate::workload::availability;
 
-/// Fewer additions say nothing.
-const ENOUGH: usize = 20;
+/// With fewer additions, the result is undecided.
+const MIN_ADDITIONS: usize = 20;
 
-pub(super) fn check(folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-    let folder = Folder::open(folder);
-    let ops: Vec<Op> = history::read_classes(&folder.history(), &["add", "remove", "list"])?;
-    Ok(vec![set(&ops), availability::verdict(&folder, &[("write", &["add", "remove"])])?])
+pub(super) fn check(dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+    let dir = RunDir::open(dir);
+    let ops: Vec<Op> = history::read_classes(&dir.history(), &["add", "remove", "list"])?;
+    Ok(vec![check_set(&ops), availability::verdict(&dir, &[("write", &["add", "remove"])])?])
 }
 
-/// What must be there, and what must not.
+/// The elements that must be present or absent.
 #[derive(Default)]
 struct Expected<'a> {
-    /// Each with the operation that says so.
-    there: BTreeMap<&'a str, u64>,
-    gone: BTreeMap<&'a str, u64>,
-    refused: BTreeMap<&'a str, u64>,
+    /// Each element maps to the operation that determined its state.
+    present: BTreeMap<&'a str, u64>,
+    removed: BTreeMap<&'a str, u64>,
+    rejected: BTreeMap<&'a str, u64>,
     attempted: BTreeSet<&'a str>,
     unknown: usize,
 }
 
 fn expected(ops: &[Op]) -> Expected<'_> {
     let mut expected = Expected::default();
-    // A client removes only what was acknowledged to it, so additions come first.
+    // A client removes only acknowledged elements, so each addition precedes its removal.
     for op in ops {
         match (&op.call, &op.outcome) {
             (Call::Add { element }, outcome) => {
                 expected.attempted.insert(element);
                 match outcome {
-                    Outcome::Done { .. } => drop(expected.there.insert(element, op.id)),
-                    Outcome::Refused { .. } => drop(expected.refused.insert(element, op.id)),
+                    Outcome::Done { .. } => drop(expected.present.insert(element, op.id)),
+                    Outcome::Rejected { .. } => drop(expected.rejected.insert(element, op.id)),
                     Outcome::Unknown { .. } => expected.unknown += 1,
                 }
             }
             (Call::Remove { element }, Outcome::Done { .. }) => {
-                expected.there.remove(element.as_str());
-                expected.gone.insert(element, op.id);
+                expected.present.remove(element.as_str());
+                expected.removed.insert(element, op.id);
             }
             (Call::Remove { element }, Outcome::Unknown { .. }) => {
-                expected.there.remove(element.as_str());
+                expected.present.remove(element.as_str());
                 expected.unknown += 1;
             }
-            (Call::Remove { .. }, Outcome::Refused { .. }) | (Call::List, _) => {}
+            (Call::Remove { .. }, Outcome::Rejected { .. }) | (Call::List, _) => {}
         }
     }
     expected
 }
 
-fn set(ops: &[Op]) -> Verdict {
+fn check_set(ops: &[Op]) -> Verdict {
     let expected = expected(ops);
-    let mut wrong: Vec<(String, Vec<u64>)> = Vec::new();
+    let mut violations: Vec<(String, Vec<u64>)> = Vec::new();
     let mut listed = 0;
-    let mut unlisted = Vec::new();
+    let mut list_errors = Vec::new();
     for op in ops {
         match (&op.call, &op.outcome) {
-            (Call::List, Outcome::Done { answer: Answer::Listed { elements } }) => {
+            (Call::List, Outcome::Done { response: Response::Listed { elements } }) => {
                 listed += 1;
-                wrong.extend(differences(&expected, op, elements));
+                violations.extend(differences(&expected, op, elements));
             }
-            (Call::List, Outcome::Refused { why } | Outcome::Unknown { why }) => {
-                unlisted.push(why.as_str());
+            (Call::List, Outcome::Rejected { reason } | Outcome::Unknown { reason }) => {
+                list_errors.push(reason.as_str());
             }
             _ => {}
         }
     }
-    let added = expected.there.len() + expected.gone.len();
-    let finding = match wrong.first() {
+    let added = expected.present.len() + expected.removed.len();
+    let result = match violations.first() {
         Some((_, operations)) => {
-            let why: Vec<&str> = wrong.iter().map(|(why, _)| why.as_str()).collect();
-            Finding::Violated { why: why.join(". "), operations: operations.clone() }
+            let reason: Vec<&str> = violations.iter().map(|(reason, _)| reason.as_str()).collect();
+            CheckResult::Violated { reason: reason.join(". "), operations: operations.clone() }
         }
-        None if listed == 0 || !unlisted.is_empty() => {
-            let why = format!("{listed} nodes listed; {}", unlisted.join("; "));
-            Finding::Undecided { why }
+        None if listed == 0 || !list_errors.is_empty() => {
+            let reason = format!("{listed} nodes listed; {}", list_errors.join("; "));
+            CheckResult::Undecided { reason }
         }
-        None if added < ENOUGH => {
-            Finding::Undecided { why: format!("only {added} additions were acknowledged") }
+        None if added < MIN_ADDITIONS => {
+            CheckResult::Undecided { reason: format!("only {added} additions were acknowledged") }
         }
-        None => Finding::Held,
+        None => CheckResult::Held,
     };
-    let figures = vec![
+    let stats = vec![
         ("acknowledged additions".to_owned(), added.to_string()),
-        ("acknowledged removals".to_owned(), expected.gone.len().to_string()),
-        ("refused additions".to_owned(), expected.refused.len().to_string()),
+        ("acknowledged removals".to_owned(), expected.removed.len().to_string()),
+        ("rejected additions".to_owned(), expected.rejected.len().to_string()),
         ("unknown".to_owned(), expected.unknown.to_string()),
-        ("nodes that listed".to_owned(), listed.to_string()),
+        ("final listings".to_owned(), listed.to_string()),
     ];
-    Verdict { checker: "nothing lost".to_owned(), finding, figures }
+    Verdict { checker: "no lost writes".to_owned(), result, stats }
 }
 
-/// What is wrong with one node's list, each with the operations that show it.
+/// Returns the violations in one node's listing, with their operations.
 fn differences(expected: &Expected<'_>, list: &Op, elements: &[String]) -> Vec<(String, Vec<u64>)> {
     let listed: BTreeSet<&str> = elements.iter().map(String::as_str).collect();
     let node = &list.node;
-    let mut wrong = Vec::new();
-    let mut say = |what: &str, found: Vec<(&str, Option<u64>)>| {
-        if let Some((name, id)) = found.first() {
-            let more = match found.len() {
+    let mut violations = Vec::new();
+    let mut report = |problem: &str, offenders: Vec<(&str, Option<u64>)>| {
+        if let Some((name, id)) = offenders.first() {
+            let more = match offenders.len() {
                 1 => String::new(),
                 count => format!(" and {} more", count - 1),
             };
             let operations = id.iter().copied().chain([list.id]).collect();
-            wrong.push((format!("{node}: {name}{more} {what}"), operations));
+            violations.push((format!("{node}: {name}{more} {problem}"), operations));
         }
     };
-    let known = |map: &BTreeMap<&'_ str, u64>, wanted: bool| -> Vec<(String, Option<u64>)> {
+    let select = |map: &BTreeMap<&'_ str, u64>, wanted: bool| -> Vec<(String, Option<u64>)> {
         map.iter()
             .filter(|(name, _)| listed.contains(*name) == wanted)
             .map(|(name, id)| ((*name).to_owned(), Some(*id)))
             .collect()
     };
-    for (what, found) in [
-        ("acknowledged and lost", known(&expected.there, false)),
-        ("removed, acknowledged, and there again", known(&expected.gone, true)),
-        ("refused and there all the same", known(&expected.refused, true)),
+    for (problem, offenders) in [
+        ("acknowledged but lost", select(&expected.present, false)),
+        ("removed but present", select(&expected.removed, true)),
+        ("rejected but present", select(&expected.rejected, true)),
     ] {
-        say(what, found.iter().map(|(name, id)| (name.as_str(), *id)).collect());
+        report(problem, offenders.iter().map(|(name, id)| (name.as_str(), *id)).collect());
     }
-    let strange = listed.iter().filter(|name| !expected.attempted.contains(**name));
-    say("never added by anybody", strange.map(|name| (*name, None)).collect());
+    let unexpected = listed.iter().filter(|name| !expected.attempted.contains(**name));
+    report("present but never added", unexpected.map(|name| (*name, None)).collect());
     if listed.len() < elements.len() {
-        let twice = elements.len() - listed.len();
-        wrong.push((format!("{node}: lists {twice} elements twice"), vec![list.id]));
+        let duplicates = elements.len() - listed.len();
+        violations.push((format!("{node}: {duplicates} duplicate elements"), vec![list.id]));
     }
-    wrong
+    violations
 }
 
 #[cfg(test)]

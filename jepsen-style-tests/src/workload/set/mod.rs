@@ -1,5 +1,5 @@
-//! `set`: clients at every global add resources, each once, and remove some of theirs. At the end
-//! every global lists them all: what was acknowledged is there, what was refused is not.
+//! The `set` workload: clients on every global node add unique resources and remove some of their
+//! own. Each node's final listing must reflect all acknowledged writes and no rejected ones.
 
 mod check;
 
@@ -10,32 +10,32 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::{Context, Workload, globals, mesh, pace, permission, recovery, together};
+use super::{Context, Workload, create_mesh, globals, pace, permission, recovery, run_all};
 use crate::client::{self, Client};
-use crate::draw::Draw;
 use crate::history::{Operation, Outcome};
+use crate::rng::Rng;
 use crate::verdict::Verdict;
 
-/// Its resources are in a mesh without proxies: they change no traffic.
+/// A mesh without proxies, so that writes do not affect traffic.
 const MESH: &str = "set";
 
 const CLIENTS_PER_NODE: usize = 2;
 
-/// What the API gives at most on a page.
-const PAGE: usize = 1000;
+/// The API's maximum page size.
+const PAGE_SIZE: usize = 1000;
 
-/// What a client asks. An element is the name of a resource.
+/// A client request. Elements are resource names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
 enum Call {
     Add {
         element: String,
     },
-    /// Of one whose adding was acknowledged to the same client.
+    /// Removes an element that the same client added successfully.
     Remove {
         element: String,
     },
-    /// At the end, linearizable.
+    /// The final, linearizable listing.
     List,
 }
 
@@ -49,17 +49,17 @@ impl Call {
     }
 }
 
-/// What it is told.
+/// The response to a [`Call`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
-enum Answer {
+enum Response {
     Written { version: Option<u64> },
     Listed { elements: Vec<String> },
 }
 
-type Op = Operation<Call, Answer>;
+type Op = Operation<Call, Response>;
 
-/// The workload.
+/// The `set` workload.
 pub(crate) struct Set;
 
 #[async_trait]
@@ -73,7 +73,7 @@ impl Workload for Set {
     }
 
     async fn prepare(&self, context: &Context) -> anyhow::Result<()> {
-        mesh(context, MESH).await
+        create_mesh(context, MESH).await
     }
 
     async fn run(&self, context: &Context, stop: CancellationToken) -> anyhow::Result<()> {
@@ -81,106 +81,110 @@ impl Workload for Set {
         for node in globals(&*context.cluster) {
             for number in 1..=CLIENTS_PER_NODE {
                 let name = format!("{node}/{number}");
-                let draw = Draw::new(context.seed, &format!("set {name}"));
+                let rng = Rng::new(context.seed, &format!("set {name}"));
                 let client = Client::new(context.cluster.clone(), node.clone());
-                let actor = Actor { name, draw, client, added: 0, mine: Vec::new() };
-                clients.push(actor.work(context.clone(), stop.clone()));
+                let actor = Actor { name, rng, client, added: 0, owned: Vec::new() };
+                clients.push(actor.run(context.clone(), stop.clone()));
             }
         }
-        together(clients).await
+        run_all(clients).await
     }
 
     async fn finish(&self, context: &Context) -> anyhow::Result<()> {
-        recovery::globals_agree(context, MESH).await?;
+        recovery::wait_for_globals(context, MESH).await?;
         for node in globals(&*context.cluster) {
-            let begun = context.recorder.begin("harness", &node, Call::List.class(), Call::List);
+            let pending = context.recorder.begin("harness", &node, Call::List.class(), Call::List);
             let outcome = match list(context, &node).await {
-                Ok(elements) => Outcome::Done { answer: Answer::Listed { elements } },
-                Err(why) => Outcome::Refused { why: format!("{why:#}") },
+                Ok(elements) => Outcome::Done { response: Response::Listed { elements } },
+                Err(reason) => Outcome::Rejected { reason: format!("{reason:#}") },
             };
-            context.recorder.end(begun, outcome)?;
+            context.recorder.end(pending, outcome)?;
         }
         Ok(())
     }
 
-    fn check(&self, folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-        check::check(folder)
+    fn check(&self, dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+        check::check(dir)
     }
 }
 
 struct Actor {
     name: String,
-    draw: Draw,
+    rng: Rng,
     client: Client,
     added: u64,
-    /// Acknowledged, and not removed.
-    mine: Vec<String>,
+    /// Elements that this client added and has not removed.
+    owned: Vec<String>,
 }
 
 impl Actor {
-    async fn work(mut self, context: Context, stop: CancellationToken) -> anyhow::Result<()> {
+    async fn run(mut self, context: Context, stop: CancellationToken) -> anyhow::Result<()> {
         while !stop.is_cancelled() {
-            let call = self.choose();
-            let begun =
+            let call = self.next_call();
+            let pending =
                 context.recorder.begin(&self.name, self.client.node(), call.class(), call.clone());
-            let outcome = self.ask(&call).await;
+            let outcome = self.execute(&call).await;
             let done = matches!(outcome, Outcome::Done { .. });
             if let (Call::Add { element }, true) = (call, done) {
-                self.mine.push(element);
+                self.owned.push(element);
             }
-            context.recorder.end(begun, outcome)?;
-            pace(&mut self.draw, done, &stop).await;
+            context.recorder.end(pending, outcome)?;
+            pace(&mut self.rng, done, &stop).await;
         }
         Ok(())
     }
 
-    fn choose(&mut self) -> Call {
-        if self.draw.percent(20) && !self.mine.is_empty() {
-            let at = self.draw.below(self.mine.len() as u64);
-            let element = self.mine.swap_remove(usize::try_from(at).unwrap_or_default());
+    fn next_call(&mut self) -> Call {
+        if self.rng.percent(20) && !self.owned.is_empty() {
+            let index = self.rng.below(self.owned.len() as u64);
+            let element = self.owned.swap_remove(usize::try_from(index).unwrap_or_default());
             return Call::Remove { element };
         }
         self.added += 1;
         Call::Add { element: format!("{}-{}", self.name.replace('/', "-"), self.added) }
     }
 
-    async fn ask(&mut self, call: &Call) -> Outcome<Answer> {
+    async fn execute(&mut self, call: &Call) -> Outcome<Response> {
         let http = match call {
             Call::Add { element } => {
                 let (path, body) = permission(MESH, element, "set", element);
                 client::Call::put(path, body)
             }
             Call::Remove { element } => client::Call::delete(permission(MESH, element, "", "").0),
-            Call::List => return Outcome::Refused { why: "lists are asked at the end".to_owned() },
-        };
-        match client::of_write(self.client.call(http).await) {
-            Outcome::Done { answer } => {
-                Outcome::Done { answer: Answer::Written { version: answer.version } }
+            Call::List => {
+                return Outcome::Rejected { reason: "only the harness lists elements".to_owned() };
             }
-            Outcome::Refused { why } => Outcome::Refused { why },
-            Outcome::Unknown { why } => Outcome::Unknown { why },
+        };
+        match client::write_outcome(self.client.call(http).await) {
+            Outcome::Done { response } => {
+                Outcome::Done { response: Response::Written { version: response.version } }
+            }
+            Outcome::Rejected { reason } => Outcome::Rejected { reason },
+            Outcome::Unknown { reason } => Outcome::Unknown { reason },
         }
     }
 }
 
-/// All elements, as one node lists them.
+/// Lists all elements on one node.
 async fn list(context: &Context, node: &str) -> anyhow::Result<Vec<String>> {
     let mut client = Client::new(context.cluster.clone(), node);
     let mut elements = Vec::new();
     let mut version = None;
     loop {
-        let path =
-            format!("/meshes/{MESH}/traffic-permissions?size={PAGE}&offset={}", elements.len());
-        let answer = client.call(client::Call::get(path)).await?;
-        if !answer.is_success() {
-            bail!("{node} does not list: {}", answer.detail());
+        let path = format!(
+            "/meshes/{MESH}/traffic-permissions?size={PAGE_SIZE}&offset={}",
+            elements.len()
+        );
+        let response = client.call(client::Call::get(path)).await?;
+        if !response.is_success() {
+            bail!("failed to list on {node}: {}", response.detail());
         }
-        let items = answer.body["items"].as_array().context("a list without items")?;
+        let items = response.body["items"].as_array().context("missing items")?;
         let names = items.iter().map(|item| item["name"].as_str().map(str::to_owned));
-        elements.extend(names.collect::<Option<Vec<_>>>().context("an item without a name")?);
-        // Nothing writes to this mesh any more, but zones write to the same state.
-        version = version.max(answer.version);
-        if answer.body["next"].is_null() {
+        elements.extend(names.collect::<Option<Vec<_>>>().context("item has no name")?);
+        // This mesh no longer changes, but writes from zones can still advance the version.
+        version = version.max(response.version);
+        if response.body["next"].is_null() {
             tracing::debug!(node, elements = elements.len(), ?version, "listed");
             elements.retain(|name| !name.starts_with("recovered-"));
             return Ok(elements);

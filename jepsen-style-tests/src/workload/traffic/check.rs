@@ -1,187 +1,203 @@
-//! The verdicts on a history of traffic.
+//! Checkers for the `traffic` workload.
 
 use std::path::Path;
 
-use super::operator::{self, DeedOp};
+use super::operator::{self, ActionOp};
 use super::policy::{Kind, Policy};
 use super::timeline::Timeline;
 use super::{PROGRESS, ProgressOp, names};
 use crate::history;
-use crate::run::{FaultEvent, Folder, another_history};
-use crate::verdict::{Finding, Verdict};
+use crate::run::{FaultEvent, RunDir, history_lost_at};
+use crate::verdict::{CheckResult, Verdict};
 use crate::workload::requests::check::{self, seconds};
 use crate::workload::requests::path::Topology;
 use crate::workload::requests::{self, RequestOp, Response};
 
-/// Fewer acknowledged changes say nothing.
-const ENOUGH: usize = 3;
-/// Violations that are named; the rest are counted.
-const NAMED: usize = 4;
+/// With fewer acknowledged changes, the result is undecided.
+const MIN_CHANGES: usize = 3;
+/// Further violations are only counted.
+const MAX_REPORTED: usize = 4;
 
 const FORBIDDEN: u16 = 403;
 
-pub(super) fn check(folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-    let folder = Folder::open(folder);
-    let path = folder.history();
-    let faults = folder.faults()?;
-    let topology = Topology::read(&folder)?;
+pub(super) fn check(dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+    let dir = RunDir::open(dir);
+    let path = dir.history();
+    let faults = dir.faults()?;
+    let topology = Topology::read(&dir)?;
     let requests: Vec<RequestOp> = history::read_classes(&path, &requests::classes())?;
-    let deeds: Vec<DeedOp> = history::read_classes(&path, &operator::classes())?;
+    let actions: Vec<ActionOp> = history::read_classes(&path, &operator::classes())?;
     let progress: Vec<ProgressOp> = history::read_classes(&path, &[PROGRESS])?;
-    let questions: Vec<names::QuestionOp> = history::read_classes(&path, &names::CLASSES)?;
+    let queries: Vec<names::QueryOp> = history::read_classes(&path, &names::CLASSES)?;
     Ok(vec![
-        policies(&requests, &deeds, &progress, &topology, &faults),
-        check::verdict(&requests, &topology, &faults, |_, answer| answer.status == FORBIDDEN),
-        names::verdict(&questions, &topology, &faults),
+        policies(&requests, &actions, &progress, &topology, &faults),
+        check::verdict(&requests, &topology, &faults, |_, response| response.status == FORBIDDEN),
+        names::verdict(&queries, &topology, &faults),
     ])
 }
 
-/// What the policies say of the requests.
+/// Accumulated results of checking requests against policies.
 #[derive(Default)]
-struct Judged {
-    wrong: Vec<(String, Vec<u64>)>,
-    let_through: usize,
+struct PolicyChecker {
+    violations: Vec<(String, Vec<u64>)>,
+    allowed: usize,
     denied: usize,
-    /// Requests that had to be denied, or to go to some instances only.
-    bound: usize,
+    /// Requests that had to be denied or routed to a subset of instances.
+    constrained: usize,
 }
 
 fn policies(
     requests: &[RequestOp],
-    deeds: &[DeedOp],
+    actions: &[ActionOp],
     progress: &[ProgressOp],
     topology: &Topology,
     faults: &[FaultEvent],
 ) -> Verdict {
-    // Another history has other versions: what zones have confirmed can't be told from them. They
-    // refuse it, which is the business of other checkers.
-    let until = another_history(faults);
-    let deeds: Vec<DeedOp> = deeds.iter().filter(|deed| deed.start < until).cloned().collect();
+    // Versions are not comparable once the global loses history, so stop there. Other checkers
+    // cover fencing.
+    let until = history_lost_at(faults);
+    let actions: Vec<ActionOp> =
+        actions.iter().filter(|action| action.start < until).cloned().collect();
     let progress: Vec<ProgressOp> =
-        progress.iter().filter(|word| word.start < until).cloned().collect();
-    let before = Kind::ALL.map(Policy::open);
-    let timeline =
-        |at: usize| Timeline::new(Kind::ALL[at], &before[at], &deeds, &progress, topology);
+        progress.iter().filter(|report| report.start < until).cloned().collect();
+    let initial = Kind::ALL.map(Policy::permissive);
+    let timeline = |index: usize| {
+        Timeline::new(Kind::ALL[index], &initial[index], &actions, &progress, topology)
+    };
     let (permissions, routes) = (timeline(0), timeline(1));
-    let mut judged = Judged::default();
+    let mut checker = PolicyChecker::default();
     let within = requests.iter().filter(|request| request.end < until);
     for request in within {
-        let Some(answer) = request.outcome.answer() else { continue };
-        match answer.status {
+        let Some(response) = request.outcome.response() else { continue };
+        match response.status {
             200 => {
-                judged.permission(&permissions, request, answer);
-                judged.route(&routes, request, answer, topology);
+                checker.check_allowed(&permissions, request, response);
+                checker.check_route(&routes, request, response, topology);
             }
-            FORBIDDEN => judged.denial(&permissions, request, topology),
+            FORBIDDEN => checker.check_denied(&permissions, request, topology),
             _ => {}
         }
     }
     let changes = permissions.changes() + routes.changes();
-    judged.verdict(changes)
+    checker.verdict(changes)
 }
 
-impl Judged {
-    /// Nothing gets through that everything that may be in force where it ended denies.
-    fn permission(&mut self, permissions: &Timeline<'_>, request: &RequestOp, answer: &Response) {
-        self.let_through += 1;
+impl PolicyChecker {
+    /// Checks that some policy possibly in effect in the destination zone allows the request.
+    fn check_allowed(
+        &mut self,
+        permissions: &Timeline<'_>,
+        request: &RequestOp,
+        response: &Response,
+    ) {
+        self.allowed += 1;
         let service = &request.call.service;
-        let in_force = permissions.in_force(&answer.zone, request.start, request.end);
-        if !in_force.policies.iter().any(|policy| policy.allows(service)) {
-            self.bound += 1;
-            let why = format!(
+        let effective = permissions.effective(&response.zone, request.start, request.end);
+        if !effective.policies.iter().any(|policy| policy.allows(service)) {
+            self.constrained += 1;
+            let reason = format!(
                 "{} reached {service} in {} at {}, which {:?} denies",
                 request.node,
-                answer.zone,
+                response.zone,
                 seconds(request.start),
-                in_force.policies
+                effective.policies
             );
-            self.note(why, in_force.because, request);
+            self.add_violation(reason, effective.witnesses, request);
         }
     }
 
-    /// Nothing is denied that everything that may be in force allows, wherever it ended.
-    fn denial(&mut self, permissions: &Timeline<'_>, request: &RequestOp, topology: &Topology) {
+    /// Checks that some policy possibly in effect in any destination zone denies the request.
+    fn check_denied(
+        &mut self,
+        permissions: &Timeline<'_>,
+        request: &RequestOp,
+        topology: &Topology,
+    ) {
         self.denied += 1;
         let service = &request.call.service;
-        let mut because = Vec::new();
+        let mut witnesses = Vec::new();
         for zone in topology.zones_of(service) {
-            let in_force = permissions.in_force(zone, request.start, request.end);
-            let denied = in_force.policies.iter().filter(|policy| !policy.allows(service)).count();
-            if denied == in_force.policies.len() {
-                self.bound += 1;
+            let effective = permissions.effective(zone, request.start, request.end);
+            let denied = effective.policies.iter().filter(|policy| !policy.allows(service)).count();
+            if denied == effective.policies.len() {
+                self.constrained += 1;
             }
             if denied > 0 {
                 return;
             }
-            because.extend(in_force.because);
+            witnesses.extend(effective.witnesses);
         }
-        let why = format!(
-            "{} was denied {service} at {}, which nothing that was in force denies",
+        let reason = format!(
+            "{} was denied access to {service} at {}, but no policy in effect denies it",
             request.node,
             seconds(request.start)
         );
-        self.note(why, because, request);
+        self.add_violation(reason, witnesses, request);
     }
 
-    /// No instance answers to which nothing that may be in force at the caller leads.
-    fn route(
+    /// Checks that some route possibly in effect in the caller's zone selects the instance.
+    fn check_route(
         &mut self,
         routes: &Timeline<'_>,
         request: &RequestOp,
-        answer: &Response,
+        response: &Response,
         topology: &Topology,
     ) {
         let Some(zone) = topology.zone(&request.node).filter(|_| request.call.service == "backend")
         else {
             return;
         };
-        let in_force = routes.in_force(zone, request.start, request.end);
-        let leads = |policy: &&Policy| policy.leads_to(&answer.version, &answer.zone);
-        if !in_force.policies.iter().any(leads) {
-            let why = format!(
-                "{} was answered by {} in {} at {}, to which {:?} does not lead",
+        let effective = routes.effective(zone, request.start, request.end);
+        let routes_here = |policy: &&Policy| policy.routes_to(&response.version, &response.zone);
+        if !effective.policies.iter().any(routes_here) {
+            let reason = format!(
+                "{} was served by {} in {} at {}, which {:?} does not select",
                 request.node,
-                answer.instance,
-                answer.zone,
+                response.instance,
+                response.zone,
                 seconds(request.start),
-                in_force.policies
+                effective.policies
             );
-            self.note(why, in_force.because, request);
-        } else if !in_force.policies.contains(&&Policy::Anywhere) {
-            self.bound += 1;
+            self.add_violation(reason, effective.witnesses, request);
+        } else if !effective.policies.contains(&&Policy::Anywhere) {
+            self.constrained += 1;
         }
     }
 
-    fn note(&mut self, why: String, because: Vec<u64>, request: &RequestOp) {
-        let mut operations = because;
+    fn add_violation(&mut self, reason: String, witnesses: Vec<u64>, request: &RequestOp) {
+        let mut operations = witnesses;
         operations.push(request.id);
         operations.dedup();
-        self.wrong.push((why, operations));
+        self.violations.push((reason, operations));
     }
 
     fn verdict(self, changes: usize) -> Verdict {
-        let finding = match self.wrong.as_slice() {
+        let result = match self.violations.as_slice() {
             [(first, _), ..] => {
-                let named = self.wrong.iter().take(NAMED);
+                let reported = self.violations.iter().take(MAX_REPORTED);
                 let mut operations: Vec<u64> =
-                    named.flat_map(|(_, operations)| operations.iter().copied()).collect();
+                    reported.flat_map(|(_, operations)| operations.iter().copied()).collect();
                 operations.sort_unstable();
                 operations.dedup();
-                let why = format!("{} requests; the first: {first}", self.wrong.len());
-                Finding::Violated { why, operations }
+                let reason =
+                    format!("{} requests violated policy; first: {first}", self.violations.len());
+                CheckResult::Violated { reason, operations }
             }
-            [] if changes < ENOUGH || self.bound == 0 => Finding::Undecided {
-                why: format!("{changes} changes bound {} requests", self.bound),
+            [] if changes < MIN_CHANGES || self.constrained == 0 => CheckResult::Undecided {
+                reason: format!(
+                    "only {changes} changes and {} constrained requests",
+                    self.constrained
+                ),
             },
-            [] => Finding::Held,
+            [] => CheckResult::Held,
         };
-        let figures = vec![
-            ("acknowledged changes of policy".to_owned(), changes.to_string()),
-            ("requests let through".to_owned(), self.let_through.to_string()),
+        let stats = vec![
+            ("acknowledged policy changes".to_owned(), changes.to_string()),
+            ("requests allowed".to_owned(), self.allowed.to_string()),
             ("requests denied".to_owned(), self.denied.to_string()),
-            ("requests that a policy bound".to_owned(), self.bound.to_string()),
+            ("requests constrained by policy".to_owned(), self.constrained.to_string()),
         ];
-        Verdict { checker: "policies hold".to_owned(), finding, figures }
+        Verdict { checker: "policies enforced".to_owned(), result, stats }
     }
 }
 

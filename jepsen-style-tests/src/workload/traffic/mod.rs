@@ -1,6 +1,5 @@
-//! `traffic`: steady requests within and across zones, on connections that stay open and on new
-//! ones, and questions for names, while an operator changes who may call and where requests go, and identities
-//! get new keys.
+//! The `traffic` workload: steady DNS queries and HTTP requests within and across zones, on reused
+//! and new connections, while an operator changes permissions and routes and rotates keys.
 
 mod check;
 mod keys;
@@ -17,8 +16,10 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use super::requests::{self, Lane, Pair, ZoneProgress, all_answer, pause, progress, remotes};
-use super::{Context, Workload, apply, globals, recovery, restore, together};
+use super::requests::{
+    self, Lane, Pair, ZoneProgress, probe_all, progress, remotes, sleep_or_stop,
+};
+use super::{Context, Workload, apply, globals, recovery, restore, run_all};
 use crate::client::Client;
 use crate::history::{Operation, Outcome};
 use crate::verdict::Verdict;
@@ -26,20 +27,20 @@ use names::Resolver;
 use operator::Operator;
 use policy::{Kind, Policy};
 
-/// Milliseconds between two requests of a lane: six lanes make some 25 requests a second.
-const APART: (u64, u64) = (180, 280);
-/// Milliseconds between two looks at a control plane's progress.
-const WATCH: u64 = 250;
-/// At the end every lane makes so many requests more.
-const LAST: usize = 5;
+/// Interval per lane. Six lanes send about 25 requests per second.
+const REQUEST_INTERVAL_MS: (u64, u64) = (180, 280);
+/// Interval between progress polls on each control plane.
+const POLL_INTERVAL_MS: u64 = 250;
+/// Requests per lane after recovery.
+const FINAL_REQUESTS: usize = 5;
 
-/// What a control plane says of each zone.
-type Said = BTreeMap<String, ZoneProgress>;
-type ProgressOp = Operation<Value, Said>;
-/// The class of looks at progress.
+/// Progress by zone, as reported by one control plane.
+type ProgressReport = BTreeMap<String, ZoneProgress>;
+type ProgressOp = Operation<Value, ProgressReport>;
+/// Operation class of progress polls.
 const PROGRESS: &str = "progress";
 
-/// The workload.
+/// The `traffic` workload.
 pub(crate) struct Traffic;
 
 fn pairs() -> Vec<Pair> {
@@ -56,11 +57,11 @@ impl Workload for Traffic {
         let (path, body) = requests::mesh();
         apply(context, &path, body).await?;
         for kind in Kind::ALL {
-            apply(context, &kind.path(), Policy::open(kind).resource(0)).await?;
+            apply(context, &kind.path(), Policy::permissive(kind).resource(0)).await?;
         }
-        requests::ready(context, &pairs()).await?;
+        requests::wait_ready(context, &pairs()).await?;
         for mut resolver in resolvers(context) {
-            resolver.ready(context).await?;
+            resolver.wait_ready(context).await?;
         }
         Ok(())
     }
@@ -68,91 +69,90 @@ impl Workload for Traffic {
     async fn run(&self, context: &Context, stop: CancellationToken) -> anyhow::Result<()> {
         requests::record_nodes(context)?;
         let mut clients: Vec<BoxFuture<'static, anyhow::Result<()>>> = Vec::new();
-        for lane in Lane::both(context, &pairs()) {
-            clients.push(Box::pin(lane.run(context.clone(), APART, stop.clone())));
+        for lane in Lane::for_pairs(context, &pairs()) {
+            clients.push(Box::pin(lane.run(context.clone(), REQUEST_INTERVAL_MS, stop.clone())));
         }
         for resolver in resolvers(context) {
             clients.push(Box::pin(resolver.run(context.clone(), stop.clone())));
         }
         let remotes = remotes(context).into_iter().map(|(_, node)| node.name);
         for node in remotes.chain(globals(&*context.cluster)) {
-            clients.push(Box::pin(watch(context.clone(), node, stop.clone())));
+            clients.push(Box::pin(poll_progress(context.clone(), node, stop.clone())));
         }
         clients.push(Box::pin(keys::rotate(context.clone(), stop.clone())));
         let operator = Operator::new(context, 1)?;
         clients.push(Box::pin(operator.run(context.clone(), stop)));
-        together(clients).await
+        run_all(clients).await
     }
 
     async fn finish(&self, context: &Context) -> anyhow::Result<()> {
-        let open = Kind::ALL.map(|kind| (kind.path(), Policy::open(kind).resource(0)));
-        restore(context, &[&[requests::mesh()], &open[..]].concat()).await?;
-        // Numbers of their own, far from those of the run.
+        let permissive = Kind::ALL.map(|kind| (kind.path(), Policy::permissive(kind).resource(0)));
+        restore(context, &[&[requests::mesh()], &permissive[..]].concat()).await?;
+        // Use sequence numbers that cannot collide with those of the fault phase.
         let operator = tokio::sync::Mutex::new(Operator::new(context, 1_000_000)?);
-        recovery::wait_until(context, "all policies are open again", || async {
+        recovery::wait_until(context, "permissive policies restored", || async {
             let mut operator = operator.lock().await;
             for kind in Kind::ALL {
-                let changed = operator.step(context, Policy::open(kind)).await;
-                let changed = changed.map_err(|why| format!("{why:#}"))?;
-                changed.ok_or_else(|| format!("{} is not written", kind.class()))?;
+                let changed = operator.step(context, Policy::permissive(kind)).await;
+                let changed = changed.map_err(|reason| format!("{reason:#}"))?;
+                changed.ok_or_else(|| format!("failed to write {}", kind.class()))?;
             }
             Ok(())
         })
         .await?;
-        recovery::wait_until(context, "all identities rest on new keys", || {
-            keys::rotate_all(context)
-        })
-        .await?;
+        recovery::wait_until(context, "all keys rotated", || keys::rotate_all(context)).await?;
         let pairs = pairs();
-        recovery::wait_until(context, "every pair of workloads is served", || {
-            all_answer(context, &pairs)
-        })
-        .await?;
-        for mut lane in Lane::both(context, &pairs) {
-            for _ in 0..LAST {
+        recovery::wait_until(context, "all services reachable", || probe_all(context, &pairs))
+            .await?;
+        for mut lane in Lane::for_pairs(context, &pairs) {
+            for _ in 0..FINAL_REQUESTS {
                 lane.request(context).await?;
             }
         }
         for mut resolver in resolvers(context) {
             for _ in 0..4 {
-                resolver.ask(context).await?;
+                resolver.resolve_next(context).await?;
             }
         }
         Ok(())
     }
 
-    fn check(&self, folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-        check::check(folder)
+    fn check(&self, dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+        check::check(dir)
     }
 }
 
-/// One in each zone, at the first workload that calls others.
+/// Creates a resolver per zone control plane, on the zone's first calling workload.
 fn resolvers(context: &Context) -> Vec<Resolver> {
-    let at = |zone: &str| {
-        let here = |pair: &Pair| {
+    let first_caller = |zone: &str| {
+        let in_zone = |pair: &Pair| {
             let mut nodes = context.cluster.nodes().iter();
             nodes.any(|node| node.name == pair.from && node.zone.as_deref() == Some(zone))
         };
-        pairs().into_iter().find(here)
+        pairs().into_iter().find(in_zone)
     };
-    let each = remotes(context).into_iter().filter_map(|(zone, remote)| {
-        at(&zone).map(|pair| Resolver::new(context, pair.from, &remote))
+    let resolvers = remotes(context).into_iter().filter_map(|(zone, remote)| {
+        first_caller(&zone).map(|pair| Resolver::new(context, pair.from, &remote))
     });
-    each.collect()
+    resolvers.collect()
 }
 
-/// Records what a control plane says of the zones' progress.
-async fn watch(context: Context, node: String, stop: CancellationToken) -> anyhow::Result<()> {
+/// Records a control plane's progress reports until `stop`.
+async fn poll_progress(
+    context: Context,
+    node: String,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
     let mut client = Client::new(context.cluster.clone(), node.clone());
     let name = format!("progress at {node}");
     while !stop.is_cancelled() {
-        let begun = context.recorder.begin(&name, &node, PROGRESS, Value::Null);
+        let pending = context.recorder.begin(&name, &node, PROGRESS, Value::Null);
         let outcome = match progress(&mut client).await {
-            Ok(zones) => Outcome::Done { answer: zones.into_iter().collect::<Said>() },
-            Err(why) => Outcome::Refused { why },
+            Ok(zones) => Outcome::Done { response: zones.into_iter().collect::<ProgressReport>() },
+            Err(reason) => Outcome::Rejected { reason },
         };
-        context.recorder.end(begun, outcome)?;
-        pause(WATCH, &stop).await;
+        context.recorder.end(pending, outcome)?;
+        sleep_or_stop(POLL_INTERVAL_MS, &stop).await;
     }
     Ok(())
 }

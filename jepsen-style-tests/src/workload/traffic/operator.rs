@@ -1,90 +1,90 @@
-//! Changes the policies, one change at a time and each on top of the one before.
+//! A simulated operator that changes policies sequentially.
 //!
-//! Every change carries the `ETag` of what it replaces. So one whose fate is not known can only
-//! still come until the next is acknowledged, and the checker knows the order of all.
+//! Each change is conditional on the previous `ETag`. A change with an unknown outcome can
+//! therefore apply only until the next one is acknowledged, which gives the checker a total order.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::policy::{Kind, Policy, number};
+use super::policy::{Kind, Policy, parse_seq};
 use crate::client::{self, Call, Client};
 use crate::cluster::Cluster;
-use crate::draw::Draw;
 use crate::history::{Operation, Outcome};
-use crate::workload::requests::pause;
+use crate::rng::Rng;
+use crate::workload::requests::sleep_or_stop;
 use crate::workload::{Context, globals};
 
-/// Milliseconds between two changes, which a zone needs some of to follow.
-const APART: (u64, u64) = (700, 2500);
+/// Leaves zones time to apply each change.
+const CHANGE_INTERVAL_MS: (u64, u64) = (700, 2500);
 
-/// What the operator asks.
+/// An operator request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
-pub(super) enum Deed {
-    /// Only if the resource is still what it was at its last look.
-    Change { number: u64, policy: Policy },
-    /// What is there, linearizable.
-    Look { kind: Kind },
+pub(super) enum Action {
+    /// Replaces the policy if it is unchanged since the operator last saw it.
+    Change { seq: u64, policy: Policy },
+    /// A linearizable read of the current policy.
+    Read { kind: Kind },
 }
 
-impl Deed {
+impl Action {
     pub(super) fn kind(&self) -> Kind {
         match self {
             Self::Change { policy, .. } => policy.kind(),
-            Self::Look { kind } => *kind,
+            Self::Read { kind } => *kind,
         }
     }
 
     fn class(&self) -> &'static str {
         match self {
             Self::Change { policy, .. } => policy.kind().class(),
-            Self::Look { .. } => LOOK,
+            Self::Read { .. } => READ,
         }
     }
 }
 
-const LOOK: &str = "look at policy";
+const READ: &str = "read policy";
 
-/// The classes of all that the operator does.
+/// Returns the classes of all operator actions.
 pub(super) fn classes() -> Vec<&'static str> {
-    Kind::ALL.map(Kind::class).into_iter().chain([LOOK]).collect()
+    Kind::ALL.map(Kind::class).into_iter().chain([READ]).collect()
 }
 
-/// The number that is there, and the version that put it there.
+/// The sequence number of the stored policy, and the version that wrote it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Standing {
-    pub(super) number: u64,
+pub(super) struct PolicyState {
+    pub(super) seq: u64,
     pub(super) version: u64,
 }
 
-pub(super) type DeedOp = Operation<Deed, Standing>;
+pub(super) type ActionOp = Operation<Action, PolicyState>;
 
-/// The one operator.
+/// The only writer of policies during a run.
 pub(super) struct Operator {
     cluster: Arc<dyn Cluster>,
     nodes: Vec<String>,
     client: Client,
-    draw: Draw,
-    next: u64,
-    /// The `ETag` of each, where it is known.
-    tags: [Option<u64>; 2],
+    rng: Rng,
+    next_seq: u64,
+    /// The last known `ETag` of each policy kind.
+    etags: [Option<u64>; 2],
 }
 
 impl Operator {
-    /// Its first change has this number; 0 is what `prepare` applied.
-    pub(super) fn new(context: &Context, first: u64) -> anyhow::Result<Self> {
+    /// Creates an operator whose changes are numbered from `first_seq`. `prepare` uses 0.
+    pub(super) fn new(context: &Context, first_seq: u64) -> anyhow::Result<Self> {
         let nodes = globals(&*context.cluster);
-        let node = nodes.first().ok_or_else(|| anyhow::anyhow!("there is no global"))?;
+        let node = nodes.first().ok_or_else(|| anyhow::anyhow!("no global nodes"))?;
         Ok(Self {
             cluster: context.cluster.clone(),
             client: Client::new(context.cluster.clone(), node.clone()),
-            draw: Draw::new(context.seed, "operator"),
+            rng: Rng::new(context.seed, "operator"),
             nodes,
-            next: first,
-            tags: [None; 2],
+            next_seq: first_seq,
+            etags: [None; 2],
         })
     }
 
@@ -94,80 +94,87 @@ impl Operator {
         stop: CancellationToken,
     ) -> anyhow::Result<()> {
         while !stop.is_cancelled() {
-            let kind = if self.draw.percent(60) { Kind::Permission } else { Kind::Route };
-            let policy = Policy::draw(kind, &mut self.draw);
-            let wait = self.draw.between(APART.0, APART.1);
+            let kind = if self.rng.percent(60) { Kind::Permission } else { Kind::Route };
+            let policy = Policy::random(kind, &mut self.rng);
+            let wait = self.rng.between(CHANGE_INTERVAL_MS.0, CHANGE_INTERVAL_MS.1);
             self.step(&context, policy).await?;
-            pause(wait, &stop).await;
+            sleep_or_stop(wait, &stop).await;
         }
         Ok(())
     }
 
-    /// A change, after a look where it is not known what it would replace. The version at which
-    /// it is in force, if it was acknowledged.
+    /// Applies `policy`, first reading the current `ETag` if necessary. Returns the new version if
+    /// the change was acknowledged.
     pub(super) async fn step(
         &mut self,
         context: &Context,
         policy: Policy,
     ) -> anyhow::Result<Option<u64>> {
         let kind = policy.kind();
-        let at = kind as usize;
-        if self.tags[at].is_none() {
-            let seen = self.record(context, Deed::Look { kind }).await?;
-            self.tags[at] = seen.map(|standing| standing.version);
+        let index = kind as usize;
+        if self.etags[index].is_none() {
+            let current = self.record(context, Action::Read { kind }).await?;
+            self.etags[index] = current.map(|state| state.version);
         }
-        if self.tags[at].is_none() {
+        if self.etags[index].is_none() {
             return Ok(None);
         }
-        let change = Deed::Change { number: self.next, policy };
-        self.next += 1;
-        let done = self.record(context, change).await?;
-        self.tags[at] = done.as_ref().map(|standing| standing.version);
-        Ok(self.tags[at])
+        let change = Action::Change { seq: self.next_seq, policy };
+        self.next_seq += 1;
+        let applied = self.record(context, change).await?;
+        self.etags[index] = applied.as_ref().map(|state| state.version);
+        Ok(self.etags[index])
     }
 
-    /// Does it at one global and records it. After one that was not done, another is asked.
-    async fn record(&mut self, context: &Context, deed: Deed) -> anyhow::Result<Option<Standing>> {
+    /// Executes and records an action. Switches to a random node after a failure.
+    async fn record(
+        &mut self,
+        context: &Context,
+        action: Action,
+    ) -> anyhow::Result<Option<PolicyState>> {
         let recorder = &context.recorder;
-        let begun = recorder.begin("operator", self.client.node(), deed.class(), deed.clone());
-        let outcome = self.ask(&deed).await;
-        let standing = recorder.end(begun, outcome)?.outcome.answer().cloned();
-        if standing.is_none()
-            && let Some(node) = self.draw.one(&self.nodes)
+        let pending =
+            recorder.begin("operator", self.client.node(), action.class(), action.clone());
+        let outcome = self.execute(&action).await;
+        let state = recorder.end(pending, outcome)?.outcome.response().cloned();
+        if state.is_none()
+            && let Some(node) = self.rng.choose(&self.nodes)
         {
             self.client = Client::new(self.cluster.clone(), node.clone());
         }
-        Ok(standing)
+        Ok(state)
     }
 
-    async fn ask(&mut self, deed: &Deed) -> Outcome<Standing> {
-        let path = deed.kind().path();
-        match deed {
-            Deed::Change { number, policy } => {
-                let mut call = Call::put(path, policy.resource(*number));
-                if let Some(tag) = self.tags[deed.kind() as usize] {
-                    call = call.if_match(tag);
+    async fn execute(&mut self, action: &Action) -> Outcome<PolicyState> {
+        let path = action.kind().path();
+        match action {
+            Action::Change { seq, policy } => {
+                let mut call = Call::put(path, policy.resource(*seq));
+                if let Some(etag) = self.etags[action.kind() as usize] {
+                    call = call.if_match(etag);
                 }
-                outcome(client::of_write(self.client.call(call).await), |_| Some(*number))
+                to_outcome(client::write_outcome(self.client.call(call).await), |_| Some(*seq))
             }
-            Deed::Look { .. } => {
-                let read = client::of_read(self.client.call(Call::get(path)).await);
-                outcome(read, |answer| number(&answer.body))
+            Action::Read { .. } => {
+                let read = client::read_outcome(self.client.call(Call::get(path)).await);
+                to_outcome(read, |response| parse_seq(&response.body))
             }
         }
     }
 }
 
-fn outcome(
-    asked: Outcome<client::Answer>,
-    number: impl Fn(&client::Answer) -> Option<u64>,
-) -> Outcome<Standing> {
-    match asked {
-        Outcome::Done { answer } => match (number(&answer), answer.tag.or(answer.version)) {
-            (Some(number), Some(version)) => Outcome::Done { answer: Standing { number, version } },
-            _ => Outcome::Unknown { why: format!("{} without what it needs", answer.status) },
+fn to_outcome(
+    result: Outcome<client::ApiResponse>,
+    seq: impl Fn(&client::ApiResponse) -> Option<u64>,
+) -> Outcome<PolicyState> {
+    match result {
+        Outcome::Done { response } => match (seq(&response), response.etag.or(response.version)) {
+            (Some(seq), Some(version)) => Outcome::Done { response: PolicyState { seq, version } },
+            _ => Outcome::Unknown {
+                reason: format!("incomplete response with status {}", response.status),
+            },
         },
-        Outcome::Refused { why } => Outcome::Refused { why },
-        Outcome::Unknown { why } => Outcome::Unknown { why },
+        Outcome::Rejected { reason } => Outcome::Rejected { reason },
+        Outcome::Unknown { reason } => Outcome::Unknown { reason },
     }
 }

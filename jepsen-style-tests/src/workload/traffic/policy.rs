@@ -1,12 +1,12 @@
-//! The policies that the operator puts in force, and what each of them lets through.
+//! The policies that the operator applies, and a model of their effect.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::draw::Draw;
+use crate::rng::Rng;
 use crate::workload::requests::MESH;
 
-/// The two policies that are changed, each a single resource.
+/// The policy kinds under test, with one resource each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Kind {
@@ -17,7 +17,7 @@ pub(super) enum Kind {
 impl Kind {
     pub(super) const ALL: [Self; 2] = [Self::Permission, Self::Route];
 
-    /// The class of its changes.
+    /// Returns the operation class for changes of this kind.
     pub(super) fn class(self) -> &'static str {
         match self {
             Self::Permission => "permission",
@@ -33,19 +33,19 @@ impl Kind {
     }
 }
 
-/// What the resource says.
+/// The content of a policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
 pub(super) enum Policy {
-    /// Everybody may call everything.
+    /// Allows all traffic.
     AllowAll,
-    /// Everybody may call this service, and nothing else.
+    /// Allows traffic to this service only.
     AllowOnly { service: String },
-    /// To all instances of backend alike.
+    /// Balances across all backend instances.
     Anywhere,
-    /// Of 100 requests to backend, so many go to v1 and the others to v2.
+    /// Routes `v1` percent of backend requests to v1 and the rest to v2.
     ByVersion { v1: u8 },
-    /// All requests to backend go to one zone.
+    /// Routes all backend requests to one zone.
     ToZone { zone: String },
 }
 
@@ -60,39 +60,39 @@ impl Policy {
         }
     }
 
-    /// What is in force before the first change and after the last.
-    pub(super) fn open(kind: Kind) -> Self {
+    /// Returns the policy used at the start and end of a run.
+    pub(super) fn permissive(kind: Kind) -> Self {
         match kind {
             Kind::Permission => Self::AllowAll,
             Kind::Route => Self::Anywhere,
         }
     }
 
-    pub(super) fn draw(kind: Kind, draw: &mut Draw) -> Self {
-        let one = |draw: &mut Draw, all: &[&str]| {
-            draw.one(all).map_or_else(String::new, |&name| name.to_owned())
+    pub(super) fn random(kind: Kind, rng: &mut Rng) -> Self {
+        let pick = |rng: &mut Rng, names: &[&str]| {
+            rng.choose(names).map_or_else(String::new, |&name| name.to_owned())
         };
         match kind {
-            Kind::Permission if draw.percent(40) => Self::AllowAll,
-            Kind::Permission => Self::AllowOnly { service: one(draw, &SERVICES) },
-            Kind::Route => match draw.below(4) {
+            Kind::Permission if rng.percent(40) => Self::AllowAll,
+            Kind::Permission => Self::AllowOnly { service: pick(rng, &SERVICES) },
+            Kind::Route => match rng.below(4) {
                 0 => Self::Anywhere,
-                1 => Self::ToZone { zone: one(draw, &ZONES) },
-                _ => Self::ByVersion { v1: *draw.one(&[0, 30, 100]).unwrap_or(&0) },
+                1 => Self::ToZone { zone: pick(rng, &ZONES) },
+                _ => Self::ByVersion { v1: *rng.choose(&[0, 30, 100]).unwrap_or(&0) },
             },
         }
     }
 
-    /// Whether a call of this service is let through.
-    pub(super) fn allows(&self, called: &str) -> bool {
+    /// Returns whether requests to `target` are allowed.
+    pub(super) fn allows(&self, target: &str) -> bool {
         match self {
-            Self::AllowOnly { service } => service == called,
+            Self::AllowOnly { service } => service == target,
             _ => true,
         }
     }
 
-    /// Whether a request to backend may be answered by an instance of this version, in this zone.
-    pub(super) fn leads_to(&self, version: &str, in_zone: &str) -> bool {
+    /// Returns whether a backend request may reach an instance with this version and zone.
+    pub(super) fn routes_to(&self, version: &str, in_zone: &str) -> bool {
         match self {
             Self::ByVersion { v1: 0 } => version != "v1",
             Self::ByVersion { v1: 100 } => version != "v2",
@@ -101,20 +101,21 @@ impl Policy {
         }
     }
 
-    /// The resource. The number makes each change one, and is a source that nobody is.
-    pub(super) fn resource(&self, number: u64) -> Value {
-        let any = |service: &str| json!({"match": {"kuma.io/service": service}});
-        let sources = json!([any("*"), any(&format!("{NUMBER}{number}"))]);
+    /// Builds the resource. `seq` is stored as a source that matches no proxy, making each change
+    /// unique.
+    pub(super) fn resource(&self, seq: u64) -> Value {
+        let selector = |service: &str| json!({"match": {"kuma.io/service": service}});
+        let sources = json!([selector("*"), selector(&format!("{SEQ_PREFIX}{seq}"))]);
         let permission = |service: &str| {
             json!({
                 "type": "TrafficPermission", "mesh": MESH, "name": "who-may-call",
-                "sources": sources, "destinations": [any(service)],
+                "sources": sources, "destinations": [selector(service)],
             })
         };
         let route = |split: Value| {
             json!({
                 "type": "TrafficRoute", "mesh": MESH, "name": "backend", "sources": sources,
-                "destinations": [any("backend")], "conf": {"split": split},
+                "destinations": [selector("backend")], "conf": {"split": split},
             })
         };
         match self {
@@ -134,13 +135,15 @@ impl Policy {
     }
 }
 
-const NUMBER: &str = "number-";
+const SEQ_PREFIX: &str = "number-";
 
-/// The number of a resource that [`Policy::resource`] made.
-pub(super) fn number(resource: &Value) -> Option<u64> {
+/// Returns the sequence number stored by [`Policy::resource`].
+pub(super) fn parse_seq(resource: &Value) -> Option<u64> {
     let sources = resource["sources"].as_array()?.iter();
     let services = sources.filter_map(|source| source["match"]["kuma.io/service"].as_str());
-    services.filter_map(|service| service.strip_prefix(NUMBER)).find_map(|text| text.parse().ok())
+    services
+        .filter_map(|service| service.strip_prefix(SEQ_PREFIX))
+        .find_map(|text| text.parse().ok())
 }
 
 #[cfg(test)]
@@ -148,27 +151,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_policy_lets_through_what_it_says() {
+    fn models_permissions_and_routes() {
         let only = Policy::AllowOnly { service: "backend".to_owned() };
         assert!(only.allows("backend") && !only.allows("billing"));
         assert!(Policy::AllowAll.allows("billing"));
         let all_v2 = Policy::ByVersion { v1: 0 };
-        assert!(all_v2.leads_to("v2", "west") && !all_v2.leads_to("v1", "east"));
-        assert!(Policy::ByVersion { v1: 30 }.leads_to("v1", "east"));
+        assert!(all_v2.routes_to("v2", "west") && !all_v2.routes_to("v1", "east"));
+        assert!(Policy::ByVersion { v1: 30 }.routes_to("v1", "east"));
         let west = Policy::ToZone { zone: "west".to_owned() };
-        assert!(west.leads_to("v2", "west") && !west.leads_to("v1", "east"));
+        assert!(west.routes_to("v2", "west") && !west.routes_to("v1", "east"));
     }
 
     #[test]
-    fn a_resource_tells_its_number_and_every_policy_that_is_drawn_is_of_its_kind() {
-        let mut draw = Draw::new(3, "policies");
+    fn random_policies_keep_kind_and_sequence_number() {
+        let mut rng = Rng::new(3, "policies");
         for kind in Kind::ALL {
             for n in 0..50 {
-                let policy = Policy::draw(kind, &mut draw);
+                let policy = Policy::random(kind, &mut rng);
                 assert_eq!(policy.kind(), kind);
-                assert_eq!(number(&policy.resource(n)), Some(n));
+                assert_eq!(parse_seq(&policy.resource(n)), Some(n));
             }
         }
-        assert_eq!(number(&json!({"type": "TrafficRoute"})), None);
+        assert_eq!(parse_seq(&json!({"type": "TrafficRoute"})), None);
     }
 }

@@ -1,129 +1,129 @@
-//! Which policies may be in force in a zone, and when.
+//! The policies that may be in effect in each zone over time.
 //!
-//! A zone is never asked what it enforces; it says which version all its proxies have confirmed.
-//! From that moment nothing older than that version may be in force there. Whatever was begun
-//! later may be in force already. A zone that is cut off confirms nothing, so everything since its
-//! last word may hold: it is frozen in policy, as the design has it.
+//! A zone reports the version that all its proxies have acknowledged. From then on no older policy
+//! may be in effect there, but any change started later may be. A partitioned zone confirms
+//! nothing, so it may enforce any policy since its last report.
 
 use std::collections::BTreeMap;
 
 use super::ProgressOp;
-use super::operator::{Deed, DeedOp};
+use super::operator::{Action, ActionOp};
 use super::policy::{Kind, Policy};
 use crate::history::{Micros, Outcome};
 use crate::workload::requests::path::Topology;
 
-/// From a proxy's ACK until all of its threads do as it said.
-const TAKES_HOLD: Micros = 500_000;
+/// Time from a proxy's ACK until all its worker threads use the new configuration.
+const APPLY_DELAY: Micros = 500_000;
 
-/// A policy of one kind, in the order in which they replaced each other.
+/// One revision of a policy.
 #[derive(Debug, Clone)]
 struct Epoch<'a> {
     policy: &'a Policy,
-    number: u64,
-    /// The operation that put it there; none is what was there before the run.
-    by: Option<u64>,
-    begun: Micros,
-    /// None: nobody knows whether it ever was in force.
+    seq: u64,
+    /// The operation that wrote it; `None` for the initial policy.
+    op_id: Option<u64>,
+    start: Micros,
+    /// `None` if the write's outcome is unknown.
     version: Option<u64>,
 }
 
-/// One kind of policy, over a run.
+/// The revisions of one policy kind during a run.
 #[derive(Debug)]
 pub(super) struct Timeline<'a> {
     epochs: Vec<Epoch<'a>>,
-    /// Each zone's words: when it had said them, the version, and the operation.
-    said: BTreeMap<&'a str, Vec<(Micros, u64, u64)>>,
+    /// Progress reports by zone, as (time, version, operation ID).
+    confirmations: BTreeMap<&'a str, Vec<(Micros, u64, u64)>>,
 }
 
-/// What may have been in force during a request, and what says so.
+/// The policies possibly in effect during a request.
 #[derive(Debug)]
-pub(super) struct InForce<'a> {
+pub(super) struct Effective<'a> {
     pub(super) policies: Vec<&'a Policy>,
-    /// The change that was confirmed, and the word that confirmed it.
-    pub(super) because: Vec<u64>,
+    /// IDs of the last confirmed change and of the report that confirmed it.
+    pub(super) witnesses: Vec<u64>,
 }
 
 impl<'a> Timeline<'a> {
     pub(super) fn new(
         kind: Kind,
-        before: &'a Policy,
-        deeds: &'a [DeedOp],
+        initial: &'a Policy,
+        actions: &'a [ActionOp],
         progress: &'a [ProgressOp],
         topology: &Topology,
     ) -> Self {
-        let first = Epoch { policy: before, number: 0, by: None, begun: 0, version: Some(0) };
+        let first = Epoch { policy: initial, seq: 0, op_id: None, start: 0, version: Some(0) };
         let mut epochs = vec![first];
-        let mut deeds: Vec<&DeedOp> = deeds.iter().filter(|op| op.call.kind() == kind).collect();
-        deeds.sort_by_key(|op| op.start);
-        for deed in deeds {
-            follow(&mut epochs, deed);
+        let mut actions: Vec<&ActionOp> =
+            actions.iter().filter(|op| op.call.kind() == kind).collect();
+        actions.sort_by_key(|op| op.start);
+        for action in actions {
+            apply_action(&mut epochs, action);
         }
-        let mut said: BTreeMap<&str, Vec<(Micros, u64, u64)>> = BTreeMap::new();
+        let mut confirmations: BTreeMap<&str, Vec<(Micros, u64, u64)>> = BTreeMap::new();
         for op in progress {
-            for (zone, progress) in op.outcome.answer().into_iter().flatten() {
-                // A zone with a proxy away cannot speak for it.
+            for (zone, progress) in op.outcome.response().into_iter().flatten() {
+                // A report does not cover disconnected proxies.
                 if progress.proxies >= topology.proxies(zone) {
-                    said.entry(zone).or_default().push((op.end, progress.version, op.id));
+                    confirmations.entry(zone).or_default().push((op.end, progress.version, op.id));
                 }
             }
         }
-        for words in said.values_mut() {
-            words.sort_unstable();
-            // Only those that say more than all before.
+        for reports in confirmations.values_mut() {
+            reports.sort_unstable();
+            // Keep only reports that advance the version.
             let mut newest = 0;
-            words.retain(|&(_, version, _)| {
-                let more = version > newest;
+            reports.retain(|&(_, version, _)| {
+                let is_newer = version > newest;
                 newest = newest.max(version);
-                more
+                is_newer
             });
         }
-        Self { epochs, said }
+        Self { epochs, confirmations }
     }
 
-    /// How many changes were acknowledged.
+    /// Returns the number of acknowledged changes.
     pub(super) fn changes(&self) -> usize {
-        self.epochs.iter().filter(|epoch| epoch.by.is_some() && epoch.version.is_some()).count()
+        self.epochs.iter().filter(|epoch| epoch.op_id.is_some() && epoch.version.is_some()).count()
     }
 
-    /// What may be in force in a zone for a request from `start` to `end`.
-    pub(super) fn in_force(&self, zone: &str, start: Micros, end: Micros) -> InForce<'a> {
-        let words = self.said.get(zone).map_or(&[][..], Vec::as_slice);
-        let heard = words.partition_point(|&(at, ..)| at.saturating_add(TAKES_HOLD) <= start);
-        let word = heard.checked_sub(1).and_then(|last| words.get(last));
-        let confirmed = word.map_or(0, |&(_, version, _)| version);
+    /// Returns the policies possibly in effect in `zone` between `start` and `end`.
+    pub(super) fn effective(&self, zone: &str, start: Micros, end: Micros) -> Effective<'a> {
+        let reports = self.confirmations.get(zone).map_or(&[][..], Vec::as_slice);
+        let count = reports.partition_point(|&(at, ..)| at.saturating_add(APPLY_DELAY) <= start);
+        let report = count.checked_sub(1).and_then(|last| reports.get(last));
+        let confirmed = report.map_or(0, |&(_, version, _)| version);
         let is_confirmed =
             |epoch: &Epoch<'_>| epoch.version.is_some_and(|version| version <= confirmed);
         let from = self.epochs.iter().rposition(is_confirmed).unwrap_or(0);
-        let possible = self.epochs[from..].iter().filter(|epoch| epoch.begun < end);
-        let because = [self.epochs[from].by, word.map(|&(_, _, id)| id)];
-        InForce {
+        let possible = self.epochs[from..].iter().filter(|epoch| epoch.start < end);
+        let witnesses = [self.epochs[from].op_id, report.map(|&(_, _, id)| id)];
+        Effective {
             policies: possible.map(|epoch| epoch.policy).collect(),
-            because: because.into_iter().flatten().collect(),
+            witnesses: witnesses.into_iter().flatten().collect(),
         }
     }
 }
 
-/// What one deed of the operator says of the order of changes.
-fn follow<'a>(epochs: &mut Vec<Epoch<'a>>, deed: &'a DeedOp) {
-    match (&deed.call, &deed.outcome) {
-        (Deed::Change { .. }, Outcome::Refused { .. }) => {}
-        (Deed::Change { number, policy }, outcome) => {
-            let version = outcome.answer().map(|standing| standing.version);
+/// Updates `epochs` with the result of one operator action.
+fn apply_action<'a>(epochs: &mut Vec<Epoch<'a>>, action: &'a ActionOp) {
+    match (&action.call, &action.outcome) {
+        (Action::Change { .. }, Outcome::Rejected { .. }) => {}
+        (Action::Change { seq, policy }, outcome) => {
+            let version = outcome.response().map(|state| state.version);
             if version.is_some() {
-                // It replaced what was there at the last look, so what was unknown until now can
-                // not come any more.
+                // This write consumed the last known ETag, so earlier unknown writes can no longer
+                // apply.
                 epochs.retain(|epoch| epoch.version.is_some());
             }
-            let by = Some(deed.id);
-            epochs.push(Epoch { policy, number: *number, by, begun: deed.start, version });
+            let op_id = Some(action.id);
+            epochs.push(Epoch { policy, seq: *seq, op_id, start: action.start, version });
         }
-        (Deed::Look { .. }, Outcome::Done { answer: seen }) => {
-            let found = epochs.iter_mut().find(|epoch| epoch.number == seen.number);
+        (Action::Read { .. }, Outcome::Done { response: state }) => {
+            let found = epochs.iter_mut().find(|epoch| epoch.seq == state.seq);
             if let Some(epoch) = found.filter(|epoch| epoch.version.is_none()) {
-                epoch.version = Some(seen.version);
+                epoch.version = Some(state.version);
             }
         }
-        (Deed::Look { .. }, _) => {}
+        (Action::Read { .. }, _) => {}
     }
 }

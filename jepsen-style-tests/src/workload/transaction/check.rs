@@ -1,72 +1,82 @@
-//! The verdicts on a history of transactions.
+//! Checkers for the `transaction` workload.
 
 use std::path::Path;
 
-use super::applied::{self, Fate, Fates};
-use super::{AGAIN, Answer, CLASSES, LOOK, Op, READ, STAMP, TRANSFER, looks};
+use super::outcomes::{self, TxnRecord, TxnRecords};
+use super::{CLASSES, Op, READ, READ_ALL, RETRY, Response, STAMP, TRANSFER, reads};
 use crate::history::{self, Outcome};
-use crate::run::Folder;
-use crate::verdict::{Finding, Verdict};
-use crate::workload::{self, Wrong, availability};
+use crate::run::RunDir;
+use crate::verdict::{CheckResult, Verdict};
+use crate::workload::{self, Violation, availability};
 
-/// Fewer transactions, or looks, say nothing.
-const ENOUGH: usize = 20;
+/// With fewer transactions or reads, the result is undecided.
+const MIN_OPERATIONS: usize = 20;
 
-pub(super) fn check(folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-    let folder = Folder::open(folder);
-    let ops: Vec<Op> = history::read_classes(&folder.history(), &CLASSES)?;
-    let mut verdicts = judged(&ops);
-    let sorts: [(&str, &[&str]); 2] =
-        [("read", &[READ, LOOK]), ("transaction", &[TRANSFER, STAMP, AGAIN])];
-    verdicts.push(availability::verdict(&folder, &sorts)?);
+pub(super) fn check(dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+    let dir = RunDir::open(dir);
+    let ops: Vec<Op> = history::read_classes(&dir.history(), &CLASSES)?;
+    let mut verdicts = check_safety(&ops);
+    let groups: [(&str, &[&str]); 2] =
+        [("read", &[READ, READ_ALL]), ("transaction", &[TRANSFER, STAMP, RETRY])];
+    verdicts.push(availability::verdict(&dir, &groups)?);
     Ok(verdicts)
 }
 
-fn judged(ops: &[Op]) -> Vec<Verdict> {
-    let fates = applied::fates(ops);
-    let verdict = |checker: &str, wrong: Vec<Option<Wrong>>| {
-        let wrong: Vec<Wrong> = wrong.into_iter().flatten().collect();
-        let finding = workload::finding(&wrong);
-        Verdict { checker: checker.to_owned(), finding, figures: Vec::new() }
+fn check_safety(ops: &[Op]) -> Vec<Verdict> {
+    let txns = outcomes::by_token(ops);
+    let verdict = |checker: &str, violations: Vec<Option<Violation>>| {
+        let violations: Vec<Violation> = violations.into_iter().flatten().collect();
+        let result = workload::to_result(&violations);
+        Verdict { checker: checker.to_owned(), result, stats: Vec::new() }
     };
     vec![
-        enough(ops, &fates, verdict("applied once", vec![applied::more_than_once(&fates)])),
-        verdict("all or nothing", vec![looks::part(ops, &fates), looks::from_nowhere(ops, &fates)]),
-        verdict("sum constant", vec![looks::sum(ops)]),
+        with_stats(ops, &txns, verdict("applied once", vec![outcomes::check_applied_once(&txns)])),
         verdict(
-            "versions agree",
-            vec![looks::lost(ops, &fates), looks::replaced_twice(&fates), looks::back_in_time(ops)],
+            "atomic",
+            vec![reads::check_atomicity(ops, &txns), reads::invalid_read(ops, &txns)],
         ),
-        workload::whole(ops),
+        verdict("constant total", vec![reads::check_total(ops)]),
+        verdict(
+            "consistent versions",
+            vec![
+                reads::lost_write(ops, &txns),
+                reads::lost_update(&txns),
+                reads::version_regression(ops),
+            ],
+        ),
+        workload::check_well_formed(ops),
     ]
 }
 
-/// With the figures, and undecided where they are too small.
-fn enough(ops: &[Op], fates: &Fates<'_>, mut verdict: Verdict) -> Verdict {
-    let looked =
-        ops.iter().filter(|op| matches!(op.outcome.answer(), Some(Answer::All { .. }))).count();
-    let known = fates.values().filter(|fate| fate.applied.is_some()).count();
-    let of = |wanted: fn(&Op) -> bool| ops.iter().filter(|op| wanted(op)).count().to_string();
-    let refused = |fate: &&Fate<'_>| fate.applied.is_none() && fate.impossible().is_some();
-    let refused = fates.values().filter(refused).count();
-    verdict.figures = vec![
-        ("transactions applied".to_owned(), known.to_string()),
-        ("certainly not applied".to_owned(), refused.to_string()),
-        ("fate not known".to_owned(), (fates.len() - known - refused).to_string()),
-        ("sent again".to_owned(), of(|op| op.class == AGAIN)),
+/// Adds statistics, and marks the verdict undecided if there were too few operations.
+fn with_stats(ops: &[Op], txns: &TxnRecords<'_>, mut verdict: Verdict) -> Verdict {
+    let reads =
+        ops.iter().filter(|op| matches!(op.outcome.response(), Some(Response::All { .. }))).count();
+    let committed = txns.values().filter(|txn| txn.applied.is_some()).count();
+    let count = |wanted: fn(&Op) -> bool| ops.iter().filter(|op| wanted(op)).count().to_string();
+    let aborted = |txn: &&TxnRecord<'_>| txn.applied.is_none() && txn.abort_reason().is_some();
+    let aborted = txns.values().filter(aborted).count();
+    verdict.stats = vec![
+        ("transactions applied".to_owned(), committed.to_string()),
+        ("not applied".to_owned(), aborted.to_string()),
+        ("outcome unknown".to_owned(), (txns.len() - committed - aborted).to_string()),
+        ("retries".to_owned(), count(|op| op.class == RETRY)),
         (
-            "sent again and answered as before".to_owned(),
-            of(|op| matches!(op.outcome.answer(), Some(Answer::Applied { replayed: true, .. }))),
+            "retries replayed".to_owned(),
+            count(|op| {
+                matches!(op.outcome.response(), Some(Response::Applied { replayed: true, .. }))
+            }),
         ),
         (
-            "of unknown fate at first".to_owned(),
-            of(|op| op.class != AGAIN && matches!(op.outcome, Outcome::Unknown { .. })),
+            "unknown on first attempt".to_owned(),
+            count(|op| op.class != RETRY && matches!(op.outcome, Outcome::Unknown { .. })),
         ),
-        ("looks".to_owned(), looked.to_string()),
+        ("full reads".to_owned(), reads.to_string()),
     ];
-    if verdict.finding == Finding::Held && (known < ENOUGH || looked < ENOUGH) {
-        let why = format!("only {known} transactions were applied and {looked} looks answered");
-        verdict.finding = Finding::Undecided { why };
+    if verdict.result == CheckResult::Held && (committed < MIN_OPERATIONS || reads < MIN_OPERATIONS)
+    {
+        let reason = format!("only {committed} transactions and {reads} reads succeeded");
+        verdict.result = CheckResult::Undecided { reason };
     }
     verdict
 }

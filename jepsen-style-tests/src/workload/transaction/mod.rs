@@ -1,14 +1,14 @@
-//! `transaction`: a bank. Clients at every global move money between accounts, both sides in one
-//! transaction and only if they are as they were read, and put a stamp on several plates at once,
-//! without a condition. Everything carries an `Idempotency-Key`: what is of unknown fate is sent again
-//! to another global until it is known, and some of what was acknowledged is sent again on purpose.
+//! The `transaction` workload, a bank test. Clients transfer money between accounts in conditional
+//! transactions, and stamp several marker resources in unconditional ones.
 //!
-//! Each transaction has a token that is in all it writes, so that whoever looks sees whose it is.
+//! Each transaction writes a unique token to every resource it changes, and uses the token as its
+//! `Idempotency-Key`. Requests with an unknown outcome are retried on another node, and some
+//! acknowledged ones are deliberately resent.
 
 mod actor;
-mod applied;
 mod check;
-mod looks;
+mod outcomes;
+mod reads;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,38 +18,37 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Context, Workload, apply, everywhere, globals, mesh, permission, plain_mesh, recovery, together,
+    Context, Workload, apply, create_mesh, globals, permission, plain_mesh, recovery, run_all,
+    wait_for_replication,
 };
 use crate::history::Operation;
 use crate::verdict::Verdict;
 use actor::Actor;
 
-/// Its resources are in a mesh without proxies: they change no traffic.
+/// A mesh without proxies, so that writes do not affect traffic.
 const MESH: &str = "bank";
 
-/// More contend for the same resources until most are refused.
+/// With more clients, most transactions would conflict.
 const CLIENTS_PER_NODE: usize = 2;
 
 const ACCOUNTS: usize = 6;
-/// What each has at first.
-const OPENING: u64 = 1000;
-/// Plates are stamped together.
-const PLATES: usize = 3;
-/// The token of what was there before all transactions.
-const FIRST: &str = "opening";
+const INITIAL_BALANCE: u64 = 1000;
+/// Markers are always written together.
+const MARKERS: usize = 3;
+const INITIAL_TOKEN: &str = "opening";
 
-/// What a client asks.
+/// A client request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
 enum Call {
-    /// One account, before money is moved.
+    /// Reads one account before a transfer.
     Read { account: String },
-    /// Puts both sides, each only if it is as it was read.
+    /// Updates both accounts if neither has changed since it was read.
     Transfer { token: String, sides: [Side; 2] },
-    /// Puts its token on every plate.
+    /// Writes the token to every marker.
     Stamp { token: String },
-    /// All accounts and plates, of one version; `stale`: as the node has them.
-    Look { stale: bool },
+    /// Reads all accounts and markers at one version, from local state if `stale`.
+    ReadAll { stale: bool },
 }
 
 /// One side of a transfer.
@@ -57,35 +56,35 @@ enum Call {
 #[serde(rename_all = "camelCase")]
 struct Side {
     account: String,
-    /// The token that is replaced, and its ETag.
+    /// The token that was read from the account.
     replaces: String,
-    tag: u64,
-    /// The balance afterwards.
+    etag: u64,
+    /// The new balance.
     balance: u64,
 }
 
-/// What it is told.
+/// The response to a [`Call`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
-enum Answer {
+enum Response {
     Account {
         version: u64,
         balance: u64,
         token: String,
-        tag: u64,
+        etag: u64,
     },
-    /// `replayed`: by an earlier request under the same key.
+    /// `replayed` is set if an earlier request with the same key applied it.
     Applied {
         version: u64,
         replayed: bool,
     },
-    /// A side was not as it was read (412): nothing was changed.
+    /// An account changed since it was read (412), so nothing was written.
     Mismatch,
     All {
         version: u64,
         /// Balance and token by name.
         accounts: BTreeMap<String, (u64, String)>,
-        plates: BTreeMap<String, String>,
+        markers: BTreeMap<String, String>,
     },
 }
 
@@ -93,48 +92,48 @@ impl Call {
     fn token(&self) -> Option<&str> {
         match self {
             Self::Transfer { token, .. } | Self::Stamp { token } => Some(token),
-            Self::Read { .. } | Self::Look { .. } => None,
+            Self::Read { .. } | Self::ReadAll { .. } => None,
         }
     }
 
     fn sides(&self) -> &[Side] {
         match self {
             Self::Transfer { sides, .. } => sides,
-            Self::Read { .. } | Self::Stamp { .. } | Self::Look { .. } => &[],
+            Self::Read { .. } | Self::Stamp { .. } | Self::ReadAll { .. } => &[],
         }
     }
 }
 
-type Op = Operation<Call, Answer>;
+type Op = Operation<Call, Response>;
 
-/// Their classes; a repeated one has its own.
+/// Operation classes. Retries have their own class.
 const READ: &str = "read";
-const LOOK: &str = "look";
-const STALE_LOOK: &str = "stale look";
+const READ_ALL: &str = "read all";
+const STALE_READ_ALL: &str = "stale read all";
 const TRANSFER: &str = "transfer";
 const STAMP: &str = "stamp";
-const AGAIN: &str = "again";
-const CLASSES: [&str; 6] = [READ, LOOK, STALE_LOOK, TRANSFER, STAMP, AGAIN];
+const RETRY: &str = "retry";
+const CLASSES: [&str; 6] = [READ, READ_ALL, STALE_READ_ALL, TRANSFER, STAMP, RETRY];
 
 fn accounts() -> impl Iterator<Item = String> {
     (0..ACCOUNTS).map(|number| format!("account-{number}"))
 }
 
-fn plates() -> impl Iterator<Item = String> {
-    (0..PLATES).map(|number| format!("plate-{number}"))
+fn markers() -> impl Iterator<Item = String> {
+    (0..MARKERS).map(|number| format!("marker-{number}"))
 }
 
-/// As an account's value: `997-global-1-2-17`.
-fn value(balance: u64, token: &str) -> String {
+/// Encodes an account as `BALANCE-TOKEN`, such as `997-global-1-2-17`.
+fn encode_account(balance: u64, token: &str) -> String {
     format!("{balance}-{token}")
 }
 
-fn parsed(value: &str) -> Option<(u64, String)> {
+fn decode_account(value: &str) -> Option<(u64, String)> {
     let (balance, token) = value.split_once('-')?;
     Some((balance.parse().ok()?, token.to_owned()))
 }
 
-/// The workload.
+/// The `transaction` workload.
 pub(crate) struct Transaction;
 
 #[async_trait]
@@ -148,16 +147,21 @@ impl Workload for Transaction {
     }
 
     async fn prepare(&self, context: &Context) -> anyhow::Result<()> {
-        mesh(context, MESH).await?;
+        create_mesh(context, MESH).await?;
         for account in accounts() {
-            let (path, body) = permission(MESH, &account, "account", &value(OPENING, FIRST));
+            let (path, body) = permission(
+                MESH,
+                &account,
+                "account",
+                &encode_account(INITIAL_BALANCE, INITIAL_TOKEN),
+            );
             apply(context, &path, body).await?;
         }
-        for plate in plates() {
-            let (path, body) = permission(MESH, &plate, "plate", FIRST);
+        for marker in markers() {
+            let (path, body) = permission(MESH, &marker, "marker", INITIAL_TOKEN);
             apply(context, &path, body).await?;
         }
-        everywhere(context, &plain_mesh(MESH).0).await
+        wait_for_replication(context, &plain_mesh(MESH).0).await
     }
 
     async fn run(&self, context: &Context, stop: CancellationToken) -> anyhow::Result<()> {
@@ -165,22 +169,22 @@ impl Workload for Transaction {
         for node in globals(&*context.cluster) {
             for number in 1..=CLIENTS_PER_NODE {
                 let actor = Actor::new(context, &node, number);
-                clients.push(actor.work(stop.clone()));
+                clients.push(actor.run(stop.clone()));
             }
         }
-        together(clients).await
+        run_all(clients).await
     }
 
     async fn finish(&self, context: &Context) -> anyhow::Result<()> {
-        recovery::globals_agree(context, MESH).await?;
+        recovery::wait_for_globals(context, MESH).await?;
         for node in globals(&*context.cluster) {
-            Actor::new(context, &node, 0).look(false).await?;
+            Actor::new(context, &node, 0).read_all(false).await?;
         }
         Ok(())
     }
 
-    fn check(&self, folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-        check::check(folder)
+    fn check(&self, dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+        check::check(dir)
     }
 }
 
@@ -189,10 +193,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_accounts_value_is_read_as_it_was_written() {
-        assert_eq!(parsed(&value(997, "global-1-2-17")), Some((997, "global-1-2-17".to_owned())));
-        for wrong in ["", "997", "-a", "x-a"] {
-            assert_eq!(parsed(wrong), None, "{wrong}");
+    fn account_value_round_trips() {
+        assert_eq!(
+            decode_account(&encode_account(997, "global-1-2-17")),
+            Some((997, "global-1-2-17".to_owned()))
+        );
+        for invalid in ["", "997", "-a", "x-a"] {
+            assert_eq!(decode_account(invalid), None, "{invalid}");
         }
     }
 }

@@ -1,127 +1,134 @@
-//! The verdicts on what watches were told: the properties that etcd's robustness tests ask of a watch.
+//! Checkers for the `watch` workload, based on the watch guarantees in etcd's robustness tests.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::streams::{self, Stream};
-use super::{Answer, CLASSES, DELETE, Op, PUT, PUT_ALL, PUT_ELSEWHERE, Told};
+use super::{CLASSES, DELETE, Op, PUT, PUT_ALL, PUT_UNWATCHED, Response, WatchEvent};
 use crate::history;
-use crate::run::Folder;
-use crate::verdict::{Finding, Verdict};
-use crate::workload::{self, MALFORMED, Wrong, availability};
+use crate::run::RunDir;
+use crate::verdict::{CheckResult, Verdict};
+use crate::workload::{self, MALFORMED, Violation, availability};
 
-/// Fewer writes, or events, say nothing.
-const ENOUGH: usize = 20;
+/// With fewer writes or events, the result is undecided.
+const MIN_OPERATIONS: usize = 20;
 
-/// What is wrong with a watch of this name, asked from this version.
-type Judge<'a> = dyn Fn(&str, &(u64, Stream<'_>)) -> Option<Wrong> + 'a;
+/// A check on one watcher's name, start version and events.
+type StreamCheck<'a> = dyn Fn(&str, &(u64, Stream<'_>)) -> Option<Violation> + 'a;
 
-pub(super) fn check(folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-    let folder = Folder::open(folder);
-    let ops: Vec<Op> = history::read_classes(&folder.history(), &CLASSES)?;
-    let mut verdicts = judged(&ops);
-    verdicts.push(availability::verdict(
-        &folder,
-        &[("write", &[PUT, DELETE, PUT_ALL, PUT_ELSEWHERE])],
-    )?);
+pub(super) fn check(dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+    let dir = RunDir::open(dir);
+    let ops: Vec<Op> = history::read_classes(&dir.history(), &CLASSES)?;
+    let mut verdicts = check_safety(&ops);
+    verdicts
+        .push(availability::verdict(&dir, &[("write", &[PUT, DELETE, PUT_ALL, PUT_UNWATCHED])])?);
     Ok(verdicts)
 }
 
-fn judged(ops: &[Op]) -> Vec<Verdict> {
+fn check_safety(ops: &[Op]) -> Vec<Verdict> {
     let streams = streams::streams(ops);
-    let each = |wrong: &Judge<'_>| {
-        streams.iter().filter_map(|(name, stream)| wrong(name, stream)).collect::<Vec<_>>()
+    let check_each = |found: &StreamCheck<'_>| {
+        streams.iter().filter_map(|(name, stream)| found(name, stream)).collect::<Vec<_>>()
     };
-    let verdict = |checker: &str, wrong: &[Wrong]| {
-        let finding = workload::finding(wrong);
-        Verdict { checker: checker.to_owned(), finding, figures: Vec::new() }
+    let verdict = |checker: &str, found: &[Violation]| {
+        let result = workload::to_result(found);
+        Verdict { checker: checker.to_owned(), result, stats: Vec::new() }
     };
-    let (whole, complete) = match streams::known(ops, &streams) {
-        Err(wrong) => (vec![wrong], None),
-        Ok(known) => {
-            let mut gaps = each(&|name, (from, stream)| streams::gap(name, *from, stream, &known));
-            gaps.extend(streams::not_deleted(ops, &known));
+    let (splits, complete) = match streams::change_log(ops, &streams) {
+        Err(found) => (vec![found], None),
+        Ok(changes) => {
+            let mut gaps = check_each(&|name, (from, stream)| {
+                streams::check_order(name, *from, stream, &changes)
+            });
+            gaps.extend(streams::lost_delete(ops, &changes));
             (Vec::new(), Some(gaps))
         }
     };
     let complete = match complete {
-        Some(gaps) => verdict("in order, once, nothing left out", &gaps),
+        Some(gaps) => verdict("ordered, unique, reliable", &gaps),
         None => {
-            let why = "what a version is cannot be said".to_owned();
+            let reason = "observations of a version conflict".to_owned();
             Verdict {
-                checker: "in order, once, nothing left out".to_owned(),
-                finding: Finding::Undecided { why },
-                figures: Vec::new(),
+                checker: "ordered, unique, reliable".to_owned(),
+                result: CheckResult::Undecided { reason },
+                stats: Vec::new(),
             }
         }
     };
-    let nowhere = streams::from_nowhere(ops, &streams);
-    let ends = each(&|name, (_, stream)| streams::other_end(ops, name, stream));
+    let invalid = streams::invalid_event(ops, &streams);
+    let diverged = check_each(&|name, (_, stream)| streams::check_final_state(ops, name, stream));
     vec![
-        enough(ops, &streams, complete),
-        verdict("a version is never split", &whole),
+        with_stats(ops, &streams, complete),
+        verdict("atomic", &splits),
         verdict(
             "previous values",
-            &each(&|name, (_, stream)| streams::wrong_previous(name, stream)),
+            &check_each(&|name, (_, stream)| streams::check_previous_values(name, stream)),
         ),
-        verdict("nothing else, and all in the end", &[Vec::from_iter(nowhere), ends].concat()),
-        understood(ops),
+        verdict(
+            "events match writes and final state",
+            &[Vec::from_iter(invalid), diverged].concat(),
+        ),
+        check_well_formed(ops),
     ]
 }
 
-/// Every event and answer has what the API says that it has.
-fn understood(ops: &[Op]) -> Verdict {
-    let malformed = ops.iter().find_map(|op| match op.outcome.answer()? {
-        Answer::Told { ended: Some(why), .. } if why.starts_with(MALFORMED) => {
-            Some(Wrong { why: why.clone(), operations: vec![op.id] })
+/// Checks that no event or response was malformed.
+fn check_well_formed(ops: &[Op]) -> Verdict {
+    let malformed = ops.iter().find_map(|op| match op.outcome.response()? {
+        Response::Events { close_reason: Some(reason), .. } if reason.starts_with(MALFORMED) => {
+            Some(Violation { reason: reason.clone(), operations: vec![op.id] })
         }
         _ => None,
     });
-    let mut verdict = workload::whole(ops);
-    if let Some(wrong) = malformed {
-        verdict.finding = workload::finding(&[wrong]);
+    let mut verdict = workload::check_well_formed(ops);
+    if let Some(violation) = malformed {
+        verdict.result = workload::to_result(&[violation]);
     }
     verdict
 }
 
-/// With the figures, and undecided where they are too small.
-fn enough(
+/// Adds statistics, and marks the verdict undecided if there were too few operations.
+fn with_stats(
     ops: &[Op],
     streams: &BTreeMap<&str, (u64, Stream<'_>)>,
     mut verdict: Verdict,
 ) -> Verdict {
     let written =
-        ops.iter().filter(|op| matches!(op.outcome.answer(), Some(Answer::Written { .. })));
+        ops.iter().filter(|op| matches!(op.outcome.response(), Some(Response::Written { .. })));
     let written = written.count();
-    let told = |wanted: fn(&Told) -> bool| {
-        streams.values().flat_map(|(_, stream)| stream).filter(|(told, _)| wanted(told)).count()
+    let event = |wanted: fn(&WatchEvent) -> bool| {
+        streams.values().flat_map(|(_, stream)| stream).filter(|(event, _)| wanted(event)).count()
     };
-    let changes = told(|told| matches!(told, Told::Change { .. }));
-    let ended = ops
-        .iter()
-        .filter(|op| matches!(op.outcome.answer(), Some(Answer::Told { ended: Some(_), .. })));
+    let changes = event(|event| matches!(event, WatchEvent::Change { .. }));
+    let closed = ops.iter().filter(|op| {
+        matches!(op.outcome.response(), Some(Response::Events { close_reason: Some(_), .. }))
+    });
     let mut delays = streams::delays(ops, streams);
     delays.sort_unstable();
-    let delay = |at: usize| {
-        let micros = delays.get(at).copied().unwrap_or_default();
+    let delay = |index: usize| {
+        let micros = delays.get(index).copied().unwrap_or_default();
         format!("{} ms", micros / 1000)
     };
-    verdict.figures = vec![
+    verdict.stats = vec![
         ("acknowledged changes".to_owned(), written.to_string()),
         ("watches".to_owned(), streams.len().to_string()),
-        ("changes told".to_owned(), changes.to_string()),
-        ("marks".to_owned(), told(|told| matches!(told, Told::Progress { .. })).to_string()),
+        ("change events".to_owned(), changes.to_string()),
         (
-            "told that it is compacted".to_owned(),
-            told(|t| matches!(t, Told::Compacted { .. })).to_string(),
+            "progress events".to_owned(),
+            event(|event| matches!(event, WatchEvent::Progress { .. })).to_string(),
         ),
-        ("streams that broke".to_owned(), ended.count().to_string()),
-        ("acknowledged to told, in the middle".to_owned(), delay(delays.len() / 2)),
-        ("acknowledged to told, longest".to_owned(), delay(delays.len().saturating_sub(1))),
+        (
+            "compaction events".to_owned(),
+            event(|t| matches!(t, WatchEvent::Compacted { .. })).to_string(),
+        ),
+        ("disconnects".to_owned(), closed.count().to_string()),
+        ("median delivery latency".to_owned(), delay(delays.len() / 2)),
+        ("max delivery latency".to_owned(), delay(delays.len().saturating_sub(1))),
     ];
-    if verdict.finding == Finding::Held && (written < ENOUGH || changes < ENOUGH) {
-        let why = format!("only {written} writes were acknowledged and {changes} changes told");
-        verdict.finding = Finding::Undecided { why };
+    if verdict.result == CheckResult::Held && (written < MIN_OPERATIONS || changes < MIN_OPERATIONS)
+    {
+        let reason = format!("only {written} acknowledged writes and {changes} change events");
+        verdict.result = CheckResult::Undecided { reason };
     }
     verdict
 }

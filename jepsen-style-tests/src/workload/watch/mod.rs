@@ -1,10 +1,10 @@
-//! `watch`: clients at every global write, delete, and write several resources at once; others watch
-//! every change, and go on from the last version that they were told after each break: at the same
-//! global, or, those that roam, at any.
+//! The `watch` workload: clients on every global node put and delete resources while others watch.
+//! After a disconnect, a watcher resumes from its last version, either on the same node or, if
+//! roaming, on any node.
 
 mod check;
-mod follow;
 mod streams;
+mod watcher;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -18,28 +18,28 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{Context, Workload, globals, mesh, recovery, service, together, understood};
+use super::{Context, Workload, create_mesh, globals, parse_outcome, recovery, run_all, service};
 use crate::client::{self, Client};
 use crate::history::{Micros, Operation, Outcome};
 use crate::verdict::Verdict;
-use follow::Follower;
+use watcher::Watcher;
 use writer::Writer;
 
-/// Its resources are in a mesh without proxies: they change no traffic.
+/// A mesh without proxies, so that writes do not affect traffic.
 const MESH: &str = "watch";
-/// What is in this one is not asked for.
-const ELSEWHERE: &str = "unwatched";
+/// A mesh that the watch filter excludes.
+const UNWATCHED_MESH: &str = "unwatched";
 
 const WRITERS_PER_NODE: usize = 2;
-/// Watches that go on at any global.
-const ROAMING: usize = 2;
+/// Number of watchers that may resume on any node.
+const ROAMING_WATCHERS: usize = 2;
 
-/// Resources that come and go.
+/// Number of distinct resources.
 const KEYS: u64 = 8;
-/// What the harness itself writes into the mesh at the end begins so (`recovery::globals_agree`).
-const HARNESS: &str = "recovered-";
+/// Prefix of the resources that `recovery::wait_for_globals` writes.
+const HARNESS_PREFIX: &str = "recovered-";
 
-/// What a client asks.
+/// A client request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
 enum Call {
@@ -50,19 +50,19 @@ enum Call {
     Delete {
         key: String,
     },
-    /// In one transaction, values by key.
+    /// Writes several keys in one transaction.
     PutAll {
         values: BTreeMap<String, String>,
     },
-    /// In another mesh, of which no watch is told but by marks.
-    PutElsewhere {
+    /// Writes to the unwatched mesh, which produces only progress events.
+    PutUnwatched {
         value: String,
     },
-    /// All changes after a version.
+    /// Watches all changes after a version.
     Watch {
         from: u64,
     },
-    /// All resources, linearizable, at the end.
+    /// The final, linearizable listing.
     List,
 }
 
@@ -72,13 +72,13 @@ impl Call {
             Self::Put { .. } => PUT,
             Self::Delete { .. } => DELETE,
             Self::PutAll { .. } => PUT_ALL,
-            Self::PutElsewhere { .. } => PUT_ELSEWHERE,
+            Self::PutUnwatched { .. } => PUT_UNWATCHED,
             Self::Watch { .. } => WATCH,
             Self::List => LIST,
         }
     }
 
-    /// What it would make of each key; none: it is gone.
+    /// Returns the new value of each affected key; `None` is a deletion.
     fn edits(&self) -> Vec<(&str, Option<&str>)> {
         match self {
             Self::Put { key, value } => vec![(key, Some(value))],
@@ -86,22 +86,22 @@ impl Call {
             Self::PutAll { values } => {
                 values.iter().map(|(key, value)| (&**key, Some(&**value))).collect()
             }
-            Self::PutElsewhere { .. } | Self::Watch { .. } | Self::List => Vec::new(),
+            Self::PutUnwatched { .. } | Self::Watch { .. } | Self::List => Vec::new(),
         }
     }
 }
 
-/// What it is told.
+/// The response to a [`Call`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
-enum Answer {
+enum Response {
     Written {
         version: u64,
     },
-    /// What a watch said, and why it ended, if it did.
-    Told {
-        events: Vec<Told>,
-        ended: Option<String>,
+    /// A batch of watch events, and the reason if the stream closed.
+    Events {
+        events: Vec<WatchEvent>,
+        close_reason: Option<String>,
     },
     /// Values by key.
     Listed {
@@ -110,19 +110,19 @@ enum Answer {
     },
 }
 
-/// An event of a watch.
+/// An event received by a watcher.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
-enum Told {
-    /// A version and all that it changed; `at`: when it came.
+enum WatchEvent {
+    /// All edits of one version, received at time `at`.
     Change { version: u64, at: Micros, edits: Vec<Edit> },
-    /// Nothing else up to this version.
+    /// There are no further matching changes up to this version.
     Progress { version: u64 },
-    /// What was up to this version is no longer kept.
+    /// History up to this version was compacted.
     Compacted { version: u64 },
 }
 
-impl Told {
+impl WatchEvent {
     fn version(&self) -> u64 {
         let (Self::Change { version, .. }
         | Self::Progress { version }
@@ -134,7 +134,7 @@ impl Told {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Edit {
-    /// The resource's name; of one that was not asked for its type and mesh too.
+    /// The resource's name, prefixed with its type and mesh if it does not match the filter.
     key: String,
     operation: String,
     value: Option<String>,
@@ -142,22 +142,22 @@ struct Edit {
     previous_version: Option<u64>,
 }
 
-type Op = Operation<Call, Answer>;
+type Op = Operation<Call, Response>;
 
-/// Their classes.
+/// Operation classes.
 const PUT: &str = "put";
 const DELETE: &str = "delete";
-const PUT_ALL: &str = "put several";
-const PUT_ELSEWHERE: &str = "put elsewhere";
+const PUT_ALL: &str = "put batch";
+const PUT_UNWATCHED: &str = "put unwatched";
 const WATCH: &str = "watch";
 const LIST: &str = "list";
-const CLASSES: [&str; 6] = [PUT, DELETE, PUT_ALL, PUT_ELSEWHERE, WATCH, LIST];
+const CLASSES: [&str; 6] = [PUT, DELETE, PUT_ALL, PUT_UNWATCHED, WATCH, LIST];
 
-/// The workload.
+/// The `watch` workload.
 #[derive(Default)]
 pub(crate) struct Watch {
-    /// Who goes on with each watch once all is healed.
-    followers: Mutex<Vec<Follower>>,
+    /// Watchers to resume after healing.
+    watchers: Mutex<Vec<Watcher>>,
 }
 
 #[async_trait]
@@ -171,75 +171,76 @@ impl Workload for Watch {
     }
 
     async fn prepare(&self, context: &Context) -> anyhow::Result<()> {
-        mesh(context, ELSEWHERE).await?;
-        mesh(context, MESH).await
+        create_mesh(context, UNWATCHED_MESH).await?;
+        create_mesh(context, MESH).await
     }
 
     async fn run(&self, context: &Context, stop: CancellationToken) -> anyhow::Result<()> {
         let nodes = globals(&*context.cluster);
-        // The mesh is there, and empty.
-        let (from, _) = listed(context, nodes.first().context("there is no global")?).await?;
+        // The mesh exists and is still empty.
+        let (from, _) = list(context, nodes.first().context("no global nodes")?).await?;
         let mut writers = Vec::new();
         for node in &nodes {
             for number in 1..=WRITERS_PER_NODE {
                 let writer = Writer::new(context, node, number);
-                writers.push(writer.work(stop.clone()));
+                writers.push(writer.run(stop.clone()));
             }
         }
-        let fixed = nodes.iter().map(|node| (format!("watch-{node}"), vec![node.clone()]));
-        let roaming = (1..=ROAMING).map(|number| (format!("watch-any-{number}"), nodes.clone()));
-        let mut watches: JoinSet<anyhow::Result<Follower>> = JoinSet::new();
-        for (name, nodes) in fixed.chain(roaming) {
-            watches.spawn(Follower::new(context, name, nodes, from).follow(stop.clone(), None));
+        let pinned = nodes.iter().map(|node| (format!("watch-{node}"), vec![node.clone()]));
+        let roaming =
+            (1..=ROAMING_WATCHERS).map(|number| (format!("watch-any-{number}"), nodes.clone()));
+        let mut watches: JoinSet<anyhow::Result<Watcher>> = JoinSet::new();
+        for (name, nodes) in pinned.chain(roaming) {
+            watches.spawn(Watcher::new(context, name, nodes, from).run(stop.clone(), None));
         }
         let watching = async {
-            while let Some(ended) = watches.join_next().await {
-                let follower = ended.context("a watch panicked")??;
-                self.followers.lock().unwrap_or_else(PoisonError::into_inner).push(follower);
+            while let Some(result) = watches.join_next().await {
+                let watcher = result.context("a watch panicked")??;
+                self.watchers.lock().unwrap_or_else(PoisonError::into_inner).push(watcher);
             }
             Ok::<(), anyhow::Error>(())
         };
-        tokio::try_join!(together(writers), watching).map(drop)
+        tokio::try_join!(run_all(writers), watching).map(drop)
     }
 
     async fn finish(&self, context: &Context) -> anyhow::Result<()> {
-        recovery::globals_agree(context, MESH).await?;
+        recovery::wait_for_globals(context, MESH).await?;
         let mut last = 0;
         for node in globals(&*context.cluster) {
-            let begun = context.recorder.begin("harness", &node, LIST, Call::List);
-            let outcome = match listed(context, &node).await {
+            let pending = context.recorder.begin("harness", &node, LIST, Call::List);
+            let outcome = match list(context, &node).await {
                 Ok((version, values)) => {
                     last = version.max(last);
-                    Outcome::Done { answer: Answer::Listed { version, values } }
+                    Outcome::Done { response: Response::Listed { version, values } }
                 }
-                Err(why) => Outcome::Refused { why: format!("{why:#}") },
+                Err(reason) => Outcome::Rejected { reason: format!("{reason:#}") },
             };
-            context.recorder.end(begun, outcome)?;
+            context.recorder.end(pending, outcome)?;
         }
-        let followers = {
-            let mut kept = self.followers.lock().unwrap_or_else(PoisonError::into_inner);
-            std::mem::take(&mut *kept)
+        let watchers = {
+            let mut guard = self.watchers.lock().unwrap_or_else(PoisonError::into_inner);
+            std::mem::take(&mut *guard)
         };
-        follow::to_the_end(context, followers, last).await
+        watcher::catch_up(context, watchers, last).await
     }
 
-    fn check(&self, folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-        check::check(folder)
+    fn check(&self, dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+        check::check(dir)
     }
 }
 
-/// All resources of the mesh as a global has them, and the version.
-async fn listed(context: &Context, node: &str) -> anyhow::Result<(u64, BTreeMap<String, String>)> {
+/// Returns the version and all resources of the mesh on one node.
+async fn list(context: &Context, node: &str) -> anyhow::Result<(u64, BTreeMap<String, String>)> {
     let mut client = Client::new(context.cluster.clone(), node);
     let path = format!("/meshes/{MESH}/traffic-permissions?size=1000");
-    let answer = client.call(client::Call::get(path)).await?;
-    anyhow::ensure!(answer.is_success(), "{node} does not list: {}", answer.detail());
-    let items = answer.body["items"].as_array().context("a list without items")?;
+    let response = client.call(client::Call::get(path)).await?;
+    anyhow::ensure!(response.is_success(), "failed to list on {node}: {}", response.detail());
+    let items = response.body["items"].as_array().context("missing items")?;
     let value = |item: &Value| {
-        let name = item["name"].as_str().context("an item without a name")?;
+        let name = item["name"].as_str().context("item has no name")?;
         let value = service(item).with_context(|| format!("no value in {item}"))?;
         Ok((name.to_owned(), value.to_owned()))
     };
     let values = items.iter().map(value).collect::<anyhow::Result<_>>()?;
-    Ok((answer.version.context("a list without a version")?, values))
+    Ok((response.version.context("missing version")?, values))
 }

@@ -1,4 +1,4 @@
-//! A client that changes what others watch.
+//! A client that writes the watched resources.
 
 use std::collections::BTreeMap;
 
@@ -6,24 +6,22 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{Answer, Call, ELSEWHERE, KEYS, MESH, understood};
+use super::{Call, KEYS, MESH, Response, UNWATCHED_MESH, parse_outcome};
 use crate::client::{self, Client};
-use crate::draw::Draw;
 use crate::history::Micros;
+use crate::rng::Rng;
 use crate::workload::{Context, pace, permission};
 
-/// Everybody writes what is watched, and then for two seconds only what is not, so that watches are told
-/// by marks how far they are, in microseconds.
+/// In the last 2 s of each cycle, only the unwatched mesh is written, to trigger progress events.
 const CYCLE: Micros = 6_000_000;
 const QUIET_FROM: Micros = 4_000_000;
-/// The most resources in a transaction.
-const MOST: u64 = 4;
+const MAX_TXN_KEYS: u64 = 4;
 
 pub(super) struct Writer {
     context: Context,
     name: String,
     written: u64,
-    draw: Draw,
+    rng: Rng,
     client: Client,
 }
 
@@ -31,7 +29,7 @@ impl Writer {
     pub(super) fn new(context: &Context, node: &str, number: usize) -> Self {
         let name = format!("{node}/{number}");
         Self {
-            draw: Draw::new(context.seed, &format!("watch {name}")),
+            rng: Rng::new(context.seed, &format!("watch {name}")),
             client: Client::new(context.cluster.clone(), node),
             context: context.clone(),
             name,
@@ -39,54 +37,54 @@ impl Writer {
         }
     }
 
-    pub(super) async fn work(mut self, stop: CancellationToken) -> anyhow::Result<()> {
+    pub(super) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
         while !stop.is_cancelled() {
             let call = match self.context.recorder.now() % CYCLE {
-                at if at < QUIET_FROM => self.choose(),
-                _ => Call::PutElsewhere { value: self.fresh() },
+                at if at < QUIET_FROM => self.next_call(),
+                _ => Call::PutUnwatched { value: self.next_value() },
             };
             let (recorder, node) = (&self.context.recorder, self.client.node());
-            let begun = recorder.begin(&self.name, node, call.class(), call.clone());
-            let answered = self.client.call(http(&call)).await;
-            let outcome = understood(client::of_write(answered), |answer| {
-                Ok(Answer::Written { version: answer.version.context("no version")? })
+            let pending = recorder.begin(&self.name, node, call.class(), call.clone());
+            let result = self.client.call(to_request(&call)).await;
+            let outcome = parse_outcome(client::write_outcome(result), |response| {
+                Ok(Response::Written { version: response.version.context("missing version")? })
             });
-            let ended = self.context.recorder.end(begun, outcome)?;
-            let done = ended.outcome.answer().is_some();
-            pace(&mut self.draw, done, &stop).await;
+            let op = self.context.recorder.end(pending, outcome)?;
+            let done = op.outcome.response().is_some();
+            pace(&mut self.rng, done, &stop).await;
         }
         Ok(())
     }
 
-    fn choose(&mut self) -> Call {
-        let key = self.key();
-        match self.draw.below(100) {
+    fn next_call(&mut self) -> Call {
+        let key = self.random_key();
+        match self.rng.below(100) {
             0..20 => Call::Delete { key },
             20..40 => {
-                let mut values = BTreeMap::from([(key, self.fresh())]);
-                for _ in 1..self.draw.between(2, MOST) {
-                    let key = self.key();
-                    let value = self.fresh();
+                let mut values = BTreeMap::from([(key, self.next_value())]);
+                for _ in 1..self.rng.between(2, MAX_TXN_KEYS) {
+                    let key = self.random_key();
+                    let value = self.next_value();
                     values.insert(key, value);
                 }
                 Call::PutAll { values }
             }
-            _ => Call::Put { key, value: self.fresh() },
+            _ => Call::Put { key, value: self.next_value() },
         }
     }
 
-    fn key(&mut self) -> String {
-        format!("key-{}", self.draw.below(KEYS))
+    fn random_key(&mut self) -> String {
+        format!("key-{}", self.rng.below(KEYS))
     }
 
-    /// A value that nobody wrote before.
-    fn fresh(&mut self) -> String {
+    /// Returns a globally unique value.
+    fn next_value(&mut self) -> String {
         self.written += 1;
         format!("{}-{}", self.name.replace('/', "-"), self.written)
     }
 }
 
-fn http(call: &Call) -> client::Call {
+fn to_request(call: &Call) -> client::Call {
     match call {
         Call::Put { key, value } => {
             let (path, body) = permission(MESH, key, "watch", value);
@@ -98,8 +96,8 @@ fn http(call: &Call) -> client::Call {
             let operations: Vec<Value> = values.iter().map(put).collect();
             client::Call::post("/_transactions", json!({"operations": operations}))
         }
-        Call::PutElsewhere { value } => {
-            let (path, body) = permission(ELSEWHERE, "any", "watch", value);
+        Call::PutUnwatched { value } => {
+            let (path, body) = permission(UNWATCHED_MESH, "any", "watch", value);
             client::Call::put(path, body)
         }
         Call::Watch { .. } | Call::List => client::Call::get("/"),

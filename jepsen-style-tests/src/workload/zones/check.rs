@@ -1,34 +1,34 @@
-//! The verdicts on what zones showed.
+//! Checkers for the `zones` workload.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::{Answer, Call, Op};
+use super::{Call, Op, Response};
 use crate::history::{self, Micros, Outcome};
-use crate::run::{FaultEvent, Folder};
-use crate::verdict::{Finding, Verdict};
+use crate::run::{FaultEvent, RunDir};
+use crate::verdict::{CheckResult, Verdict};
 
-/// Fewer acknowledged writes, or views of a zone, say nothing.
-const ENOUGH: usize = 20;
+/// With fewer acknowledged writes or views per zone, the result is undecided.
+const MIN_OPERATIONS: usize = 20;
 
-pub(super) fn check(folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-    let folder = Folder::open(folder);
-    let mut ops: Vec<Op> = history::read_classes(&folder.history(), &Call::CLASSES)?;
+pub(super) fn check(dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+    let dir = RunDir::open(dir);
+    let mut ops: Vec<Op> = history::read_classes(&dir.history(), &Call::CLASSES)?;
     ops.sort_by_key(|op| op.start);
-    Ok(vec![views(&ops), equal(&ops), fences(&ops, &folder.faults()?)])
+    Ok(vec![check_views(&ops), check_convergence(&ops), check_fencing(&ops, &dir.faults()?)])
 }
 
-/// What writers tried with one key.
+/// The writes attempted on one key.
 #[derive(Debug, Default)]
-struct Tried<'a> {
+struct KeyWrites<'a> {
     /// By value.
     puts: BTreeMap<u64, &'a Op>,
-    /// The first deletion that was not refused.
+    /// The first delete that was not rejected.
     deleted: Option<&'a Op>,
 }
 
-fn tried(ops: &[Op]) -> BTreeMap<&str, Tried<'_>> {
-    let mut keys = BTreeMap::<&str, Tried<'_>>::new();
+fn writes_by_key(ops: &[Op]) -> BTreeMap<&str, KeyWrites<'_>> {
+    let mut keys = BTreeMap::<&str, KeyWrites<'_>>::new();
     for op in ops {
         match (&op.call, &op.outcome) {
             (Call::Put { key, value }, _) => {
@@ -43,180 +43,185 @@ fn tried(ops: &[Op]) -> BTreeMap<&str, Tried<'_>> {
     keys
 }
 
-/// What a reader has seen at a control plane so far.
+/// The state observed so far on one control plane.
 #[derive(Debug, Default)]
-struct Seen<'a> {
+struct ReaderState<'a> {
     views: usize,
     version: Option<(u64, u64)>,
-    /// The last value of each key, none once it was gone, and the view that showed it.
+    /// The last value of each key (`None` once deleted) and the ID of the view that returned it.
     keys: BTreeMap<&'a str, (Option<u64>, u64)>,
 }
 
-type Wrong = (String, Vec<u64>);
+type Violation = (String, Vec<u64>);
 
-/// Never back, no phantom deletion, nothing that nobody wrote.
-fn views(ops: &[Op]) -> Verdict {
-    let tried = tried(ops);
-    // By control plane: of several in one zone, one may be behind another.
-    let mut zones = BTreeMap::<&str, Seen<'_>>::new();
-    let mut wrong: Option<Wrong> = None;
+/// Checks for regressions, phantom deletes and values that were never written.
+fn check_views(ops: &[Op]) -> Verdict {
+    let writes = writes_by_key(ops);
+    // Tracked per replica, since replicas of one zone may lag each other.
+    let mut zones = BTreeMap::<&str, ReaderState<'_>>::new();
+    let mut violation: Option<Violation> = None;
     let mut delays = Vec::new();
     for op in ops {
-        let (Call::View { zone }, Some(Answer::Viewed { version, changed, missing })) =
-            (&op.call, op.outcome.answer())
+        let (Call::View { zone }, Some(Response::Viewed { version, changed, missing })) =
+            (&op.call, op.outcome.response())
         else {
             continue;
         };
-        let seen = zones.entry(&op.node).or_default();
-        seen.views += 1;
-        let mut found = goes_back(seen, op, *version);
+        let state = zones.entry(&op.node).or_default();
+        state.views += 1;
+        let mut found = version_regression(state, op, *version);
         for (key, value) in changed {
-            let first = wrong_value(&tried, seen, op, (key, *value));
+            let first = invalid_value(&writes, state, op, (key, *value));
             found = found.or(first);
-            delays.extend(delay(&tried, op, key, *value));
-            seen.keys.insert(key, (Some(*value), op.id));
+            delays.extend(delay(&writes, op, key, *value));
+            state.keys.insert(key, (Some(*value), op.id));
         }
         for key in missing {
-            found = found.or_else(|| phantom(&tried, seen, op, key));
-            seen.keys.insert(key, (None, op.id));
+            found = found.or_else(|| phantom_delete(&writes, state, op, key));
+            state.keys.insert(key, (None, op.id));
         }
-        wrong = wrong.or_else(|| found.map(|(why, ids)| (format!("{zone}: {why}"), ids)));
+        violation =
+            violation.or_else(|| found.map(|(reason, ids)| (format!("{zone}: {reason}"), ids)));
     }
     let written =
-        ops.iter().filter(|op| matches!(op.outcome.answer(), Some(Answer::Written { .. })));
+        ops.iter().filter(|op| matches!(op.outcome.response(), Some(Response::Written { .. })));
     let written = written.count();
-    let finding = match wrong {
-        Some((why, operations)) => Finding::Violated { why, operations },
-        None if written < ENOUGH
+    let result = match violation {
+        Some((reason, operations)) => CheckResult::Violated { reason, operations },
+        None if written < MIN_OPERATIONS
             || zones.is_empty()
-            || zones.values().any(|z| z.views < ENOUGH) =>
+            || zones.values().any(|z| z.views < MIN_OPERATIONS) =>
         {
-            Finding::Undecided {
-                why: format!("{written} writes, {} control planes seen", zones.len()),
+            CheckResult::Undecided {
+                reason: format!(
+                    "only {written} writes and {} observed control planes",
+                    zones.len()
+                ),
             }
         }
-        None => Finding::Held,
+        None => CheckResult::Held,
     };
-    let views: usize = zones.values().map(|seen| seen.views).sum();
-    let mut figures = vec![
+    let views: usize = zones.values().map(|state| state.views).sum();
+    let mut stats = vec![
         ("acknowledged writes".to_owned(), written.to_string()),
         ("views".to_owned(), views.to_string()),
     ];
-    figures.extend(delay_figures(delays));
-    Verdict { checker: "zones never go back".to_owned(), finding, figures }
+    stats.extend(delay_stats(delays));
+    Verdict { checker: "zones never regress".to_owned(), result, stats }
 }
 
-fn goes_back(seen: &mut Seen<'_>, op: &Op, version: u64) -> Option<Wrong> {
-    let before = seen.version.replace((version, op.id));
+fn version_regression(state: &mut ReaderState<'_>, op: &Op, version: u64) -> Option<Violation> {
+    let before = state.version.replace((version, op.id));
     let (before, id) = before.filter(|(before, _)| *before > version)?;
-    Some((format!("its state goes back from version {before} to {version}"), vec![id, op.id]))
+    Some((format!("state regressed from version {before} to {version}"), vec![id, op.id]))
 }
 
-fn wrong_value(
-    tried: &BTreeMap<&str, Tried<'_>>,
-    seen: &Seen<'_>,
+fn invalid_value(
+    writes: &BTreeMap<&str, KeyWrites<'_>>,
+    state: &ReaderState<'_>,
     op: &Op,
     (key, value): (&str, u64),
-) -> Option<Wrong> {
-    let put = tried.get(key).and_then(|tried| tried.puts.get(&value));
+) -> Option<Violation> {
+    let put = writes.get(key).and_then(|writes| writes.puts.get(&value));
     let Some(put) = put.filter(|put| put.start <= op.end) else {
-        return Some((format!("{key} is {value}, which nobody had written"), vec![op.id]));
+        return Some((format!("{key} is {value}, which was never written"), vec![op.id]));
     };
-    if let Outcome::Refused { why } = &put.outcome {
-        let why = format!("{key} is {value}, which was refused ({why})");
-        return Some((why, vec![put.id, op.id]));
+    if let Outcome::Rejected { reason } = &put.outcome {
+        let reason = format!("{key} is {value}, which was rejected ({reason})");
+        return Some((reason, vec![put.id, op.id]));
     }
-    match seen.keys.get(key) {
+    match state.keys.get(key) {
         Some((Some(before), id)) if *before > value => {
-            Some((format!("{key} goes back from {before} to {value}"), vec![put.id, *id, op.id]))
+            Some((format!("{key} regressed from {before} to {value}"), vec![put.id, *id, op.id]))
         }
         Some((None, id)) => {
-            Some((format!("{key} was gone, and is there again"), vec![put.id, *id, op.id]))
+            Some((format!("{key} reappeared after deletion"), vec![put.id, *id, op.id]))
         }
         _ => None,
     }
 }
 
-fn phantom(
-    tried: &BTreeMap<&str, Tried<'_>>,
-    seen: &Seen<'_>,
+fn phantom_delete(
+    writes: &BTreeMap<&str, KeyWrites<'_>>,
+    state: &ReaderState<'_>,
     op: &Op,
     key: &str,
-) -> Option<Wrong> {
-    let deleted = tried.get(key).and_then(|tried| tried.deleted);
+) -> Option<Violation> {
+    let deleted = writes.get(key).and_then(|writes| writes.deleted);
     if deleted.is_some_and(|delete| delete.start <= op.end) {
         return None;
     }
-    let last = seen.keys.get(key).map(|(_, id)| *id);
-    let why = format!("{key} is gone, and nobody had deleted it");
-    Some((why, last.into_iter().chain([op.id]).collect()))
+    let last = state.keys.get(key).map(|(_, id)| *id);
+    let reason = format!("{key} disappeared without a delete");
+    Some((reason, last.into_iter().chain([op.id]).collect()))
 }
 
-/// From the acknowledgement of a write to the first view that shows it, where that came later.
-fn delay(tried: &BTreeMap<&str, Tried<'_>>, op: &Op, key: &str, value: u64) -> Option<Micros> {
-    let put = tried.get(key)?.puts.get(&value)?;
-    put.outcome.answer()?;
+/// Returns the time from a write's acknowledgment to the first view that includes it.
+fn delay(writes: &BTreeMap<&str, KeyWrites<'_>>, op: &Op, key: &str, value: u64) -> Option<Micros> {
+    let put = writes.get(key)?.puts.get(&value)?;
+    put.outcome.response()?;
     Some(op.end.saturating_sub(put.end))
 }
 
-fn delay_figures(mut delays: Vec<Micros>) -> Vec<(String, String)> {
+fn delay_stats(mut delays: Vec<Micros>) -> Vec<(String, String)> {
     delays.sort_unstable();
-    let at = |of_100: usize| delays.get((delays.len() * of_100 / 100).min(delays.len().max(1) - 1));
-    let shown = |name: &str, of_100| {
-        let millis = at(of_100)? / 1000;
-        Some((format!("acknowledged to seen in a zone, {name}"), format!("{millis} ms")))
+    let percentile =
+        |percent: usize| delays.get((delays.len() * percent / 100).min(delays.len().max(1) - 1));
+    let stat = |name: &str, percent| {
+        let millis = percentile(percent)? / 1000;
+        Some((format!("propagation latency, {name}"), format!("{millis} ms")))
     };
-    [shown("p50", 50), shown("p99", 99), shown("max", 100)].into_iter().flatten().collect()
+    [stat("p50", 50), stat("p99", 99), stat("max", 100)].into_iter().flatten().collect()
 }
 
-/// Whether each zone ended with what the global has.
-fn equal(ops: &[Op]) -> Verdict {
-    let mut finding = Finding::Undecided { why: "nothing was compared".to_owned() };
-    let mut figures = Vec::new();
+/// Checks that every zone converged with the global.
+fn check_convergence(ops: &[Op]) -> Verdict {
+    let mut result = CheckResult::Undecided { reason: "nothing was compared".to_owned() };
+    let mut stats = Vec::new();
     for op in ops {
         let Call::Compare { zone } = &op.call else { continue };
         match &op.outcome {
-            Outcome::Done { answer: Answer::Compared { resources, differences } } => {
-                figures.push((format!("resources compared in {zone}"), resources.to_string()));
+            Outcome::Done { response: Response::Compared { resources, differences } } => {
+                stats.push((format!("resources compared in {zone}"), resources.to_string()));
                 if let Some(first) = differences.first() {
-                    let why = format!("{zone}: {} differences: {first}", differences.len());
-                    finding = Finding::Violated { why, operations: vec![op.id] };
-                } else if !matches!(finding, Finding::Violated { .. }) && figures.len() == 1 {
-                    finding = Finding::Held;
+                    let reason = format!("{zone}: {} differences: {first}", differences.len());
+                    result = CheckResult::Violated { reason, operations: vec![op.id] };
+                } else if !matches!(result, CheckResult::Violated { .. }) && stats.len() == 1 {
+                    result = CheckResult::Held;
                 }
             }
             other => {
-                let why = format!("{zone} could not be compared: {other:?}");
+                let reason = format!("failed to compare {zone}: {other:?}");
                 return Verdict {
-                    checker: "zones equal".to_owned(),
-                    finding: Finding::Undecided { why },
-                    figures,
+                    checker: "zones converge".to_owned(),
+                    result: CheckResult::Undecided { reason },
+                    stats,
                 };
             }
         }
     }
-    Verdict { checker: "zones equal".to_owned(), finding, figures }
+    Verdict { checker: "zones converge".to_owned(), result, stats }
 }
 
-/// A zone refuses a global only where the globals lost what they had acknowledged.
-fn fences(ops: &[Op], faults: &[FaultEvent]) -> Verdict {
+/// Checks that zones fence only if the global lost acknowledged writes.
+fn check_fencing(ops: &[Op], faults: &[FaultEvent]) -> Verdict {
     let lost = faults.iter().any(|event| event.installed.is_some() && event.fault.loses_history());
-    let mut finding = Finding::Held;
+    let mut result = CheckResult::Held;
     let mut adopted = 0;
     for op in ops {
         let Call::Adopt { zone, reason } = &op.call else { continue };
         adopted += 1;
-        let why = match &op.outcome {
-            _ if !lost => format!("{zone} refused a global that had lost nothing: {reason}"),
+        let message = match &op.outcome {
+            _ if !lost => format!("{zone} fenced although the global lost no writes: {reason}"),
             Outcome::Done { .. } => continue,
-            Outcome::Refused { why } | Outcome::Unknown { why } => {
-                format!("{zone} could not be made to follow: {why}")
+            Outcome::Rejected { reason: message } | Outcome::Unknown { reason: message } => {
+                format!("{zone} failed to adopt the global: {message}")
             }
         };
-        finding = Finding::Violated { why, operations: vec![op.id] };
+        result = CheckResult::Violated { reason: message, operations: vec![op.id] };
     }
-    let figures = vec![("zones that were fenced and adopted".to_owned(), adopted.to_string())];
-    Verdict { checker: "fences".to_owned(), finding, figures }
+    let stats = vec![("adoptions".to_owned(), adopted.to_string())];
+    Verdict { checker: "fencing".to_owned(), result, stats }
 }
 
 #[cfg(test)]

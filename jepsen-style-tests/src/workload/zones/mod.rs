@@ -1,10 +1,9 @@
-//! `zones`: operators change policies at the globals, readers look at what each zone has of them. A
-//! zone never goes back, and loses nothing that was not deleted. Once all is healed it has what the
-//! global has, and the global has what the zone owns.
+//! The `zones` workload: writers change policies on the global while readers poll each zone. A zone
+//! must never regress or lose a resource that was not deleted. After healing, zones and global must
+//! converge in both directions.
 //!
-//! A key is a resource that one writer alone writes, with values that only rise, and that is never
-//! made again once it is deleted. After a write whose fate is not known its key is left alone: it
-//! may be done at any later time.
+//! Each key has a single writer and increasing values, and is never recreated. A key is abandoned
+//! after a write with an unknown outcome, which may still apply at any time.
 
 mod check;
 mod heal;
@@ -20,26 +19,25 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Context, Workload, apply, globals, mesh, permission, plain_mesh, recovery, requests, restore,
-    together,
+    Context, Workload, apply, create_mesh, globals, permission, plain_mesh, recovery, requests,
+    restore, run_all,
 };
 use crate::client::{self, Client};
-use crate::draw::Draw;
 use crate::history::{Operation, Outcome};
+use crate::rng::Rng;
 use crate::verdict::Verdict;
-pub(super) use heal::adopt_where_fenced;
+pub(super) use heal::adopt_fenced_zones;
 use view::Reader;
 
-/// Its resources are in a mesh without proxies: they change no traffic.
+/// A mesh without proxies, so that writes do not affect traffic.
 const MESH: &str = "zones";
 
-/// A writer keeps about so many keys.
+/// Approximate number of live keys per writer.
 const KEYS: usize = 30;
 
-/// Between two writes of a client.
-const WRITES: (u64, u64) = (20, 80);
+const WRITE_INTERVAL_MS: (u64, u64) = (20, 80);
 
-/// What a client asks.
+/// A client request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
 enum Call {
@@ -50,19 +48,19 @@ enum Call {
     Delete {
         key: String,
     },
-    /// Puts the mesh back that all globals have lost, so that there is something new that a zone
-    /// must not take.
+    /// Recreates the mesh after the global lost it, so that there are new writes that a fenced zone
+    /// must ignore.
     Restore,
-    /// What a zone's control plane has.
+    /// Reads the state of a zone control plane.
     View {
         zone: String,
     },
-    /// The zone is fenced, and its operator lets it follow.
+    /// Makes a fenced zone adopt the global.
     Adopt {
         zone: String,
         reason: String,
     },
-    /// At the end: what a zone and the global have of each other.
+    /// The final comparison between a zone and the global.
     Compare {
         zone: String,
     },
@@ -86,31 +84,31 @@ impl Call {
 /// Keys and values.
 type Values = BTreeMap<String, u64>;
 
-/// What it is told.
+/// The response to a [`Call`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
-enum Answer {
+enum Response {
     Written {
         version: Option<u64>,
     },
-    /// What differs from the same reader's last view of the zone.
+    /// The changes since this reader's previous view.
     Viewed {
-        /// The zone's own version of its state.
+        /// The zone's local state version.
         version: u64,
         changed: Values,
         missing: Vec<String>,
     },
     Adopted,
-    /// In words, what only one of both has, or has otherwise; empty if they are equal.
+    /// Descriptions of the differences; empty if the zone has converged.
     Compared {
         resources: usize,
         differences: Vec<String>,
     },
 }
 
-type Op = Operation<Call, Answer>;
+type Op = Operation<Call, Response>;
 
-/// The workload.
+/// The `zones` workload.
 pub(crate) struct Zones;
 
 #[async_trait]
@@ -122,83 +120,86 @@ impl Workload for Zones {
     async fn prepare(&self, context: &Context) -> anyhow::Result<()> {
         let (path, body) = requests::mesh();
         apply(context, &path, body).await?;
-        mesh(context, MESH).await?;
-        heal::await_equality(context, "the zones have what the global has, before any fault").await
+        create_mesh(context, MESH).await?;
+        heal::wait_for_convergence(context, "initial zone sync").await
     }
 
     async fn run(&self, context: &Context, stop: CancellationToken) -> anyhow::Result<()> {
         let mut clients: Vec<BoxFuture<'static, anyhow::Result<()>>> = Vec::new();
         for node in globals(&*context.cluster) {
-            let draw = Draw::new(context.seed, &format!("zones {node}"));
+            let rng = Rng::new(context.seed, &format!("zones {node}"));
             let client = Client::new(context.cluster.clone(), node);
             let writer =
-                Writer { draw, client, made: 0, value: 0, keys: Vec::new(), mesh_is_lost: false };
-            clients.push(Box::pin(writer.work(context.clone(), stop.clone())));
+                Writer { rng, client, created: 0, value: 0, keys: Vec::new(), mesh_is_lost: false };
+            clients.push(Box::pin(writer.run(context.clone(), stop.clone())));
         }
         for (zone, node) in requests::remotes(context) {
             let reader = Reader::new(context, zone, node.name);
-            clients.push(Box::pin(reader.work(context.clone(), stop.clone())));
+            clients.push(Box::pin(reader.run(context.clone(), stop.clone())));
         }
-        together(clients).await
+        run_all(clients).await
     }
 
     async fn finish(&self, context: &Context) -> anyhow::Result<()> {
         restore(context, &[requests::mesh(), plain_mesh(MESH)]).await?;
-        recovery::globals_agree(context, MESH).await?;
-        heal::await_equality(context, "each zone has what the global has, and it what they own")
-            .await?;
+        recovery::wait_for_globals(context, MESH).await?;
+        heal::wait_for_convergence(context, "zones and global converged").await?;
         heal::compare_all(context).await
     }
 
-    fn check(&self, folder: &Path) -> anyhow::Result<Vec<Verdict>> {
-        check::check(folder)
+    fn check(&self, dir: &Path) -> anyhow::Result<Vec<Verdict>> {
+        check::check(dir)
     }
 }
 
 struct Writer {
-    draw: Draw,
+    rng: Rng,
     client: Client,
-    made: u64,
+    created: u64,
     value: u64,
-    /// Those that are there, and whose every write has a known fate.
+    /// Live keys whose writes all have known outcomes.
     keys: Vec<String>,
     mesh_is_lost: bool,
 }
 
 impl Writer {
-    async fn work(mut self, context: Context, stop: CancellationToken) -> anyhow::Result<()> {
+    async fn run(mut self, context: Context, stop: CancellationToken) -> anyhow::Result<()> {
         while !stop.is_cancelled() {
-            let (call, new) =
-                if self.mesh_is_lost { (Call::Restore, false) } else { self.choose() };
+            let (call, is_new) =
+                if self.mesh_is_lost { (Call::Restore, false) } else { self.next_call() };
             let node = self.client.node().to_owned();
-            let begun = context.recorder.begin(&node, &node, call.class(), call.clone());
-            let outcome = self.ask(&call).await;
-            self.learn(&call, new, &outcome);
-            context.recorder.end(begun, outcome)?;
-            requests::pause(self.draw.between(WRITES.0, WRITES.1), &stop).await;
+            let pending = context.recorder.begin(&node, &node, call.class(), call.clone());
+            let outcome = self.execute(&call).await;
+            self.observe(&call, is_new, &outcome);
+            context.recorder.end(pending, outcome)?;
+            requests::sleep_or_stop(
+                self.rng.between(WRITE_INTERVAL_MS.0, WRITE_INTERVAL_MS.1),
+                &stop,
+            )
+            .await;
         }
         Ok(())
     }
 
-    /// A call, and whether its key is new.
-    fn choose(&mut self) -> (Call, bool) {
-        let many = self.keys.len() > KEYS;
-        if self.keys.is_empty() || (!many && self.draw.percent(30)) {
-            self.made += 1;
+    /// Returns the next call and whether it creates a key.
+    fn next_call(&mut self) -> (Call, bool) {
+        let at_capacity = self.keys.len() > KEYS;
+        if self.keys.is_empty() || (!at_capacity && self.rng.percent(30)) {
+            self.created += 1;
             self.value += 1;
-            let key = format!("{}-{}", self.client.node(), self.made);
+            let key = format!("{}-{}", self.client.node(), self.created);
             return (Call::Put { key, value: self.value }, true);
         }
-        let at = usize::try_from(self.draw.below(self.keys.len() as u64)).unwrap_or_default();
-        let key = self.keys[at].clone();
-        if many || self.draw.percent(15) {
+        let index = usize::try_from(self.rng.below(self.keys.len() as u64)).unwrap_or_default();
+        let key = self.keys[index].clone();
+        if at_capacity || self.rng.percent(15) {
             return (Call::Delete { key }, false);
         }
         self.value += 1;
         (Call::Put { key, value: self.value }, false)
     }
 
-    async fn ask(&mut self, call: &Call) -> Outcome<Answer> {
+    async fn execute(&mut self, call: &Call) -> Outcome<Response> {
         let http = match call {
             Call::Put { key, value } => {
                 let (path, body) = permission(MESH, key, "zones", &view::service(*value));
@@ -210,39 +211,39 @@ impl Writer {
                 client::Call::put(path, body)
             }
             Call::View { .. } | Call::Adopt { .. } | Call::Compare { .. } => {
-                return Outcome::Refused { why: "no writer asks that".to_owned() };
+                return Outcome::Rejected { reason: "not a write".to_owned() };
             }
         };
-        match client::of_write(self.client.call(http).await) {
-            Outcome::Done { answer } => {
-                Outcome::Done { answer: Answer::Written { version: answer.version } }
+        match client::write_outcome(self.client.call(http).await) {
+            Outcome::Done { response } => {
+                Outcome::Done { response: Response::Written { version: response.version } }
             }
-            Outcome::Refused { why } => Outcome::Refused { why },
-            Outcome::Unknown { why } => Outcome::Unknown { why },
+            Outcome::Rejected { reason } => Outcome::Rejected { reason },
+            Outcome::Unknown { reason } => Outcome::Unknown { reason },
         }
     }
 
-    /// What the outcome says about the key.
-    fn learn(&mut self, call: &Call, new: bool, outcome: &Outcome<Answer>) {
+    /// Updates the live keys from a call's outcome.
+    fn observe(&mut self, call: &Call, is_new: bool, outcome: &Outcome<Response>) {
         self.mesh_is_lost = match (call, outcome) {
-            (Call::Put { .. }, Outcome::Refused { why }) => why.starts_with("404 mesh"),
-            (Call::Restore, Outcome::Refused { .. }) => true,
+            (Call::Put { .. }, Outcome::Rejected { reason }) => reason.starts_with("404 mesh"),
+            (Call::Restore, Outcome::Rejected { .. }) => true,
             _ => false,
         };
         match (call, outcome) {
-            (Call::Put { key, .. }, Outcome::Done { .. }) if new => self.keys.push(key.clone()),
+            (Call::Put { key, .. }, Outcome::Done { .. }) if is_new => self.keys.push(key.clone()),
             (Call::Delete { key }, Outcome::Done { .. } | Outcome::Unknown { .. })
             | (Call::Put { key, .. }, Outcome::Unknown { .. }) => {
-                self.keys.retain(|kept| kept != key);
+                self.keys.retain(|k| k != key);
             }
-            // Gone at globals that were rolled back: it stays away, since it may not come again.
-            (Call::Delete { key }, Outcome::Refused { why }) if why.starts_with("404") => {
-                self.keys.retain(|kept| kept != key);
+            // The key was lost in a rollback. Abandon it, since keys are never recreated.
+            (Call::Delete { key }, Outcome::Rejected { reason }) if reason.starts_with("404") => {
+                self.keys.retain(|k| k != key);
             }
             _ => {}
         }
     }
 }
 
-/// Between two looks of a reader.
-const LOOKS: Duration = Duration::from_millis(100);
+/// Interval between a reader's views.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);

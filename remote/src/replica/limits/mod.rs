@@ -1,7 +1,7 @@
 //! Per-client shares of the proxy port's limits.
 //!
 //! A request is attributed to a client from its headers, before any of its body is read. That only
-//! decides which budget pays for it: `proof` decides what the client may do.
+//! decides which budget pays for it: `authn` decides what the client may do.
 
 mod caller;
 mod requests;
@@ -20,27 +20,27 @@ use higuma_serve::axum::response::Response;
 
 use crate::zone::Zone;
 
-pub(crate) use caller::{Caller, Presented};
+pub(crate) use caller::{Caller, SignedCredential};
 pub(crate) use requests::Requests;
 
-/// Unauthenticated requests that are read at one time. They are read only so that the error and
-/// `inspect` can name the proxy.
+/// Maximum concurrent unauthenticated requests. They are read only so that the error and `inspect`
+/// can name the proxy.
 const UNAUTHENTICATED_REQUESTS: usize = 64;
 
-/// The most that is read from an unauthenticated client, and what an ADS stream may hold without
-/// being charged. Envoy's first request lists its extensions, which takes about half of this.
+/// Maximum bytes read from an unauthenticated client, and the free allowance of an ADS stream.
+/// Envoy's first request lists its extensions, which takes about half of this.
 const SMALL_BYTES: usize = 128 << 10;
 
 /// Bytes of request bodies, large ADS messages and unmatched subscriptions, for all clients.
 const MEMORY_BYTES: usize = 64 << 20;
 
-/// The least that a request is charged, so that their number is limited too.
+/// Minimum charge per request, which also limits the number of requests.
 const MIN_CHARGE: usize = 4 << 10;
 
 /// Charged for a body of unknown length. More than any handler reads.
 const MAX_CHARGE: usize = 3 * MAX_RESOURCE_BYTES;
 
-/// What the clients of one replica share.
+/// Budgets shared by the clients of one replica.
 pub(crate) struct Limits {
     unauthenticated: Budget,
     streams: Budget,

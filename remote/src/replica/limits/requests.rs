@@ -28,10 +28,10 @@ use crate::zone::Zone;
 /// gRPC's usual limit. A reconnecting proxy lists all its resources of a type in one message.
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
 
-/// The largest document, and everything else that Envoy says about itself.
+/// Fits the largest document and the rest of Envoy's node information.
 const MAX_NODE_BYTES: usize = MAX_RESOURCE_BYTES + SMALL_BYTES;
 
-/// The memory that a name takes besides its text.
+/// Memory overhead per resource name.
 const ENTRY_BYTES: usize = 64;
 
 /// The inbound half of an ADS stream.
@@ -79,7 +79,8 @@ impl Requests {
         })
     }
 
-    /// The next request, or `None` once the client has closed or lost the stream. Cancel safe.
+    /// Returns the next request, or `None` once the client has closed or lost the stream. Cancel
+    /// safe.
     pub(crate) async fn message(&mut self) -> Result<Option<DeltaDiscoveryRequest>, Status> {
         if self.partial.is_empty() {
             self.message_permit = None;
@@ -180,10 +181,10 @@ impl Drop for Requests {
     }
 }
 
-fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), Status> {
+fn check_size(subject: &str, bytes: usize, limit: usize) -> Result<(), Status> {
     if bytes > limit {
         return Err(Status::invalid_argument(format!(
-            "{what} has {bytes} bytes; the limit is {limit}"
+            "{subject} has {bytes} bytes; the limit is {limit}"
         )));
     }
     Ok(())
@@ -262,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_field_that_the_server_uses_is_decoded() {
+    fn decodes_all_used_fields() {
         let value = Value { kind: Some(Kind::StringValue("v".into())) };
         let metadata = Some(Struct { fields: [("k".into(), value)].into() });
         let request = DeltaDiscoveryRequest {

@@ -8,14 +8,14 @@ use higuma_model::{Document, Key, Snapshot};
 use higuma_serve::Budget;
 use tokio::time::Instant;
 
-/// What the control plane stores for a proxy besides its document: labels, insight and presence.
+/// Storage per proxy in addition to its document: labels, insight and presence.
 const OVERHEAD_BYTES: usize = 1 << 10;
 
-/// How long a reservation waits for its write, and how often stale ones are looked for.
+/// Lifetime of an unwritten reservation, and the interval between sweeps.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// What each client registered through this replica. A registration outlives its stream, so it is
-/// charged for as long as it is stored.
+/// Storage used by each client's registrations through this replica. A registration outlives its
+/// stream, so it is charged for as long as it is stored.
 #[derive(Default)]
 pub(super) struct Ledger(Mutex<Accounts>);
 
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_is_charged_for_as_long_as_its_proxies_are_stored() {
+    fn charges_client_while_proxies_are_stored() {
         let proxy =
             |at: usize| dataplane(&format!("p{at}")).label("a", &"x".repeat(20_000)).inbound(80);
         let (ledger, start, empty) = (Ledger::default(), Instant::now(), snapshot([]));
@@ -103,7 +103,7 @@ mod tests {
         assert_eq!((0..20).filter(|at| reserve("greedy", *at, &empty, 0)).count(), 9);
         let stored = snapshot((0..9).map(|at| proxy(at).resource(Owner::zone("east"), 1)));
         assert!(!reserve("greedy", 9, &stored, 1));
-        assert!(reserve("web", 99, &stored, 1), "another client still has room");
+        assert!(reserve("web", 99, &stored, 1), "another client still has capacity");
         assert!(reserve("greedy", 0, &stored, 1), "a registered proxy can reconnect");
         assert!(reserve("greedy", 9, &empty, 2), "removed proxies are no longer charged");
     }

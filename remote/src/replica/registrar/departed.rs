@@ -1,5 +1,5 @@
-//! Removes a silent proxy early if its credential is revoked, so that it is not kept as a last resort. Only the
-//! replica that held its stream knows the credential. Pure.
+//! Early removal of silent proxies with revoked credentials, so that they are not kept as a last
+//! resort. Only the replica that held the stream knows the credential. Performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -7,36 +7,37 @@ use higuma_model::spec::Presence;
 use higuma_model::{Check, Key, Operation, Snapshot};
 
 use super::plan::{Plan, insight_key};
-use super::presence::shown;
-use crate::replica::live::{LiveProxies, LiveProxy};
+use super::presence::format_stream_id;
+use crate::replica::connected::{ConnectedProxy, ProxyTable};
 
 /// The registered proxies whose last stream ended at this replica.
 #[derive(Default)]
-pub(super) struct Departed {
-    live: LiveProxies,
-    proxies: BTreeMap<Key, LiveProxy>,
+pub(super) struct DepartedProxies {
+    connected: ProxyTable,
+    proxies: BTreeMap<Key, ConnectedProxy>,
 }
 
-impl Departed {
+impl DepartedProxies {
     /// Adds the deletions to a plan.
     pub(super) fn evict(
         &mut self,
-        live: &LiveProxies,
+        connected: &ProxyTable,
         snapshot: &Snapshot,
-        is_revoked: impl Fn(&LiveProxy) -> bool,
+        is_revoked: impl Fn(&ConnectedProxy) -> bool,
         plan: &mut Plan,
     ) {
-        for key in live.changed_since(&self.live) {
-            match (self.live.get(&key), live.get(&key)) {
+        for key in connected.changed_since(&self.connected) {
+            match (self.connected.get(&key), connected.get(&key)) {
                 (Some(proxy), None) => self.proxies.insert(key, proxy.clone()),
                 _ => self.proxies.remove(&key),
             };
         }
-        self.live = live.clone();
+        self.connected = connected.clone();
         self.proxies.retain(|key, proxy| {
             let presence = snapshot.get(&Presence::key(key));
             let presence = presence.and_then(|presence| presence.decode::<Presence>().ok());
-            let has_moved = presence.is_some_and(|presence| presence.stream != shown(proxy.stream));
+            let has_moved =
+                presence.is_some_and(|presence| presence.stream != format_stream_id(proxy.stream));
             snapshot.get(key).is_some() && !has_moved
         });
         for (key, proxy) in &self.proxies {
@@ -61,27 +62,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revoked_proxy_is_removed_once_it_is_silent() {
+    fn removes_revoked_proxy_once_silent() {
         let web = || dataplane("web-1").tag("kuma.io/service", "web").inbound(80);
-        let [usual, silent] = [web(), web().label(labels::SILENT, "true")]
+        let [normal, silent] = [web(), web().label(labels::SILENT, "true")]
             .map(|web| snapshot([web.resource(Owner::zone("east"), 1)]));
-        let (mut connected, nobody) = (LiveProxies::default(), LiveProxies::default());
+        let (mut connected, empty) = (ProxyTable::default(), ProxyTable::default());
         let key = web().document().key();
-        connected.insert(key.clone(), LiveProxy::new(1, "i", web().document(), Timestamp(0)));
-        let mut departed = Departed::default();
-        for (what, live, state, revoked, removed) in [
-            ("connected", &connected, &usual, false, false),
-            ("may return with a new token", &nobody, &usual, true, false),
-            ("only silent", &nobody, &silent, false, false),
-            ("silent and revoked", &nobody, &silent, true, true),
+        connected.insert(key.clone(), ConnectedProxy::new(1, "i", web().document(), Timestamp(0)));
+        let mut departed = DepartedProxies::default();
+        for (case, proxies, state, revoked, removed) in [
+            ("connected", &connected, &normal, false, false),
+            ("may return with a new token", &empty, &normal, true, false),
+            ("only silent", &empty, &silent, false, false),
+            ("silent and revoked", &empty, &silent, true, true),
             ("reconnected", &connected, &silent, true, false),
         ] {
             let mut plan = Plan::default();
-            departed.evict(live, state, |_| revoked, &mut plan);
+            departed.evict(proxies, state, |_| revoked, &mut plan);
             assert_eq!(
                 plan.operations.contains(&Operation::Delete(key.clone())),
                 removed,
-                "{what}"
+                "{case}"
             );
         }
     }

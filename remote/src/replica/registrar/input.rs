@@ -1,10 +1,10 @@
-//! Records what is read to plan a proxy, so that it is planned again exactly when that changes.
+//! Read tracking for the planner, so that a proxy is replanned exactly when its inputs change.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use higuma_model::{Check, Key, Operation, Refusal, Resource, Snapshot};
+use higuma_model::{ApplyRejection, Check, Key, Operation, Resource, Snapshot};
 
 use crate::replica::quota;
 
@@ -24,35 +24,36 @@ impl<'a> Input<'a> {
         self.state.get(key)
     }
 
-    /// A snapshot of only these resources, for functions that take one.
+    /// Returns a snapshot of only these resources.
     pub(super) fn subset(&self, keys: &[&Key]) -> Snapshot {
         let mut subset = Snapshot::new(self.state.cluster());
         keys.iter().filter_map(|key| self.get(key)).for_each(|found| subset.put(found.clone()));
         subset
     }
 
-    /// See [`quota::growth`]. Every write changes the total, so this is not recorded: retry a failure on a timer.
+    /// Calls [`quota::growth`]. Every write changes the total, so this read is not recorded: retry
+    /// a failure on a timer.
     pub(super) fn growth(
         &self,
         quota: u64,
-        others: u64,
+        pending: u64,
         operations: &[Operation],
-    ) -> Result<u64, Refusal> {
-        quota::growth(self.state, quota, others, operations)
+    ) -> Result<u64, ApplyRejection> {
+        quota::growth(self.state, quota, pending, operations)
     }
 
-    /// A check that fails if there was an election since this state.
+    /// Returns a check that fails if there was an election since this state.
     pub(crate) fn same_epoch(&self) -> Option<Check> {
         self.state.epochs().next_back().map(|epoch| Check::Epoch(epoch.nonce))
     }
 
-    /// The keys read since the last call, including absent ones.
+    /// Returns the keys read since the last call, including absent ones.
     pub(super) fn take_reads(&self) -> BTreeSet<Key> {
         self.reads.take()
     }
 }
 
-/// What each proxy's last plan read, indexed both ways.
+/// The keys that each proxy's last plan read, indexed both ways.
 #[derive(Debug, Default)]
 pub(super) struct Dependencies {
     reads: BTreeMap<Key, Vec<Key>>,
@@ -73,7 +74,7 @@ impl Dependencies {
         }
     }
 
-    /// The proxies whose plans read a resource.
+    /// Returns the proxies whose plans read a resource.
     pub(super) fn readers(&self, key: &Key) -> impl Iterator<Item = Key> {
         let from = self.readers.range((key.clone(), None)..);
         from.take_while(move |(read, _)| read == key).filter_map(|(_, proxy)| proxy.clone())

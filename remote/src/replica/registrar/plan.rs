@@ -1,5 +1,6 @@
-//! What is to be written so that the store agrees with the live proxies: each replica speaks for those that it holds,
-//! the leader also for those that nobody holds (`leader/gone.rs`, `leader/vips.rs`). Pure.
+//! Planning of the writes that reconcile the store with the connected proxies. Each replica plans
+//! for its own proxies; the leader also handles disconnected ones (`leader/gc.rs`) and VIPs
+//! (`leader/vips.rs`). Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,90 +14,92 @@ use higuma_model::{
     Admission, Check, Document, Draft, Key, Kind, KindSpec, Loopback, Operation, RequestId,
     Resource, Role, Snapshot, Timestamp, rfc3339,
 };
-use higuma_xds::{World, offered};
+use higuma_xds::{World, available_services};
 use imbl::OrdMap;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::input::{Dependencies, Input};
-use super::presence::shown;
-use crate::leader::vips::Waiting;
+use super::presence::format_stream_id;
+use crate::leader::vips::UnclaimedNames;
+use crate::replica::connected::{ConnectedProxy, ProxyTable};
 use crate::replica::health;
-use crate::replica::live::{LiveProxies, LiveProxy};
-use crate::replica::others::Standpoint;
+use crate::replica::peers::ReplicaView;
 use crate::view::View;
 
-/// How long a running proxy waits that could not be registered: there may be room later.
-const REFUSED_AGAIN: Duration = Duration::from_secs(5);
+/// Delay before retrying a registration that exceeded the quota.
+const QUOTA_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Since when registered proxies have no stream.
+/// The time at which each registered proxy lost its stream.
 type Absences = BTreeMap<Key, Instant>;
 
-/// What the registrar knows beside the state.
+/// In-memory state carried between plans.
 #[derive(Debug, Default)]
-pub(crate) struct Memory {
-    /// What was looked at last; none: all is to be looked at.
-    seen: Option<Seen>,
+pub(crate) struct PlannerState {
+    /// Inputs of the last plan; `None` forces a full replan.
+    last_inputs: Option<LastInputs>,
     dependencies: Dependencies,
     /// The VIPs that allocation last ran on; `None` if the services changed since.
     pub(crate) settled_vips: Option<OrdMap<Arc<str>, Arc<Vip>>>,
     pub(crate) absences: Absences,
-    /// When to look at a proxy again though nothing changes.
-    again: BTreeMap<Key, Instant>,
-    pub(crate) names: Waiting,
-    pub(crate) names_again: Option<Instant>,
-    /// The streams that were written down as the proxies' own. One that is not any more was taken over.
+    /// Times at which to replan proxies even if nothing changes.
+    deadlines: BTreeMap<Key, Instant>,
+    pub(crate) unclaimed_names: UnclaimedNames,
+    pub(crate) vip_deadline: Option<Instant>,
+    /// Streams that this replica recorded in a Presence. If the record now differs, another replica
+    /// took over.
     pub(super) claimed: BTreeMap<Key, u64>,
-    /// Tag sets that other zones are not told of.
-    not_offered: usize,
+    /// Number of tag sets not advertised to other zones.
+    omitted_tag_sets: usize,
 }
 
 #[derive(Debug)]
-struct Seen {
-    live: LiveProxies,
+struct LastInputs {
+    connected: ProxyTable,
     snapshot: Arc<Snapshot>,
     services: Services,
 }
 
-impl Memory {
-    /// The services of the last look.
+impl PlannerState {
+    /// Returns the services as of the last plan.
     pub(crate) fn services(&self) -> Option<&Services> {
-        self.seen.as_ref().map(|seen| &seen.services)
+        self.last_inputs.as_ref().map(|last_inputs| &last_inputs.services)
     }
 
-    /// What was planned is written.
-    pub(crate) fn written(&mut self, claims: Vec<(Key, u64)>) {
+    /// Records the claims of a plan that was written.
+    pub(crate) fn commit_claims(&mut self, claims: Vec<(Key, u64)>) {
         self.claimed.extend(claims);
     }
 
-    /// What was planned is not written: the next plan looks at everything.
-    pub(crate) fn forget(&mut self) {
-        self.seen = None;
+    /// Forces a full replan, for example after a failed write.
+    pub(crate) fn invalidate(&mut self) {
+        self.last_inputs = None;
     }
 }
 
-/// When and by whom a plan is made.
-pub(crate) struct Moment<'a> {
+/// The time and the replica for which a plan is computed.
+pub(crate) struct PlanContext<'a> {
     pub(crate) now: Instant,
-    /// Nobody is called offline before, unless its stream was seen.
+    /// End of the startup grace period. Until then, only proxies seen to disconnect are marked
+    /// offline.
     pub(crate) settled_at: Instant,
     pub(crate) time: Timestamp,
-    /// This process, in insights.
+    /// Instance ID of this process, recorded in insights.
     pub(crate) instance: &'a str,
-    /// What all resources may take, for proxies that are new.
+    /// State quota in bytes, enforced on new proxies.
     pub(crate) quota: u64,
-    /// Whether this replica speaks for proxies that nobody holds, and gives host names their addresses.
-    pub(crate) leads: bool,
-    /// None: it is the zone's only one.
-    pub(crate) replicas: Option<Standpoint>,
+    /// Whether this replica handles disconnected proxies and allocates VIPs.
+    pub(crate) is_leader: bool,
+    /// `None` in a single-replica zone.
+    pub(crate) replicas: Option<ReplicaView>,
 }
 
-/// One transaction, and when to look again.
+/// One transaction, and the time of the next plan.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) checks: Vec<Check>,
     pub(crate) operations: Vec<Operation>,
-    /// The streams that are written down with it.
+    /// The streams that the transaction claims.
     pub(crate) claims: Vec<(Key, u64)>,
     pub(crate) wake_at: Option<Instant>,
 }
@@ -104,82 +107,96 @@ pub(crate) struct Plan {
 pub(crate) fn plan(
     role: &Role,
     view: &View,
-    live: &LiveProxies,
-    memory: &mut Memory,
-    moment: &Moment<'_>,
+    connected: &ProxyTable,
+    state: &mut PlannerState,
+    context: &PlanContext<'_>,
 ) -> Plan {
-    let changed = look(view, live, memory, moment.now);
+    let changed = changed_proxies(view, connected, state, context.now);
     let snapshot = &Input::new(&view.snapshot);
-    let mut planner = Planner { role, snapshot, moment, memory, plan: Plan::default(), growth: 0 };
+    let mut planner = Planner { role, snapshot, context, state, plan: Plan::default(), growth: 0 };
     for key in &changed {
-        planner.memory.again.remove(key);
+        planner.state.deadlines.remove(key);
         // The name may have been written by an operator or another replica since the stream was admitted.
-        let covers =
-            |proxy: &LiveProxy| proxy.verified.principal().covers_stored(&snapshot.subset(&[key]));
-        match live.get(key).filter(|proxy| covers(proxy)) {
+        let covers = |proxy: &ConnectedProxy| {
+            proxy.verified.principal().covers_stored(&snapshot.subset(&[key]))
+        };
+        match connected.get(key).filter(|proxy| covers(proxy)) {
             Some(proxy) if !planner.holds(key, proxy) => {}
-            Some(proxy) if proxy.leaving => planner.leaves(key),
+            Some(proxy) if proxy.leaving => planner.deregister(key),
             Some(proxy) => {
-                planner.memory.absences.remove(key);
+                planner.state.absences.remove(key);
                 if key.kind() != Kind::ZoneIngress {
                     planner.register(key, proxy);
                 }
                 planner.claim(key, proxy);
             }
             None => {
-                planner.memory.claimed.remove(key);
-                if moment.leads { planner.absent(key) } else { planner.ended(key) }
+                planner.state.claimed.remove(key);
+                if context.is_leader {
+                    planner.handle_disconnected(key)
+                } else {
+                    planner.handle_stream_closed(key)
+                }
             }
         }
         let reads = snapshot.take_reads();
-        if live.get(key).is_some() || view.snapshot.get(key).is_some() {
-            planner.memory.dependencies.insert(key, reads);
+        if connected.get(key).is_some() || view.snapshot.get(key).is_some() {
+            planner.state.dependencies.insert(key, reads);
         } else {
-            planner.memory.dependencies.remove(key);
+            planner.state.dependencies.remove(key);
         }
     }
-    planner.register_ingresses(live, &view.world);
-    if moment.leads {
-        planner.give_names(&view.world);
+    planner.register_ingresses(connected, &view.world);
+    if context.is_leader {
+        planner.allocate_vips(&view.world);
     } else {
-        // A deadline left from leading would never be cleared, and would wake this in a loop.
-        (planner.memory.names, planner.memory.names_again) = Default::default();
-        planner.memory.settled_vips = None;
+        // A deadline left over from leadership would never be cleared and would cause a busy loop.
+        (planner.state.unclaimed_names, planner.state.vip_deadline) = Default::default();
+        planner.state.settled_vips = None;
     }
-    let again = planner.memory.again.values().chain(&planner.memory.names_again);
-    planner.plan.wake_at = again.min().copied();
+    let deadlines = planner.state.deadlines.values().chain(&planner.state.vip_deadline);
+    planner.plan.wake_at = deadlines.min().copied();
     planner.plan
 }
 
-/// The proxies whose input changed since the last plan, or whose deadline passed. Costs only the change.
-fn look(view: &View, live: &LiveProxies, memory: &mut Memory, now: Instant) -> BTreeSet<Key> {
+/// Returns the proxies whose inputs changed since the last plan, or whose deadline passed.
+/// Incremental.
+fn changed_proxies(
+    view: &View,
+    connected: &ProxyTable,
+    state: &mut PlannerState,
+    now: Instant,
+) -> BTreeSet<Key> {
     let snapshot = &view.snapshot;
-    let due = memory.again.iter().filter(|(_, at)| **at <= now).map(|(key, _)| key.clone());
+    let due = state.deadlines.iter().filter(|(_, at)| **at <= now).map(|(key, _)| key.clone());
     let mut proxies: BTreeSet<Key> = due.collect();
-    let services = match memory.seen.take() {
+    let services = match state.last_inputs.take() {
         None => {
-            (memory.dependencies, memory.settled_vips) = Default::default();
+            (state.dependencies, state.settled_vips) = Default::default();
             proxies.extend(snapshot.iter().filter_map(|resource| proxy_of(&resource.key)));
-            proxies.extend(live.keys().cloned());
-            Services::of(snapshot)
+            proxies.extend(connected.keys().cloned());
+            Services::from_snapshot(snapshot)
         }
-        Some(Seen { live: before, snapshot: earlier, mut services }) => {
-            proxies.extend(live.changed_since(&before));
+        Some(LastInputs { connected: before, snapshot: earlier, mut services }) => {
+            proxies.extend(connected.changed_since(&before));
             for key in snapshot.since(&earlier).keys() {
-                proxies.extend(memory.dependencies.readers(key).chain(proxy_of(key)));
-                let [old, new] = [&earlier, snapshot].map(|state| state.get(key).map(Arc::as_ref));
+                proxies.extend(state.dependencies.readers(key).chain(proxy_of(key)));
+                let [old, new] =
+                    [&earlier, snapshot].map(|source| source.get(key).map(Arc::as_ref));
                 if services.replace(old, new) {
-                    memory.settled_vips = None;
+                    state.settled_vips = None;
                 }
             }
             services
         }
     };
-    memory.seen = Some(Seen { live: live.clone(), snapshot: snapshot.clone(), services });
+    state.last_inputs =
+        Some(LastInputs { connected: connected.clone(), snapshot: snapshot.clone(), services });
     proxies
 }
 
-/// The proxy that a stored resource stands for. This defines which proxies exist, not what their plans depend on.
+/// Returns the proxy that a stored resource represents. This defines which proxies exist, not what
+/// their plans depend on.
 fn proxy_of(key: &Key) -> Option<Key> {
     match key.kind() {
         Kind::Dataplane | Kind::ZoneIngress => Some(key.clone()),
@@ -188,50 +205,50 @@ fn proxy_of(key: &Key) -> Option<Key> {
     }
 }
 
-/// A plan in the making.
+/// Builder of a [`Plan`].
 pub(crate) struct Planner<'a> {
     pub(crate) role: &'a Role,
     pub(crate) snapshot: &'a Input<'a>,
-    pub(crate) moment: &'a Moment<'a>,
-    pub(crate) memory: &'a mut Memory,
+    pub(crate) context: &'a PlanContext<'a>,
+    pub(crate) state: &'a mut PlannerState,
     pub(crate) plan: Plan,
-    /// Bytes that proxies add.
+    /// Bytes that the plan's registrations add.
     growth: u64,
 }
 
 impl Planner<'_> {
-    fn register(&mut self, key: &Key, proxy: &LiveProxy) {
+    fn register(&mut self, key: &Key, proxy: &ConnectedProxy) {
         let snapshot = &self.snapshot.subset(&[key, &Key::mesh_resource(key.mesh())]);
-        let (role, now) = (self.role, self.moment.time);
+        let (role, now) = (self.role, self.context.time);
         let id = RequestId { at: now, random: 0 };
-        // Its addresses were judged when its stream opened.
+        // The addresses were validated when the stream opened.
         let (strict, disable_mtls, loopback) = (false, false, Loopback::Allowed);
         let admission = Admission { snapshot, role, id, now, strict, disable_mtls, loopback };
         match admission.register(self.document(key, proxy)) {
             Ok(admitted) => {
                 if let Some(transaction) = admitted.transaction {
                     let operations = &transaction.operations;
-                    // Each had room when its stream opened; all together may have none.
-                    match self.snapshot.growth(self.moment.quota, self.growth, operations) {
+                    // Each proxy fit the quota when its stream opened, but together they may not.
+                    match self.snapshot.growth(self.context.quota, self.growth, operations) {
                         Ok(growth) => self.growth += growth,
-                        Err(why) => {
-                            self.again(key, self.moment.now + REFUSED_AGAIN);
-                            return tracing::warn!(proxy = %key, %why, "a proxy is not registered");
+                        Err(error) => {
+                            self.replan_at(key, self.context.now + QUOTA_RETRY_DELAY);
+                            return tracing::warn!(proxy = %key, %error, "failed to register proxy");
                         }
                     }
-                    self.unless_others_write(key.clone());
+                    self.require_unchanged(key.clone());
                     self.plan.checks.extend(transaction.checks);
                     self.plan.operations.extend(transaction.operations);
                 }
             }
-            Err(why) => {
-                tracing::warn!(proxy = %key, %why, "a running proxy can't be registered any more");
+            Err(error) => {
+                tracing::warn!(proxy = %key, %error, "connected proxy no longer passes admission");
                 return;
             }
         }
         let subscription = DiscoverySubscription {
-            id: shown(proxy.stream),
-            control_plane_instance_id: self.moment.instance.to_owned(),
+            id: format_stream_id(proxy.stream),
+            control_plane_instance_id: self.context.instance.to_owned(),
             connect_time: Some(rfc3339(proxy.connected)),
             ..DiscoverySubscription::default()
         };
@@ -239,54 +256,56 @@ impl Planner<'_> {
         self.put(key.mesh(), key.name(), &insight);
     }
 
-    /// What a proxy came with, and what is known of its applications. After a start that is what the state
-    /// says, until the proxy's process has spoken.
-    fn document(&mut self, key: &Key, proxy: &LiveProxy) -> Document {
-        let settled_at = self.moment.settled_at;
+    /// Returns a proxy's document with application health applied. After a restart, uses the stored
+    /// health until the agent reports.
+    fn document(&mut self, key: &Key, proxy: &ConnectedProxy) -> Document {
+        let settled_at = self.context.settled_at;
         let document = proxy.verified.document().unpack();
         if let Some(report) = &proxy.report {
             return health::apply(&document, report).unwrap_or(document);
         }
-        if self.moment.now < settled_at {
-            let known = self.snapshot.get(key).map(|stored| health::known(stored));
-            if let Some(document) = known.and_then(|known| health::apply(&document, &known)) {
-                self.again(key, settled_at);
+        if self.context.now < settled_at {
+            let last_report = self.snapshot.get(key).map(|stored| health::stored_report(stored));
+            if let Some(document) =
+                last_report.and_then(|last_report| health::apply(&document, &last_report))
+            {
+                self.replan_at(key, settled_at);
                 return document;
             }
         }
         document
     }
 
-    pub(crate) fn again(&mut self, key: &Key, at: Instant) {
-        let earliest = self.memory.again.entry(key.clone()).or_insert(at);
+    pub(crate) fn replan_at(&mut self, key: &Key, at: Instant) {
+        let earliest = self.state.deadlines.entry(key.clone()).or_insert(at);
         *earliest = at.min(*earliest);
     }
 
-    /// All ingresses of the zone say what other zones reach through them.
-    fn register_ingresses(&mut self, live: &LiveProxies, world: &World) {
-        let ingresses = live.ingresses().filter_map(|key| Some((key, live.get(key)?)));
+    /// Registers the ingresses with the services that they expose to other zones.
+    fn register_ingresses(&mut self, connected: &ProxyTable, world: &World) {
+        let ingresses = connected.ingresses().filter_map(|key| Some((key, connected.get(key)?)));
         let ingresses = ingresses.filter(|(key, proxy)| !proxy.leaving && self.holds(key, proxy));
         let ingresses: Vec<_> = ingresses.map(|(_, ingress)| ingress).collect();
         if ingresses.is_empty() {
             return;
         }
-        let offered = offered(world);
-        if offered.left_out > 0 && offered.left_out != self.memory.not_offered {
-            let (offered, left_out) = (offered.services.len(), offered.left_out);
+        let offered = available_services(world);
+        if offered.omitted > 0 && offered.omitted != self.state.omitted_tag_sets {
+            let (offered, omitted) = (offered.services.len(), offered.omitted);
             tracing::warn!(
                 offered,
-                left_out,
-                "an ingress can't say of so many tag sets: other zones do not reach those that are left \
-                 out; give services fewer or shorter tags"
+                omitted,
+                "too many tag sets for an ingress: other zones cannot reach the omitted \
+                 ones; use fewer or shorter tags"
             );
         }
-        self.memory.not_offered = offered.left_out;
+        self.state.omitted_tag_sets = offered.omitted;
         for ingress in ingresses {
             self.register_ingress(ingress, &offered.services);
         }
     }
 
-    fn register_ingress(&mut self, proxy: &LiveProxy, services: &[AvailableService]) {
+    fn register_ingress(&mut self, proxy: &ConnectedProxy, services: &[AvailableService]) {
         let spec = serde_json::Value::Object(proxy.verified.document().unpack().spec);
         match serde_json::from_value::<ZoneIngress>(spec) {
             Ok(mut ingress) => {
@@ -294,20 +313,20 @@ impl Planner<'_> {
                 ingress.available_services = services.to_vec();
                 self.put("", proxy.verified.document().name(), &ingress);
             }
-            Err(why) => {
-                tracing::warn!(name = proxy.verified.document().name(), %why, "unreadable ingress")
+            Err(error) => {
+                tracing::warn!(name = proxy.verified.document().name(), %error, "failed to decode ingress")
             }
         }
     }
 
-    /// A proxy of this zone that is in the state.
+    /// Returns whether the proxy is stored and belongs to this zone.
     pub(crate) fn is_registered(&self, key: &Key) -> bool {
         self.snapshot.get(key).is_some_and(|resource| resource.owner == self.role.owner())
     }
 
-    fn leaves(&mut self, key: &Key) {
+    fn deregister(&mut self, key: &Key) {
         if self.is_registered(key) {
-            self.unless_others_write(key.clone());
+            self.require_unchanged(key.clone());
             self.delete(key);
         }
     }
@@ -318,10 +337,10 @@ impl Planner<'_> {
         if self.snapshot.get(&insight).is_some() {
             self.plan.operations.push(Operation::Delete(insight));
         }
-        self.forget_presence(key);
+        self.delete_presence(key);
     }
 
-    /// Puts a resource unless it is there already; false: it is.
+    /// Adds a put unless an identical resource is stored. Returns whether it was added.
     pub(crate) fn put<T: KindSpec + Serialize>(
         &mut self,
         mesh: &str,
@@ -329,20 +348,20 @@ impl Planner<'_> {
         spec: &T,
     ) -> bool {
         match self.role.draft(mesh, name, spec) {
-            Ok(draft) if !stored(self.snapshot.get(&draft.key).map(AsRef::as_ref), &draft) => {
+            Ok(draft) if !is_stored(self.snapshot.get(&draft.key).map(AsRef::as_ref), &draft) => {
                 self.plan.operations.push(Operation::Put(draft));
                 true
             }
             Ok(_) => false,
             Err(violations) => {
-                tracing::error!(?violations, "the zone made a resource that is not valid");
+                tracing::error!(?violations, "generated an invalid resource");
                 false
             }
         }
     }
 }
 
-fn stored(resource: Option<&Resource>, draft: &Draft) -> bool {
+fn is_stored(resource: Option<&Resource>, draft: &Draft) -> bool {
     resource.is_some_and(|resource| {
         resource.spec == draft.spec
             && resource.labels == draft.labels
@@ -354,22 +373,22 @@ pub(crate) fn insight_key(proxy: &Key) -> Key {
     Key::new(Kind::DataplaneInsight, proxy.mesh(), proxy.name())
 }
 
-/// The insight with its subscriptions closed, if one is open that is over: it was a stream of this process; or `all` are,
-/// since earlier ones had their time to come back.
-pub(crate) fn closed(
+/// Returns the insight with the open subscriptions of this process closed, or those of every
+/// process if `all` is set. Returns `None` if nothing changes.
+pub(crate) fn close_subscriptions(
     insight: &Resource,
-    moment: &Moment<'_>,
+    context: &PlanContext<'_>,
     all: bool,
 ) -> Option<DataplaneInsight> {
     let mut insight: DataplaneInsight = insight.decode().ok()?;
-    let mut over = false;
+    let mut changed = false;
     for subscription in insight.subscriptions.iter_mut().filter(|s| s.is_open()) {
-        if all || subscription.control_plane_instance_id == moment.instance {
-            subscription.disconnect_time = Some(rfc3339(moment.time));
-            over = true;
+        if all || subscription.control_plane_instance_id == context.instance {
+            subscription.disconnect_time = Some(rfc3339(context.time));
+            changed = true;
         }
     }
-    over.then_some(insight)
+    changed.then_some(insight)
 }
 
 #[cfg(test)]

@@ -8,17 +8,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::replica::acks::Acks;
-use crate::replica::admission::Places;
+use crate::replica::admission::AddressIndex;
+use crate::replica::authn::DataplaneAuth;
+use crate::replica::connected::ConnectedProxies;
 use crate::replica::fanout::Fanout;
-use crate::replica::live::Live;
 use crate::replica::metrics::XdsMetrics;
-use crate::replica::proof::DataplaneAuth;
-use crate::start::Start;
+use crate::start::StartLatch;
 use crate::view::View;
 
-async fn zone(folder: &std::path::Path) -> Zone {
+async fn zone(dir: &std::path::Path) -> Zone {
     let store = Store::open(Options {
-        folder: folder.to_owned(),
+        data_dir: dir.to_owned(),
         node: 1,
         members: BTreeMap::from([(1, "127.0.0.1:1".to_owned())]),
         listener: None,
@@ -41,10 +41,10 @@ async fn zone(folder: &std::path::Path) -> Zone {
         expiries: Default::default(),
         rejected: Default::default(),
         quota: higuma_model::DEFAULT_QUOTA_BYTES,
-        start: Start::new(&Role::Standalone("east".into()), &store.snapshot()),
+        start: StartLatch::new(&Role::Standalone("east".into()), &store.snapshot()),
         store,
         views,
-        live: Live::new(8),
+        connected: ConnectedProxies::new(8),
         metrics: XdsMetrics::default(),
         fanout: Fanout::default(),
         acks: Acks::new(),
@@ -52,8 +52,8 @@ async fn zone(folder: &std::path::Path) -> Zone {
         uris: Vec::new(),
         instance: "i".into(),
         replicas: None,
-        places: Places::default(),
-        leads: watch::channel(None).1,
+        addresses: AddressIndex::default(),
+        leader_since: watch::channel(None).1,
         stop: CancellationToken::new(),
     }
 }
@@ -69,24 +69,24 @@ fn put(name: &str, bytes: usize) -> Operation {
 }
 
 #[tokio::test]
-async fn more_than_a_transaction_is_written_in_one_go() {
-    let folder = tempfile::tempdir().unwrap();
-    let zone = zone(folder.path()).await;
-    let names: Vec<_> = (0..=2 * MAX_OPERATIONS).map(|at| format!("p-{at:03}")).collect();
+async fn splits_writes_across_transactions() {
+    let dir = tempfile::tempdir().unwrap();
+    let zone = zone(dir.path()).await;
+    let names: Vec<_> = (0..=2 * MAX_OPERATIONS).map(|index| format!("p-{index:03}")).collect();
     let operations: Vec<_> = names.iter().map(|name| put(name, 1)).collect();
     let absent = operations.iter().filter_map(key).map(|key| Check::Absent(key.clone()));
     write(&zone, &absent.collect::<Vec<_>>(), operations.clone()).await.unwrap();
     let snapshot = zone.store.snapshot();
     assert!(snapshot.iter().map(|resource| resource.key.name()).eq(&names));
-    let taken = [Check::Absent(key(&operations[0]).unwrap().clone())];
-    assert!(write(&zone, &taken, operations).await.is_err(), "what a part rests on is checked");
+    let conflicting = [Check::Absent(key(&operations[0]).unwrap().clone())];
+    assert!(write(&zone, &conflicting, operations).await.is_err(), "checks apply to each batch");
     zone.store.shutdown().await;
 }
 
 #[tokio::test]
-async fn large_proxies_are_written_apart_and_one_too_large_stops_no_other() {
-    let folder = tempfile::tempdir().unwrap();
-    let zone = zone(folder.path()).await;
+async fn splits_large_proxies_and_skips_oversized() {
+    let dir = tempfile::tempdir().unwrap();
+    let zone = zone(dir.path()).await;
     let (large, too_large) = (900 << 10, 2 << 20);
     let operations = vec![put("a", large), put("b", too_large), put("c", large), put("d", large)];
     let version = write(&zone, &[], operations).await.unwrap();
@@ -95,6 +95,6 @@ async fn large_proxies_are_written_apart_and_one_too_large_stops_no_other() {
     let names: Vec<_> = snapshot.iter().map(|r| r.key.name().to_owned()).collect();
     assert_eq!(names, ["a", "c", "d"]);
     let versions: BTreeSet<u64> = snapshot.iter().map(|r| r.version).collect();
-    assert_eq!(versions.len(), 3, "two of them are more than a batch to the global holds");
+    assert_eq!(versions.len(), 3, "two of them exceed a KDS batch");
     zone.store.shutdown().await;
 }

@@ -1,6 +1,6 @@
-//! A disk in memory that, when its power is cut, drops, tears and reorders whatever was not
-//! synced: contents by sectors, names one by one. It can fail at a chosen operation. Operations
-//! are counted, so that a test can stop at each in turn.
+//! An in-memory disk that drops, tears and reorders unsynced changes on power loss: file contents
+//! by sector, directory operations individually. It counts operations, so a test can inject a fault
+//! at each one in turn.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +12,7 @@ use super::{Disk, DiskFile};
 /// A torn write ends at a multiple of this.
 const SECTOR_BYTES: usize = 512;
 
-/// splitmix64: the same numbers for the same seed, on every machine.
+/// A SplitMix64 generator, deterministic across platforms.
 pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
@@ -39,21 +39,21 @@ impl Random {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// The operation fails, the disk goes on. A write may have been done in part; what a sync was
-    /// to make durable is still seen, and gone after a power cut.
+    /// Only this operation fails. A failed write may be partial. After a failed sync, the data
+    /// stays readable but is lost on a power cut.
     Error,
-    /// This operation and all later ones fail, until the power comes back.
+    /// This and all later operations fail until the disk is power-cycled.
     PowerCut,
     /// The thread panics.
     Panic,
 }
 
-/// While it is held every operation waits.
-pub(crate) struct Held<'a> {
+/// A guard that blocks all disk operations while it is held.
+pub(crate) struct StallGuard<'a> {
     _shared: MutexGuard<'a, Shared>,
 }
 
-/// Handles share one disk. Those from before a power cut only fail.
+/// A shared handle to the disk. Handles created before a power cut fail every operation.
 #[derive(Clone)]
 pub(crate) struct LossyDisk {
     shared: Arc<Mutex<Shared>>,
@@ -68,26 +68,26 @@ pub(crate) struct LossyFile {
 struct Shared {
     random: Random,
     epoch: u64,
-    dead: bool,
-    /// Operations that change something, since the last power cut.
+    powered_off: bool,
+    /// Number of mutating operations since the last power cut.
     operations: u64,
     fault: Option<(u64, Fault)>,
     inodes: Vec<Inode>,
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
-    unsynced_names: Vec<Naming>,
+    unsynced_names: Vec<DirOp>,
 }
 
 #[derive(Default, Clone)]
 struct Inode {
-    /// As it is seen.
+    /// The contents visible to readers.
     bytes: Vec<u8>,
     durable: Vec<u8>,
     unsynced: Vec<(usize, Vec<u8>)>,
 }
 
 #[derive(Clone)]
-enum Naming {
+enum DirOp {
     Link(String, usize),
     Rename(String, String, usize),
     Unlink(String),
@@ -98,7 +98,7 @@ impl LossyDisk {
         let shared = Shared {
             random: Random(seed),
             epoch: 0,
-            dead: false,
+            powered_off: false,
             operations: 0,
             fault: None,
             inodes: Vec::new(),
@@ -109,27 +109,27 @@ impl LossyDisk {
         Self { shared: Arc::new(Mutex::new(shared)), epoch: 0 }
     }
 
-    /// The next operation but `after` runs into `fault`.
+    /// Injects `fault` after `after` more mutating operations.
     pub(crate) fn fail_after(&self, after: u64, fault: Fault) {
         let mut shared = self.lock();
         shared.fault = Some((shared.operations + after, fault));
     }
 
-    pub(crate) fn hold(&self) -> Held<'_> {
-        Held { _shared: self.lock() }
+    pub(crate) fn stall(&self) -> StallGuard<'_> {
+        StallGuard { _shared: self.lock() }
     }
 
     pub(crate) fn operations(&self) -> u64 {
         self.lock().operations
     }
 
-    /// Cuts the power and turns it on again: the disk as it is found then.
+    /// Cuts and restores the power, and returns a new handle.
     pub(crate) fn power_cycle(&self) -> Self {
         let mut shared = self.lock();
         let Shared { random, inodes, durable_names, unsynced_names, .. } = &mut *shared;
-        for naming in std::mem::take(unsynced_names) {
+        for op in std::mem::take(unsynced_names) {
             if random.chance(50) {
-                naming.apply(durable_names);
+                op.apply(durable_names);
             }
         }
         for inode in inodes.iter_mut() {
@@ -137,25 +137,25 @@ impl LossyDisk {
         }
         shared.names = shared.durable_names.clone();
         shared.epoch += 1;
-        (shared.dead, shared.operations, shared.fault) = (false, 0, None);
+        (shared.powered_off, shared.operations, shared.fault) = (false, 0, None);
         Self { shared: Arc::clone(&self.shared), epoch: shared.epoch }
     }
 
-    /// Whether its power was cut, and is not back.
+    /// Returns whether the power is currently off.
     #[cfg(feature = "simulation")]
-    pub(crate) fn is_dead(&self) -> bool {
-        self.lock().dead
+    pub(crate) fn is_powered_off(&self) -> bool {
+        self.lock().powered_off
     }
 
-    /// The process is gone, the machine stays: what was written is seen, synced or not.
+    /// Simulates a killed process: all writes remain visible, whether synced or not.
     pub(crate) fn process_killed(&self) -> Self {
         let mut shared = self.lock();
         shared.epoch += 1;
-        (shared.dead, shared.operations, shared.fault) = (false, 0, None);
+        (shared.powered_off, shared.operations, shared.fault) = (false, 0, None);
         Self { shared: Arc::clone(&self.shared), epoch: shared.epoch }
     }
 
-    /// Changes a file behind the log's back, durably.
+    /// Durably modifies a file, bypassing the log.
     pub(crate) fn tamper(&self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut shared = self.lock();
         let inode = shared.names[name];
@@ -165,13 +165,13 @@ impl LossyDisk {
         inode.unsynced.clear();
     }
 
-    /// A copy with a life of its own.
+    /// Returns an independent copy of the disk.
     pub(crate) fn fork(&self) -> Self {
         let shared = self.lock();
         let copy = Shared {
             random: Random(shared.random.0),
             epoch: self.epoch,
-            dead: false,
+            powered_off: false,
             operations: 0,
             fault: None,
             inodes: shared.inodes.clone(),
@@ -183,27 +183,27 @@ impl LossyDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().expect("invariant: nothing panics while it holds this lock")
+        self.shared.lock().expect("invariant: the lock is not poisoned")
     }
 
-    fn alive(&self) -> io::Result<MutexGuard<'_, Shared>> {
+    fn lock_powered(&self) -> io::Result<MutexGuard<'_, Shared>> {
         let shared = self.lock();
-        if shared.dead || shared.epoch != self.epoch {
+        if shared.powered_off || shared.epoch != self.epoch {
             return Err(io::Error::other("the power is off"));
         }
         Ok(shared)
     }
 
-    /// Counts an operation; says whether it runs into an error.
-    fn change(&self) -> io::Result<(MutexGuard<'_, Shared>, bool)> {
-        let mut shared = self.alive()?;
+    /// Counts a mutating operation and returns whether it must fail.
+    fn begin_mutation(&self) -> io::Result<(MutexGuard<'_, Shared>, bool)> {
+        let mut shared = self.lock_powered()?;
         let fault = shared.fault.filter(|(at, _)| *at == shared.operations);
         shared.operations += 1;
         match fault {
-            Some((_, Fault::PowerCut)) => shared.dead = true,
+            Some((_, Fault::PowerCut)) => shared.powered_off = true,
             Some((_, Fault::Panic)) => {
                 drop(shared);
-                panic!("a fault on purpose");
+                panic!("injected fault");
             }
             Some((_, Fault::Error)) | None => {}
         }
@@ -224,13 +224,13 @@ impl Shared {
         self.names.get(name).copied().ok_or_else(not_found)
     }
 
-    fn rename(&mut self, naming: Naming) {
-        naming.apply(&mut self.names);
-        self.unsynced_names.push(naming);
+    fn apply_dir_op(&mut self, op: DirOp) {
+        op.apply(&mut self.names);
+        self.unsynced_names.push(op);
     }
 }
 
-impl Naming {
+impl DirOp {
     fn apply(&self, names: &mut BTreeMap<String, usize>) {
         match self {
             Self::Link(name, inode) => {
@@ -248,34 +248,34 @@ impl Naming {
 }
 
 impl Inode {
-    /// Any sector of any write may have got through, in any order.
+    /// Persists a random subset of the unsynced sectors and drops the rest.
     fn lose_unsynced(&mut self, random: &mut Random) {
         let mut sectors = Vec::new();
-        for (at, bytes) in self.unsynced.drain(..) {
+        for (offset, bytes) in self.unsynced.drain(..) {
             let mut from = 0;
             while from < bytes.len() {
-                let to = ((at + from) / SECTOR_BYTES + 1) * SECTOR_BYTES - at;
+                let to = ((offset + from) / SECTOR_BYTES + 1) * SECTOR_BYTES - offset;
                 let to = to.min(bytes.len());
-                sectors.push((at + from, bytes[from..to].to_vec()));
+                sectors.push((offset + from, bytes[from..to].to_vec()));
                 from = to;
             }
         }
-        // Sometimes all of it, sometimes nothing, mostly a part.
+        // Usually persist some of the sectors, occasionally all or none.
         let percent = [0, 100, 50, 90, 10][random.below(5)];
-        for (at, bytes) in sectors {
+        for (offset, bytes) in sectors {
             if random.chance(percent) {
-                write(&mut self.durable, at, &bytes);
+                write(&mut self.durable, offset, &bytes);
             }
         }
         self.bytes.clone_from(&self.durable);
     }
 }
 
-fn write(file: &mut Vec<u8>, at: usize, bytes: &[u8]) {
-    if file.len() < at + bytes.len() {
-        file.resize(at + bytes.len(), 0);
+fn write(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+    if file.len() < offset + bytes.len() {
+        file.resize(offset + bytes.len(), 0);
     }
-    file[at..at + bytes.len()].copy_from_slice(bytes);
+    file[offset..offset + bytes.len()].copy_from_slice(bytes);
 }
 
 impl Disk for LossyDisk {
@@ -286,50 +286,50 @@ impl Disk for LossyDisk {
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.alive()?.names.keys().cloned().collect())
+        Ok(self.lock_powered()?.names.keys().cloned().collect())
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        let shared = self.alive()?;
+        let shared = self.lock_powered()?;
         Ok(shared.inodes[shared.inode(name)?].bytes.clone())
     }
 
     fn create(&self, name: &str) -> io::Result<LossyFile> {
-        let (mut shared, fails) = self.change()?;
+        let (mut shared, fails) = self.begin_mutation()?;
         if fails {
             return Err(eio());
         }
         let inode = shared.inodes.len();
         shared.inodes.push(Inode::default());
-        shared.rename(Naming::Link(name.into(), inode));
+        shared.apply_dir_op(DirOp::Link(name.into(), inode));
         Ok(LossyFile { disk: self.clone(), inode })
     }
 
     fn open(&self, name: &str) -> io::Result<LossyFile> {
-        let inode = self.alive()?.inode(name)?;
+        let inode = self.lock_powered()?.inode(name)?;
         Ok(LossyFile { disk: self.clone(), inode })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let (mut shared, fails) = self.change()?;
+        let (mut shared, fails) = self.begin_mutation()?;
         let inode = shared.inode(from)?;
         if !fails || shared.random.chance(50) {
-            shared.rename(Naming::Rename(from.into(), to.into(), inode));
+            shared.apply_dir_op(DirOp::Rename(from.into(), to.into(), inode));
         }
         if fails { Err(eio()) } else { Ok(()) }
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let (mut shared, fails) = self.change()?;
+        let (mut shared, fails) = self.begin_mutation()?;
         shared.inode(name)?;
         if !fails || shared.random.chance(50) {
-            shared.rename(Naming::Unlink(name.into()));
+            shared.apply_dir_op(DirOp::Unlink(name.into()));
         }
         if fails { Err(eio()) } else { Ok(()) }
     }
 
-    fn sync_names(&self) -> io::Result<()> {
-        let (mut shared, fails) = self.change()?;
+    fn sync_dir(&self) -> io::Result<()> {
+        let (mut shared, fails) = self.begin_mutation()?;
         if fails {
             return Err(eio());
         }
@@ -341,7 +341,7 @@ impl Disk for LossyDisk {
 
 impl DiskFile for LossyFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let (mut shared, fails) = self.disk.change()?;
+        let (mut shared, fails) = self.disk.begin_mutation()?;
         let written = if fails { shared.random.below(bytes.len() + 1) } else { bytes.len() };
         let bytes = &bytes[..written];
         let inode = &mut shared.inodes[self.inode];
@@ -351,7 +351,7 @@ impl DiskFile for LossyFile {
     }
 
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        let shared = self.disk.alive()?;
+        let shared = self.disk.lock_powered()?;
         let from = shared.inodes[self.inode].bytes.get(offset as usize..).unwrap_or_default();
         let found = from.get(..bytes.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         bytes.copy_from_slice(found);
@@ -359,24 +359,24 @@ impl DiskFile for LossyFile {
     }
 
     fn length(&self) -> io::Result<u64> {
-        Ok(self.disk.alive()?.inodes[self.inode].bytes.len() as u64)
+        Ok(self.disk.lock_powered()?.inodes[self.inode].bytes.len() as u64)
     }
 
-    fn forget_cached(&self) {}
+    fn drop_cache(&self) {}
 
     fn sync(&self) -> io::Result<()> {
-        let (mut shared, fails) = self.disk.change()?;
-        let dead = shared.dead;
+        let (mut shared, fails) = self.disk.begin_mutation()?;
+        let powered_off = shared.powered_off;
         let inode = &mut shared.inodes[self.inode];
-        if dead {
+        if powered_off {
             return Err(eio());
         }
-        // A failed sync leaves the pages clean: no later sync writes them.
+        // A failed sync marks the pages clean, so no later sync writes them.
         let unsynced = std::mem::take(&mut inode.unsynced);
         if fails {
             return Err(eio());
         }
-        unsynced.iter().for_each(|(at, bytes)| write(&mut inode.durable, *at, bytes));
+        unsynced.iter().for_each(|(offset, bytes)| write(&mut inode.durable, *offset, bytes));
         Ok(())
     }
 }

@@ -1,16 +1,16 @@
-//! What the log takes, and what it refuses before it writes.
+//! Tests for size limits and batch validation.
 
 use super::super::disk::lossy::Fault;
 use super::*;
 
 #[test]
-fn a_record_too_large_is_refused_before_anything_is_written() {
-    let (disk, mut log) = log_of(1, 10);
+fn rejects_oversized_record_before_writing() {
+    let (disk, mut log) = log_with_entries(1, 10);
     let before = disk.operations();
     let mut large = entry(1, 10);
-    large.absorb(entry(2, 4000));
+    large.append(entry(2, 4000));
     let error = log.commit(&large).unwrap_err().to_string();
-    assert_eq!(error, "a record of 4013 bytes is larger than the 1680 that the log takes");
+    assert_eq!(error, "a record of 4013 bytes exceeds the log's limit of 1680 bytes");
     let vote = log.commit(&batch(&[Record::Vote(&[1; 65])])).unwrap_err();
     assert!(matches!(vote, CommitError::TooLarge { bytes: 65, limit: 64 }), "{vote}");
     assert_eq!(disk.operations(), before);
@@ -20,10 +20,10 @@ fn a_record_too_large_is_refused_before_anything_is_written() {
 }
 
 #[test]
-fn a_long_batch_becomes_several_frames_each_synced() {
-    let (disk, mut log) = log_of(0, 0);
+fn splits_large_batch_into_synced_frames() {
+    let (disk, mut log) = log_with_entries(0, 0);
     let mut long = batch(&[Record::Vote(&[1; 64])]);
-    (0..20).for_each(|index| long.absorb(entry(index, 500)));
+    (0..20).for_each(|index| long.append(entry(index, 500)));
     let written = log.commit(&long).unwrap();
     assert!(written.syncs.len() >= 7, "{written:?}");
     drop(log);
@@ -32,32 +32,32 @@ fn a_long_batch_becomes_several_frames_each_synced() {
 }
 
 #[test]
-fn a_batch_with_a_hole_is_refused() {
-    let (disk, mut log) = log_of(3, 10);
+fn rejects_batch_with_index_gap() {
+    let (disk, mut log) = log_with_entries(3, 10);
     let before = disk.operations();
     let error = log.commit(&entry(5, 10)).unwrap_err().to_string();
-    assert_eq!(error, "the log must stay dense: entry 5 where 3 must follow");
+    assert_eq!(error, "log indexes must be contiguous: expected entry 3, found 5");
     assert_eq!(disk.operations(), before);
     log.commit(&entry(3, 10)).unwrap();
 }
 
 #[test]
-fn any_error_poisons() {
+fn io_error_poisons_log() {
     for step in 0..2 {
-        let (disk, mut log) = log_of(3, 10);
+        let (disk, mut log) = log_with_entries(3, 10);
         disk.fail_after(step, Fault::Error);
         let first = log.commit(&entry(3, 10)).unwrap_err();
         assert!(matches!(first, CommitError::Io { .. }), "{first}");
         let before = disk.operations();
         let second = log.commit(&entry(3, 10)).unwrap_err();
         assert_eq!(second.to_string(), format!("the log failed earlier: {first}"));
-        assert_eq!(disk.operations(), before, "nothing more is written");
+        assert_eq!(disk.operations(), before, "a poisoned log must not write");
     }
 }
 
 #[test]
-fn the_segment_size_may_change_between_starts() {
-    let (disk, log) = log_of(9, 300);
+fn segment_size_can_change_across_restarts() {
+    let (disk, log) = log_with_entries(9, 300);
     drop(log);
     let options = Options { segment_bytes: 4096, ..SMALL };
     let (mut log, _) = open(&disk, options, true).unwrap();

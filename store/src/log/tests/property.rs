@@ -1,14 +1,14 @@
-//! Nothing acknowledged is ever lost, and what a crash leaves always opens.
+//! Randomized crash tests: acknowledged records are never lost, and the log always reopens.
 
 use super::super::disk::lossy::Fault;
 use super::*;
 
-/// Disks, each with a history of its own.
+/// Number of independent runs, each with its own disk.
 const SEEDS: u64 = 1500;
-/// Starts of the process in one history.
-const LIVES: usize = 12;
+/// Process starts per run.
+const RESTARTS: usize = 12;
 
-fn any_batch(random: &mut Random, contents: &Contents) -> Batch {
+fn random_batch(random: &mut Random, contents: &Contents) -> Batch {
     let mut batch = Batch::default();
     let mut last = contents.last();
     for _ in 0..=random.below(6) {
@@ -25,7 +25,7 @@ fn any_batch(random: &mut Random, contents: &Contents) -> Batch {
             }
             3 if random.chance(30) => {
                 let Some(index) = last else { continue };
-                // Now and then past the end, as after a snapshot from the leader.
+                // Occasionally purge past the end, as after installing a snapshot.
                 let index = if random.chance(20) { index + 5 } else { index.saturating_sub(3) };
                 if Some(index) <= contents.purged {
                     continue;
@@ -45,9 +45,9 @@ fn any_batch(random: &mut Random, contents: &Contents) -> Batch {
     batch
 }
 
-/// The batch that was being written may have got through up to any of its records.
-fn is_possible(found: &Contents, known: &Contents, in_flight: &Batch) -> bool {
-    let mut possible = known.clone();
+/// Returns whether `found` is the acknowledged contents plus a prefix of the in-flight batch.
+fn is_possible(found: &Contents, acked: &Contents, in_flight: &Batch) -> bool {
+    let mut possible = acked.clone();
     if *found == possible {
         return true;
     }
@@ -57,69 +57,70 @@ fn is_possible(found: &Contents, known: &Contents, in_flight: &Batch) -> bool {
     })
 }
 
-fn live_and_die(seed: u64, options: Options) {
+fn run_crash_cycles(seed: u64, options: Options) {
     let mut random = Random(seed);
     let mut disk = LossyDisk::new(seed ^ 0xdead);
-    let (mut known, mut in_flight) = (Contents::default(), Batch::default());
-    let mut existing = false;
-    for life in 0..LIVES {
+    let (mut acked, mut in_flight) = (Contents::default(), Batch::default());
+    let mut must_exist = false;
+    for restart in 0..RESTARTS {
         let fault = if random.chance(70) { Fault::PowerCut } else { Fault::Error };
         let faulty_start = random.chance(30);
         if faulty_start {
             disk.fail_after(random.below(10) as u64, fault);
         }
-        match open(&disk, options, existing) {
+        match open(&disk, options, must_exist) {
             Ok((mut log, found)) => {
                 assert!(
-                    is_possible(&found, &known, &in_flight),
-                    "seed {seed}, life {life}: last {:?}, known {:?}, in flight {} records",
+                    is_possible(&found, &acked, &in_flight),
+                    "seed {seed}, restart {restart}: last {:?}, acked {:?}, in flight {} \
+                     records",
                     found.last(),
-                    known.last(),
+                    acked.last(),
                     in_flight.len(),
                 );
-                (known, in_flight, existing) = (found, Batch::default(), true);
+                (acked, in_flight, must_exist) = (found, Batch::default(), true);
                 if !faulty_start {
                     disk.fail_after(random.below(60) as u64, fault);
                 }
                 for _ in 0..random.below(25) {
-                    let next = any_batch(&mut random, &known);
+                    let next = random_batch(&mut random, &acked);
                     if log.commit(&next).is_err() {
                         in_flight = next;
                         let error = log.commit(&entry(0, 1)).map(drop);
-                        assert!(matches!(error, Err(CommitError::Failed(_))), "seed {seed}");
+                        assert!(matches!(error, Err(CommitError::Poisoned(_))), "seed {seed}");
                         break;
                     }
-                    known.apply_all(&next);
+                    acked.apply_all(&next);
                 }
             }
             Err(OpenError::Io { .. }) if faulty_start => {}
-            Err(error) => panic!("seed {seed}, life {life}: does not open: {error}"),
+            Err(error) => panic!("seed {seed}, restart {restart}: failed to open: {error}"),
         }
         disk = if random.chance(75) { disk.power_cycle() } else { disk.process_killed() };
     }
 }
 
 #[test]
-fn loses_nothing_acknowledged_and_always_opens() {
+fn acknowledged_records_survive_crashes() {
     for seed in seeds(SEEDS) {
-        live_and_die(seed, SMALL);
+        run_crash_cycles(seed, SMALL);
     }
 }
 
 #[test]
-fn loses_nothing_acknowledged_with_segments_prepared_ahead() {
+fn acknowledged_records_survive_crashes_with_preallocation() {
     for seed in seeds(SEEDS / 4) {
-        live_and_die(seed, Options { prepare_ahead: true, ..SMALL });
+        run_crash_cycles(seed, Options { preallocate: true, ..SMALL });
     }
 }
 
-/// The disk must be able to lose what is not synced, or the tests above say nothing.
+/// The tests above are vacuous unless the disk really loses unsynced data.
 #[test]
-fn the_disk_bites() {
+fn lossy_disk_loses_unsynced_writes() {
     let lost = (0..20).filter(|seed| {
         let disk = LossyDisk::new(*seed);
         let file = disk.create("a").unwrap();
-        disk.sync_names().unwrap();
+        disk.sync_dir().unwrap();
         file.write_at(&[1; 4096], 0).unwrap();
         disk.power_cycle().read("a").unwrap() != [1; 4096]
     });
@@ -127,33 +128,33 @@ fn the_disk_bites() {
 }
 
 #[test]
-fn damage_in_the_acknowledged_middle_is_refused() {
+fn rejects_corruption_in_acknowledged_frames() {
     for seed in 0..100 {
         let mut random = Random(seed);
-        let (disk, log) = log_of(4 + random.below(20) as u64, 1 + random.below(900));
+        let (disk, log) = log_with_entries(4 + random.below(20) as u64, 1 + random.below(900));
         drop(log);
-        // Any byte of any frame but the very last one.
+        // Pick any byte of any frame except the last.
         let names = disk.list().unwrap();
         let mut spans: Vec<_> = names
             .iter()
-            .filter(|name| segment::seq(name).is_some())
+            .filter(|name| segment::parse_seq(name).is_some())
             .flat_map(|name| frames(&disk, name).into_iter().map(move |f| (name, f)))
             .collect();
         spans.pop();
         let (name, (start, frame)) = &spans[random.below(spans.len())];
-        let at = start + random.below(frame.end - start);
+        let offset = start + random.below(frame.end - start);
         let zeroed = random.chance(30);
         disk.tamper(name, |bytes| {
             if zeroed {
                 bytes[*start..frame.end].fill(0);
             } else {
-                bytes[at] ^= 1 << random.below(8);
+                bytes[offset] ^= 1 << random.below(8);
             }
         });
         let error = open(&disk, SMALL, true).map(|(_, contents)| contents.last());
         assert!(
-            matches!(error, Err(OpenError::Damaged { .. })),
-            "seed {seed}: {name} at {at}: {error:?}"
+            matches!(error, Err(OpenError::Corrupt { .. })),
+            "seed {seed}: {name} at {offset}: {error:?}"
         );
     }
 }

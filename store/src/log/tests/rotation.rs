@@ -1,16 +1,16 @@
-//! Rotation and purge, cut short or failing at each of their steps.
+//! Tests that inject a fault at each step of rotation and purging.
 
 use super::super::disk::lossy::Fault;
 use super::*;
 
-/// Power comes back to a different disk each time.
+/// Repetitions per step. Each uses a different seed, so a power cut loses different data.
 const CYCLES: u64 = 8;
 
 fn segments(disk: &LossyDisk) -> Vec<u64> {
-    disk.list().unwrap().iter().filter_map(|name| segment::seq(name)).collect()
+    disk.list().unwrap().iter().filter_map(|name| segment::parse_seq(name)).collect()
 }
 
-/// A log whose next entry of 300 bytes rotates; and how many operations that takes.
+/// Returns a log that rotates on the next 300-byte entry, and that entry's index.
 fn about_to_rotate(seed: u64) -> (LossyDisk, Log<LossyDisk>, u64) {
     let disk = LossyDisk::new(seed);
     let (mut log, _) = open(&disk, SMALL, false).unwrap();
@@ -34,7 +34,7 @@ fn rotation_operations() -> u64 {
 }
 
 #[test]
-fn rotation_survives_a_fault_at_each_step() {
+fn rotation_survives_fault_at_each_step() {
     let steps = rotation_operations();
     assert!(
         steps >= 9,
@@ -48,7 +48,7 @@ fn rotation_survives_a_fault_at_each_step() {
             let error = log.commit(&entry(index, 300)).unwrap_err();
             assert!(matches!(error, CommitError::Io { .. }), "{context}: {error}");
             drop(log);
-            // Once more without a power cut: half of the states are in memory only.
+            // Half of the cycles only kill the process, so unsynced data stays visible.
             let disk = if cycle % 2 == 0 { disk.power_cycle() } else { disk.process_killed() };
             let (mut log, contents) = reopen(&disk);
             let last = contents.last().unwrap();
@@ -67,22 +67,22 @@ fn rotation_survives_a_fault_at_each_step() {
 }
 
 #[test]
-fn a_batch_begins_a_segment_where_it_is_told_to() {
-    let (disk, mut log) = log_of(2, 100);
-    let apart = |index| {
+fn batch_starts_new_segment_on_request() {
+    let (disk, mut log) = log_with_entries(2, 100);
+    let split_batch = |index| {
         let bytes = [7; 100];
         let mut second = Batch::default();
         second.begin_segment();
         second.push(Record::Append { index: index + 1, entry: &bytes });
         let mut first = entry(index, 100);
-        first.absorb(second);
+        first.append(second);
         first
     };
-    log.commit(&apart(2)).unwrap();
+    log.commit(&split_batch(2)).unwrap();
     assert_eq!(segments(&disk), [1, 2]);
     log.commit(&batch(&[Record::Purge { index: 2, id: b"2" }])).unwrap();
-    assert_eq!(segments(&disk), [2], "what was before it is deleted once it is purged");
-    log.commit(&apart(4)).unwrap();
+    assert_eq!(segments(&disk), [2], "the previous segment should be deleted once purged");
+    log.commit(&split_batch(4)).unwrap();
     assert_eq!(segments(&disk), [2, 3]);
     drop(log);
     let (_, contents) = reopen(&disk);
@@ -90,10 +90,10 @@ fn a_batch_begins_a_segment_where_it_is_told_to() {
 }
 
 #[test]
-fn a_start_survives_a_fault_at_each_step() {
+fn recovery_survives_fault_at_each_step() {
     let torn = || {
         let (disk, mut log, index) = about_to_rotate(5);
-        // The successor is there, the seal is not.
+        // Fail after the successor is created but before the seal is written.
         disk.fail_after(7, Fault::PowerCut);
         log.commit(&entry(index, 300)).unwrap_err();
         drop(log);
@@ -107,46 +107,47 @@ fn a_start_survives_a_fault_at_each_step() {
     for step in 0..steps {
         let (disk, last) = torn();
         disk.fail_after(step, Fault::PowerCut);
-        assert!(matches!(refusal(&disk), OpenError::Io { .. }), "step {step}");
+        assert!(matches!(open_error(&disk), OpenError::Io { .. }), "step {step}");
         assert_eq!(reopen(&disk.power_cycle()).1.last(), Some(last), "step {step}");
     }
 }
 
 #[test]
-fn an_unsealed_segment_with_data_behind_it_is_refused() {
-    let (disk, log) = log_of(12, 300);
+fn rejects_unsealed_segment_followed_by_data() {
+    let (disk, log) = log_with_entries(12, 300);
     drop(log);
     let (seal, frame) = frames(&disk, &segment::name(1)).pop().unwrap();
     disk.tamper(&segment::name(1), |bytes| bytes[seal..frame.end].fill(0));
-    let error = refusal(&disk).to_string();
-    assert!(error.contains("and later segments hold data"), "{error}");
+    let error = open_error(&disk).to_string();
+    assert!(error.contains("and later segments contain data"), "{error}");
 }
 
-/// The seal and the frame before it are gone, and the successor is empty: its number tells.
+/// The seal and the preceding frame are lost. The empty successor's frame number reveals this.
 #[test]
-fn an_unsealed_segment_that_lost_a_frame_is_refused() {
-    let (disk, log) = log_of(12, 300);
+fn rejects_unsealed_segment_with_lost_frame() {
+    let (disk, log) = log_with_entries(12, 300);
     drop(log);
     disk.remove(&segment::name(3)).unwrap();
-    disk.tamper(&segment::name(2), |bytes| bytes[segment::FIRST_FRAME_AT..].fill(0));
+    disk.tamper(&segment::name(2), |bytes| bytes[segment::FIRST_FRAME_OFFSET..].fill(0));
     let mut last = frames(&disk, &segment::name(1));
     let seal = last.pop().unwrap().1.end;
     let (start, _) = last.pop().unwrap();
     disk.tamper(&segment::name(1), |bytes| bytes[start..seal].fill(0));
-    assert!(matches!(refusal(&disk), OpenError::Damaged { .. }));
+    assert!(matches!(open_error(&disk), OpenError::Corrupt { .. }));
 }
 
-/// After a failed sync its pages are clean: seen until the machine stops, and not on the disk.
+/// After a failed sync the pages are marked clean: readable until a reboot, but not on disk.
 #[test]
-fn what_a_start_reports_is_durable_even_after_a_failed_sync() {
+fn recovered_records_are_durable_after_failed_sync() {
     for cycle in 0..CYCLES {
         let disk = LossyDisk::new(cycle);
         let (mut log, _) = open(&disk, SMALL, false).unwrap();
         log.commit(&entry(0, 100)).unwrap();
         disk.fail_after(1, Fault::Error);
         let error = log.commit(&entry(1, 100)).unwrap_err().to_string();
-        let why = "cannot sync /lossy/0000000000000001.wal: input/output error. What this node";
-        assert!(error.starts_with(why), "{error}");
+        let expected =
+            "failed to sync /lossy/0000000000000001.wal: input/output error. Acknowledged";
+        assert!(error.starts_with(expected), "{error}");
         drop(log);
         let disk = disk.process_killed();
         let (log, contents) = reopen(&disk);
@@ -157,8 +158,8 @@ fn what_a_start_reports_is_durable_even_after_a_failed_sync() {
 }
 
 #[test]
-fn a_purge_removes_whole_segments_and_nothing_else() {
-    let (disk, mut log) = log_of(20, 300);
+fn purge_deletes_only_fully_purged_segments() {
+    let (disk, mut log) = log_with_entries(20, 300);
     log.commit(&batch(&[Record::Vote(b"v")])).unwrap();
     let before = segments(&disk);
     log.commit(&batch(&[Record::Purge { index: 10, id: b"ten" }])).unwrap();
@@ -172,10 +173,10 @@ fn a_purge_removes_whole_segments_and_nothing_else() {
 }
 
 #[test]
-fn segments_go_only_once_the_purge_is_durable() {
-    let (disk, mut log) = log_of(20, 300);
+fn deletes_segments_only_after_purge_is_durable() {
+    let (disk, mut log) = log_with_entries(20, 300);
     let before = segments(&disk);
-    // The write passes, its sync does not.
+    // The write succeeds but its sync fails.
     disk.fail_after(1, Fault::Error);
     log.commit(&batch(&[Record::Purge { index: 10, id: b"ten" }])).unwrap_err();
     assert_eq!(segments(&disk), before);
@@ -184,7 +185,7 @@ fn segments_go_only_once_the_purge_is_durable() {
 }
 
 #[test]
-fn a_purge_survives_a_power_cut_at_each_step() {
+fn purge_survives_power_cut_at_each_step() {
     for (step, cycle) in (0..8).flat_map(|step| (0..CYCLES).map(move |cycle| (step, cycle))) {
         let disk = LossyDisk::new(cycle);
         let (mut log, _) = open(&disk, SMALL, false).unwrap();
@@ -199,13 +200,13 @@ fn a_purge_survives_a_power_cut_at_each_step() {
     }
 }
 
-/// Without the purge record that allowed it, a missing first segment is damage.
+/// A missing first segment is corruption unless a purge record covers it.
 #[test]
-fn old_segments_removed_by_hand_are_missed() {
-    let (disk, mut log) = log_of(20, 300);
+fn detects_manually_deleted_oldest_segment() {
+    let (disk, mut log) = log_with_entries(20, 300);
     log.commit(&batch(&[Record::Purge { index: 6, id: b"six" }])).unwrap();
     drop(log);
     let oldest = segments(&disk)[0];
     disk.remove(&segment::name(oldest)).unwrap();
-    assert!(matches!(refusal(&disk), OpenError::Missing { .. }));
+    assert!(matches!(open_error(&disk), OpenError::Missing { .. }));
 }

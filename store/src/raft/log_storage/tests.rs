@@ -1,13 +1,13 @@
 mod suite;
-mod writing;
+mod writer;
 
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 
 use super::*;
-use crate::log::Wipes;
-use crate::log::disk::Syncs;
+use crate::log::RepairMode;
+use crate::log::disk::SyncMode;
 use crate::log::disk::lossy::LossyDisk;
 use crate::raft::log_writer::LogWriter;
 use crate::raft::types::{Command, Payload};
@@ -15,11 +15,15 @@ use crate::raft::wire::log_id;
 use higuma_model::ClusterId;
 
 const OWNER: Identity = Identity { cluster: ClusterId(7), node: 1 };
-const SMALL: Options =
-    Options { segment_bytes: 8192, prepare_ahead: false, syncs: Syncs::Done, wipes: Wipes::Torn };
+const SMALL: Options = Options {
+    segment_bytes: 8192,
+    preallocate: false,
+    sync_mode: SyncMode::Normal,
+    repair: RepairMode::TornWrites,
+};
 
-fn start(disk: &LossyDisk, existing: bool) -> (LogStorage, LogWriter) {
-    LogStorage::start(disk.clone(), OWNER, SMALL, existing, ()).unwrap()
+fn start(disk: &LossyDisk, must_exist: bool) -> (LogStorage, LogWriter) {
+    LogStorage::start(disk.clone(), OWNER, SMALL, must_exist, ()).unwrap()
 }
 
 fn command(index: u64, length: usize) -> Entry {
@@ -27,10 +31,10 @@ fn command(index: u64, length: usize) -> Entry {
     Entry { log_id: log_id(1, index), payload: Payload::Command(Command(bytes)) }
 }
 
-type Synced = tokio::sync::oneshot::Receiver<io::Result<()>>;
+type FlushReceiver = tokio::sync::oneshot::Receiver<io::Result<()>>;
 
-/// Appends, and returns what will be told once it is durable.
-async fn append(storage: &mut LogStorage, entries: Vec<Entry>) -> (io::Result<()>, Synced) {
+/// Appends entries and returns a receiver that completes once they are durable.
+async fn append(storage: &mut LogStorage, entries: Vec<Entry>) -> (io::Result<()>, FlushReceiver) {
     let (sender, synced) = Types::oneshot();
     (storage.append(entries, IOFlushed::signal(sender)).await, synced)
 }

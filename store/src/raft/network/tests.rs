@@ -1,4 +1,4 @@
-//! Connections that lead nowhere.
+//! Tests for dead connections and unreachable peers.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,40 +7,41 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::forming::Founding;
-use crate::identity::DataFolder;
+use crate::bootstrap::BootstrapState;
+use crate::identity::DataDir;
 use crate::proto::raft_server::RaftServer;
 use crate::raft::service::Service;
-use crate::upgrade::Supported;
+use crate::upgrade::SupportedVersions;
 
-fn links(address: &str) -> Links {
+fn transport(address: &str) -> Transport {
     let members = [(1, "127.0.0.1:1"), (2, address)];
     let members = members.map(|(id, address)| (id, address.to_owned()));
-    Links { node: 1, members: members.into(), listens: true, tls: None }
+    Transport { node: 1, members: members.into(), has_listener: true, tls: None }
 }
 
 #[tokio::test]
-async fn a_connection_that_went_silent_is_replaced() {
-    let folder = tempfile::tempdir().unwrap();
-    let founding = Founding::new(DataFolder::lock(folder.path()).unwrap(), 2, None);
-    let founding = Arc::new(founding);
-    let (supports, running) = (Supported::OWN, Arc::new(OnceLock::new()));
+async fn replaces_unresponsive_connection() {
+    let dir = tempfile::tempdir().unwrap();
+    let bootstrap_state = BootstrapState::new(DataDir::lock(dir.path()).unwrap(), 2, None);
+    let bootstrap_state = Arc::new(bootstrap_state);
+    let (supported_versions, raft_node) = (SupportedVersions::CURRENT, Arc::new(OnceLock::new()));
     let stop = CancellationToken::new();
-    let service = Service { node: 2, founding, joins: false, supports, running, stop };
+    let service =
+        Service { node: 2, bootstrap_state, joining: false, supported_versions, raft_node, stop };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {
-        // As after a partition: what is sent on it is neither answered nor refused.
-        let silent = listener.accept().await;
+        // Simulate a partition: the first connection gets neither a response nor a reset.
+        let blackholed = listener.accept().await;
         let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
         let server = tonic::transport::Server::builder().add_service(RaftServer::new(service));
-        let served = server.serve_with_incoming(incoming).await;
-        drop(silent);
-        served
+        let result = server.serve_with_incoming(incoming).await;
+        drop(blackholed);
+        result
     });
-    let client = links(&address).client(2, &address, None).unwrap();
-    let answered = async {
+    let client = transport(&address).client(2, &address, None).unwrap();
+    let reconnect = async {
         loop {
             let mut client = client.clone();
             let hello = client.hello(proto::HelloRequest { from: 1 });
@@ -49,35 +50,35 @@ async fn a_connection_that_went_silent_is_replaced() {
             }
         }
     };
-    let limit = 4 * (PING_INTERVAL + PING_TIMEOUT);
-    tokio::time::timeout(limit, answered).await.expect("it connects again");
+    let timeout = 4 * (PING_INTERVAL + PING_TIMEOUT);
+    tokio::time::timeout(timeout, reconnect).await.expect("the client should reconnect");
 }
 
 #[tokio::test]
-async fn a_member_that_moved_is_called_where_the_list_says() {
-    let mut network = Network { links: links("127.0.0.1:2"), cluster: ClusterId(1) };
-    let formed_with = Peer { address: "no address".to_owned() };
-    assert!(network.new_client(2, &formed_with).await.client.is_ok());
+async fn prefers_configured_address_over_logged_address() {
+    let mut network = Network { transport: transport("127.0.0.1:2"), cluster: ClusterId(1) };
+    let logged_peer = Peer { address: "no address".to_owned() };
+    assert!(network.new_client(2, &logged_peer).await.client.is_ok());
 }
 
-/// openraft waits with the first append where others failed: a member that is down is not called
-/// over and over.
+/// openraft backs off by delaying the first append. Connecting earlier would retry a failed member
+/// in a tight loop.
 #[tokio::test]
-async fn a_member_is_called_once_there_is_something_to_send() {
+async fn connects_only_when_append_is_ready() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let mut network = Network { links: links(&address), cluster: ClusterId(1) };
-    let mut link = network.new_client(2, &Peer { address }).await;
-    let (mut give, appends) = futures::channel::mpsc::channel(1);
+    let mut network = Network { transport: transport(&address), cluster: ClusterId(1) };
+    let mut connection = network.new_client(2, &Peer { address }).await;
+    let (mut append_tx, appends) = futures::channel::mpsc::channel(1);
     let option = RPCOption::new(Duration::from_millis(100));
-    let mut answers = link.stream_append(appends, option).await.unwrap();
-    let mut called = future::select(answers.next(), Box::pin(listener.accept()));
-    let early = tokio::time::timeout(Duration::from_millis(200), &mut called).await;
-    assert!(early.is_err(), "called with nothing to send");
+    let mut responses = connection.stream_append(appends, option).await.unwrap();
+    let mut connected = future::select(responses.next(), Box::pin(listener.accept()));
+    let early = tokio::time::timeout(Duration::from_millis(200), &mut connected).await;
+    assert!(early.is_err(), "connected with nothing to send");
     let vote = VoteOf::<Types>::from(proto::Vote::default());
     let append =
         AppendEntriesRequest { vote, prev_log_id: None, entries: vec![], leader_commit: None };
-    give.try_send(append).unwrap();
-    let called = tokio::time::timeout(CONNECT_TIMEOUT * 20, called).await;
-    assert!(matches!(called, Ok(future::Either::Right(_))), "called now");
+    append_tx.try_send(append).unwrap();
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT * 20, connected).await;
+    assert!(matches!(connected, Ok(future::Either::Right(_))), "should connect for the append");
 }

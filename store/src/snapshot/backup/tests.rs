@@ -3,20 +3,24 @@ use proptest::prelude::*;
 use std::fs;
 
 use super::*;
-use crate::snapshot::Passing;
+use crate::snapshot::BackupVerifier;
 use crate::snapshot::testing::state;
 
-fn stamp() -> Stamp {
-    Stamp { made: Timestamp(1_700_000_000_123), node: 2, program: "1.2.3".to_owned() }
+fn metadata() -> BackupMetadata {
+    BackupMetadata {
+        created_at: Timestamp(1_700_000_000_123),
+        node: 2,
+        binary_version: "1.2.3".to_owned(),
+    }
 }
 
-fn bytes_of(state: &Snapshot, stamp: &Stamp) -> Vec<u8> {
+fn encode(state: &Snapshot, metadata: &BackupMetadata) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let mut sink = |more: &[u8]| {
-        bytes.extend_from_slice(more);
+    let mut sink = |chunk: &[u8]| {
+        bytes.extend_from_slice(chunk);
         Ok(())
     };
-    write_backup(state, stamp, &mut sink).unwrap();
+    write_backup(state, metadata, &mut sink).unwrap();
     bytes
 }
 
@@ -24,63 +28,66 @@ fn decode(bytes: &[u8]) -> Result<Backup, BackupError> {
     Backup::decode(Bytes::copy_from_slice(bytes), Path::new("b"), &SecretsKeys::default())
 }
 
-/// With one of everything.
-fn full() -> Snapshot {
-    state().machine.snapshot().succeeded_by(ClusterId(8))
+/// Returns a state that contains one record of each type.
+fn sample_state() -> Snapshot {
+    state().machine.snapshot().to_successor(ClusterId(8))
 }
 
-/// Written by the first version that had backups. Never to be written anew: what was backed up then
-/// must be read today.
+/// The golden file comes from the first release with backups. Never regenerate it: old backups must
+/// remain readable.
 #[test]
-fn a_backup_of_format_1_is_read() {
+fn reads_format_1_backup() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/backup-1.backup");
     let golden = fs::read(path).unwrap_or_default();
-    let now = bytes_of(&full(), &stamp());
-    if now != golden {
-        let written = std::env::temp_dir().join("backup-1.backup");
-        fs::write(&written, now).unwrap();
-        panic!("now it is {}: give it a new format, or mend this", written.display());
+    let actual = encode(&sample_state(), &metadata());
+    if actual != golden {
+        let actual_path = std::env::temp_dir().join("backup-1.backup");
+        fs::write(&actual_path, actual).unwrap();
+        panic!(
+            "the encoding changed (see {}): bump the format version or revert the change",
+            actual_path.display()
+        );
     }
     let backup = decode(&golden).unwrap();
-    assert_eq!((backup.state, backup.stamp), (full(), stamp()));
+    assert_eq!((backup.state, backup.metadata), (sample_state(), metadata()));
 }
 
 #[test]
-fn a_backup_comes_back_as_it_was() {
-    let bytes = bytes_of(&full(), &stamp());
+fn backup_round_trips() {
+    let bytes = encode(&sample_state(), &metadata());
     let backup = decode(&bytes).unwrap();
-    assert_eq!(backup.state, full());
-    assert_eq!((backup.stamp, backup.bytes), (stamp(), bytes.len() as u64));
-    assert_eq!(bytes_of(&backup.state, &stamp()), bytes, "same state, same bytes");
+    assert_eq!(backup.state, sample_state());
+    assert_eq!((backup.metadata, backup.bytes), (metadata(), bytes.len() as u64));
+    assert_eq!(encode(&backup.state, &metadata()), bytes, "same state, same bytes");
 }
 
 #[test]
-fn a_backup_of_an_upgraded_cluster_begins_one_and_a_newer_one_is_refused() {
-    let mut upgraded = full();
-    let newest = Supported::OWN.newest;
+fn keeps_cluster_version_and_rejects_newer_one() {
+    let mut upgraded = sample_state();
+    let newest = SupportedVersions::CURRENT.newest;
     while upgraded.cluster_version() < newest {
         upgraded.upgrade(upgraded.cluster_version().next());
     }
-    assert_eq!(decode(&bytes_of(&upgraded, &stamp())).unwrap().state, upgraded);
-    assert_eq!(upgraded.succeeded_by(ClusterId(9)).cluster_version(), newest);
+    assert_eq!(decode(&encode(&upgraded, &metadata())).unwrap().state, upgraded);
+    assert_eq!(upgraded.to_successor(ClusterId(9)).cluster_version(), newest);
     upgraded.upgrade(newest.next());
-    let refused = decode(&bytes_of(&upgraded, &stamp())).unwrap_err().to_string();
-    let newer = format!("not understood (cluster version {}): a newer", newest.next());
-    assert!(refused.contains(&newer), "{refused}");
+    let error = decode(&encode(&upgraded, &metadata())).unwrap_err().to_string();
+    let newer = format!("cannot be decoded (cluster version {}). Use the newer", newest.next());
+    assert!(error.contains(&newer), "{error}");
 }
 
 #[test]
-fn whatever_is_wrong_with_a_file_is_noticed_and_said() {
-    let bytes = bytes_of(&full(), &stamp());
-    for at in 0..bytes.len() {
+fn detects_and_describes_invalid_backups() {
+    let bytes = encode(&sample_state(), &metadata());
+    for offset in 0..bytes.len() {
         for bit in [0x01, 0x80] {
             let mut flipped = bytes.clone();
-            flipped[at] ^= bit;
-            assert!(decode(&flipped).is_err(), "byte {at}");
+            flipped[offset] ^= bit;
+            assert!(decode(&flipped).is_err(), "byte {offset}");
         }
-        assert!(decode(&bytes[..at]).is_err(), "cut at {at}");
+        assert!(decode(&bytes[..offset]).is_err(), "truncated at {offset}");
     }
-    let said = |bytes: &[u8]| decode(bytes).map(drop).unwrap_err().to_string();
+    let error = |bytes: &[u8]| decode(bytes).map(drop).unwrap_err().to_string();
     let snapshot = crate::snapshot::testing::file().unwrap();
     let mut newer = bytes.clone();
     newer[8] = 2;
@@ -88,90 +95,91 @@ fn whatever_is_wrong_with_a_file_is_noticed_and_said() {
     let crc = crc32fast::hash(&newer[..end]);
     newer[end..end + 4].copy_from_slice(&crc.to_le_bytes());
     let header = SnapshotBackup {
-        cluster: cluster_bytes(full().cluster()),
+        cluster: cluster_bytes(sample_state().cluster()),
         sections: vec![crate::proto::SnapshotSection { kind: 99, records: 0 }],
         ..SnapshotBackup::default()
     };
     let mut section = Vec::new();
-    let mut sink = |more: &[u8]| {
-        section.extend_from_slice(more);
+    let mut sink = |chunk: &[u8]| {
+        section.extend_from_slice(chunk);
         Ok(())
     };
-    Writer::begin(&mut sink, &header).unwrap().end().unwrap();
-    for (what, bytes, expected) in [
-        ("empty", &b""[..], "is no backup of Higuma"),
-        ("text", b"type: Mesh\nname: default\n", "is no backup of Higuma"),
-        ("a snapshot", &snapshot, "is no backup of Higuma"),
-        ("cut", &bytes[..bytes.len() - 1], "it ends here, in the middle"),
-        ("longer", &[&bytes[..], b"x"].concat(), "bytes follow its end"),
-        ("newer", &newer, "has format 2, this program knows format 1"),
-        ("a newer section", &section, "intact but not understood (section 99)"),
+    Writer::new(&mut sink, &header).unwrap().finish().unwrap();
+    for (case, bytes, expected) in [
+        ("empty", &b""[..], "is not a Higuma backup"),
+        ("text", b"type: Mesh\nname: default\n", "is not a Higuma backup"),
+        ("a snapshot", &snapshot, "is not a Higuma backup"),
+        ("truncated", &bytes[..bytes.len() - 1], "unexpected end of file"),
+        ("longer", &[&bytes[..], b"x"].concat(), "trailing data after the end block"),
+        ("newer", &newer, "has format 2, but this binary supports format 1"),
+        ("a newer section", &section, "intact but cannot be decoded (section 99)"),
     ] {
-        let said = said(bytes);
-        assert!(said.contains(expected), "{what}: {said}");
+        let error = error(bytes);
+        assert!(error.contains(expected), "{case}: {error}");
     }
     let mut flipped = bytes.clone();
-    let at = flipped.len() - 100;
-    flipped[at] ^= 1;
-    let said = said(&flipped);
-    assert!(said.contains("damaged at byte") && said.contains("take another one"), "{said}");
+    let offset = flipped.len() - 100;
+    flipped[offset] ^= 1;
+    let error = error(&flipped);
+    assert!(error.contains("corrupt at byte") && error.contains("Use another backup"), "{error}");
 }
 
 #[test]
-fn what_was_understood_is_what_was_written() {
-    let mut other = Contents::of(&full());
+fn rejects_content_hash_mismatch() {
+    let mut other = Contents::from_snapshot(&sample_state());
     other.resources.pop();
-    // The header of one state before the sections of another, all checksums right.
-    let reader = Reader::<SnapshotBackup>::open(bytes_of(&full(), &stamp()).into()).unwrap();
+    // Combine one state's header with another's sections, with valid checksums.
+    let reader =
+        Reader::<SnapshotBackup>::open(encode(&sample_state(), &metadata()).into()).unwrap();
     let other = Snapshot::from(other);
     let header = SnapshotBackup { sections: state::sections(&other), ..reader.header };
     let mut bytes = Vec::new();
-    let mut sink = |more: &[u8]| {
-        bytes.extend_from_slice(more);
+    let mut sink = |chunk: &[u8]| {
+        bytes.extend_from_slice(chunk);
         Ok(())
     };
-    let mut out = Writer::begin(&mut sink, &header).unwrap();
+    let mut out = Writer::new(&mut sink, &header).unwrap();
     state::write(&other, &mut out).unwrap();
-    out.end().unwrap();
-    let said = decode(&bytes).unwrap_err().to_string();
-    assert!(said.contains("have not the hash that was written with them"), "{said}");
+    out.finish().unwrap();
+    let error = decode(&bytes).unwrap_err().to_string();
+    assert!(error.contains("do not match their recorded hash"), "{error}");
 }
 
 #[test]
-fn who_passes_a_backup_on_knows_whether_it_was_whole() {
-    let bytes = bytes_of(&full(), &stamp());
-    let whole = |bytes: &[u8], step: usize| {
-        let mut passing = Passing::default();
-        bytes.chunks(step).for_each(|part| passing.take(part));
-        passing.is_whole()
+fn streaming_verifier_detects_truncation_and_corruption() {
+    let bytes = encode(&sample_state(), &metadata());
+    let verifies = |bytes: &[u8], step: usize| {
+        let mut verifier = BackupVerifier::default();
+        bytes.chunks(step).for_each(|chunk| verifier.update(chunk));
+        verifier.is_valid()
     };
     for step in [1, 7, 52, 100_000] {
-        assert!(whole(&bytes, step));
-        assert!(!whole(&bytes[..bytes.len() - 1], step));
-        assert!(!whole(&bytes[..bytes.len() / 2], step));
+        assert!(verifies(&bytes, step));
+        assert!(!verifies(&bytes[..bytes.len() - 1], step));
+        assert!(!verifies(&bytes[..bytes.len() / 2], step));
     }
-    assert!(!whole(b"", 1));
+    assert!(!verifies(b"", 1));
     let mut flipped = bytes.clone();
     flipped[100] ^= 1;
-    assert!(!whole(&flipped, 10));
+    assert!(!verifies(&flipped, 10));
 }
 
 proptest! {
     // Each case writes, reads and checks several files.
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// What is restored and backed up again is the same file, but for who wrote it, when, for which
-    /// cluster, and where that came from.
+    /// A backup of a restored cluster differs from the original only in its metadata, cluster ID
+    /// and predecessors.
     #[test]
-    fn backup_restore_backup_is_the_same(
+    fn backup_of_restored_state_matches_original(
         names in proptest::collection::btree_set("[a-z]{1,6}", 0..40),
         length in 0_usize..20_000,
         version in 40_u64..1000,
     ) {
-        let mut contents = Contents::of(&full());
+        let mut contents = Contents::from_snapshot(&sample_state());
         contents.version = version;
-        for (at, name) in names.iter().enumerate() {
-            let spec = format!("{{\"v\":\"{}\"}}", "x".repeat(length * at % 30_000));
+        for (i, name) in names.iter().enumerate() {
+            let spec = format!("{{\"v\":\"{}\"}}", "x".repeat(length * i % 30_000));
             let resource = contents.resources[0].as_ref().clone();
             let key = Key::new(Kind::TrafficPermission, "shop", name);
             let (owner, labels) = (Owner::Global, Labels::new());
@@ -180,13 +188,13 @@ proptest! {
             contents.resources.push(resource.into());
         }
         let first = Snapshot::from(contents);
-        let backup = decode(&bytes_of(&first, &stamp())).unwrap();
-        let restored = backup.state.succeeded_by(ClusterId(9));
-        let again = decode(&bytes_of(&restored, &stamp())).unwrap();
-        prop_assert_eq!(again.cluster(), ClusterId(9));
-        let mut back = Contents::of(&again.state);
-        back.cluster = first.cluster();
-        prop_assert!(back.predecessors.pop().is_some());
-        prop_assert_eq!(bytes_of(&Snapshot::from(back), &stamp()), bytes_of(&first, &stamp()));
+        let backup = decode(&encode(&first, &metadata())).unwrap();
+        let restored = backup.state.to_successor(ClusterId(9));
+        let second = decode(&encode(&restored, &metadata())).unwrap();
+        prop_assert_eq!(second.cluster(), ClusterId(9));
+        let mut normalized = Contents::from_snapshot(&second.state);
+        normalized.cluster = first.cluster();
+        prop_assert!(normalized.predecessors.pop().is_some());
+        prop_assert_eq!(encode(&Snapshot::from(normalized), &metadata()), encode(&first, &metadata()));
     }
 }

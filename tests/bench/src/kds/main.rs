@@ -1,5 +1,5 @@
-//! Measures what zones cost a global, and when they have what changes. The control planes of two zones are real; the others are
-//! clients of KDS in this process that acknowledge from memory.
+//! Benchmark of KDS propagation latency and the load that zones put on the global. Two zones run
+//! real control planes; the others are in-process clients that ACK without storing anything.
 
 mod global;
 mod goals;
@@ -16,44 +16,44 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-/// What to measure, and how much of it.
+/// Command-line arguments.
 #[derive(Debug, Parser)]
-#[command(about = "Measures what zones cost a global control plane", after_help = EXAMPLES)]
-pub(crate) struct Arguments {
-    /// Higuma's binary, of a release build
+#[command(about = "Benchmark KDS sync between the global and its zones", after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// Path to a release build of higuma
     #[arg(long, value_name = "FILE", default_value = "target/release/higuma")]
     pub(crate) higuma: PathBuf,
-    /// Where control planes keep their data; a folder in it is made and removed
+    /// Parent directory for temporary data
     #[arg(long, value_name = "DIR", default_value = "target")]
     pub(crate) folder: PathBuf,
-    /// Zones in memory
+    /// Number of simulated zones
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=900))]
     pub(crate) zones: u16,
-    /// Changes of each sort
+    /// Number of changes per measurement
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     pub(crate) changes: u16,
-    /// Resources that all zones share
+    /// Number of resources synced to all zones
     #[arg(long, value_name = "N", default_value_t = 5_000)]
     pub(crate) shared: usize,
-    /// Resources when one zone comes back
+    /// Number of resources in the reconnect test
     #[arg(long, value_name = "N", default_value_t = 50_000)]
     pub(crate) resources: usize,
 }
 
 const EXAMPLES: &str = "Examples:
-  As the goals have it, some two minutes:
+  Full run at the target scale (about 2 minutes):
     bench-kds
-  A quick look:
+  Quick run:
     bench-kds --zones 10 --shared 500 --resources 2000 --changes 20";
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let args = Args::parse();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(why) => return output::failed("bench-kds", &why.into()),
+        Err(error) => return output::failed("bench-kds", &error.into()),
     };
-    match runtime.block_on(run::run(&arguments)) {
+    match runtime.block_on(run::run(&args)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => output::failed("bench-kds", &why),
+        Err(error) => output::failed("bench-kds", &error),
     }
 }

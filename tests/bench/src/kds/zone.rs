@@ -1,5 +1,5 @@
-//! A simulated zone: it follows the global over a connection of its own, acknowledges at once, and keeps nothing but where it
-//! stands.
+//! A simulated zone. It syncs over its own connection, ACKs immediately and stores only its
+//! position.
 
 use std::io;
 use std::net::SocketAddr;
@@ -46,7 +46,7 @@ const COMMIT: &str = "higuma.Commit";
 const OPENING: u32 = 1;
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
-/// Where a zone stands, and the types that it has followed to there.
+/// A zone's position and the kinds synced up to it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Position {
     cluster: String,
@@ -59,23 +59,23 @@ pub(crate) struct Zone {
     pub(crate) name: String,
     pub(crate) global: SocketAddr,
     pub(crate) tls: ClientTlsConfig,
-    pub(crate) stands: watch::Sender<Position>,
-    /// Bytes that came, TLS included.
+    pub(crate) position: watch::Sender<Position>,
+    /// Bytes received, including TLS overhead.
     pub(crate) received: Arc<AtomicU64>,
 }
 
 impl Zone {
-    /// Follows the global from where the zone stands, until the stream ends.
-    pub(crate) async fn follow(&self) -> anyhow::Result<()> {
+    /// Syncs from the current position until the stream closes.
+    pub(crate) async fn sync(&self) -> anyhow::Result<()> {
         let client = KdsSyncServiceClient::new(self.connect().await?);
         let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
         let (sender, requests) = mpsc::unbounded_channel();
         let mut call = Request::new(UnboundedReceiverStream::new(requests));
-        self.introduce(call.metadata_mut())?;
+        self.write_hello(call.metadata_mut())?;
         let mut responses = client.global_to_zone_sync(call).await?.into_inner();
         while let Some(response) = responses.message().await? {
             if response.type_url == COMMIT {
-                let commit = commit_of(&response)?;
+                let commit = decode_commit(&response)?;
                 if commit.step == OPENING {
                     for kind in &commit.kinds {
                         let all = vec!["*".to_owned()];
@@ -84,11 +84,11 @@ impl Zone {
                             ..request(kind)
                         })?;
                     }
-                    self.stands.send_modify(|stands| stands.kinds = commit.kinds);
+                    self.position.send_modify(|position| position.kinds = commit.kinds);
                 } else {
-                    self.stands.send_modify(|stands| {
-                        (stands.cluster, stands.epoch) = (commit.cluster_id, commit.epoch);
-                        stands.version = commit.version;
+                    self.position.send_modify(|position| {
+                        (position.cluster, position.epoch) = (commit.cluster_id, commit.epoch);
+                        position.version = commit.version;
                     });
                 }
             }
@@ -98,14 +98,14 @@ impl Zone {
         Ok(())
     }
 
-    fn introduce(&self, metadata: &mut MetadataMap) -> anyhow::Result<()> {
+    fn write_hello(&self, metadata: &mut MetadataMap) -> anyhow::Result<()> {
         metadata.insert("client-id", self.name.parse()?);
         for feature in ["higuma-commit", "higuma-zone-cas"] {
             metadata.append("features", feature.parse()?);
         }
-        let stands = self.stands.borrow();
-        if stands.version > 0 {
-            let Position { cluster, epoch, version, kinds } = &*stands;
+        let position = self.position.borrow();
+        if position.version > 0 {
+            let Position { cluster, epoch, version, kinds } = &*position;
             metadata.insert("higuma-resume", format!("{cluster}/{epoch}/{version}").parse()?);
             metadata.insert("higuma-followed", kinds.join(",").parse()?);
         }
@@ -121,7 +121,7 @@ impl Zone {
             async move {
                 let stream = TcpStream::connect(global).await?;
                 stream.set_nodelay(true)?;
-                Ok::<_, io::Error>(TokioIo::new(Counted { stream, received }))
+                Ok::<_, io::Error>(TokioIo::new(CountingStream { stream, received }))
             }
         });
         Ok(endpoint.connect_with_connector(connector).await?)
@@ -132,18 +132,18 @@ fn request(kind: &str) -> DeltaDiscoveryRequest {
     DeltaDiscoveryRequest { type_url: kind.to_owned(), ..Default::default() }
 }
 
-fn commit_of(response: &DeltaDiscoveryResponse) -> anyhow::Result<Commit> {
+fn decode_commit(response: &DeltaDiscoveryResponse) -> anyhow::Result<Commit> {
     let resource = response.resources.first().and_then(|resource| resource.resource.as_ref());
     Ok(Commit::decode(&*resource.context("an empty commit")?.value)?)
 }
 
-/// A connection of which what comes is counted.
-struct Counted {
+/// A TCP stream that counts received bytes.
+struct CountingStream {
     stream: TcpStream,
     received: Arc<AtomicU64>,
 }
 
-impl AsyncRead for Counted {
+impl AsyncRead for CountingStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -156,7 +156,7 @@ impl AsyncRead for Counted {
     }
 }
 
-impl AsyncWrite for Counted {
+impl AsyncWrite for CountingStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -1,5 +1,5 @@
-//! One simulated Envoy: a delta ADS client over a TLS connection of its own. It subscribes, follows names and
-//! acknowledges as Envoy does, and runs nothing.
+//! A simulated Envoy: a delta ADS client with its own TLS connection. It subscribes and ACKs like
+//! Envoy but proxies no traffic.
 
 use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
@@ -36,45 +36,49 @@ const LISTENERS: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";
 const ROUTES: &str = "type.googleapis.com/envoy.config.route.v3.RouteConfiguration";
 const SECRETS: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
 
-/// The type of a cluster whose endpoints come by EDS.
+/// The EDS cluster discovery type.
 const EDS: u32 = 3;
 
-/// As the bootstrap of `higuma dp run` has them.
+/// These timers match the bootstrap configuration of `higuma dp run`.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const RECONNECT_BASE_MS: u64 = 200;
 const RECONNECT_MAX_MS: u64 = 2_000;
-/// Envoy's windows: a response never waits for them.
+/// Envoy's HTTP/2 window size, large enough that flow control never delays a response.
 const WINDOW_BYTES: u32 = 16 << 20;
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
-/// What it has, by type and name: the version.
-type Held = HashMap<&'static str, HashMap<String, String>>;
+/// Resource versions by type and name.
+type ResourceVersions = HashMap<&'static str, HashMap<String, String>>;
 
-/// Connects, and connects again when the stream ends.
-pub(crate) async fn run(fleet: Arc<Fleet>, number: usize) {
-    let mut held = Held::new();
-    let mut pause = RECONNECT_BASE_MS;
+/// Runs the proxy, reconnecting forever.
+pub(crate) async fn run(fleet: Arc<Fleet>, id: usize) {
+    let mut applied = ResourceVersions::new();
+    let mut backoff_ms = RECONNECT_BASE_MS;
     loop {
-        let ended = stream(&fleet, number, &mut held).await;
-        fleet.disconnected(number, ended.err());
-        // Some earlier, some later, as Envoy's jitter has it.
-        let spread = (number as u64 * 7919) % pause;
-        tokio::time::sleep(Duration::from_millis(pause / 2 + spread / 2)).await;
-        pause = (pause * 2).min(RECONNECT_MAX_MS);
-        if fleet.was_served(number) {
-            pause = RECONNECT_BASE_MS;
+        let result = stream(&fleet, id, &mut applied).await;
+        fleet.disconnected(id, result.err());
+        // Approximate Envoy's jitter deterministically.
+        let jitter = (id as u64 * 7919) % backoff_ms;
+        tokio::time::sleep(Duration::from_millis(backoff_ms / 2 + jitter / 2)).await;
+        backoff_ms = (backoff_ms * 2).min(RECONNECT_MAX_MS);
+        if fleet.was_served(id) {
+            backoff_ms = RECONNECT_BASE_MS;
         }
     }
 }
 
-async fn stream(fleet: &Arc<Fleet>, number: usize, held: &mut Held) -> anyhow::Result<()> {
-    let channel = connect(fleet, number).await?;
+async fn stream(
+    fleet: &Arc<Fleet>,
+    id: usize,
+    applied: &mut ResourceVersions,
+) -> anyhow::Result<()> {
+    let channel = connect(fleet, id).await?;
     let client = AggregatedDiscoveryServiceClient::new(channel);
     let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
     let (sender, requests) = mpsc::unbounded_channel();
-    let mut envoy = Envoy { held, names: HashSet::new(), secrets: false, sender };
+    let mut envoy = Envoy { applied, names: HashSet::new(), secrets: false, sender };
     let first = DeltaDiscoveryRequest {
-        node: Some(node(fleet, number)),
+        node: Some(node(fleet, id)),
         initial_resource_versions: envoy.versions(CLUSTERS),
         ..request(CLUSTERS)
     };
@@ -83,13 +87,13 @@ async fn stream(fleet: &Arc<Fleet>, number: usize, held: &mut Held) -> anyhow::R
     requests.metadata_mut().insert("authorization", fleet.token.clone());
     let responses = client.delta_aggregated_resources(requests);
     let mut responses = responses.await?.into_inner();
-    let mut listens = false;
+    let mut lds_subscribed = false;
     while let Some(response) = responses.message().await? {
         let bytes = response.encoded_len();
-        let is_first_listener = response.type_url == LISTENERS && !fleet.is_served(number);
-        envoy.take(response)?;
-        fleet.acknowledged(number, bytes, is_first_listener);
-        if !std::mem::replace(&mut listens, true) {
+        let is_first_listener = response.type_url == LISTENERS && !fleet.is_served(id);
+        envoy.on_response(response)?;
+        fleet.acknowledged(id, bytes, is_first_listener);
+        if !std::mem::replace(&mut lds_subscribed, true) {
             envoy.subscribe_all(LISTENERS)?;
         }
     }
@@ -97,19 +101,20 @@ async fn stream(fleet: &Arc<Fleet>, number: usize, held: &mut Held) -> anyhow::R
 }
 
 struct Envoy<'a> {
-    held: &'a mut Held,
-    /// What the stream has asked for by name.
+    applied: &'a mut ResourceVersions,
+    /// Explicit (non-wildcard) subscriptions.
     names: HashSet<(&'static str, String)>,
     secrets: bool,
     sender: mpsc::UnboundedSender<DeltaDiscoveryRequest>,
 }
 
 impl Envoy<'_> {
-    /// Acknowledges a response, and asks for what it names.
-    fn take(&mut self, response: DeltaDiscoveryResponse) -> anyhow::Result<()> {
+    /// ACKs a response and subscribes to the resources it references.
+    fn on_response(&mut self, response: DeltaDiscoveryResponse) -> anyhow::Result<()> {
         let all = [CLUSTERS, ENDPOINTS, LISTENERS, ROUTES, SECRETS];
         let kind = all.into_iter().find(|kind| *kind == response.type_url);
-        let kind = kind.with_context(|| format!("a response of type {}", response.type_url))?;
+        let kind =
+            kind.with_context(|| format!("unexpected response type {}", response.type_url))?;
         let (mut endpoints, mut routes) = (Vec::new(), Vec::new());
         for resource in response.resources {
             let value = resource.resource.unwrap_or_default().value;
@@ -122,14 +127,13 @@ impl Envoy<'_> {
                 LISTENERS => routes.extend(routes_of(&value)?),
                 _ => {}
             }
-            self.held.entry(kind).or_default().insert(resource.name, resource.version);
+            self.applied.entry(kind).or_default().insert(resource.name, resource.version);
         }
         for name in &response.removed_resources {
-            self.held.entry(kind).or_default().remove(name);
+            self.applied.entry(kind).or_default().remove(name);
         }
-        let acknowledged =
-            DeltaDiscoveryRequest { response_nonce: response.nonce, ..request(kind) };
-        self.sender.send(acknowledged)?;
+        let ack = DeltaDiscoveryRequest { response_nonce: response.nonce, ..request(kind) };
+        self.sender.send(ack)?;
         self.subscribe(ENDPOINTS, endpoints)?;
         if self.secrets {
             let mesh = crate::zone::MESH;
@@ -140,7 +144,7 @@ impl Envoy<'_> {
     }
 
     fn subscribe(&mut self, kind: &'static str, names: Vec<String>) -> anyhow::Result<()> {
-        let first = !self.names.iter().any(|(asked, _)| *asked == kind);
+        let first = !self.names.iter().any(|(subscribed, _)| *subscribed == kind);
         let new: Vec<String> =
             names.into_iter().filter(|name| self.names.insert((kind, name.clone()))).collect();
         if new.is_empty() {
@@ -162,7 +166,7 @@ impl Envoy<'_> {
     }
 
     fn versions(&self, kind: &'static str) -> HashMap<String, String> {
-        self.held.get(kind).cloned().unwrap_or_default()
+        self.applied.get(kind).cloned().unwrap_or_default()
     }
 }
 
@@ -182,25 +186,25 @@ fn request(kind: &str) -> DeltaDiscoveryRequest {
     DeltaDiscoveryRequest { type_url: kind.to_owned(), ..Default::default() }
 }
 
-fn node(fleet: &Fleet, number: usize) -> Node {
+fn node(fleet: &Fleet, id: usize) -> Node {
     let text = |text: String| Value { string_value: text };
     let mut fields = HashMap::from([
-        ("dataplane.resource".to_owned(), text(fleet.plan.document(number).to_string())),
-        ("higuma.instance".to_owned(), text(format!("bench-{number}"))),
+        ("dataplane.resource".to_owned(), text(fleet.topology.document(id).to_string())),
+        ("higuma.instance".to_owned(), text(format!("bench-{id}"))),
     ]);
-    if fleet.plan.sees_all() {
+    if fleet.topology.calls_all() {
         fields.insert("higuma.bind-outbounds".to_owned(), text("true".to_owned()));
     }
     Node {
-        id: format!("{}.{}", crate::zone::MESH, fleet.plan.name(number)),
+        id: format!("{}.{}", crate::zone::MESH, fleet.topology.name(id)),
         cluster: "bench".to_owned(),
         metadata: Some(Struct { fields }),
     }
 }
 
-/// A connection from an address that few others have, as proxies on many hosts would make it.
-async fn connect(fleet: &Arc<Fleet>, number: usize) -> anyhow::Result<Channel> {
-    let part = |shift: usize| u8::try_from((number >> shift) & 0x7f).unwrap_or_default();
+/// Connects from a per-proxy source address, to emulate proxies on many hosts.
+async fn connect(fleet: &Arc<Fleet>, id: usize) -> anyhow::Result<Channel> {
+    let part = |shift: usize| u8::try_from((id >> shift) & 0x7f).unwrap_or_default();
     let from = Ipv4Addr::new(127, 100, part(7), part(0) + 1);
     let to = fleet.control_plane;
     let endpoint = Endpoint::from_shared(format!("https://{to}"))?

@@ -1,4 +1,4 @@
-//! All simulated Envoys, and what they say together.
+//! The fleet of simulated Envoys and its aggregate counters.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,48 +13,47 @@ use tonic::transport::ClientTlsConfig;
 
 use crate::envoy;
 
-/// How many proxies and services there are, and what each proxy sees.
+/// The size and connectivity of the simulated mesh.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Plan {
+pub(crate) struct Topology {
     pub(crate) proxies: usize,
     pub(crate) services: usize,
-    /// Services that each proxy calls.
-    pub(crate) sees: usize,
+    /// Number of services that each proxy calls.
+    pub(crate) upstreams: usize,
 }
 
-/// Listeners for what a proxy calls begin here.
+/// Base port of the outbound listeners.
 const FIRST_PORT: usize = 10_000;
 
-impl Plan {
-    /// It then has a listener for each service's name, and names none in its document.
-    pub(crate) fn sees_all(self) -> bool {
-        self.sees >= self.services
+impl Topology {
+    /// Returns whether each proxy calls every service, in which case it declares no outbounds.
+    pub(crate) fn calls_all(self) -> bool {
+        self.upstreams >= self.services
     }
 
-    pub(crate) fn name(self, number: usize) -> String {
-        format!("p-{number:05}")
+    pub(crate) fn name(self, id: usize) -> String {
+        format!("p-{id:05}")
     }
 
-    /// The proxies that call one service.
-    pub(crate) fn concerned(self) -> usize {
-        if self.sees_all() { self.proxies } else { self.proxies / self.services * self.sees }
+    pub(crate) fn callers_per_service(self) -> usize {
+        if self.calls_all() { self.proxies } else { self.proxies / self.services * self.upstreams }
     }
 
-    /// Proxy `number` stands for service `number` modulo the services, and calls those after it.
-    pub(crate) fn document(self, number: usize) -> Value {
-        let service = |at: usize| format!("s-{:04}", at % self.services);
-        let address =
-            format!("10.{}.{}.{}", number >> 14, (number >> 7) & 0x7f, (number & 0x7f) + 1);
-        let outbound = |at: usize| json!({"port": FIRST_PORT + at, "tags": {"kuma.io/service": service(number + at)}});
-        let outbounds = if self.sees_all() { 0 } else { self.sees };
+    /// Returns the Dataplane of a proxy. It belongs to service `id % services` and calls the next
+    /// ones.
+    pub(crate) fn document(self, id: usize) -> Value {
+        let service = |index: usize| format!("s-{:04}", index % self.services);
+        let address = format!("10.{}.{}.{}", id >> 14, (id >> 7) & 0x7f, (id & 0x7f) + 1);
+        let outbound = |index: usize| json!({"port": FIRST_PORT + index, "tags": {"kuma.io/service": service(id + index)}});
+        let outbounds = if self.calls_all() { 0 } else { self.upstreams };
         let outbounds: Vec<Value> = (1..=outbounds).map(outbound).collect();
         json!({
-            "type": "Dataplane", "mesh": crate::zone::MESH, "name": self.name(number),
+            "type": "Dataplane", "mesh": crate::zone::MESH, "name": self.name(id),
             "networking": {
                 "address": address,
                 "inbound": [{
                     "port": 80, "servicePort": 8080, "serviceAddress": "127.0.0.1",
-                    "tags": {"kuma.io/service": service(number), "kuma.io/protocol": "http"},
+                    "tags": {"kuma.io/service": service(id), "kuma.io/protocol": "http"},
                 }],
                 "outbound": outbounds,
             },
@@ -62,23 +61,23 @@ impl Plan {
     }
 }
 
-/// What one of them has seen; times are in nanoseconds since the fleet began, 0 for never.
+/// Per-proxy state. Times are nanoseconds since the fleet started, or 0 for never.
 #[derive(Debug, Default)]
-struct Seen {
+struct ProxyState {
     last: AtomicU64,
-    /// It has its listeners on the stream that is open.
+    /// Whether the proxy has received its listeners on the current stream.
     served: AtomicBool,
     was_served: AtomicBool,
 }
 
 pub(crate) struct Fleet {
-    pub(crate) plan: Plan,
+    pub(crate) topology: Topology,
     pub(crate) control_plane: SocketAddr,
     pub(crate) tls: ClientTlsConfig,
-    /// What each proxy shows.
+    /// The token shared by all proxies.
     pub(crate) token: AsciiMetadataValue,
-    began: Instant,
-    seen: Vec<Seen>,
+    started: Instant,
+    proxies: Vec<ProxyState>,
     served: AtomicUsize,
     responses: AtomicU64,
     bytes: AtomicU64,
@@ -86,39 +85,38 @@ pub(crate) struct Fleet {
     failures: AtomicU64,
 }
 
-/// Where the fleet stands, to tell what comes after.
+/// The fleet's counters at a point in time.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Mark {
+pub(crate) struct Checkpoint {
     pub(crate) responses: u64,
     pub(crate) bytes: u64,
     at: u64,
 }
 
-impl Mark {
-    /// This moment, with the counts of an earlier mark: what came in between counts.
+impl Checkpoint {
+    /// Combines this checkpoint's time with earlier counters, so that responses in between count.
     pub(crate) fn since(self, earlier: Self) -> Self {
         Self { at: self.at, ..earlier }
     }
 }
 
-/// Nothing takes longer than this.
-const LIMIT: Duration = Duration::from_secs(300);
-const LOOK: Duration = Duration::from_millis(1);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Fleet {
     pub(crate) fn new(
-        plan: Plan,
+        topology: Topology,
         control_plane: SocketAddr,
         tls: ClientTlsConfig,
         token: AsciiMetadataValue,
     ) -> Arc<Self> {
         Arc::new(Self {
-            plan,
+            topology,
             control_plane,
             tls,
             token,
-            began: Instant::now(),
-            seen: (0..plan.proxies).map(|_| Seen::default()).collect(),
+            started: Instant::now(),
+            proxies: (0..topology.proxies).map(|_| ProxyState::default()).collect(),
             served: AtomicUsize::new(0),
             responses: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
@@ -127,112 +125,116 @@ impl Fleet {
         })
     }
 
-    /// All of them at once; they end with the set.
+    /// Starts all proxies concurrently. Dropping the set stops them.
     pub(crate) fn start(self: &Arc<Self>) -> JoinSet<()> {
-        (0..self.plan.proxies).map(|number| envoy::run(self.clone(), number)).collect()
+        (0..self.topology.proxies).map(|id| envoy::run(self.clone(), id)).collect()
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
+        u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    pub(crate) fn acknowledged(&self, number: usize, bytes: usize, is_served: bool) {
+    pub(crate) fn acknowledged(&self, id: usize, bytes: usize, is_served: bool) {
         let now = self.now();
-        let seen = &self.seen[number];
-        seen.last.store(now, Ordering::Relaxed);
+        let proxy = &self.proxies[id];
+        proxy.last.store(now, Ordering::Relaxed);
         self.last.fetch_max(now, Ordering::Relaxed);
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.responses.fetch_add(1, Ordering::Relaxed);
-        if is_served && !seen.served.swap(true, Ordering::Relaxed) {
-            seen.was_served.store(true, Ordering::Relaxed);
+        if is_served && !proxy.served.swap(true, Ordering::Relaxed) {
+            proxy.was_served.store(true, Ordering::Relaxed);
             self.served.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    pub(crate) fn disconnected(&self, number: usize, why: Option<anyhow::Error>) {
-        if self.seen[number].served.swap(false, Ordering::Relaxed) {
+    pub(crate) fn disconnected(&self, id: usize, error: Option<anyhow::Error>) {
+        if self.proxies[id].served.swap(false, Ordering::Relaxed) {
             self.served.fetch_sub(1, Ordering::Relaxed);
         }
-        // The first few say it for all.
-        if let Some(why) = why
+        // Log only the first few errors.
+        if let Some(error) = error
             && self.failures.fetch_add(1, Ordering::Relaxed) < 3
         {
-            crate::output::progress(format!("proxy {number}: {why:#}"));
+            crate::output::progress(format!("proxy {id}: {error:#}"));
         }
     }
 
-    pub(crate) fn is_served(&self, number: usize) -> bool {
-        self.seen[number].served.load(Ordering::Relaxed)
+    pub(crate) fn is_served(&self, id: usize) -> bool {
+        self.proxies[id].served.load(Ordering::Relaxed)
     }
 
-    /// Whether it was, since this was asked last.
-    pub(crate) fn was_served(&self, number: usize) -> bool {
-        self.seen[number].was_served.swap(false, Ordering::Relaxed)
+    /// Returns whether the proxy was served since the last call.
+    pub(crate) fn was_served(&self, id: usize) -> bool {
+        self.proxies[id].was_served.swap(false, Ordering::Relaxed)
     }
 
-    pub(crate) fn mark(&self) -> Mark {
-        Mark {
+    pub(crate) fn checkpoint(&self) -> Checkpoint {
+        Checkpoint {
             responses: self.responses.load(Ordering::Relaxed),
             bytes: self.bytes.load(Ordering::Relaxed),
             at: self.now(),
         }
     }
 
-    /// Responses and bytes since a mark.
-    pub(crate) fn since(&self, mark: Mark) -> (u64, u64) {
-        let now = self.mark();
-        (now.responses - mark.responses, now.bytes - mark.bytes)
+    /// Returns the number of responses and bytes since a checkpoint.
+    pub(crate) fn since(&self, checkpoint: Checkpoint) -> (u64, u64) {
+        let now = self.checkpoint();
+        (now.responses - checkpoint.responses, now.bytes - checkpoint.bytes)
     }
 
-    /// Waits for so many responses, and returns the time from the mark to the last acknowledgement.
-    pub(crate) async fn responses(&self, mark: Mark, expected: usize) -> anyhow::Result<Duration> {
-        self.wait("responses", || (self.since(mark).0, expected as u64)).await?;
-        Ok(self.last_since(mark))
+    /// Waits for `expected` responses and returns the time from the checkpoint to the last ACK.
+    pub(crate) async fn wait_responses(
+        &self,
+        checkpoint: Checkpoint,
+        expected: usize,
+    ) -> anyhow::Result<Duration> {
+        self.wait("responses", || (self.since(checkpoint).0, expected as u64)).await?;
+        Ok(self.last_since(checkpoint))
     }
 
-    /// Waits until so many proxies have their listeners.
-    pub(crate) async fn served(&self, expected: usize) -> anyhow::Result<()> {
+    /// Waits until `expected` proxies have their listeners.
+    pub(crate) async fn wait_served(&self, expected: usize) -> anyhow::Result<()> {
         let count = || (self.served.load(Ordering::Relaxed) as u64, expected as u64);
-        self.wait("proxies that are served", count).await
+        self.wait("proxies configured", count).await
     }
 
-    /// Waits until most have noticed that their control plane is gone.
-    pub(crate) async fn gone(&self) -> anyhow::Result<()> {
-        let few = (self.plan.proxies / 2) as u64;
-        self.wait("proxies without a stream", || {
+    /// Waits until at least half of the proxies have disconnected.
+    pub(crate) async fn wait_disconnected(&self) -> anyhow::Result<()> {
+        let half = (self.topology.proxies / 2) as u64;
+        self.wait("proxies disconnected", || {
             let served = self.served.load(Ordering::Relaxed) as u64;
-            (self.plan.proxies as u64 - served, few)
+            (self.topology.proxies as u64 - served, half)
         })
         .await
     }
 
-    /// Waits until all has gone out that a change causes: nothing came for `quiet`.
-    pub(crate) async fn settled(&self, mark: Mark, quiet: Duration) -> Duration {
+    /// Waits until no response has arrived for `quiet`, and returns the time to the last ACK.
+    pub(crate) async fn wait_quiet(&self, checkpoint: Checkpoint, quiet: Duration) -> Duration {
         loop {
-            let last = self.last.load(Ordering::Relaxed).max(mark.at);
+            let last = self.last.load(Ordering::Relaxed).max(checkpoint.at);
             let silent = Duration::from_nanos(self.now().saturating_sub(last));
             if silent >= quiet {
-                return self.last_since(mark);
+                return self.last_since(checkpoint);
             }
             tokio::time::sleep(quiet - silent).await;
         }
     }
 
-    fn last_since(&self, mark: Mark) -> Duration {
-        Duration::from_nanos(self.last.load(Ordering::Relaxed).saturating_sub(mark.at))
+    fn last_since(&self, checkpoint: Checkpoint) -> Duration {
+        Duration::from_nanos(self.last.load(Ordering::Relaxed).saturating_sub(checkpoint.at))
     }
 
-    async fn wait(&self, what: &str, count: impl Fn() -> (u64, u64)) -> anyhow::Result<()> {
-        let began = Instant::now();
+    async fn wait(&self, description: &str, count: impl Fn() -> (u64, u64)) -> anyhow::Result<()> {
+        let started = Instant::now();
         loop {
             let (now, expected) = count();
             if now >= expected {
                 return Ok(());
             }
-            if began.elapsed() > LIMIT {
-                bail!("{now} of {expected} {what} after {} s", LIMIT.as_secs());
+            if started.elapsed() > WAIT_TIMEOUT {
+                bail!("{now} of {expected} {description} after {} s", WAIT_TIMEOUT.as_secs());
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The control plane of one zone, a process of its own.
+//! A zone control plane, run as a child process.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -16,7 +16,7 @@ use crate::process;
 pub(crate) const MESH: &str = "default";
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 91, 0, 1);
-const START_LIMIT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Zone {
     command: Command,
@@ -26,22 +26,22 @@ pub(crate) struct Zone {
 }
 
 impl Zone {
-    /// With an empty folder, and a mesh with mTLS in which everybody may call everybody.
-    pub(crate) async fn start(higuma: &Path, folder: &Path) -> anyhow::Result<Self> {
-        let pki = folder.join("pki");
-        let made = Command::new(higuma)
+    /// Starts an empty zone and creates an mTLS mesh that allows all traffic.
+    pub(crate) async fn start(higuma: &Path, dir: &Path) -> anyhow::Result<Self> {
+        let pki = dir.join("pki");
+        let output = Command::new(higuma)
             .args(["generate", "cluster-tls", "--cluster-name", "bench", "--out"])
             .arg(&pki)
             .args(["--zones", &format!("east={ADDRESS}")])
             .output()
-            .with_context(|| format!("cannot run {}", higuma.display()))?;
-        anyhow::ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        let log = File::create(folder.join("zone.log"))?;
+            .with_context(|| format!("failed to run {}", higuma.display()))?;
+        anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let log = File::create(dir.join("zone.log"))?;
         let mut command = Command::new(higuma);
         command
             .args(["remote", "run", "--zone", "east", "--bind", &ADDRESS.to_string()])
             .args(["--dataplane-auth", "required", "--state-quota", "4GiB", "--data-dir"])
-            .arg(folder.join("data"))
+            .arg(dir.join("data"))
             .arg("--tls-ca")
             .arg(pki.join("ca.pem"))
             .arg("--tls-cert")
@@ -51,10 +51,10 @@ impl Zone {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
-        let process = command.spawn().context("cannot start the control plane")?;
+        let process = command.spawn().context("failed to start the control plane")?;
         let mut zone = Self { command, process, rest: reqwest::Client::new(), pki };
         zone.ready().await?;
-        let everybody = json!([{"match": {"kuma.io/service": "*"}}]);
+        let any_service = json!([{"match": {"kuma.io/service": "*"}}]);
         let backends = json!([{"name": "ca", "type": "builtin"}]);
         zone.put(
             "",
@@ -65,45 +65,45 @@ impl Zone {
         zone.put(
             "traffic-permissions",
             &json!({"type": "TrafficPermission", "name": "all",
-            "sources": everybody, "destinations": everybody}),
+            "sources": any_service, "destinations": any_service}),
         )
         .await?;
         Ok(zone)
     }
 
     async fn ready(&mut self) -> anyhow::Result<()> {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
-            let answer = self.rest.get(format!("http://{ADDRESS}:5680/ready")).send().await;
-            if answer.is_ok_and(|answer| answer.status().is_success()) {
+            let response = self.rest.get(format!("http://{ADDRESS}:5680/ready")).send().await;
+            if response.is_ok_and(|response| response.status().is_success()) {
                 return Ok(());
             }
             if let Some(status) = self.process.try_wait()? {
-                bail!("the control plane ended ({status}); its log is zone.log");
+                bail!("the control plane exited ({status}); see zone.log");
             }
-            anyhow::ensure!(began.elapsed() < START_LIMIT, "the control plane is not ready");
+            anyhow::ensure!(started.elapsed() < START_TIMEOUT, "the control plane is not ready");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
-    /// SIGKILL, and a start from what is on the disk. Returns when the new process was started.
+    /// Kills the process and restarts it from its data directory. Returns the start time.
     pub(crate) fn restart(&mut self) -> anyhow::Result<Instant> {
         self.process.kill()?;
         self.process.wait()?;
-        let began = Instant::now();
-        self.process = self.command.spawn().context("cannot start the control plane again")?;
-        Ok(began)
+        let started = Instant::now();
+        self.process = self.command.spawn().context("failed to restart the control plane")?;
+        Ok(started)
     }
 
-    pub(crate) fn proxies(&self) -> SocketAddr {
+    pub(crate) fn xds_address(&self) -> SocketAddr {
         (ADDRESS, 5678).into()
     }
 
-    /// One dataplane token, for all proxies of the mesh.
+    /// Issues one Dataplane token for all proxies in the mesh.
     pub(crate) async fn token(&self) -> anyhow::Result<AsciiMetadataValue> {
         let url = format!("http://{ADDRESS}:5681/tokens/dataplane");
-        let answer = self.rest.post(url).json(&json!({"mesh": MESH})).send().await?;
-        let token = answer.error_for_status()?.text().await?;
+        let response = self.rest.post(url).json(&json!({"mesh": MESH})).send().await?;
+        let token = response.error_for_status()?.text().await?;
         Ok(format!("Bearer {token}").parse()?)
     }
 
@@ -112,28 +112,28 @@ impl Zone {
         Ok(ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)))
     }
 
-    /// Writes a resource of the mesh, or the mesh.
+    /// Writes a mesh-scoped resource, or the Mesh itself if `path` is empty.
     pub(crate) async fn put(&self, path: &str, document: &Value) -> anyhow::Result<()> {
         let url = url(path, document);
-        let answer = self.rest.put(url).json(document).send().await?;
-        let status = answer.status();
-        anyhow::ensure!(status.is_success(), "{status}: {}", answer.text().await?);
+        let response = self.rest.put(url).json(document).send().await?;
+        let status = response.status();
+        anyhow::ensure!(status.is_success(), "{status}: {}", response.text().await?);
         Ok(())
     }
 
     pub(crate) async fn delete(&self, path: &str, document: &Value) -> anyhow::Result<()> {
-        let answer = self.rest.delete(url(path, document)).send().await?;
-        let status = answer.status();
-        anyhow::ensure!(status.is_success(), "{status}: {}", answer.text().await?);
+        let response = self.rest.delete(url(path, document)).send().await?;
+        let status = response.status();
+        anyhow::ensure!(status.is_success(), "{status}: {}", response.text().await?);
         Ok(())
     }
 
-    /// The time that the process had a processor since its start.
-    pub(crate) fn processor_time(&self) -> anyhow::Result<Duration> {
-        process::processor_time(self.process.id())
+    /// Returns the CPU time used so far.
+    pub(crate) fn cpu_time(&self) -> anyhow::Result<Duration> {
+        process::cpu_time(self.process.id())
     }
 
-    /// What it has in memory, in bytes.
+    /// Returns the resident memory in bytes.
     pub(crate) fn memory(&self) -> anyhow::Result<u64> {
         process::memory(self.process.id())
     }
@@ -141,7 +141,7 @@ impl Zone {
 
 impl Drop for Zone {
     fn drop(&mut self) {
-        // Nothing is kept of what it wrote.
+        // The data is discarded, so no graceful shutdown is needed.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

@@ -1,6 +1,6 @@
 //! Invariant: a change that the global reports as delivered is in effect at every registered proxy.
 //!
-//! The report is compared with what the simulated Envoys hold, not with their acknowledgements.
+//! The report is compared with the simulated Envoys' actual configuration, not with their ACKs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use higuma_store::Store;
 use higuma_xds::{Identity, Proxy, ProxyKind, ResourceType, World, configure};
 
 use crate::operator::MESH;
-use crate::record::{Record, Shared, ZONES};
+use crate::record::{Shared, SimState, ZONES};
 
 /// The polling interval of `higuma wait`.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A deliberate defect that the invariant must detect.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -32,7 +32,7 @@ pub(crate) async fn watch(
 ) {
     let (mut history, mut checked) = (BTreeMap::new(), BTreeMap::new());
     loop {
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let snapshot = store.snapshot();
         history.insert(snapshot.version(), snapshot);
         for zone in ZONES {
@@ -47,32 +47,33 @@ pub(crate) async fn watch(
             }
             let mut record = shared.borrow_mut();
             let claim = format!("version {version} is reported as delivered in {zone}");
-            record.tell(&claim);
+            record.log(&claim);
             if let Some(stale) = stale_route(zone, state, &record) {
-                record.wrong.get_or_insert_with(|| format!("{claim}, but {stale}"));
+                record.violation.get_or_insert_with(|| format!("{claim}, but {stale}"));
             }
         }
     }
 }
 
 /// Describes a route of a registered proxy that predates the policies in the global's `state`.
-fn stale_route(zone: &str, state: &Snapshot, record: &Record) -> Option<String> {
+fn stale_route(zone: &str, state: &Snapshot, record: &SimState) -> Option<String> {
     let changed_at = state.of_kind(Kind::MeshTimeout).map(|policy| policy.version).max()?;
-    let world = World::new(zone, Loopback::Refused, state);
+    let world = World::new(zone, Loopback::Denied, state);
     let owner = Owner::zone(zone);
-    for dataplane in state.in_mesh(Kind::Dataplane, MESH).filter(|one| one.owner == owner) {
+    for dataplane in state.in_mesh(Kind::Dataplane, MESH).filter(|resource| resource.owner == owner)
+    {
         let name = dataplane.display_name();
-        let held = record.proxies.get(&(zone.to_owned(), name.to_owned()));
-        let routes = held.and_then(|held| held.resources.get(&ResourceType::Route));
+        let applied = record.proxies.get(&(zone.to_owned(), name.to_owned()));
+        let routes = applied.and_then(|applied| applied.resources.get(&ResourceType::Route));
         let (key, kind) = (dataplane.key.clone(), ProxyKind::Sidecar);
         let proxy = Proxy { key, kind, zone: zone.into(), bind_outbounds: false, metrics: None };
         for (route, expected) in configure(&world, &proxy, &Identity::default()).config.routes {
             // A proxy that is still starting has no route, and so no outdated one.
-            let Some(held) = routes.and_then(|routes| routes.get(&*route)) else { continue };
-            if held.version != expected.version() && held.global_version < changed_at {
+            let Some(applied) = routes.and_then(|routes| routes.get(&*route)) else { continue };
+            if applied.version != expected.version() && applied.global_version < changed_at {
                 return Some(format!(
                     "{name} has route {route} of version {}",
-                    held.global_version
+                    applied.global_version
                 ));
             }
         }

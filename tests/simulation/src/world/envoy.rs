@@ -1,5 +1,5 @@
-//! A simulated Envoy: a client of delta ADS that subscribes, follows names and acknowledges as Envoy does,
-//! and runs nothing. Some routes it refuses: then it goes on with those that it has.
+//! A simulated Envoy: a delta ADS client that subscribes and ACKs like Envoy but proxies no
+//! traffic. It rejects some route updates and keeps its previous routes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -31,42 +31,41 @@ use crate::network::dial;
 use crate::operator::MESH;
 use crate::record::Shared;
 
-/// Between two attempts, in milliseconds.
-const PAUSE_MS: std::ops::Range<u64> = 200..1500;
-/// Shorter than Envoy's own: what the simulated network loses, nobody sends again.
+const RECONNECT_DELAY_MS: std::ops::Range<u64> = 200..1500;
+/// Shorter than Envoy's, because the simulated network does not retransmit lost packets.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One of so many versions of routes is refused.
-const REFUSED_OF: u8 = 8;
+/// The proxy rejects one in this many route versions.
+const REJECT_ONE_IN: u8 = 8;
 
-/// A resource that an Envoy runs.
+/// A resource that a proxy has accepted.
 #[derive(Debug, Default)]
-pub(crate) struct Has {
+pub(crate) struct AppliedResource {
     pub(crate) version: String,
-    /// The global's version that it was generated from.
+    /// The global version that the resource was generated from.
     pub(crate) global_version: u64,
-    /// The endpoints of a cluster, the routes of a listener, the clusters of a route.
-    names: Vec<String>,
+    /// Referenced resources: a cluster's endpoints, a listener's routes or a route's clusters.
+    references: Vec<String>,
 }
 
-/// What an Envoy runs, whoever it is connected to.
+/// A proxy's configuration, which persists across connections.
 #[derive(Debug, Default)]
-pub(crate) struct Held {
-    pub(crate) resources: BTreeMap<ResourceType, BTreeMap<String, Has>>,
-    /// Versions that it refused: name and version.
-    pub(crate) refused: BTreeSet<(String, String)>,
+pub(crate) struct ProxyConfig {
+    pub(crate) resources: BTreeMap<ResourceType, BTreeMap<String, AppliedResource>>,
+    /// Rejected resources, as name and version.
+    pub(crate) rejected: BTreeSet<(String, String)>,
 }
 
-/// Runs for ever.
+/// Runs the proxy, reconnecting forever.
 pub(crate) async fn run(zone: &str, name: &str, control_plane: &str, shared: &Shared) {
     loop {
-        let ended = connected(zone, name, control_plane, shared).await;
-        if let Err(why) = ended {
-            let said = format!("{zone}/{name} lost its control plane: {why:#}");
-            shared.borrow_mut().tell(&said);
+        let result = run_stream(zone, name, control_plane, shared).await;
+        if let Err(error) = result {
+            let event = format!("{zone}/{name} disconnected: {error:#}");
+            shared.borrow_mut().log(&event);
         }
-        tokio::time::sleep(Duration::from_millis(rand::random_range(PAUSE_MS))).await;
+        tokio::time::sleep(Duration::from_millis(rand::random_range(RECONNECT_DELAY_MS))).await;
     }
 }
 
@@ -81,47 +80,47 @@ pub(crate) async fn channel(control_plane: &str) -> anyhow::Result<Channel> {
     Ok(endpoint.connect_with_connector(connect).await?)
 }
 
-async fn connected(
+async fn run_stream(
     zone: &str,
     name: &str,
     control_plane: &str,
     shared: &Shared,
 ) -> anyhow::Result<()> {
     let mut client = AggregatedDiscoveryServiceClient::new(channel(control_plane).await?);
-    let (requests, sent) = mpsc::unbounded_channel();
-    let of = (zone.to_owned(), name.to_owned());
-    let mut stream = Stream { of, shared, requests, asked: BTreeSet::new() };
+    let (requests, outgoing) = mpsc::unbounded_channel();
+    let proxy = (zone.to_owned(), name.to_owned());
+    let mut stream = Stream { proxy, shared, requests, subscribed: BTreeSet::new() };
     stream.send(DeltaDiscoveryRequest {
         node: Some(node(zone, name)),
         initial_resource_versions: stream.versions(ResourceType::Cluster),
         ..request(ResourceType::Cluster)
     })?;
-    let sent = authenticated(UnboundedReceiverStream::new(sent), MESH, name)?;
-    let responses = client.delta_aggregated_resources(sent).await?;
+    let outgoing = authenticated(UnboundedReceiverStream::new(outgoing), MESH, name)?;
+    let responses = client.delta_aggregated_resources(outgoing).await?;
     let mut responses = responses.into_inner();
-    // One that runs already asks for all that it has at once.
-    let mut listens = stream.runs();
-    if listens {
-        stream.follow(ResourceType::Cluster)?;
+    // A reconnecting proxy resubscribes to all its resources immediately.
+    let mut lds_subscribed = stream.has_listeners();
+    if lds_subscribed {
+        stream.subscribe_references(ResourceType::Cluster)?;
         stream.subscribe(ResourceType::Listener, Vec::new())?;
-        stream.follow(ResourceType::Listener)?;
+        stream.subscribe_references(ResourceType::Listener)?;
     }
     while let Some(response) = responses.message().await? {
-        stream.take(response)?;
-        if !std::mem::replace(&mut listens, true) {
+        stream.on_response(response)?;
+        if !std::mem::replace(&mut lds_subscribed, true) {
             stream.subscribe(ResourceType::Listener, Vec::new())?;
         }
     }
     Ok(())
 }
 
-/// One stream of an Envoy.
+/// One ADS stream.
 struct Stream<'a> {
-    of: (String, String),
+    proxy: (String, String),
     shared: &'a Shared,
     requests: mpsc::UnboundedSender<DeltaDiscoveryRequest>,
-    /// What it has asked for by name.
-    asked: BTreeSet<(ResourceType, String)>,
+    /// Explicit (non-wildcard) subscriptions.
+    subscribed: BTreeSet<(ResourceType, String)>,
 }
 
 impl Stream<'_> {
@@ -129,43 +128,48 @@ impl Stream<'_> {
         self.requests.send(request).context("the stream is closed")
     }
 
-    /// What it has of a type, as a new stream says it first.
+    /// Returns the `initial_resource_versions` for a type.
     fn versions(&self, kind: ResourceType) -> HashMap<String, String> {
         let record = self.shared.borrow();
-        let held = record.proxies.get(&self.of).and_then(|held| held.resources.get(&kind));
-        let held = held.into_iter().flatten();
-        held.map(|(name, has)| (name.clone(), has.version.clone())).collect()
+        let config = record.proxies.get(&self.proxy).and_then(|config| config.resources.get(&kind));
+        let config = config.into_iter().flatten();
+        config.map(|(name, applied)| (name.clone(), applied.version.clone())).collect()
     }
 
-    fn runs(&self) -> bool {
+    fn has_listeners(&self) -> bool {
         let record = self.shared.borrow();
-        record.proxies.get(&self.of).is_some_and(|held| {
-            held.resources.get(&ResourceType::Listener).is_some_and(|has| !has.is_empty())
+        record.proxies.get(&self.proxy).is_some_and(|config| {
+            config.resources.get(&ResourceType::Listener).is_some_and(|applied| !applied.is_empty())
         })
     }
 
-    /// Asks for what its clusters or its listeners name.
-    fn follow(&mut self, kind: ResourceType) -> anyhow::Result<()> {
-        let named = match kind {
+    /// Subscribes to the resources referenced by the clusters or listeners.
+    fn subscribe_references(&mut self, kind: ResourceType) -> anyhow::Result<()> {
+        let referenced = match kind {
             ResourceType::Cluster => ResourceType::Endpoints,
             ResourceType::Listener => ResourceType::Route,
             _ => return Ok(()),
         };
         let names: Vec<String> = {
             let record = self.shared.borrow();
-            let held = record.proxies.get(&self.of).and_then(|held| held.resources.get(&kind));
-            held.into_iter().flatten().flat_map(|(_, has)| has.names.clone()).collect()
+            let config =
+                record.proxies.get(&self.proxy).and_then(|config| config.resources.get(&kind));
+            config
+                .into_iter()
+                .flatten()
+                .flat_map(|(_, applied)| applied.references.clone())
+                .collect()
         };
-        if names.is_empty() { Ok(()) } else { self.subscribe(named, names) }
+        if names.is_empty() { Ok(()) } else { self.subscribe(referenced, names) }
     }
 
-    /// Asks for names that were not asked for yet; for all of a type where there are none.
+    /// Subscribes to new names. An empty list means a wildcard subscription.
     fn subscribe(&mut self, kind: ResourceType, names: Vec<String>) -> anyhow::Result<()> {
-        let first = !self.asked.iter().any(|(asked, _)| *asked == kind);
-        let all = names.is_empty();
+        let first = !self.subscribed.iter().any(|(subscribed, _)| *subscribed == kind);
+        let wildcard = names.is_empty();
         let new: Vec<String> =
-            names.into_iter().filter(|name| self.asked.insert((kind, name.clone()))).collect();
-        if new.is_empty() && !all {
+            names.into_iter().filter(|name| self.subscribed.insert((kind, name.clone()))).collect();
+        if new.is_empty() && !wildcard {
             return Ok(());
         }
         let versions = if first { self.versions(kind) } else { HashMap::new() };
@@ -176,22 +180,21 @@ impl Stream<'_> {
         })
     }
 
-    /// Takes a response as a whole, or refuses it as a whole.
-    fn take(&mut self, response: DeltaDiscoveryResponse) -> anyhow::Result<()> {
-        let kind = ResourceType::from_url(&response.type_url).context("an unknown type")?;
-        let answer =
-            DeltaDiscoveryRequest { response_nonce: response.nonce.clone(), ..request(kind) };
-        let refused = self.refused(kind, &response.resources);
-        if !refused.is_empty() {
-            let message = format!("it does not like {}", refused.join(", "));
+    /// ACKs or NACKs an entire response.
+    fn on_response(&mut self, response: DeltaDiscoveryResponse) -> anyhow::Result<()> {
+        let kind = ResourceType::from_url(&response.type_url).context("unknown resource type")?;
+        let ack = DeltaDiscoveryRequest { response_nonce: response.nonce.clone(), ..request(kind) };
+        let rejected = self.pick_rejections(kind, &response.resources);
+        if !rejected.is_empty() {
+            let message = format!("simulated rejection of {}", rejected.join(", "));
             let error_detail = Some(Status { message, ..Default::default() });
-            return self.send(DeltaDiscoveryRequest { error_detail, ..answer });
+            return self.send(DeltaDiscoveryRequest { error_detail, ..ack });
         }
         let versions = response.system_version_info.split_once('/');
         let global_version = versions.context("malformed system version")?.0.parse()?;
         for resource in response.resources {
             let value = resource.resource.unwrap_or_default().value;
-            let names = match kind {
+            let references = match kind {
                 ResourceType::Cluster => {
                     let cluster = Cluster::decode(&*value)?;
                     cluster.eds_cluster_config.map(|_| cluster.name).into_iter().collect()
@@ -200,79 +203,89 @@ impl Stream<'_> {
                 ResourceType::Route => clusters_of(RouteConfiguration::decode(&*value)?),
                 ResourceType::Endpoints | ResourceType::Secret | ResourceType::Filter => Vec::new(),
             };
-            self.put(kind, resource.name, Has { version: resource.version, global_version, names });
+            self.put(
+                kind,
+                resource.name,
+                AppliedResource { version: resource.version, global_version, references },
+            );
         }
         for name in &response.removed_resources {
             self.remove(kind, name);
         }
-        self.send(answer)?;
+        self.send(ack)?;
         if kind == ResourceType::Listener {
             self.drop_unused_routes()?;
         }
-        self.follow(kind)
+        self.subscribe_references(kind)
     }
 
-    /// The routes among them that it refuses. It has others in their place.
-    fn refused(&self, kind: ResourceType, resources: &[Resource]) -> Vec<String> {
+    /// Selects and records the routes to reject. Only updates of existing routes are rejected.
+    fn pick_rejections(&self, kind: ResourceType, resources: &[Resource]) -> Vec<String> {
         let mut record = self.shared.borrow_mut();
-        let held = record.proxies.entry(self.of.clone()).or_default();
-        let has = held.resources.entry(kind).or_default();
-        let is_refused = |resource: &&Resource| {
-            let differs =
-                has.get(&resource.name).is_some_and(|has| has.version != resource.version);
+        let config = record.proxies.entry(self.proxy.clone()).or_default();
+        let applied = config.resources.entry(kind).or_default();
+        let is_rejected = |resource: &&Resource| {
+            let differs = applied
+                .get(&resource.name)
+                .is_some_and(|applied| applied.version != resource.version);
             let sum = resource.version.bytes().fold(0_u8, u8::wrapping_add);
-            kind == ResourceType::Route && differs && sum.is_multiple_of(REFUSED_OF)
+            kind == ResourceType::Route && differs && sum.is_multiple_of(REJECT_ONE_IN)
         };
-        let refused: Vec<&Resource> = resources.iter().filter(is_refused).collect();
-        held.refused.extend(refused.iter().map(|r| (r.name.clone(), r.version.clone())));
-        refused.into_iter().map(|resource| resource.name.clone()).collect()
+        let rejected: Vec<&Resource> = resources.iter().filter(is_rejected).collect();
+        config.rejected.extend(rejected.iter().map(|r| (r.name.clone(), r.version.clone())));
+        rejected.into_iter().map(|resource| resource.name.clone()).collect()
     }
 
-    /// An Envoy drops routes that no listener names.
+    /// Drops routes that no listener references, as Envoy does.
     fn drop_unused_routes(&mut self) -> anyhow::Result<()> {
         let mut record = self.shared.borrow_mut();
-        let held = record.proxies.entry(self.of.clone()).or_default();
-        let listeners = held.resources.entry(ResourceType::Listener).or_default();
+        let config = record.proxies.entry(self.proxy.clone()).or_default();
+        let listeners = config.resources.entry(ResourceType::Listener).or_default();
         let used: BTreeSet<String> =
-            listeners.values().flat_map(|has| has.names.iter().cloned()).collect();
-        let routes = held.resources.entry(ResourceType::Route).or_default();
+            listeners.values().flat_map(|applied| applied.references.iter().cloned()).collect();
+        let routes = config.resources.entry(ResourceType::Route).or_default();
         routes.retain(|name, _| used.contains(name));
         drop(record);
-        let unused = |asked: &(ResourceType, String)| {
-            asked.0 == ResourceType::Route && !used.contains(&asked.1)
+        let unused = |subscribed: &(ResourceType, String)| {
+            subscribed.0 == ResourceType::Route && !used.contains(&subscribed.1)
         };
-        let gone: Vec<_> = self.asked.extract_if(.., unused).map(|(_, name)| name).collect();
-        if gone.is_empty() {
+        let dropped: Vec<_> =
+            self.subscribed.extract_if(.., unused).map(|(_, name)| name).collect();
+        if dropped.is_empty() {
             return Ok(());
         }
         let unsubscribed = request(ResourceType::Route);
-        self.send(DeltaDiscoveryRequest { resource_names_unsubscribe: gone, ..unsubscribed })
+        self.send(DeltaDiscoveryRequest { resource_names_unsubscribe: dropped, ..unsubscribed })
     }
 
-    fn put(&self, kind: ResourceType, name: String, has: Has) {
+    fn put(&self, kind: ResourceType, name: String, applied: AppliedResource) {
         let mut record = self.shared.borrow_mut();
-        let said = format!("{}/{} runs {kind:?} {name} {}", self.of.0, self.of.1, has.version);
-        record.tell(&said);
-        let held = record.proxies.entry(self.of.clone()).or_default();
-        let clusters = held.resources.entry(ResourceType::Cluster).or_default();
-        let lacks = has.names.iter().find(|name| !clusters.contains_key(*name));
-        if let Some(cluster) = lacks.filter(|_| kind == ResourceType::Route) {
-            let why = format!("{:?} got route {name} before its cluster {cluster}", self.of);
-            record.wrong.get_or_insert(why);
+        let event = format!(
+            "{}/{} applied {kind:?} {name} {}",
+            self.proxy.0, self.proxy.1, applied.version
+        );
+        record.log(&event);
+        let config = record.proxies.entry(self.proxy.clone()).or_default();
+        let clusters = config.resources.entry(ResourceType::Cluster).or_default();
+        let missing = applied.references.iter().find(|name| !clusters.contains_key(*name));
+        if let Some(cluster) = missing.filter(|_| kind == ResourceType::Route) {
+            let error = format!("{:?} got route {name} before its cluster {cluster}", self.proxy);
+            record.violation.get_or_insert(error);
             return;
         }
-        held.resources.entry(kind).or_default().insert(name, has);
+        config.resources.entry(kind).or_default().insert(name, applied);
     }
 
     fn remove(&self, kind: ResourceType, name: &String) {
         let mut record = self.shared.borrow_mut();
-        let held = record.proxies.entry(self.of.clone()).or_default();
-        held.resources.entry(kind).or_default().remove(name);
-        let routes = held.resources.entry(ResourceType::Route).or_default();
-        let user = routes.iter().find(|(_, has)| has.names.contains(name));
+        let config = record.proxies.entry(self.proxy.clone()).or_default();
+        config.resources.entry(kind).or_default().remove(name);
+        let routes = config.resources.entry(ResourceType::Route).or_default();
+        let user = routes.iter().find(|(_, applied)| applied.references.contains(name));
         if let Some((route, _)) = user.filter(|_| kind == ResourceType::Cluster) {
-            let why = format!("{:?} lost cluster {name}, which route {route} names", self.of);
-            record.wrong.get_or_insert(why);
+            let error =
+                format!("{:?} lost cluster {name}, which route {route} references", self.proxy);
+            record.violation.get_or_insert(error);
         }
     }
 }
@@ -309,7 +322,7 @@ fn node(zone: &str, name: &str) -> Node {
     Node { id: format!("{MESH}.{name}"), metadata: Some(Struct { fields }), ..Default::default() }
 }
 
-/// The route configurations that a listener asks for.
+/// Returns the route configurations that a listener references.
 fn routes_of(listener: &Listener) -> anyhow::Result<Vec<String>> {
     let filters = listener.filter_chains.iter().flat_map(|chain| &chain.filters);
     let configs = filters.filter_map(|filter| match &filter.config_type {
@@ -327,18 +340,18 @@ fn routes_of(listener: &Listener) -> anyhow::Result<Vec<String>> {
     Ok(names)
 }
 
-/// The clusters that routes lead to.
+/// Returns the clusters that the routes reference.
 fn clusters_of(routes: RouteConfiguration) -> Vec<String> {
     let routes = routes.virtual_hosts.into_iter().flat_map(|host| host.routes);
-    let leads = routes.filter_map(|route| match route.action {
+    let targets = routes.filter_map(|route| match route.action {
         Some(route::Action::Route(action)) => action.cluster_specifier,
         _ => None,
     });
-    leads
-        .flat_map(|leads| match leads {
+    targets
+        .flat_map(|targets| match targets {
             route_action::ClusterSpecifier::Cluster(name) => vec![name],
-            route_action::ClusterSpecifier::WeightedClusters(all) => {
-                all.clusters.into_iter().map(|cluster| cluster.name).collect()
+            route_action::ClusterSpecifier::WeightedClusters(weighted) => {
+                weighted.clusters.into_iter().map(|cluster| cluster.name).collect()
             }
             _ => Vec::new(),
         })

@@ -1,239 +1,246 @@
-//! What goes wrong, and when: drawn from the seed.
+//! Fault injection, scheduled from the seed.
 
 use std::time::Duration;
 
-use higuma_store::simulated::{Ending, cut_power, ended, is_dark};
+use higuma_store::simulated::{CrashKind, crash, cut_power, is_powered_off};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use turmoil::Sim;
 
-use crate::judge::Judge;
-use crate::record::{GLOBALS, Shared, ZONES, proxies_of};
+use crate::checker::Checker;
+use crate::record::{GLOBALS, Shared, ZONES, proxy_host};
 
-/// Between two faults, in milliseconds.
-const PAUSE_MS: std::ops::Range<u64> = 100..1_200;
-/// How long one lasts.
-const LASTS_MS: std::ops::Range<u64> = 100..2_500;
-/// Long enough for empty globals to form a cluster, and for zones to meet it.
-const STRANGERS: Duration = Duration::from_secs(4);
-/// A power cut comes with one of so many changes of a disk.
-const CHANGES: u64 = 12;
-/// The part of messages that is lost while messages are: each breaks a connection.
-const LOST: f64 = 0.003;
+const FAULT_INTERVAL_MS: std::ops::Range<u64> = 100..1_200;
+const FAULT_DURATION_MS: std::ops::Range<u64> = 100..2_500;
+/// Long enough for the empty global nodes to bootstrap and for zones to connect to them.
+const EMPTY_CLUSTER_DURATION: Duration = Duration::from_secs(4);
+/// A scheduled power loss occurs within this many disk operations.
+const MAX_DISK_OPS: u64 = 12;
+/// Fraction of messages dropped during packet loss. Each drop breaks a connection.
+const LOSS_RATE: f64 = 0.003;
 
-/// How long a host is down whose power was cut as it wrote.
-const DARK: Duration = Duration::from_millis(500);
+/// Extra downtime of a host that lost power during a write.
+const POWER_OFF_DURATION: Duration = Duration::from_millis(500);
 
-/// What ends a fault.
-enum Cure {
-    /// The host ends now if its disk has not ended it, and starts then.
-    End(String, Duration),
+/// The action that ends a fault.
+enum Recovery {
+    /// Crash the host once its disk loses power or the fault expires, and restart it at this time.
+    Crash(String, Duration),
     Start(String),
     Repair(String, String),
     Release(String, String),
-    Deliver,
-    /// The globals have their own data again.
-    Return,
+    StopLoss,
+    /// Restart the global nodes with their original data.
+    RestoreGlobals,
 }
 
 pub(crate) struct Faults {
-    random: StdRng,
+    rng: StdRng,
     next: Duration,
-    open: Vec<(Duration, Cure)>,
+    active: Vec<(Duration, Recovery)>,
 }
 
-/// What a fault is done to.
-pub(crate) struct Stage<'a, 'b> {
+/// The simulation state that faults act on.
+pub(crate) struct FaultContext<'a, 'b> {
     pub(crate) sim: &'a mut Sim<'b>,
     pub(crate) shared: &'a Shared,
-    pub(crate) judge: &'a mut Judge,
+    pub(crate) checker: &'a mut Checker,
 }
 
-impl Stage<'_, '_> {
-    fn tell(&self, what: &str) {
-        self.shared.borrow_mut().tell(what);
+impl FaultContext<'_, '_> {
+    fn log(&self, event: &str) {
+        self.shared.borrow_mut().log(event);
     }
 
-    fn end(&mut self, host: &str, how: Ending) {
-        let folder = {
+    fn crash(&mut self, host: &str, mode: CrashKind) {
+        let dir = {
             let mut record = self.shared.borrow_mut();
-            record.tell(&format!("{host} ends: {how:?}"));
+            record.log(&format!("{host} crashed: {mode:?}"));
             record.failing.remove(host);
             record.stores.remove(host);
-            record.folder_of(host)
+            record.data_dir(host)
         };
         self.sim.crash(host);
-        ended(&folder, how);
-        self.judge.ended(host);
+        crash(&dir, mode);
+        self.checker.on_crash(host);
     }
 
     fn start(&mut self, host: &str) {
-        self.tell(&format!("{host} starts"));
+        self.log(&format!("{host} starting"));
         self.sim.bounce(host);
     }
 }
 
 impl Faults {
-    pub(crate) fn new(seed: u64, begin: Duration) -> Self {
-        Self { random: StdRng::seed_from_u64(seed), next: begin, open: Vec::new() }
+    pub(crate) fn new(seed: u64, start: Duration) -> Self {
+        Self { rng: StdRng::seed_from_u64(seed), next: start, active: Vec::new() }
     }
 
-    /// Begins and ends what is due.
-    pub(crate) fn strike(&mut self, stage: &mut Stage<'_, '_>) {
-        let now = stage.sim.elapsed();
-        let is_due = |(until, cure): &mut (Duration, Cure)| match cure {
-            Cure::End(host, _) => *until <= now || is_dark(&stage.shared.borrow().folder_of(host)),
+    /// Heals expired faults and injects a new one if it is due.
+    pub(crate) fn tick(&mut self, context: &mut FaultContext<'_, '_>) {
+        let now = context.sim.elapsed();
+        let is_due = |(until, recovery): &mut (Duration, Recovery)| match recovery {
+            Recovery::Crash(host, _) => {
+                *until <= now || is_powered_off(&context.shared.borrow().data_dir(host))
+            }
             _ => *until <= now,
         };
-        let due: Vec<_> = self.open.extract_if(.., is_due).collect();
-        for (_, cure) in due {
-            if let Cure::End(host, until) = cure {
-                stage.end(&host, Ending::PowerCut);
-                self.open.push((until, Cure::Start(host)));
+        let due: Vec<_> = self.active.extract_if(.., is_due).collect();
+        for (_, recovery) in due {
+            if let Recovery::Crash(host, until) = recovery {
+                context.crash(&host, CrashKind::PowerCut);
+                self.active.push((until, Recovery::Start(host)));
             } else {
-                self::cure(stage, cure);
+                self::recover(context, recovery);
             }
         }
-        if now < self.next || self.open.iter().any(|(_, cure)| matches!(cure, Cure::Return)) {
+        if now < self.next
+            || self.active.iter().any(|(_, recovery)| matches!(recovery, Recovery::RestoreGlobals))
+        {
             return;
         }
-        self.next = now + Duration::from_millis(self.random.random_range(PAUSE_MS));
-        let until = now + Duration::from_millis(self.random.random_range(LASTS_MS));
-        self.begin(stage, until);
+        self.next = now + Duration::from_millis(self.rng.random_range(FAULT_INTERVAL_MS));
+        let until = now + Duration::from_millis(self.rng.random_range(FAULT_DURATION_MS));
+        self.inject(context, until);
     }
 
-    /// Ends all of them.
-    pub(crate) fn end(&mut self, stage: &mut Stage<'_, '_>) {
-        for (_, cure) in std::mem::take(&mut self.open) {
-            self::cure(stage, cure);
+    pub(crate) fn heal_all(&mut self, context: &mut FaultContext<'_, '_>) {
+        for (_, recovery) in std::mem::take(&mut self.active) {
+            self::recover(context, recovery);
         }
-        stage.tell("all faults end");
+        context.log("all faults healed");
     }
 
-    fn begin(&mut self, stage: &mut Stage<'_, '_>, until: Duration) {
-        let how = if self.random.random_bool(0.7) { Ending::PowerCut } else { Ending::Killed };
-        match self.random.random_range(0..100) {
+    fn inject(&mut self, context: &mut FaultContext<'_, '_>, until: Duration) {
+        let mode = if self.rng.random_bool(0.7) { CrashKind::PowerCut } else { CrashKind::Killed };
+        match self.rng.random_range(0..100) {
             0..35 => {
-                let host = self.host();
-                self.crash(stage, &host, how, until);
+                let host = self.random_host();
+                self.crash(context, &host, mode, until);
             }
             35..45 => {
                 for host in GLOBALS {
-                    self.crash(stage, host, how, until);
+                    self.crash(context, host, mode, until);
                 }
             }
             45..65 => {
-                let (a, b) = self.link();
-                stage.tell(&format!("{a} and {b} are cut off from each other"));
-                stage.sim.partition(&*a, &*b);
-                self.open.push((until, Cure::Repair(a, b)));
+                let (a, b) = self.random_link();
+                context.log(&format!("partition between {a} and {b}"));
+                context.sim.partition(&*a, &*b);
+                self.active.push((until, Recovery::Repair(a, b)));
             }
             65..75 => {
-                let (a, b) = self.link();
-                stage.tell(&format!("nothing gets from {a} to {b}"));
-                stage.sim.partition_oneway(&*a, &*b);
-                self.open.push((until, Cure::Repair(a, b)));
+                let (a, b) = self.random_link();
+                context.log(&format!("one-way partition from {a} to {b}"));
+                context.sim.partition_oneway(&*a, &*b);
+                self.active.push((until, Recovery::Repair(a, b)));
             }
             75..85 => {
-                let (a, b) = self.link();
-                stage.tell(&format!("messages between {a} and {b} are late"));
-                stage.sim.hold(&*a, &*b);
-                self.open.push((until, Cure::Release(a, b)));
+                let (a, b) = self.random_link();
+                context.log(&format!("delaying messages between {a} and {b}"));
+                context.sim.hold(&*a, &*b);
+                self.active.push((until, Recovery::Release(a, b)));
             }
             85..90 => {
-                stage.tell("messages are lost");
-                stage.sim.set_fail_rate(LOST);
-                self.open.push((until, Cure::Deliver));
+                context.log("packet loss started");
+                context.sim.set_fail_rate(LOSS_RATE);
+                self.active.push((until, Recovery::StopLoss));
             }
             90..96 => {
-                let node = self.random.random_range(1..=3);
-                stage.tell(&format!("global-{node} is to hand leadership over"));
-                stage.shared.borrow().hand_over[&node].notify_one();
+                let node = self.rng.random_range(1..=3);
+                context.log(&format!("leadership transfer requested on global-{node}"));
+                context.shared.borrow().transfer_leadership[&node].notify_one();
             }
-            _ => self.strangers(stage),
+            _ => self.swap_in_empty_globals(context),
         }
     }
 
-    fn crash(&mut self, stage: &mut Stage<'_, '_>, host: &str, how: Ending, until: Duration) {
-        let is_down = |(_, cure): &(Duration, Cure)| match cure {
-            Cure::Start(down) | Cure::End(down, _) => down == host,
+    fn crash(
+        &mut self,
+        context: &mut FaultContext<'_, '_>,
+        host: &str,
+        mode: CrashKind,
+        until: Duration,
+    ) {
+        let is_down = |(_, recovery): &(Duration, Recovery)| match recovery {
+            Recovery::Start(down) | Recovery::Crash(down, _) => down == host,
             _ => false,
         };
-        if self.open.iter().any(is_down) {
+        if self.active.iter().any(is_down) {
             return;
         }
-        if how == Ending::PowerCut && self.random.random_bool(0.7) {
-            stage.tell(&format!("{host} is to lose its power as it writes"));
-            stage.shared.borrow_mut().failing.insert(host.to_owned());
-            let folder = stage.shared.borrow().folder_of(host);
-            cut_power(&folder, self.random.random_range(0..CHANGES));
-            self.open.push((until, Cure::End(host.to_owned(), until + DARK)));
+        if mode == CrashKind::PowerCut && self.rng.random_bool(0.7) {
+            context.log(&format!("{host} will lose power during a write"));
+            context.shared.borrow_mut().failing.insert(host.to_owned());
+            let dir = context.shared.borrow().data_dir(host);
+            cut_power(&dir, self.rng.random_range(0..MAX_DISK_OPS));
+            self.active.push((until, Recovery::Crash(host.to_owned(), until + POWER_OFF_DURATION)));
             return;
         }
-        stage.end(host, how);
-        self.open.push((until, Cure::Start(host.to_owned())));
+        context.crash(host, mode);
+        self.active.push((until, Recovery::Start(host.to_owned())));
     }
 
-    /// In place of the globals come others, with empty folders, at the same addresses.
-    fn strangers(&mut self, stage: &mut Stage<'_, '_>) {
-        let now = stage.sim.elapsed();
-        for (_, cure) in
-            self.open.extract_if(.., |(_, cure)| matches!(cure, Cure::Start(_) | Cure::End(..)))
-        {
-            self::cure(stage, cure);
+    /// Replaces the global nodes with empty ones at the same addresses.
+    fn swap_in_empty_globals(&mut self, context: &mut FaultContext<'_, '_>) {
+        let now = context.sim.elapsed();
+        for (_, recovery) in self.active.extract_if(.., |(_, recovery)| {
+            matches!(recovery, Recovery::Start(_) | Recovery::Crash(..))
+        }) {
+            self::recover(context, recovery);
         }
-        GLOBALS.iter().for_each(|host| stage.end(host, Ending::Killed));
-        stage.tell("the globals have empty folders");
-        stage.shared.borrow_mut().are_strangers = true;
-        GLOBALS.iter().for_each(|host| stage.start(host));
-        self.open.push((now + STRANGERS, Cure::Return));
+        GLOBALS.iter().for_each(|host| context.crash(host, CrashKind::Killed));
+        context.log("global nodes switched to empty data directories");
+        context.shared.borrow_mut().globals_swapped = true;
+        GLOBALS.iter().for_each(|host| context.start(host));
+        self.active.push((now + EMPTY_CLUSTER_DURATION, Recovery::RestoreGlobals));
     }
 
-    fn host(&mut self) -> String {
+    fn random_host(&mut self) -> String {
         let hosts = [&GLOBALS[..], &ZONES[..]].concat();
-        (*hosts.choose(&mut self.random).expect("invariant: there are hosts")).to_owned()
+        (*hosts.choose(&mut self.rng).expect("invariant: there are hosts")).to_owned()
     }
 
-    /// Two hosts that talk to each other.
-    fn link(&mut self) -> (String, String) {
-        let one = self.host();
-        let is_zone = ZONES.contains(&&*one);
-        if is_zone && self.random.random_bool(0.3) {
-            let proxies = proxies_of(&one);
-            return (one, proxies);
+    /// Picks two hosts that communicate with each other.
+    fn random_link(&mut self) -> (String, String) {
+        let first = self.random_host();
+        let is_zone = ZONES.contains(&&*first);
+        if is_zone && self.rng.random_bool(0.3) {
+            let proxies = proxy_host(&first);
+            return (first, proxies);
         }
-        let others: Vec<&str> = GLOBALS.into_iter().filter(|global| *global != one).collect();
-        let other = *others.choose(&mut self.random).expect("invariant: there are globals");
-        let (from, to) = (one, other.to_owned());
-        if self.random.random_bool(0.5) { (from, to) } else { (to, from) }
+        let others: Vec<&str> = GLOBALS.into_iter().filter(|global| *global != first).collect();
+        let other = *others.choose(&mut self.rng).expect("invariant: there are globals");
+        let (from, to) = (first, other.to_owned());
+        if self.rng.random_bool(0.5) { (from, to) } else { (to, from) }
     }
 }
 
-fn cure(stage: &mut Stage<'_, '_>, cure: Cure) {
-    match cure {
-        Cure::Start(host) => stage.start(&host),
-        Cure::End(host, _) => {
-            stage.end(&host, Ending::PowerCut);
-            stage.start(&host);
+fn recover(context: &mut FaultContext<'_, '_>, recovery: Recovery) {
+    match recovery {
+        Recovery::Start(host) => context.start(&host),
+        Recovery::Crash(host, _) => {
+            context.crash(&host, CrashKind::PowerCut);
+            context.start(&host);
         }
-        Cure::Repair(a, b) => {
-            stage.tell(&format!("{a} and {b} reach each other"));
-            stage.sim.repair(&*a, &*b);
+        Recovery::Repair(a, b) => {
+            context.log(&format!("partition between {a} and {b} healed"));
+            context.sim.repair(&*a, &*b);
         }
-        Cure::Release(a, b) => {
-            stage.tell(&format!("messages between {a} and {b} arrive"));
-            stage.sim.release(&*a, &*b);
+        Recovery::Release(a, b) => {
+            context.log(&format!("released messages between {a} and {b}"));
+            context.sim.release(&*a, &*b);
         }
-        Cure::Deliver => {
-            stage.tell("messages are not lost any more");
-            stage.sim.set_fail_rate(0.0);
+        Recovery::StopLoss => {
+            context.log("packet loss stopped");
+            context.sim.set_fail_rate(0.0);
         }
-        Cure::Return => {
-            GLOBALS.iter().for_each(|host| stage.end(host, Ending::Killed));
-            stage.tell("the globals have their folders again");
-            stage.shared.borrow_mut().are_strangers = false;
-            GLOBALS.iter().for_each(|host| stage.start(host));
+        Recovery::RestoreGlobals => {
+            GLOBALS.iter().for_each(|host| context.crash(host, CrashKind::Killed));
+            context.log("global data directories restored");
+            context.shared.borrow_mut().globals_swapped = false;
+            GLOBALS.iter().for_each(|host| context.start(host));
         }
     }
 }

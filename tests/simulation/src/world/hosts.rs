@@ -1,4 +1,4 @@
-//! What runs on the hosts: nodes of the global, control planes of zones, and their proxies.
+//! The software on the simulated hosts: global nodes, zone control planes and proxies.
 
 use std::collections::BTreeMap;
 
@@ -10,32 +10,32 @@ use crate::network::{ADS_PORT, KDS_PORT, RAFT_PORT, serve, serve_ads};
 use crate::record::{GLOBALS, Shared};
 use crate::{Mutants, delivery, envoy, identity, operator};
 
-/// So little that each run crosses snapshots, purges and files of the log.
-const RETENTION: Retention = Retention { entries: 60, keep: 10, ..Retention::LITTLE };
+/// Small enough that every run exercises snapshots, log purges and segment rollover.
+const RETENTION: Retention = Retention { entries: 60, keep: 10, ..Retention::SMALL };
 
 /// Names of the proxies in each zone; the first calls the second.
 const PROXIES: [&str; 2] = ["web", "api"];
 
-/// Runs what is on a host. It ends with that, unless its power fails: then nobody hears of it.
+/// Runs a host's task. The result is suppressed if the host is losing power.
 pub(crate) async fn run(
     host: &'static str,
     shared: Shared,
-    program: impl Future<Output = turmoil::Result>,
+    task: impl Future<Output = turmoil::Result>,
 ) -> turmoil::Result {
-    let ended = program.await;
+    let result = task.await;
     if shared.borrow().failing.contains(host) {
         std::future::pending::<()>().await;
     }
-    ended
+    result
 }
 
-/// One node of the global, with the operator who writes at it.
+/// Runs a global node and the operator that writes to it.
 pub(crate) async fn global(node: u64, shared: Shared, mutants: Mutants) -> turmoil::Result {
     let host = GLOBALS[node as usize - 1];
     let members: BTreeMap<u64, String> =
         (1..).zip(GLOBALS).map(|(id, name)| (id, format!("{name}:{RAFT_PORT}"))).collect();
     let options = Options {
-        folder: shared.borrow().folder_of(host),
+        data_dir: shared.borrow().data_dir(host),
         node,
         members,
         listener: None,
@@ -48,21 +48,21 @@ pub(crate) async fn global(node: u64, shared: Shared, mutants: Mutants) -> turmo
     let mut tasks = Tasks::default();
     let (routes, progress) = higuma_global::simulated::zones(&store, &mut tasks);
     tasks.spawn("KDS", serve(KDS_PORT, routes, tasks.token()));
-    let writes = {
+    let runs_operator = {
         let mut record = shared.borrow_mut();
-        record.tell(&format!("{host} runs"));
+        record.log(&format!("{host} started"));
         record.stores.insert(host.to_owned(), store.watch());
-        !record.are_strangers
+        !record.globals_swapped
     };
-    let hand_over = shared.borrow().hand_over[&node].clone();
-    let orders = async {
+    let transfer = shared.borrow().transfer_leadership[&node].clone();
+    let transfers = async {
         loop {
-            hand_over.notified().await;
-            store.hand_over().await;
+            transfer.notified().await;
+            store.step_down().await;
         }
     };
     let operator = async {
-        if writes {
+        if runs_operator {
             identity::create_mesh(&store).await;
             operator::run(node, &store, &shared).await;
         }
@@ -70,33 +70,33 @@ pub(crate) async fn global(node: u64, shared: Shared, mutants: Mutants) -> turmo
     };
     tokio::select! {
         biased;
-        reason = store.failed() => Err(format!("{host} can't go on: {reason}").into()),
+        reason = store.failed() => Err(format!("{host} store failed: {reason}").into()),
         reason = tasks.failed() => Err(format!("{host}: {reason:#}").into()),
         () = delivery::watch(&store, &*progress, &shared, mutants.delivery) => Ok(()),
-        () = orders => Ok(()),
+        () = transfers => Ok(()),
         () = operator => Ok(()),
     }
 }
 
-/// A zone's control plane.
+/// Runs a zone control plane.
 pub(crate) async fn zone(zone: &'static str, shared: Shared, mutants: Mutants) -> turmoil::Result {
     let globals = GLOBALS.map(|name| format!("{name}:{KDS_PORT}")).join(",");
-    let folder = shared.borrow().folder_of(zone).display().to_string();
-    let flags = ["--zone", zone, "--data-dir", &folder, "--global", &globals];
-    let key = identity::token_key(&shared.borrow().folder)?;
+    let dir = shared.borrow().data_dir(zone).display().to_string();
+    let flags = ["--zone", zone, "--data-dir", &dir, "--global", &globals];
+    let key = identity::token_key(&shared.borrow().dir)?;
     let flags = flags.into_iter().chain(["--token-key", &key]).map(str::to_owned);
     let mut tasks = Tasks::default();
     let store = higuma_remote::simulated::start(flags, mutants.kds, serve_ads, &mut tasks).await?;
     {
         let mut record = shared.borrow_mut();
-        record.tell(&format!("{zone} runs"));
+        record.log(&format!("{zone} started"));
         record.stores.insert(zone.to_owned(), store.watch());
     }
     drop(store);
     Err(format!("{zone}: {:#}", tasks.failed().await).into())
 }
 
-/// The proxies of a zone.
+/// Runs a zone's proxies.
 pub(crate) async fn proxies(zone: &'static str, shared: Shared) -> turmoil::Result {
     let control_plane = format!("http://{zone}:{ADS_PORT}");
     let run = |name| envoy::run(zone, name, &control_plane, &shared);

@@ -18,12 +18,12 @@ use envoy_types::pb::envoy::service::discovery::v3::{DeltaDiscoveryRequest, Reso
 use envoy_types::pb::google::protobuf::{Struct, Value, value};
 use higuma_model::spec::{Dataplane, Mesh, SERVICE_TAG};
 use higuma_model::{
-    Audience, Check, Draft, Key, Kind, Labels, Operation, Owner, Role, SecretBytes, Spec, Terms,
-    Timestamp, Transaction, ca_certificate_key, labels, zone_ca_key,
+    Audience, Check, Draft, Key, Kind, Labels, Operation, Owner, Role, SecretBytes, Spec,
+    Timestamp, Transaction, WriteOptions, ca_certificate_key, labels, zone_ca_key,
 };
-use higuma_serve::pki::{Described, PkiError, write_certificate};
+use higuma_serve::pki::{CertInfo, PkiError, write_certificate};
 use higuma_store::Store;
-use higuma_tokens::{DataplaneClaims, Term};
+use higuma_tokens::{DataplaneClaims, Validity};
 use higuma_xds::ResourceType;
 use prost::{Message as _, Name as _};
 use serde_json::json;
@@ -32,9 +32,9 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Request, Status};
 
 use crate::envoy::channel;
-use crate::record::{Operators, Record, Shared, ZONES};
+use crate::record::{Shared, SimState, Workload, ZONES};
 
-// Fixed keys, used nowhere else: key generation does not follow the seed.
+// Fixed test-only keys, because key generation ignores the seed.
 const TOKEN_KEY: &str = include_str!("../../testdata/token-key.pem");
 const CA: &str = include_str!("../../testdata/ca.pem");
 const CA_KEY: &str = include_str!("../../testdata/ca-key.pem");
@@ -44,11 +44,11 @@ const MESH: &str = "secure";
 const NAME: &str = "contested";
 const SERVICES: [&str; 2] = ["pay", "shop"];
 
-/// How long a proxy stays connected, and how long it then waits, in milliseconds.
+/// Duration of a proxy's connection.
 const CONNECTED_MS: std::ops::Range<u64> = 500..4000;
-const PAUSE_MS: std::ops::Range<u64> = 200..1200;
+const RETRY_DELAY_MS: std::ops::Range<u64> = 200..1200;
 
-/// What has been observed, by zone.
+/// Observations by zone.
 #[derive(Default)]
 pub(crate) struct Identities {
     certified: BTreeSet<&'static str>,
@@ -58,7 +58,7 @@ pub(crate) struct Identities {
 }
 
 impl Identities {
-    /// What must still happen for the run to have exercised the invariant.
+    /// Describes an event that must still occur for the run to have exercised the invariant.
     pub(crate) fn pending(&self) -> Option<String> {
         let done = |zone| self.certified.contains(zone) && self.rejected.contains(zone);
         let zone = ZONES.into_iter().find(|zone| !done(*zone))?;
@@ -67,14 +67,14 @@ impl Identities {
 }
 
 /// Checks that the contested name has not passed to another service without being deleted first.
-pub(crate) fn check(record: &mut Record) -> Result<(), String> {
+pub(crate) fn check(record: &mut SimState) -> Result<(), String> {
     let key = Key::new(Kind::Dataplane, MESH, NAME);
     for zone in ZONES {
         let stored = record.stores.get(zone).and_then(|state| state.borrow().get(&key).cloned());
         let before = record.identities.owners.get(zone);
         let changed = stored.filter(|now| before.is_none_or(|before| before.0 != now.version));
         let Some(stored) = changed else { continue };
-        let dataplane = stored.decode::<Dataplane>().map_err(|why| why.to_string())?;
+        let dataplane = stored.decode::<Dataplane>().map_err(|error| error.to_string())?;
         let service: String = dataplane.services().collect();
         if let Some((_, created, owner)) = before
             && *created == stored.created
@@ -91,12 +91,12 @@ pub(crate) fn check(record: &mut Record) -> Result<(), String> {
 pub(crate) fn token_key(directory: &Path) -> Result<String, PkiError> {
     let file = directory.join("token-key.pem");
     if !file.exists() {
-        write_certificate(&file, &higuma_tokens::public_part(TOKEN_KEY).unwrap_or_default())?;
+        write_certificate(&file, &higuma_tokens::public_key_pem(TOKEN_KEY).unwrap_or_default())?;
     }
     Ok(format!("{KEY_NAME}={}", file.display()))
 }
 
-/// A request with a token that is bound to `service`.
+/// Builds a request with a token bound to `service`.
 pub(crate) fn authenticated<T>(body: T, mesh: &str, service: &str) -> anyhow::Result<Request<T>> {
     let claims = DataplaneClaims {
         name: String::new(),
@@ -105,7 +105,7 @@ pub(crate) fn authenticated<T>(body: T, mesh: &str, service: &str) -> anyhow::Re
         strict_tags: false,
         kind: String::new(),
         workload: String::new(),
-        term: Term { exp: i32::MAX.into(), nbf: 0, iat: 0, jti: service.to_owned() },
+        validity: Validity { exp: i32::MAX.into(), nbf: 0, iat: 0, jti: service.to_owned() },
     };
     let token = higuma_tokens::sign(&claims, KEY_NAME, TOKEN_KEY.as_bytes())?;
     let mut request = Request::new(body);
@@ -134,26 +134,26 @@ pub(crate) async fn create_mesh(store: &Store) {
             id: store.snapshot().request_id(Timestamp(0), rand::random()),
             at: Timestamp(0),
             writer: Owner::Global,
-            demands: Vec::new(),
+            preconditions: Vec::new(),
             checks: vec![Check::Absent(key.clone())],
             operations: drafts.iter().cloned().map(Operation::Put).collect(),
-            terms: Terms::default(),
+            options: WriteOptions::default(),
         };
         if store.write(&transaction).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(PAUSE_MS.start)).await;
+            tokio::time::sleep(Duration::from_millis(RETRY_DELAY_MS.start)).await;
         }
     }
 }
 
 /// Runs a zone's hostile proxies forever. Once the operators stop, an accepted proxy stays connected.
 pub(crate) async fn run(zone: &'static str, control_plane: &str, shared: &Shared) {
-    let pause = |range| tokio::time::sleep(Duration::from_millis(rand::random_range(range)));
+    let sleep = |range| tokio::time::sleep(Duration::from_millis(rand::random_range(range)));
     let proxy = async |service: &str, other: &str| loop {
-        pause(PAUSE_MS).await;
+        sleep(RETRY_DELAY_MS).await;
         let claimed = if rand::random_bool(0.2) { other } else { service };
         let disconnect = async {
-            pause(CONNECTED_MS).await;
-            if shared.borrow().operators == Operators::Rest {
+            sleep(CONNECTED_MS).await;
+            if shared.borrow().workload == Workload::Stopped {
                 std::future::pending::<()>().await;
             }
         };
@@ -162,17 +162,17 @@ pub(crate) async fn run(zone: &'static str, control_plane: &str, shared: &Shared
             Err(error) = connect(zone, control_plane, [service, claimed], shared) => {
                 let code = error.downcast_ref::<Status>().map(Status::code);
                 let mut record = shared.borrow_mut();
-                record.tell(&format!("{zone}/{service}, claiming {claimed}: {code:?}"));
+                record.log(&format!("{zone}/{service}, claiming {claimed}: {code:?}"));
                 record.identities.rejected.extend((code == Some(Code::AlreadyExists)).then_some(zone));
             }
             () = disconnect => {}
         }
     };
-    let [one, other] = SERVICES;
-    futures::future::join_all([proxy(one, other), proxy(other, one)]).await;
+    let [first, other] = SERVICES;
+    futures::future::join_all([proxy(first, other), proxy(other, first)]).await;
 }
 
-/// One stream with a token for `service` and a document for `claimed`. Acknowledges everything.
+/// Runs one stream with a token for `service` and a Dataplane for `claimed`. ACKs every response.
 async fn connect(
     zone: &'static str,
     control_plane: &str,
@@ -206,13 +206,13 @@ async fn connect(
                 ..request(TypedExtensionConfig::type_url())
             })?;
         }
-        for uris in response.resources.into_iter().filter_map(certified) {
+        for uris in response.resources.into_iter().filter_map(certificate_uris) {
             let mut record = shared.borrow_mut();
             let event = format!("{zone}: a token for {service} obtained {uris:?}");
-            record.tell(&event);
+            record.log(&event);
             record.identities.certified.insert(zone);
             if uris.iter().any(|uri| !covered.contains(uri)) {
-                record.wrong.get_or_insert(event);
+                record.violation.get_or_insert(event);
             }
         }
         requests.send(DeltaDiscoveryRequest {
@@ -222,7 +222,7 @@ async fn connect(
     }
 }
 
-/// The filters that a listener loads by ECDS, if any.
+/// Returns the filters that a listener loads over ECDS, if any.
 fn discovered_filters(resource: &Resource) -> Option<Vec<String>> {
     let any = resource.resource.as_ref().filter(|any| any.type_url == Listener::type_url())?;
     let chains = Listener::decode(&*any.value).ok()?.filter_chains;
@@ -235,8 +235,8 @@ fn discovered_filters(resource: &Resource) -> Option<Vec<String>> {
     (!names.is_empty()).then_some(names)
 }
 
-/// The URI SANs of a resource that is a certificate.
-fn certified(resource: Resource) -> Option<Vec<String>> {
+/// Returns the URI SANs if the resource is a certificate.
+fn certificate_uris(resource: Resource) -> Option<Vec<String>> {
     let any = resource.resource.filter(|any| any.type_url == ResourceType::Secret.url())?;
     let secret::Type::TlsCertificate(certificate) = Secret::decode(&*any.value).ok()?.r#type?
     else {
@@ -247,7 +247,7 @@ fn certified(resource: Resource) -> Option<Vec<String>> {
         Specifier::InlineString(text) => text,
         _ => return None,
     };
-    Some(Described::of_pem(&pem).ok()?.uris)
+    Some(CertInfo::from_pem(&pem).ok()?.uris)
 }
 
 fn node(service: &str) -> Node {

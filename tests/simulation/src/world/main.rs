@@ -1,13 +1,13 @@
-//! One run of the simulation: globals, zones and their proxies in this process, on simulated time, network
-//! and disks. All that happens follows from the seed, since the process has no other random numbers and no
-//! other clock: for that it must be alone in its process.
+//! A single simulation run of global nodes, zones and proxies, with simulated time, network and
+//! disks. The seed determines everything because the process-wide clock and RNG are replaced, so
+//! each run needs its own process.
 
+mod checker;
 mod delivery;
 mod envoy;
 mod faults;
 mod hosts;
 mod identity;
-mod judge;
 mod network;
 mod operator;
 mod record;
@@ -23,46 +23,45 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tracing_subscriber::EnvFilter;
 
-use faults::{Faults, Stage};
-use judge::Judge;
-use record::{GLOBALS, Operators, Record, Shared, ZONES, proxies_of};
+use checker::Checker;
+use faults::{FaultContext, Faults};
+use record::{GLOBALS, Shared, SimState, Workload, ZONES, proxy_host};
 
-/// What a step simulates: the precision of message delivery.
+/// Simulated time per step, which is the granularity of message delivery.
 const STEP: Duration = Duration::from_millis(5);
-/// Until then all hosts start, and nothing goes wrong.
-const CALM: Duration = Duration::from_secs(1);
-/// How long it may take afterwards until all have come to the same. A zone that is fenced looks for its
-/// global again after 30 s.
-const SETTLES: Duration = Duration::from_secs(60);
-/// What of the trace a failure shows.
-const LINES: usize = 40;
+/// Fault-free period in which the hosts start.
+const WARMUP: Duration = Duration::from_secs(1);
+/// Time allowed to converge after the faults stop. A fenced zone reconnects only after 30 s.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of trace lines printed on failure.
+const TRACE_TAIL_LINES: usize = 40;
 
-/// Simulates one seed.
+/// Simulate one seed.
 #[derive(Parser)]
-struct Arguments {
-    /// The seed.
+struct Args {
+    /// Random seed.
     seed: u64,
-    /// A deliberate defect of globals, which the run is to find.
+    /// Inject a mutant into the global store.
     #[arg(long, value_parser = store_mutant)]
     store_mutant: Option<higuma_store::Mutant>,
-    /// The same of zones.
+    /// Inject a mutant into the zones' KDS clients.
     #[arg(long, value_parser = kds_mutant)]
     kds_mutant: Option<higuma_kds::Mutant>,
-    /// A deliberate defect in how delivery is reported.
+    /// Inject a mutant into delivery reporting.
     #[arg(long)]
     delivery_mutant: Option<delivery::Mutant>,
-    /// How long things go wrong, in simulated seconds.
+    /// Duration of fault injection, in simulated seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 8)]
     faults: u64,
-    /// Print all that happens.
+    /// Print every simulation event.
     #[arg(long)]
     trace: bool,
-    /// Print what the programs log, as `RUST_LOG` has it: `info`, `higuma_kds=debug`.
+    /// Log filter in `RUST_LOG` syntax, such as `info`.
     #[arg(long)]
     log: Option<String>,
 }
 
-/// The defects of a run.
+/// The mutants enabled for a run.
 #[derive(Debug, Clone, Copy)]
 struct Mutants {
     delivery: Option<delivery::Mutant>,
@@ -70,71 +69,63 @@ struct Mutants {
     kds: Option<higuma_kds::Mutant>,
 }
 
-fn store_mutant(given: &str) -> Result<higuma_store::Mutant, String> {
-    named(higuma_store::Mutant::NAMES, given)
+fn store_mutant(value: &str) -> Result<higuma_store::Mutant, String> {
+    parse_mutant(higuma_store::Mutant::NAMES, value)
 }
 
-fn kds_mutant(given: &str) -> Result<higuma_kds::Mutant, String> {
-    named(higuma_kds::Mutant::NAMES, given)
+fn kds_mutant(value: &str) -> Result<higuma_kds::Mutant, String> {
+    parse_mutant(higuma_kds::Mutant::NAMES, value)
 }
 
-fn named<T: Copy>(known: &[(&str, T)], given: &str) -> Result<T, String> {
-    let found = known.iter().find(|(name, _)| *name == given);
+fn parse_mutant<T: Copy>(known: &[(&str, T)], value: &str) -> Result<T, String> {
+    let found = known.iter().find(|(name, _)| *name == value);
     let names = || known.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
-    found.map(|(_, mutant)| *mutant).ok_or_else(|| format!("one of {}", names()))
+    found.map(|(_, mutant)| *mutant).ok_or_else(|| format!("expected one of {}", names()))
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    // Before the seed: the same happens with a log and without.
-    if let Some(filter) = &arguments.log {
+    let args = Args::parse();
+    // Initialize logging before seeding, so that it does not affect the run.
+    if let Some(filter) = &args.log {
         let log = tracing_subscriber::fmt().without_time().with_ansi(false);
         log.with_env_filter(EnvFilter::new(filter)).init();
     }
-    // Its name must be its own, and not the seed's.
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    mad_turmoil::rand::set_rng(StdRng::seed_from_u64(arguments.seed));
-    // A new thread: the maps of this one have drawn their keys already.
-    let simulated = std::thread::spawn(move || run(&arguments, folder.path()));
-    simulated.join().unwrap_or(ExitCode::FAILURE)
+    // Create the directory before seeding, so that its name is unique.
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+    mad_turmoil::rand::set_rng(StdRng::seed_from_u64(args.seed));
+    // Use a new thread, because this one has already initialized its `HashMap` keys.
+    let thread = std::thread::spawn(move || run(&args, dir.path()));
+    thread.join().unwrap_or(ExitCode::FAILURE)
 }
 
-#[expect(clippy::print_stdout, reason = "it is what this program says")]
-fn run(arguments: &Arguments, folder: &Path) -> ExitCode {
+#[expect(clippy::print_stdout, reason = "command output")]
+fn run(args: &Args, dir: &Path) -> ExitCode {
     let _clocks = mad_turmoil::time::SimClocksGuard::init();
-    let shared = Rc::new(RefCell::new(Record::new(folder.to_owned(), arguments.trace)));
-    let mutants = Mutants {
-        delivery: arguments.delivery_mutant,
-        store: arguments.store_mutant,
-        kds: arguments.kds_mutant,
-    };
+    let shared = Rc::new(RefCell::new(SimState::new(dir.to_owned(), args.trace)));
+    let mutants =
+        Mutants { delivery: args.delivery_mutant, store: args.store_mutant, kds: args.kds_mutant };
     let mut steps = 0;
-    match simulate(arguments, &shared, mutants, &mut steps) {
+    match simulate(args, &shared, mutants, &mut steps) {
         Ok(()) => {
             let record = shared.borrow();
-            println!("seed {}: settled after {:.1} s", arguments.seed, record.now.as_secs_f64());
+            println!("seed {}: converged after {:.1} s", args.seed, record.now.as_secs_f64());
             ExitCode::SUCCESS
         }
-        Err(why) => {
+        Err(error) => {
             let record = shared.borrow();
-            if !arguments.trace {
-                record.last(LINES).iter().for_each(|line| println!("{line}"));
+            if !args.trace {
+                record.trace_tail(TRACE_TAIL_LINES).iter().for_each(|line| println!("{line}"));
             }
-            println!("seed {} FAILED at step {steps}: {why}", arguments.seed);
+            println!("seed {} FAILED at step {steps}: {error}", args.seed);
             ExitCode::FAILURE
         }
     }
 }
 
-fn simulate(
-    arguments: &Arguments,
-    shared: &Shared,
-    mutants: Mutants,
-    steps: &mut u64,
-) -> Result<(), String> {
-    network::begin();
+fn simulate(args: &Args, shared: &Shared, mutants: Mutants, steps: &mut u64) -> Result<(), String> {
+    network::install();
     let mut sim = turmoil::Builder::new()
-        .rng_seed(arguments.seed)
+        .rng_seed(args.seed)
         .tick_duration(STEP)
         .max_message_latency(Duration::from_millis(20))
         .tcp_capacity(1024)
@@ -146,24 +137,24 @@ fn simulate(
         });
     }
     for zone in ZONES {
-        let of_zone = shared.clone();
+        let zone_state = shared.clone();
         sim.host(zone, move || {
-            hosts::run(zone, of_zone.clone(), hosts::zone(zone, of_zone.clone(), mutants))
+            hosts::run(zone, zone_state.clone(), hosts::zone(zone, zone_state.clone(), mutants))
         });
-        let of_proxies = shared.clone();
-        sim.host(proxies_of(zone), move || hosts::proxies(zone, of_proxies.clone()));
+        let proxy_state = shared.clone();
+        sim.host(proxy_host(zone), move || hosts::proxies(zone, proxy_state.clone()));
     }
-    let (mut judge, mut faults) = (Judge::default(), Faults::new(arguments.seed, CALM));
-    let end = CALM + Duration::from_secs(arguments.faults);
+    let (mut checker, mut faults) = (Checker::default(), Faults::new(args.seed, WARMUP));
+    let end = WARMUP + Duration::from_secs(args.faults);
     let mut phase = Phase::Faults;
     loop {
         let now = sim.elapsed();
         shared.borrow_mut().now = now;
-        let mut stage = Stage { sim: &mut sim, shared, judge: &mut judge };
+        let mut context = FaultContext { sim: &mut sim, shared, checker: &mut checker };
         match &phase {
-            Phase::Faults if now < end => faults.strike(&mut stage),
+            Phase::Faults if now < end => faults.tick(&mut context),
             Phase::Faults => {
-                faults.end(&mut stage);
+                faults.heal_all(&mut context);
                 let record = shared.borrow();
                 phase = Phase::Writes(record.writes.values().map(|writes| writes.last).collect());
             }
@@ -173,33 +164,33 @@ fn simulate(
                 if writes.clone().all(|(writes, before)| {
                     writes.acknowledged.is_some_and(|(number, _)| number > *before)
                 }) {
-                    record.operators = Operators::Rest;
-                    phase = Phase::Settles;
+                    record.workload = Workload::Stopped;
+                    phase = Phase::Convergence;
                 }
             }
-            Phase::Settles => {
-                if judge.unsettled(&shared.borrow()).is_none() {
+            Phase::Convergence => {
+                if checker.divergence(&shared.borrow()).is_none() {
                     return Ok(());
                 }
             }
         }
-        if now > end + SETTLES {
-            let lacks = judge.unsettled(&shared.borrow());
-            let lacks = lacks.unwrap_or_else(|| "not every operator's writes succeed".to_owned());
-            return Err(format!("it does not settle: {lacks}"));
+        if now > end + CONVERGENCE_TIMEOUT {
+            let pending = checker.divergence(&shared.borrow());
+            let pending = pending.unwrap_or_else(|| "some operator writes still fail".to_owned());
+            return Err(format!("failed to converge: {pending}"));
         }
         *steps += 1;
-        sim.step().map_err(|why| why.to_string())?;
-        judge.look(&mut shared.borrow_mut())?;
+        sim.step().map_err(|error| error.to_string())?;
+        checker.check(&mut shared.borrow_mut())?;
     }
 }
 
-/// What a run waits for.
+/// The phase of a run.
 enum Phase {
-    /// That things no longer go wrong.
+    /// Injecting faults.
     Faults,
-    /// That each operator has a newer write acknowledged than these.
+    /// Waiting until each operator has an acknowledged write newer than these.
     Writes(Vec<u64>),
-    /// That all come to the same.
-    Settles,
+    /// Waiting for all hosts to converge.
+    Convergence,
 }

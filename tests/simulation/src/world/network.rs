@@ -1,4 +1,4 @@
-//! The simulated network under gRPC: connections between hosts by name.
+//! gRPC transport over the simulated network, with hosts addressed by name.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -21,9 +21,9 @@ pub(crate) const KDS_PORT: u16 = 5685;
 pub(crate) const ADS_PORT: u16 = 5678;
 
 /// One end of a connection.
-pub(crate) struct Wire(TcpStream);
+pub(crate) struct Connection(TcpStream);
 
-impl AsyncRead for Wire {
+impl AsyncRead for Connection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -33,7 +33,7 @@ impl AsyncRead for Wire {
     }
 }
 
-impl AsyncWrite for Wire {
+impl AsyncWrite for Connection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -51,34 +51,34 @@ impl AsyncWrite for Wire {
     }
 }
 
-impl Connected for Wire {
+impl Connected for Connection {
     type ConnectInfo = ();
 
     fn connect_info(&self) {}
 }
 
-/// Has all stores and zones of this process use the simulated network.
-pub(crate) fn begin() {
+/// Makes all stores and KDS clients in this process use the simulated network.
+pub(crate) fn install() {
     higuma_store::simulated::simulate(higuma_store::simulated::Machine {
         connect: |uri| {
-            let wire = async { Ok(TokioIo::new(Box::new(dial(uri).await?) as Box<_>)) };
-            wire.boxed()
+            let connection = async { Ok(TokioIo::new(Box::new(dial(uri).await?) as Box<_>)) };
+            connection.boxed()
         },
         serve: |routes, stop| serve(RAFT_PORT, routes, stop).map(drop).boxed(),
     });
     higuma_kds::simulated::simulate(|uri| {
-        let wire = async { Ok(TokioIo::new(Box::new(dial(uri).await?) as Box<_>)) };
-        wire.boxed()
+        let connection = async { Ok(TokioIo::new(Box::new(dial(uri).await?) as Box<_>)) };
+        connection.boxed()
     });
 }
 
-/// A connection to the host and port of an URI.
-pub(crate) async fn dial(uri: Uri) -> io::Result<Wire> {
+/// Connects to the host and port of `uri`.
+pub(crate) async fn dial(uri: Uri) -> io::Result<Connection> {
     let host = uri.host().unwrap_or_default().to_owned();
-    Ok(Wire(TcpStream::connect((host, uri.port_u16().unwrap_or_default())).await?))
+    Ok(Connection(TcpStream::connect((host, uri.port_u16().unwrap_or_default())).await?))
 }
 
-/// Serves at the host that runs this, until the token is cancelled.
+/// Serves `routes` on the current simulated host until `stop`.
 pub(crate) async fn serve(
     port: u16,
     routes: Routes,
@@ -86,7 +86,7 @@ pub(crate) async fn serve(
 ) -> anyhow::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
     let incoming = stream::unfold(listener, |listener| async {
-        let accepted = listener.accept().await.map(|(stream, _)| Wire(stream));
+        let accepted = listener.accept().await.map(|(stream, _)| Connection(stream));
         Some((accepted, listener))
     });
     let server = Server::builder()
@@ -96,7 +96,7 @@ pub(crate) async fn serve(
     Ok(server.serve_with_incoming_shutdown(incoming, stop.cancelled()).await?)
 }
 
-/// Serves proxies.
+/// Serves ADS.
 pub(crate) fn serve_ads(
     router: Router,
     stop: CancellationToken,

@@ -1,4 +1,4 @@
-//! An operator: changes a policy of its own again and again, at one node.
+//! A simulated operator that repeatedly updates its own policy through one node.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -6,56 +6,55 @@ use higuma_model::{Admission, Document, Loopback, Role, Timestamp};
 use higuma_store::{Consistency, Store, WriteError};
 use serde_json::{Value, json};
 
-use crate::record::{Operators, Shared};
+use crate::record::{Shared, Workload};
 
 pub(crate) const MESH: &str = "default";
 
-/// The label of a policy that says which write it is of.
-pub(crate) const WRITE: &str = "write";
+/// Policy label that holds the write's sequence number.
+pub(crate) const WRITE_LABEL: &str = "write";
 
-/// Between two writes, in milliseconds.
-const PAUSE_MS: std::ops::Range<u64> = 50..600;
+const WRITE_INTERVAL_MS: std::ops::Range<u64> = 50..600;
 
-/// What became of a write.
-enum Fate {
-    Done(u64),
-    /// It changed nothing, and never will.
-    Refused(String),
+/// The result of a write.
+enum Outcome {
+    Committed(u64),
+    /// The write definitely did not and will not take effect.
+    Rejected(String),
     Unknown(String),
 }
 
-/// Writes for as long as operators may.
+/// Writes until the workload is stopped.
 pub(crate) async fn run(node: u64, store: &Store, shared: &Shared) {
     loop {
-        tokio::time::sleep(Duration::from_millis(rand::random_range(PAUSE_MS))).await;
-        if shared.borrow().operators == Operators::Rest {
+        tokio::time::sleep(Duration::from_millis(rand::random_range(WRITE_INTERVAL_MS))).await;
+        if shared.borrow().workload == Workload::Stopped {
             continue;
         }
-        // Whoever is first makes it; for all others it is there.
-        if let Fate::Refused(_) | Fate::Unknown(_) = put(store, mesh()).await {
+        // The first operator creates the mesh. For the others this is a no-op.
+        if let Outcome::Rejected(_) | Outcome::Unknown(_) = put(store, mesh()).await {
             continue;
         }
-        let number = {
+        let seq = {
             let mut record = shared.borrow_mut();
             let writes = record.writes.entry(node).or_default();
             writes.last += 1;
             writes.last
         };
-        let fate = put(store, policy(node, number)).await;
+        let outcome = put(store, policy(node, seq)).await;
         let mut record = shared.borrow_mut();
         let writes = record.writes.entry(node).or_default();
-        let text = match fate {
-            Fate::Done(version) => {
-                writes.acknowledged = Some((number, version));
-                format!("done at {version}")
+        let text = match outcome {
+            Outcome::Committed(version) => {
+                writes.acknowledged = Some((seq, version));
+                format!("committed at {version}")
             }
-            Fate::Refused(why) => {
-                writes.refused.insert(number);
-                format!("refused: {why}")
+            Outcome::Rejected(reason) => {
+                writes.rejected.insert(seq);
+                format!("rejected: {reason}")
             }
-            Fate::Unknown(why) => format!("unknown: {why}"),
+            Outcome::Unknown(reason) => format!("unknown: {reason}"),
         };
-        record.tell(&format!("operator {node}, write {number}: {text}"));
+        record.log(&format!("operator {node}, write {seq}: {text}"));
     }
 }
 
@@ -63,14 +62,14 @@ fn mesh() -> Value {
     json!({ "type": "Mesh", "name": MESH })
 }
 
-fn policy(node: u64, number: u64) -> Value {
+fn policy(node: u64, seq: u64) -> Value {
     // Unique, so that an outdated route never equals a later one.
-    let timeout = format!("{}s", 3 * number + node);
+    let timeout = format!("{}s", 3 * seq + node);
     json!({
         "type": "MeshTimeout",
         "name": format!("of-{node}"),
         "mesh": MESH,
-        "labels": { WRITE: number.to_string() },
+        "labels": { WRITE_LABEL: seq.to_string() },
         "spec": { "to": [{
             "targetRef": { "kind": "Mesh" },
             "default": { "http": { "requestTimeout": timeout } },
@@ -78,12 +77,12 @@ fn policy(node: u64, number: u64) -> Value {
     })
 }
 
-/// Admits a document on what is newest, as REST does, and writes it.
-async fn put(store: &Store, document: Value) -> Fate {
-    let document = Document::parse(document).expect("invariant: the simulation's own document");
+/// Runs admission against the latest state and writes the document, like the REST API.
+async fn put(store: &Store, document: Value) -> Outcome {
+    let document = Document::parse(document).expect("invariant: the document is valid");
     let snapshot = match store.read(Consistency::Linearizable).await {
         Ok(snapshot) => snapshot,
-        Err(error) => return Fate::Refused(error.to_string()),
+        Err(error) => return Outcome::Rejected(error.to_string()),
     };
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX));
@@ -94,16 +93,16 @@ async fn put(store: &Store, document: Value) -> Fate {
         now,
         strict: true,
         disable_mtls: false,
-        loopback: Loopback::Refused,
+        loopback: Loopback::Denied,
     };
     let transaction = match admission.put(document, None) {
         Ok(admitted) => admitted.transaction,
-        Err(why) => return Fate::Refused(why.to_string()),
+        Err(reason) => return Outcome::Rejected(reason.to_string()),
     };
-    let Some(transaction) = transaction else { return Fate::Done(snapshot.version()) };
+    let Some(transaction) = transaction else { return Outcome::Committed(snapshot.version()) };
     match store.write(&transaction).await {
-        Ok(version) => Fate::Done(version),
-        Err(WriteError::Unknown(why)) => Fate::Unknown(why),
-        Err(error) => Fate::Refused(error.to_string()),
+        Ok(version) => Outcome::Committed(version),
+        Err(WriteError::Unknown(reason)) => Outcome::Unknown(reason),
+        Err(error) => Outcome::Rejected(error.to_string()),
     }
 }

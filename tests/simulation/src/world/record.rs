@@ -1,4 +1,4 @@
-//! What is seen of the hosts, and what they are told.
+//! Shared simulation state: observations of the hosts and controls for them.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,98 +10,96 @@ use std::time::Duration;
 use higuma_model::Snapshot;
 use tokio::sync::{Notify, watch};
 
-use crate::envoy::Held;
+use crate::envoy::ProxyConfig;
 use crate::identity::Identities;
 
-/// Shared by all hosts and by who judges them: they run on one thread.
-pub(crate) type Shared = Rc<RefCell<Record>>;
+/// State shared by the hosts and the checker, which all run on one thread.
+pub(crate) type Shared = Rc<RefCell<SimState>>;
 
 pub(crate) const GLOBALS: [&str; 3] = ["global-1", "global-2", "global-3"];
 pub(crate) const ZONES: [&str; 2] = ["east", "west"];
 
-/// The host of a zone's proxies.
-pub(crate) fn proxies_of(zone: &str) -> String {
+/// Returns the name of the host that runs a zone's proxies.
+pub(crate) fn proxy_host(zone: &str) -> String {
     format!("{zone}-proxies")
 }
 
-/// What operators may do.
+/// State of the operator workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Operators {
-    Write,
-    /// Each begins no other write.
-    Rest,
+pub(crate) enum Workload {
+    Running,
+    /// Operators start no new writes.
+    Stopped,
 }
 
-/// The writes of one operator, one after the other. Each is a number that its policy then carries.
+/// The sequential writes of one operator, identified by a sequence number in its policy.
 #[derive(Debug, Default)]
 pub(crate) struct Writes {
     pub(crate) last: u64,
-    /// The newest that was acknowledged, and at which version.
+    /// Sequence number and version of the latest acknowledged write.
     pub(crate) acknowledged: Option<(u64, u64)>,
-    /// Those that the operator was told had changed nothing.
-    pub(crate) refused: BTreeSet<u64>,
+    /// Writes that were reported as not applied.
+    pub(crate) rejected: BTreeSet<u64>,
 }
 
-pub(crate) struct Record {
-    /// Data folders that need no simulated disk: who a node is, and its lock.
-    pub(crate) folder: PathBuf,
-    /// Whether the globals run with other data folders, which were empty.
-    pub(crate) are_strangers: bool,
+pub(crate) struct SimState {
+    /// Real directory for the files that bypass the simulated disk: node identities and locks.
+    pub(crate) dir: PathBuf,
+    /// Whether the global nodes are running from alternate, initially empty data directories.
+    pub(crate) globals_swapped: bool,
     pub(crate) identities: Identities,
-    /// The state of each store that runs, by host.
+    /// The state of each running store, by host.
     pub(crate) stores: BTreeMap<String, watch::Receiver<Arc<Snapshot>>>,
-    pub(crate) operators: Operators,
+    pub(crate) workload: Workload,
     pub(crate) writes: BTreeMap<u64, Writes>,
-    /// Has a node hand leadership over.
-    pub(crate) hand_over: BTreeMap<u64, Rc<Notify>>,
-    /// What each proxy runs, by zone and name.
-    pub(crate) proxies: BTreeMap<(String, String), Held>,
-    /// Hosts whose power fails: what they still say is of no account.
+    /// Per-node triggers for leadership transfer.
+    pub(crate) transfer_leadership: BTreeMap<u64, Rc<Notify>>,
+    /// The configuration of each proxy, by zone and name.
+    pub(crate) proxies: BTreeMap<(String, String), ProxyConfig>,
+    /// Hosts that are losing power. Their errors are ignored.
     pub(crate) failing: BTreeSet<String>,
-    /// What must not be, found by hosts themselves.
-    pub(crate) wrong: Option<String>,
+    /// An invariant violation detected by a host.
+    pub(crate) violation: Option<String>,
     trace: Vec<String>,
     pub(crate) now: Duration,
-    prints: bool,
+    print_trace: bool,
 }
 
-impl Record {
-    pub(crate) fn new(folder: PathBuf, prints: bool) -> Self {
+impl SimState {
+    pub(crate) fn new(dir: PathBuf, print_trace: bool) -> Self {
         Self {
-            folder,
-            are_strangers: false,
+            dir,
+            globals_swapped: false,
             identities: Identities::default(),
             stores: BTreeMap::new(),
-            operators: Operators::Write,
+            workload: Workload::Running,
             writes: (1..=3).map(|node| (node, Writes::default())).collect(),
-            hand_over: (1..=3).map(|node| (node, Rc::default())).collect(),
+            transfer_leadership: (1..=3).map(|node| (node, Rc::default())).collect(),
             proxies: BTreeMap::new(),
             failing: BTreeSet::new(),
-            wrong: None,
+            violation: None,
             trace: Vec::new(),
             now: Duration::ZERO,
-            prints,
+            print_trace,
         }
     }
 
-    /// Where a host has its data.
-    pub(crate) fn folder_of(&self, host: &str) -> PathBuf {
-        let of_strangers = self.are_strangers && GLOBALS.contains(&host);
-        self.folder.join(if of_strangers { format!("other-{host}") } else { host.to_owned() })
+    pub(crate) fn data_dir(&self, host: &str) -> PathBuf {
+        let swapped = self.globals_swapped && GLOBALS.contains(&host);
+        self.dir.join(if swapped { format!("other-{host}") } else { host.to_owned() })
     }
 
-    /// Notes what happened now.
-    pub(crate) fn tell(&mut self, what: &str) {
-        let line = format!("{:9.3} {what}", self.now.as_secs_f64());
-        if self.prints {
+    /// Appends an event to the trace.
+    pub(crate) fn log(&mut self, event: &str) {
+        let line = format!("{:9.3} {event}", self.now.as_secs_f64());
+        if self.print_trace {
             use std::io::Write as _;
             let _ = writeln!(std::io::stdout(), "{line}");
         }
         self.trace.push(line);
     }
 
-    /// The last things that happened.
-    pub(crate) fn last(&self, lines: usize) -> &[String] {
+    pub(crate) fn trace_tail(&self, lines: usize) -> &[String] {
         &self.trace[self.trace.len().saturating_sub(lines)..]
     }
 }

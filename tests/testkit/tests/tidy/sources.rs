@@ -5,24 +5,24 @@ use std::path::{Path, PathBuf};
 
 use cargo_metadata::MetadataCommand;
 
-use crate::{assert_none, read, root, shown, with_extension};
+use crate::{assert_none, read, relative, root, with_extension};
 
 const MAX_LINES: usize = 400;
 
-/// `text`, and why it may not stand in code. Written in two parts, so that this file passes.
-const NOWHERE: &[(&str, &str)] = &[
+/// Banned patterns and the reason for each. They are split so that this file passes.
+const BANNED: &[(&str, &str)] = &[
     (concat!("#[ig", "nore"), "a test that does not run proves nothing"),
     (concat!("```ig", "nore"), "a doctest that does not run proves nothing"),
-    (concat!("to", "do!("), "finish it, or leave it out and say so"),
-    (concat!("unimple", "mented!("), "finish it, or leave it out and say so"),
+    (concat!("to", "do!("), "implement it, or remove it and document the gap"),
+    (concat!("unimple", "mented!("), "implement it, or remove it and document the gap"),
     (concat!("#[al", "low("), "use #[expect(.., reason = \"..\")]"),
 ];
-const NOT_IN_TESTS: &[(&str, &str)] =
+const BANNED_IN_TESTS: &[(&str, &str)] =
     &[(concat!("sl", "eep("), "wait for a condition: testkit::wait_for or poll_until")];
 
 #[test]
 fn every_source_file_is_reachable() {
-    let mut reached = BTreeSet::new();
+    let mut visited = BTreeSet::new();
     for manifest in ["Cargo.toml", "tests/fuzz/cargo-fuzz/Cargo.toml"] {
         let metadata = MetadataCommand::new()
             .manifest_path(root().join(manifest))
@@ -31,43 +31,44 @@ fn every_source_file_is_reachable() {
             .exec()
             .expect("cargo metadata");
         for target in metadata.workspace_packages().iter().flat_map(|package| &package.targets) {
-            reach(target.src_path.as_std_path(), true, &mut reached);
+            visit(target.src_path.as_std_path(), true, &mut visited);
         }
     }
     let orphans: Vec<_> = with_extension("rs")
         .iter()
-        .filter(|path| !reached.contains(*path))
-        .map(|path| shown(path))
+        .filter(|path| !visited.contains(*path))
+        .map(|path| relative(path))
         .collect();
-    assert_none(&orphans, "files that no `mod` declares: nobody compiles them");
+    assert_none(&orphans, "files not declared by any `mod`");
 }
 
-/// Adds `file` and the files of its modules. `is_root`: modules lie beside it.
-fn reach(file: &Path, is_root: bool, reached: &mut BTreeSet<PathBuf>) {
-    if !file.exists() || !reached.insert(file.to_owned()) {
+/// Adds `file` and its submodules to `visited`. A crate root's submodules are in the same
+/// directory.
+fn visit(file: &Path, is_root: bool, visited: &mut BTreeSet<PathBuf>) {
+    if !file.exists() || !visited.insert(file.to_owned()) {
         return;
     }
-    let parent = file.parent().expect("a file has a folder");
-    let beside = is_root || file.ends_with("mod.rs");
-    let folder = if beside { parent.to_owned() } else { file.with_extension("") };
-    let mut moved = None;
+    let parent = file.parent().expect("file has a parent");
+    let owns_dir = is_root || file.ends_with("mod.rs");
+    let dir = if owns_dir { parent.to_owned() } else { file.with_extension("") };
+    let mut path_override = None;
     for line in read(file).lines().map(str::trim) {
         if let Some(path) = line.strip_prefix("#[path = \"").and_then(|p| p.strip_suffix("\"]")) {
-            moved = Some(parent.join(path));
-        } else if let Some(name) = declared(line) {
-            let places = match moved.take() {
+            path_override = Some(parent.join(path));
+        } else if let Some(name) = module_name(line) {
+            let candidates = match path_override.take() {
                 Some(path) => vec![path],
-                None => vec![folder.join(format!("{name}.rs")), folder.join(name).join("mod.rs")],
+                None => vec![dir.join(format!("{name}.rs")), dir.join(name).join("mod.rs")],
             };
-            for place in places {
-                reach(&place, false, reached);
+            for candidate in candidates {
+                visit(&candidate, false, visited);
             }
         }
     }
 }
 
-/// The name in `mod name;`, with any visibility.
-fn declared(line: &str) -> Option<&str> {
+/// Returns the name in a `mod name;` declaration of any visibility.
+fn module_name(line: &str) -> Option<&str> {
     let line = match line.strip_prefix("pub") {
         Some(rest) => rest.trim_start_matches(|c| c != ' ').trim_start(),
         None => line,
@@ -82,56 +83,62 @@ fn source_files_are_short() {
         .filter(|path| !is_test(path))
         .map(|path| (path, code_and_tests(&read(path)).0.lines().count()))
         .filter(|(_, lines)| *lines > MAX_LINES)
-        .map(|(path, lines)| format!("{}: {lines} lines without tests", shown(path)))
+        .map(|(path, lines)| format!("{}: {lines} lines without tests", relative(path)))
         .collect();
-    assert_none(&long, &format!("files of more than {MAX_LINES} lines: split by idea"));
+    assert_none(&long, &format!("split files longer than {MAX_LINES} lines"));
 }
 
 #[test]
-fn sources_hold_nothing_unfinished_and_tests_do_not_wait_for_time() {
+fn sources_have_no_banned_patterns() {
     let mut problems = Vec::new();
     for path in with_extension("rs") {
         let text = read(&path);
         let tests = if is_test(&path) { &text } else { code_and_tests(&text).1 };
-        for (part, rules) in [(text.as_str(), NOWHERE), (tests, NOT_IN_TESTS)] {
+        for (part, rules) in [(text.as_str(), BANNED), (tests, BANNED_IN_TESTS)] {
             for line in part.lines().map(str::trim).filter(|line| !line.starts_with("// ")) {
-                for (word, why) in rules.iter().filter(|(word, _)| line.contains(word)) {
-                    problems.push(format!("{}: `{word}` in `{line}`: {why}", shown(&path)));
+                for (pattern, reason) in rules.iter().filter(|(pattern, _)| line.contains(pattern))
+                {
+                    problems
+                        .push(format!("{}: `{pattern}` in `{line}`: {reason}", relative(&path)));
                 }
             }
         }
     }
-    assert_none(&problems, "words that may not stand in code");
+    assert_none(&problems, "banned patterns");
 }
 
-/// Whoever calls a library can match on what went wrong. What a flag or a test says is read by people.
+/// Library callers must be able to match on errors. Flag parsers and tests only display theirs.
 #[test]
-fn libraries_say_in_types_what_went_wrong() {
+fn libraries_return_typed_errors() {
     let is_library = |path: &Path| {
-        let programs = ["crates/cli", "jepsen-style-tests", "tests/bench", "tests/testkit"];
-        let for_people = ["flags.rs", "args.rs", "testing.rs"];
-        !programs.iter().any(|name| path.starts_with(root().join(name)))
-            && !for_people.iter().any(|name| path.ends_with(name))
+        let binaries = ["crates/cli", "jepsen-style-tests", "tests/bench", "tests/testkit"];
+        let exempt_files = ["flags.rs", "args.rs", "testing.rs"];
+        !binaries.iter().any(|name| path.starts_with(root().join(name)))
+            && !exempt_files.iter().any(|name| path.ends_with(name))
             && !is_test(path)
     };
     let mut found = Vec::new();
     for path in with_extension("rs").iter().filter(|path| is_library(path)) {
         let text = read(path);
         let functions = code_and_tests(&text).0.split("pub fn ").skip(1);
-        let heads = functions.filter_map(|function| function.split(" {").next());
-        let texts =
-            heads.filter(|head| head.contains("Result<") && head.trim_end().ends_with(", String>"));
-        found.extend(texts.map(|head| format!("{}: {}", shown(path), head.replace('\n', " "))));
+        let signatures = functions.filter_map(|function| function.split(" {").next());
+        let untyped = signatures.filter(|signature| {
+            signature.contains("Result<") && signature.trim_end().ends_with(", String>")
+        });
+        found.extend(
+            untyped
+                .map(|signature| format!("{}: {}", relative(path), signature.replace('\n', " "))),
+        );
     }
-    assert_none(&found, "the error of a library is a type, not a text");
+    assert_none(&found, "library functions must not return String errors");
 }
 
-/// Files that hold nothing but tests.
+/// Returns whether the file contains only tests.
 fn is_test(path: &Path) -> bool {
     path.ends_with("tests.rs") || path.components().any(|part| part.as_os_str() == "tests")
 }
 
-/// A file's code, and its inline test module (empty where there is none).
+/// Splits a file into its code and its inline test module, which may be empty.
 fn code_and_tests(text: &str) -> (&str, &str) {
     match text.find("\n#[cfg(test)]\nmod ") {
         Some(at) => text.split_at(at),
@@ -140,19 +147,21 @@ fn code_and_tests(text: &str) -> (&str, &str) {
 }
 
 #[test]
-fn the_rules_can_fail() {
-    assert_eq!(declared("mod a;"), Some("a"));
-    assert_eq!(declared("pub(crate) mod b;"), Some("b"));
-    assert_eq!(declared("pub mod c;"), Some("c"));
-    assert_eq!(declared("mod d {"), None);
-    assert_eq!(declared("use e;"), None);
+fn lints_detect_violations() {
+    assert_eq!(module_name("mod a;"), Some("a"));
+    assert_eq!(module_name("pub(crate) mod b;"), Some("b"));
+    assert_eq!(module_name("pub mod c;"), Some("c"));
+    assert_eq!(module_name("mod d {"), None);
+    assert_eq!(module_name("use e;"), None);
     assert_eq!(code_and_tests("a\n#[cfg(test)]\nmod tests {}").0, "a");
-    assert!(is_test(Path::new("x/src/foo/tests.rs")) && !is_test(Path::new("tests/testkit/src/lib.rs")));
+    assert!(
+        is_test(Path::new("x/src/foo/tests.rs")) && !is_test(Path::new("tests/testkit/src/lib.rs"))
+    );
 
-    let folder = tempfile::tempdir().expect("tempdir");
+    let dir = tempfile::tempdir().expect("tempdir");
     let file = |name: &str, text: &str| {
-        let path = folder.path().join(name);
-        std::fs::create_dir_all(path.parent().expect("parent")).expect("folder");
+        let path = dir.path().join(name);
+        std::fs::create_dir_all(path.parent().expect("parent")).expect("mkdir");
         std::fs::write(&path, text).expect("write");
         path
     };
@@ -161,7 +170,7 @@ fn the_rules_can_fail() {
         [lib.clone(), file("a.rs", "pub mod b;\n"), file("a/b.rs", ""), file("z/other.rs", "")];
     file("a/orphan.rs", "");
     file("moved.rs", "");
-    let mut reached = BTreeSet::new();
-    reach(&lib, true, &mut reached);
-    assert_eq!(reached, declared.into_iter().collect());
+    let mut visited = BTreeSet::new();
+    visit(&lib, true, &mut visited);
+    assert_eq!(visited, declared.into_iter().collect());
 }

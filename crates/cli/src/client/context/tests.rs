@@ -17,74 +17,74 @@ fn config() -> Config {
 }
 
 #[test]
-fn flags_win_over_variables_and_variables_over_the_file() {
+fn flags_override_env_and_env_overrides_file() {
     struct Case {
         server: &'static [&'static str],
         context: Option<&'static str>,
-        server_variable: Option<&'static str>,
-        context_variable: Option<&'static str>,
+        server_env: Option<&'static str>,
+        context_env: Option<&'static str>,
         expected: (&'static str, &'static str),
     }
     let case = Case {
         server: &[],
         context: None,
-        server_variable: None,
-        context_variable: None,
+        server_env: None,
+        context_env: None,
         expected: ("lab-1:5681", "default"),
     };
     for case in [
         Case { expected: ("lab-1:5681", "default"), ..case },
-        Case { context_variable: Some("prod"), expected: ("prod-1:5681", "shop"), ..case },
+        Case { context_env: Some("prod"), expected: ("prod-1:5681", "shop"), ..case },
         Case {
-            server_variable: Some("env-1"),
-            context_variable: Some("prod"),
+            server_env: Some("env-1"),
+            context_env: Some("prod"),
             expected: ("env-1:5681", "default"),
             ..case
         },
-        Case { server_variable: Some("  "), ..case },
+        Case { server_env: Some("  "), ..case },
         Case {
             context: Some("prod"),
-            server_variable: Some("env-1"),
+            server_env: Some("env-1"),
             expected: ("prod-1:5681", "shop"),
             ..case
         },
         Case {
             server: &["flag-1"],
             context: Some("prod"),
-            server_variable: Some("env-1"),
+            server_env: Some("env-1"),
             expected: ("flag-1:5681", "default"),
             ..case
         },
     ] {
-        let wishes = Wishes {
+        let overrides = Overrides {
             server_flag: case.server.iter().map(|s| (*s).to_owned()).collect(),
             context_flag: case.context.map(str::to_owned),
-            server_variable: case.server_variable.map(str::to_owned),
-            context_variable: case.context_variable.map(str::to_owned),
-            ..Wishes::default()
+            server_env: case.server_env.map(str::to_owned),
+            context_env: case.context_env.map(str::to_owned),
+            ..Overrides::default()
         };
-        let target = config().target(&wishes).unwrap();
-        assert_eq!((address::shown(&target.servers[0]).as_str(), &*target.mesh), case.expected);
+        let target = config().target(&overrides).unwrap();
+        assert_eq!((address::display(&target.servers[0]).as_str(), &*target.mesh), case.expected);
     }
-    let nothing = Config::default().target(&Wishes::default()).unwrap();
-    assert_eq!(address::shown(&nothing.servers[0]), DEFAULT_SERVER);
+    let fallback = Config::default().target(&Overrides::default()).unwrap();
+    assert_eq!(address::display(&fallback.servers[0]), DEFAULT_SERVER);
 }
 
 #[test]
-fn an_unknown_context_is_refused_with_what_to_do() {
-    let wishes = Wishes { context_flag: Some("stage".to_owned()), ..Wishes::default() };
-    let error = config().target(&wishes).unwrap_err();
+fn rejects_unknown_context_with_hint() {
+    let overrides = Overrides { context_flag: Some("stage".to_owned()), ..Overrides::default() };
+    let error = config().target(&overrides).unwrap_err();
     assert_eq!(
         error,
-        "no context \"stage\" (known: lab, prod); make it with `higuma config set-context stage \
-         --server ADDR,ADDR`"
+        "context \"stage\" not found (available: lab, prod); create it with `higuma config \
+         set-context stage --server ADDR,ADDR`"
     );
 }
 
 #[test]
-fn the_file_keeps_what_was_set_and_belongs_to_its_owner() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("deep/er/config.yaml");
+fn config_round_trips_with_owner_only_mode() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("deep/er/config.yaml");
     assert_eq!(Config::load(&path), Ok(Config::default()));
     let mut config = config();
     config.save(&path).unwrap();
@@ -102,7 +102,7 @@ fn the_file_keeps_what_was_set_and_belongs_to_its_owner() {
 
     std::fs::write(&path, "contexts: []\ncurentContext: x\n").unwrap();
     let error = Config::load(&path).unwrap_err();
-    assert!(error.contains("is not a configuration of higuma"), "{error}");
+    assert!(error.contains("invalid configuration file"), "{error}");
     assert!(error.contains("curentContext"), "{error}");
     std::fs::write(&path, "contexts: []\ncurrentContext: a\ncurrentContext: b\n").unwrap();
     let error = Config::load(&path).unwrap_err();
@@ -110,34 +110,34 @@ fn the_file_keeps_what_was_set_and_belongs_to_its_owner() {
 }
 
 #[test]
-fn the_file_is_where_the_environment_says() {
+fn config_path_follows_environment() {
     let path = |pairs: &'static [(&str, &str)]| {
         config_path(|name| {
             pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
         })
     };
-    let shown = |pairs| path(pairs).unwrap().display().to_string();
-    assert_eq!(shown(&[("HOME", "/h")]), "/h/.config/higuma/config.yaml");
-    assert_eq!(shown(&[("HOME", "/h"), ("XDG_CONFIG_HOME", "/x")]), "/x/higuma/config.yaml");
-    assert_eq!(shown(&[("HOME", "/h"), ("HIGUMA_CONFIG", "/c.yaml")]), "/c.yaml");
-    assert!(path(&[]).unwrap_err().contains("give --config FILE"));
+    let resolve = |pairs| path(pairs).unwrap().display().to_string();
+    assert_eq!(resolve(&[("HOME", "/h")]), "/h/.config/higuma/config.yaml");
+    assert_eq!(resolve(&[("HOME", "/h"), ("XDG_CONFIG_HOME", "/x")]), "/x/higuma/config.yaml");
+    assert_eq!(resolve(&[("HOME", "/h"), ("HIGUMA_CONFIG", "/c.yaml")]), "/c.yaml");
+    assert!(path(&[]).unwrap_err().contains("specify --config FILE"));
 }
 
 #[test]
-fn ca_and_token_are_the_flags_or_those_of_the_context_that_names_the_servers() {
+fn credentials_come_from_flags_or_selected_context() {
     let token = |text: &str| Some(Token::try_from(text.to_owned()).unwrap());
-    let of_lab = Trust { ca_file: Some("/of/lab.pem".into()), token: token("lab") };
+    let lab_trust = Trust { ca_file: Some("/of/lab.pem".into()), token: token("lab") };
     let mut config = config();
-    config.contexts[0].ca_file.clone_from(&of_lab.ca_file);
-    config.contexts[0].token.clone_from(&of_lab.token);
-    let trusts = |wishes: Wishes| config.target(&wishes).unwrap().trust;
-    assert_eq!(trusts(Wishes::default()), of_lab);
+    config.contexts[0].ca_file.clone_from(&lab_trust.ca_file);
+    config.contexts[0].token.clone_from(&lab_trust.token);
+    let resolve = |overrides: Overrides| config.target(&overrides).unwrap().trust;
+    assert_eq!(resolve(Overrides::default()), lab_trust);
     let flags = Trust { ca_file: Some("/flag.pem".into()), token: token("flag") };
-    assert_eq!(trusts(Wishes { trust: flags.clone(), ..Wishes::default() }), flags);
-    let one = Trust { ca_file: None, token: token("flag") };
-    let both = Trust { ca_file: of_lab.ca_file.clone(), ..one.clone() };
-    assert_eq!(trusts(Wishes { trust: one, ..Wishes::default() }), both);
+    assert_eq!(resolve(Overrides { trust: flags.clone(), ..Overrides::default() }), flags);
+    let token_only = Trust { ca_file: None, token: token("flag") };
+    let merged = Trust { ca_file: lab_trust.ca_file.clone(), ..token_only.clone() };
+    assert_eq!(resolve(Overrides { trust: token_only, ..Overrides::default() }), merged);
     let server_flag = vec!["other".to_owned()];
-    let nothing = trusts(Wishes { server_flag, ..Wishes::default() });
-    assert_eq!(nothing, Trust::default(), "another cluster gets no token");
+    let other_trust = resolve(Overrides { server_flag, ..Overrides::default() });
+    assert_eq!(other_trust, Trust::default(), "token must not be sent to another cluster");
 }

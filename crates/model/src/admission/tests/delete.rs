@@ -1,9 +1,9 @@
-//! What goes with what, and what must go first.
+//! Tests for cascading and blocked deletions.
 
 use super::*;
 
 #[test]
-fn a_mesh_is_deleted_without_dataplanes() {
+fn deletes_mesh_only_without_dataplanes() {
     let key = Key::mesh_resource("default");
     let empty = testing::snapshot([default_mesh()]);
     let admitted = admission(&empty, &Role::Global).delete(&key, None).unwrap();
@@ -13,14 +13,14 @@ fn a_mesh_is_deleted_without_dataplanes() {
     assert_eq!(transaction.operations, [Operation::DeleteMesh("default".into())]);
 
     let used = testing::snapshot([default_mesh(), web().resource(Owner::zone("east"), 2)]);
-    let refused = admission(&used, &Role::Global).delete(&key, None).unwrap_err();
+    let rejection = admission(&used, &Role::Global).delete(&key, None).unwrap_err();
     let reason = "unable to delete mesh, there are still some dataplanes attached: web-1. Stop \
                   their `higuma dp run` first";
-    assert_eq!(invalid(refused), [("mesh".to_owned(), reason.to_owned())]);
+    assert_eq!(invalid(rejection), [("mesh".to_owned(), reason.to_owned())]);
 }
 
 #[test]
-fn a_zone_is_deleted_when_it_is_gone() {
+fn deletes_zone_only_when_offline() {
     let zone = || testing::zone("east").resource(Owner::Global, 1);
     let insight = |connected: bool| {
         let subscription = KdsSubscription {
@@ -42,30 +42,33 @@ fn a_zone_is_deleted_when_it_is_gone() {
     assert_eq!(transaction.operations, [Operation::DeleteZone("east".into())]);
     let insight_key = Key::new(Kind::ZoneInsight, "", "east");
     let zone_key = Key::new(Kind::Zone, "", "east");
-    let relied_on = [insight_key, zone_key].map(|key| Check::Unchanged { key, modified_at: 1 });
-    assert_eq!(transaction.checks, relied_on, "it may come back before that is applied");
+    let checks = [insight_key, zone_key].map(|key| Check::Unchanged { key, modified_at: 1 });
+    assert_eq!(transaction.checks, checks, "the zone may reconnect before the deletion is applied");
     let reason = "unable to delete Zone, Zone CP is still connected, please shut it down first";
-    let refused = invalid(delete(vec![zone(), insight(true)]).unwrap_err());
-    assert_eq!(refused, [("zone".to_owned(), reason.to_owned())]);
+    let rejection = invalid(delete(vec![zone(), insight(true)]).unwrap_err());
+    assert_eq!(rejection, [("zone".to_owned(), reason.to_owned())]);
     let owned = web().resource(Owner::zone("east"), 2);
-    let refused = invalid(delete(vec![zone(), owned.clone()]).unwrap_err());
-    assert!(refused[0].1.starts_with("1 resources of this zone are here"), "{refused:?}");
+    let rejection = invalid(delete(vec![zone(), owned.clone()]).unwrap_err());
+    assert!(
+        rejection[0].1.starts_with("deleting this zone would also delete 1 resource(s)"),
+        "{rejection:?}"
+    );
 
-    let with_owned = |resources: Vec<Resource>, key: &Key| {
-        admission(&testing::snapshot(resources), &Role::Global).delete_with_owned(key, None)
+    let cascade = |resources: Vec<Resource>, key: &Key| {
+        admission(&testing::snapshot(resources), &Role::Global).delete_cascading(key, None)
     };
     let key = Key::new(Kind::Zone, "", "east");
-    let admitted = with_owned(vec![zone(), owned.clone()], &key).unwrap();
+    let admitted = cascade(vec![zone(), owned.clone()], &key).unwrap();
     let operations = admitted.transaction.unwrap().operations;
     assert_eq!(operations, [Operation::DeleteZone("east".into())]);
-    let refused = invalid(with_owned(vec![zone(), owned, insight(true)], &key).unwrap_err());
-    assert_eq!(refused, [("zone".to_owned(), reason.to_owned())]);
+    let rejection = invalid(cascade(vec![zone(), owned, insight(true)], &key).unwrap_err());
+    assert_eq!(rejection, [("zone".to_owned(), reason.to_owned())]);
     let mesh = Key::mesh_resource("default");
-    assert!(invalid(with_owned(vec![default_mesh()], &mesh).unwrap_err())[0].0 == "cascade");
+    assert!(invalid(cascade(vec![default_mesh()], &mesh).unwrap_err())[0].0 == "cascade");
 }
 
 #[test]
-fn a_dataplane_goes_with_its_insight() {
+fn deletes_dataplane_with_insight() {
     let stored = web().resource(Owner::zone("east"), 2);
     let key = stored.key.clone();
     let snapshot = testing::snapshot([default_mesh(), stored]);
@@ -74,10 +77,10 @@ fn a_dataplane_goes_with_its_insight() {
     let expected = [key.clone(), insight].map(Operation::Delete);
     assert_eq!(admitted.transaction.unwrap().operations, expected);
 
-    let absent = Key::new(Kind::Dataplane, "default", "nobody");
-    let refused = admission(&snapshot, &east()).delete(&absent, None).unwrap_err();
-    assert_eq!(refused, Rejection::NotFound(absent));
+    let absent = Key::new(Kind::Dataplane, "default", "missing");
+    let rejection = admission(&snapshot, &east()).delete(&absent, None).unwrap_err();
+    assert_eq!(rejection, Rejection::NotFound(absent));
     let stale = Some(Precondition::Version(1));
-    let refused = admission(&snapshot, &east()).delete(&key, stale).unwrap_err();
-    assert_eq!(refused, Rejection::Precondition { key, have: Some(2) });
+    let rejection = admission(&snapshot, &east()).delete(&key, stale).unwrap_err();
+    assert_eq!(rejection, Rejection::Precondition { key, current: Some(2) });
 }

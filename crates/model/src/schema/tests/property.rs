@@ -1,11 +1,11 @@
-//! Whatever document comes: one canonical form, and it reads back.
+//! Property tests: every spec has exactly one canonical form, which round-trips.
 
 use proptest::prelude::*;
 use proptest::strategy::Union;
 
 use super::*;
 
-/// Any value of a shape.
+/// Generates an arbitrary value of `shape`.
 fn value(shape: &'static Shape) -> BoxedStrategy<Value> {
     match shape {
         Shape::Text => "[a-z*]{0,3}".prop_map(Value::from).boxed(),
@@ -22,7 +22,7 @@ fn value(shape: &'static Shape) -> BoxedStrategy<Value> {
             .prop_map(|entries| json!(entries))
             .boxed(),
         Shape::Enum { names, .. } => proptest::sample::select(*names).prop_map(Value::from).boxed(),
-        Shape::Plugin { here, .. } => Just(Value::from(here[0])).boxed(),
+        Shape::Plugin { supported, .. } => Just(Value::from(supported[0])).boxed(),
         Shape::Optional(shape) => value(shape),
         Shape::Message(fields) => message(fields),
         Shape::List(element) => {
@@ -36,7 +36,7 @@ fn value(shape: &'static Shape) -> BoxedStrategy<Value> {
     }
 }
 
-/// Any message with these fields, each there or not unless it is required.
+/// Generates an arbitrary message. Optional fields may be absent.
 fn message(fields: &'static [Field]) -> BoxedStrategy<Value> {
     let entries: Vec<_> = fields
         .iter()
@@ -61,14 +61,14 @@ fn message(fields: &'static [Field]) -> BoxedStrategy<Value> {
         .boxed()
 }
 
-/// The same message, written in another way: other names, other order, defaults spelled out.
-fn rewritten(shape: &Shape, value: &Value) -> Value {
+/// Rewrites a value with protobuf field names, reversed order and explicit defaults.
+fn equivalent_form(shape: &Shape, value: &Value) -> Value {
     match (shape, value) {
         (Shape::Message(fields), Value::Object(entries)) => {
             let fields = fields.iter().rev();
             let entries = fields.filter_map(|field| {
                 let value = match entries.get(&*field.json_name()) {
-                    Some(value) => rewritten(&field.shape, value),
+                    Some(value) => equivalent_form(&field.shape, value),
                     None => match &field.shape {
                         Shape::Text => json!(""),
                         Shape::Bool => json!(false),
@@ -87,15 +87,15 @@ fn rewritten(shape: &Shape, value: &Value) -> Value {
         }
         (Shape::Map(element), Value::Object(entries)) => {
             let entries = entries.iter().rev();
-            Value::Object(entries.map(|(k, v)| (k.clone(), rewritten(element, v))).collect())
+            Value::Object(entries.map(|(k, v)| (k.clone(), equivalent_form(element, v))).collect())
         }
         (Shape::Struct, Value::Object(entries)) => {
             Value::Object(entries.iter().rev().map(|(k, v)| (k.clone(), v.clone())).collect())
         }
         (Shape::List(element), Value::Array(elements)) => {
-            elements.iter().map(|value| rewritten(element, value)).collect()
+            elements.iter().map(|value| equivalent_form(element, value)).collect()
         }
-        (Shape::Optional(shape), value) => rewritten(shape, value),
+        (Shape::Optional(shape), value) => equivalent_form(shape, value),
         (Shape::Uint32 | Shape::Port, Value::Number(number)) => json!(number.to_string()),
         (_, value) => value.clone(),
     }
@@ -103,13 +103,13 @@ fn rewritten(shape: &Shape, value: &Value) -> Value {
 
 fn any_spec() -> impl Strategy<Value = (Kind, Value)> {
     Union::new(
-        Kind::ALL.map(|kind| message(table(kind)).prop_map(move |spec| (kind, spec)).boxed()),
+        Kind::ALL.map(|kind| message(schema_for(kind)).prop_map(move |spec| (kind, spec)).boxed()),
     )
 }
 
 proptest! {
     #[test]
-    fn canonical_twice_is_canonical_once((kind, spec) in any_spec()) {
+    fn canonicalization_is_idempotent((kind, spec) in any_spec()) {
         let once = read_as(kind, Source::Peer, &spec).unwrap();
         let twice = read_as(kind, Source::Peer, &once.spec).unwrap();
         prop_assert_eq!(once.spec.to_string(), twice.spec.to_string());
@@ -117,15 +117,15 @@ proptest! {
     }
 
     #[test]
-    fn how_a_spec_is_written_does_not_matter((kind, spec) in any_spec()) {
-        let other = rewritten(&Shape::Message(table(kind)), &spec);
-        let one = read_as(kind, Source::Peer, &spec).unwrap().spec.to_string();
+    fn equivalent_specs_share_canonical_form((kind, spec) in any_spec()) {
+        let other = equivalent_form(&Shape::Message(schema_for(kind)), &spec);
+        let original = read_as(kind, Source::Peer, &spec).unwrap().spec.to_string();
         let other = read_as(kind, Source::Peer, &other).unwrap().spec.to_string();
-        prop_assert_eq!(one, other);
+        prop_assert_eq!(original, other);
     }
 
     #[test]
-    fn a_rendered_resource_reads_as_itself(
+    fn rendered_resource_round_trips(
         (kind, spec) in any_spec(),
         labels in proptest::collection::btree_map("[a-z]{1,3}", "[a-z]{0,3}", 0..3),
         name in "[a-z]{1,8}",
@@ -136,8 +136,8 @@ proptest! {
         let document = Document::parse(render(&resource)).unwrap();
         prop_assert_eq!(document.key(), resource.key);
         prop_assert_eq!(&document.labels, &labels);
-        let read = canonicalise(kind, &document.spec, Source::Peer).unwrap();
-        prop_assert_eq!(read.spec.to_string(), spec.to_string());
+        let parsed = canonicalize(kind, &document.spec, Source::Peer).unwrap();
+        prop_assert_eq!(parsed.spec.to_string(), spec.to_string());
     }
 }
 

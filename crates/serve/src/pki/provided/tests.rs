@@ -23,37 +23,38 @@ fn openssl(arguments: &str, input: &str) -> String {
 }
 
 #[test]
-fn pkcs1_and_sec1_keys_are_accepted_and_a_root_is_unchanged() {
+fn accepts_pkcs1_and_sec1_keys_and_preserves_root() {
     for ca in [Authority::generate("ec", DAY), Authority::generate_rsa("rsa", 2048, DAY)] {
         let ca = ca.unwrap();
         let key = openssl("pkey -traditional", &ca.key_pem());
         assert!(!key.contains("BEGIN PRIVATE KEY"));
         let provided = provide(ca.certificate_pem().trim_end(), &key).unwrap();
         assert_eq!(provided.authority.certificate_pem(), ca.certificate_pem());
-        assert!(provided.authority.fits() && provided.allows_zone_cas);
+        assert!(provided.authority.key_matches() && provided.allows_zone_cas);
     }
 }
 
 #[test]
-fn an_intermediate_becomes_a_trust_anchor_that_works_with_crls() {
+fn intermediate_becomes_trust_anchor_that_supports_crls() {
     let root = Authority::generate("root", DAY).unwrap();
-    let own = root.subordinate("intermediate", DAY).unwrap();
+    let intermediate = root.subordinate("intermediate", DAY).unwrap();
     for rest in ["", root.certificate_pem()] {
-        let chain = format!("{}{rest}", own.certificate_pem());
-        let ProvidedCa { authority, allows_zone_cas } = provide(&chain, &own.key_pem()).unwrap();
+        let chain = format!("{}{rest}", intermediate.certificate_pem());
+        let ProvidedCa { authority, allows_zone_cas } =
+            provide(&chain, &intermediate.key_pem()).unwrap();
         assert!(!allows_zone_cas, "it has pathlen:0");
         assert!(!authority.certificate_pem().contains(root.certificate_pem()));
         let mut trusted = tempfile::NamedTempFile::new().unwrap();
-        write!(trusted, "{}{}", authority.certificate_pem(), authority.revocations(&[]).unwrap())
+        write!(trusted, "{}{}", authority.certificate_pem(), authority.sign_crl(&[]).unwrap())
             .unwrap();
         let subject = Subject { common_name: "web".into(), ..Subject::default() };
-        let leaf = own.issue(&subject, DAY).unwrap().certificate_pem;
+        let leaf = intermediate.issue(&subject, DAY).unwrap().certificate_pem;
         openssl(&format!("verify -crl_check_all -CAfile {}", trusted.path().display()), &leaf);
     }
 }
 
 #[test]
-fn unusable_cas_are_rejected_without_showing_them() {
+fn rejects_invalid_cas_without_leaking_pem() {
     let ca = Authority::generate("own", DAY).unwrap();
     let (cert, key) = (ca.certificate_pem(), &*ca.key_pem());
     let other = Authority::generate("other", DAY).unwrap();
@@ -67,9 +68,9 @@ fn unusable_cas_are_rejected_without_showing_them() {
         (expired.certificate_pem(), &expired.key_pem(), " on 20"),
         (&openssl(repeated, key), key, "repeats an attribute"),
         (cert, cert, "PEM private key"),
-        (cert, &other.key_pem(), "does not belong"),
+        (cert, &other.key_pem(), "does not match"),
     ] {
-        let why = provide(cert, key).err().expect(expected).to_string();
-        assert!(why.contains(expected) && !why.contains("-----"), "{expected}: {why}");
+        let message = provide(cert, key).err().expect(expected).to_string();
+        assert!(message.contains(expected) && !message.contains("-----"), "{expected}: {message}");
     }
 }

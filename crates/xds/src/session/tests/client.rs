@@ -1,4 +1,4 @@
-//! A client that behaves as Envoy does, and fails when it is sent something that would drop a request.
+//! A simulated Envoy that panics on any update that would drop a request.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
@@ -10,25 +10,24 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 };
 use prost::Message;
 
-use super::{Cds, Eds, Lds, Rds, ack, ask, nack};
+use super::{Cds, Eds, Lds, Rds, ack, nack, subscribe};
 use crate::config::{Config, ResourceType};
 use crate::session::Session;
 
 #[derive(Debug, Default)]
 pub(super) struct Client {
-    /// By name: the version, and what a listener or a route names.
+    /// Versions by name. Listeners and routes also list their references.
     clusters: BTreeMap<String, String>,
     endpoints: BTreeMap<String, String>,
     listeners: BTreeMap<String, (String, Vec<String>)>,
     routes: BTreeMap<String, (String, Vec<String>)>,
-    /// Routes that listeners wait for or have.
-    asked_routes: BTreeSet<String>,
-    /// New clusters, and changed ones, serve once they have endpoints.
+    subscribed_routes: BTreeSet<String>,
+    /// New or changed clusters that are waiting for endpoints.
     warming: BTreeSet<String>,
     to_server: VecDeque<DeltaDiscoveryRequest>,
     to_client: VecDeque<DeltaDiscoveryResponse>,
-    /// What was refused, alone in its response: it may not come again.
-    refused: BTreeSet<(ResourceType, String, String)>,
+    /// Individually rejected resources, which must not be resent.
+    rejected: BTreeSet<(ResourceType, String, String)>,
 }
 
 impl Client {
@@ -36,26 +35,26 @@ impl Client {
         Self::default()
     }
 
-    /// Opens a stream: what it has, it tells.
+    /// Opens a stream and reports the initial resource versions.
     pub(super) fn connect(&mut self) {
         self.to_server.clear();
         self.to_client.clear();
-        self.refused.clear();
-        // What waits for endpoints that it had before takes those (Envoy, after a timeout).
+        self.rejected.clear();
+        // After a timeout, Envoy finishes warming a cluster with its previous endpoints.
         self.warming.retain(|name| !self.endpoints.contains_key(name));
         let versions = |map: &BTreeMap<String, (String, Vec<String>)>| -> HashMap<String, String> {
             map.iter().map(|(name, (version, _))| (name.clone(), version.clone())).collect()
         };
-        let plain = |map: &BTreeMap<String, String>| map.clone().into_iter().collect();
+        let to_versions = |map: &BTreeMap<String, String>| map.clone().into_iter().collect();
         let first = |kind, names: &[&str], known: HashMap<String, String>| DeltaDiscoveryRequest {
             initial_resource_versions: known,
-            ..ask(kind, names)
+            ..subscribe(kind, names)
         };
         let clusters: Vec<&str> = self.clusters.keys().map(String::as_str).collect();
-        let routes: Vec<&str> = self.asked_routes.iter().map(String::as_str).collect();
-        let mut requests = vec![first(Cds, &[], plain(&self.clusters))];
+        let routes: Vec<&str> = self.subscribed_routes.iter().map(String::as_str).collect();
+        let mut requests = vec![first(Cds, &[], to_versions(&self.clusters))];
         if !clusters.is_empty() {
-            requests.push(first(Eds, &clusters, plain(&self.endpoints)));
+            requests.push(first(Eds, &clusters, to_versions(&self.endpoints)));
         }
         requests.push(first(Lds, &[], versions(&self.listeners)));
         if !routes.is_empty() {
@@ -68,12 +67,13 @@ impl Client {
         self.to_client.extend(responses);
     }
 
-    /// Moves one message, in the direction that `to_server` says if there is one; false: all is quiet.
+    /// Delivers one message, preferring the direction `to_server`. Returns false if both queues are
+    /// empty.
     pub(super) fn step(&mut self, session: &mut Session, to_server: bool) -> bool {
         if (to_server || self.to_client.is_empty())
             && let Some(request) = self.to_server.pop_front()
         {
-            let responses = session.on_request(&request).expect("a request that is served");
+            let responses = session.on_request(&request).expect("valid request");
             self.enqueue(responses);
             return true;
         }
@@ -86,14 +86,14 @@ impl Client {
         }
     }
 
-    pub(super) fn settle(&mut self, session: &mut Session) {
-        // Each step sends or acknowledges something: far more are a loop.
+    pub(super) fn run_until_idle(&mut self, session: &mut Session) {
+        // Every step makes progress, so reaching the bound indicates a loop.
         for _ in 0..10_000 {
             if !self.step(session, true) {
                 return;
             }
         }
-        panic!("it never settles: {self:#?}");
+        panic!("failed to converge: {self:#?}");
     }
 
     fn receive(&mut self, response: &DeltaDiscoveryResponse) {
@@ -101,17 +101,17 @@ impl Client {
         let bad: Vec<&str> = response
             .resources
             .iter()
-            .filter(|resource| resource_says(resource.resource.as_ref().unwrap(), kind, "bad"))
+            .filter(|resource| has_marker(resource.resource.as_ref().unwrap(), kind, "bad"))
             .map(|resource| resource.name.as_str())
             .collect();
         if !bad.is_empty() {
             if let [only] = &*response.resources {
-                let fresh = self.refused.insert((kind, only.name.clone(), only.version.clone()));
-                assert!(fresh, "refused, and sent again: {kind:?} {}", only.name);
+                let is_new = self.rejected.insert((kind, only.name.clone(), only.version.clone()));
+                assert!(is_new, "rejected resource was resent: {kind:?} {}", only.name);
             }
             return self.to_server.push_back(nack(response, &bad.join(", ")));
         }
-        let answer = ack(response);
+        let reply = ack(response);
         for resource in &response.resources {
             let any = resource.resource.as_ref().unwrap();
             let version = resource.version.clone();
@@ -120,17 +120,17 @@ impl Client {
         for name in &response.removed_resources {
             self.remove(kind, name);
         }
-        self.to_server.push_back(answer);
+        self.to_server.push_back(reply);
         if kind == Lds {
             self.drop_unused_routes();
         }
     }
 
     fn put(&mut self, kind: ResourceType, name: &str, version: String, bytes: &[u8]) {
-        // What came after it was no longer asked for.
+        // Ignore resources that arrive after an unsubscribe.
         let unwanted = match kind {
             Eds => !self.clusters.contains_key(name),
-            Rds => !self.asked_routes.contains(name),
+            Rds => !self.subscribed_routes.contains(name),
             _ => false,
         };
         if unwanted {
@@ -140,7 +140,7 @@ impl Client {
             Cds => {
                 self.warming.insert(name.to_owned());
                 if self.clusters.insert(name.to_owned(), version).is_none() {
-                    self.to_server.push_back(ask(Eds, &[name]));
+                    self.to_server.push_back(subscribe(Eds, &[name]));
                 }
             }
             Eds => {
@@ -149,23 +149,23 @@ impl Client {
             }
             Lds => {
                 let listener = Listener::decode(bytes).unwrap();
-                let used = used(&listener.stat_prefix);
-                for name in &used {
+                let refs = parse_refs(&listener.stat_prefix);
+                for name in &refs {
                     match name.strip_prefix('/') {
-                        Some(route) if self.asked_routes.insert(route.to_owned()) => {
-                            self.to_server.push_back(ask(Rds, &[route]));
+                        Some(route) if self.subscribed_routes.insert(route.to_owned()) => {
+                            self.to_server.push_back(subscribe(Rds, &[route]));
                         }
                         Some(_) => {}
                         None => self.assert_serves(name, &listener.name),
                     }
                 }
-                self.listeners.insert(name.to_owned(), (version, used));
+                self.listeners.insert(name.to_owned(), (version, refs));
             }
             Rds => {
                 let route = RouteConfiguration::decode(bytes).unwrap();
-                let used = used(&route.vhost_header);
-                used.iter().for_each(|cluster| self.assert_serves(cluster, &route.name));
-                self.routes.insert(name.to_owned(), (version, used));
+                let refs = parse_refs(&route.vhost_header);
+                refs.iter().for_each(|cluster| self.assert_serves(cluster, &route.name));
+                self.routes.insert(name.to_owned(), (version, refs));
             }
             ResourceType::Secret | ResourceType::Filter => {}
         }
@@ -175,9 +175,9 @@ impl Client {
         match kind {
             Cds => {
                 let users = self.listeners.iter().chain(&self.routes);
-                for (user, (_, used)) in users {
+                for (user, (_, refs)) in users {
                     assert!(
-                        !used.contains(&name.to_owned()),
+                        !refs.contains(&name.to_owned()),
                         "{user} uses {name}, which is removed"
                     );
                 }
@@ -187,76 +187,79 @@ impl Client {
                 self.unsubscribe(Eds, name);
             }
             Lds => {
-                // What was refused may have wanted the address of this one.
-                self.refused.retain(|(kind, _, _)| *kind != Lds);
+                // A rejected listener may have conflicted with this one's address.
+                self.rejected.retain(|(kind, _, _)| *kind != Lds);
                 self.listeners.remove(name);
             }
             _ => {}
         }
     }
 
-    /// A client drops routes that no listener has.
     fn drop_unused_routes(&mut self) {
-        let used: BTreeSet<String> = self
+        let refs: BTreeSet<String> = self
             .listeners
             .values()
-            .flat_map(|(_, used)| used.iter().filter_map(|name| name.strip_prefix('/')))
+            .flat_map(|(_, refs)| refs.iter().filter_map(|name| name.strip_prefix('/')))
             .map(str::to_owned)
             .collect();
-        for name in self.asked_routes.clone().into_iter().filter(|name| !used.contains(name)) {
-            self.asked_routes.remove(&name);
+        for name in self.subscribed_routes.clone().into_iter().filter(|name| !refs.contains(name)) {
+            self.subscribed_routes.remove(&name);
             self.routes.remove(&name);
             self.unsubscribe(Rds, &name);
         }
     }
 
     fn unsubscribe(&mut self, kind: ResourceType, name: &str) {
-        let mut request = ask(kind, &[]);
+        let mut request = subscribe(kind, &[]);
         request.resource_names_unsubscribe = vec![name.to_owned()];
         self.to_server.push_back(request);
     }
 
-    /// A cluster that is there; one that warms anew serves as it did before.
+    /// Asserts that a cluster can serve. While it warms again, its previous version serves.
     fn assert_serves(&self, cluster: &str, user: &str) {
-        assert!(self.clusters.contains_key(cluster), "{user} names {cluster}, which is not there");
-        assert!(self.endpoints.contains_key(cluster), "{user} names {cluster}, which is not warm");
+        assert!(self.clusters.contains_key(cluster), "{user} refers to missing cluster {cluster}");
+        assert!(
+            self.endpoints.contains_key(cluster),
+            "{user} refers to cluster {cluster}, which is not warm"
+        );
     }
 
-    pub(super) fn assert_runs(&self, config: &Config) {
+    pub(super) fn assert_has_config(&self, config: &Config) {
         let versions = |kind: ResourceType| -> BTreeMap<String, String> {
             let version =
                 |(name, encoded): (&std::sync::Arc<str>, &std::sync::Arc<crate::Encoded>)| {
                     (name.to_string(), encoded.version().to_owned())
                 };
-            config.of(kind).iter().map(version).collect()
+            config.resources(kind).iter().map(version).collect()
         };
-        let plain = |map: &BTreeMap<String, (String, Vec<String>)>| -> BTreeMap<String, String> {
-            map.iter().map(|(name, (version, _))| (name.clone(), version.clone())).collect()
-        };
+        let to_versions =
+            |map: &BTreeMap<String, (String, Vec<String>)>| -> BTreeMap<String, String> {
+                map.iter().map(|(name, (version, _))| (name.clone(), version.clone())).collect()
+            };
         assert_eq!(self.clusters, versions(Cds));
         assert_eq!(self.endpoints, versions(Eds));
-        assert_eq!(plain(&self.listeners), versions(Lds));
-        assert_eq!(plain(&self.routes), versions(Rds));
+        assert_eq!(to_versions(&self.listeners), versions(Lds));
+        assert_eq!(to_versions(&self.routes), versions(Rds));
         assert!(self.warming.is_empty(), "still warming: {:?}", self.warming);
     }
 }
 
-/// What a listener or route of these tests names: `bytes>used,used`.
-fn used(text: &str) -> Vec<String> {
-    let (_, used) = text.split_once('>').unwrap_or((text, ""));
-    used.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect()
+/// Parses the references of a test listener or route from `content>name,name`.
+fn parse_refs(text: &str) -> Vec<String> {
+    let (_, refs) = text.split_once('>').unwrap_or((text, ""));
+    refs.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
-fn resource_says(
+fn has_marker(
     any: &envoy_types::pb::google::protobuf::Any,
     kind: ResourceType,
-    word: &str,
+    marker: &str,
 ) -> bool {
     let bytes = &*any.value;
     match kind {
-        Cds => Cluster::decode(bytes).unwrap().alt_stat_name == word,
-        Lds => Listener::decode(bytes).unwrap().stat_prefix.starts_with(word),
-        Rds => RouteConfiguration::decode(bytes).unwrap().vhost_header.starts_with(word),
+        Cds => Cluster::decode(bytes).unwrap().alt_stat_name == marker,
+        Lds => Listener::decode(bytes).unwrap().stat_prefix.starts_with(marker),
+        Rds => RouteConfiguration::decode(bytes).unwrap().vhost_header.starts_with(marker),
         _ => false,
     }
 }

@@ -2,24 +2,24 @@ use higuma_model::testing::{dataplane, mesh, snapshot, zone_ingress, zone_status
 use higuma_model::{Loopback, Owner, Resource};
 
 use super::*;
-use crate::world::{Touched, World};
+use crate::world::{Affected, World};
 
-const USUAL: ZoneStatus = ZoneStatus { offline: false, draining: false };
+const ACTIVE: ZoneStatus = ZoneStatus { offline: false, draining: false };
 const OFFLINE: ZoneStatus = ZoneStatus { offline: true, draining: false };
 const DRAINING: ZoneStatus = ZoneStatus { offline: false, draining: true };
-const GONE: ZoneStatus = ZoneStatus { offline: true, draining: true };
+const OFFLINE_DRAINING: ZoneStatus = ZoneStatus { offline: true, draining: true };
 
 const API: &[(&str, &str)] = &[("kuma.io/service", "api")];
 
-/// An ingress with one instance of `api`; the last number of its address is `at`.
-fn offers(zone: &str, at: u8) -> Resource {
-    let ingress = zone_ingress(zone).zone(zone).advertised(&format!("10.9.0.{at}"), 10_001);
+/// Returns an ingress with one `api` instance and an address that ends in `octet`.
+fn api_ingress(zone: &str, octet: u8) -> Resource {
+    let ingress = zone_ingress(zone).zone(zone).advertised(&format!("10.9.0.{octet}"), 10_001);
     ingress.available("default", API, 1).resource(Owner::zone(zone), 1)
 }
 
-fn of_mesh(local_first: bool) -> Resource {
+fn test_mesh(locality_aware: bool) -> Resource {
     let mesh = mesh("default").mtls("ca");
-    let mesh = if local_first { mesh.locality_aware() } else { mesh };
+    let mesh = if locality_aware { mesh.locality_aware() } else { mesh };
     mesh.resource(Owner::Global, 1)
 }
 
@@ -28,65 +28,67 @@ fn instance() -> Resource {
     api.inbound(80).resource(Owner::zone("east"), 1)
 }
 
-/// Priority and zone of each locality, and `?` where it is degraded.
-fn shown(world: &World) -> String {
+/// Formats the priority and zone of each locality, with `?` if it is degraded.
+fn localities(world: &World) -> String {
     let service = world.mesh("default").and_then(|mesh| mesh.service("api"));
-    let subset = service.expect("somebody has it").subset(&Tags::new());
-    let one = |((priority, zone), endpoints): (&(u32, Arc<str>), &Vec<Endpoint>)| {
-        let doubt = if endpoints.iter().all(|one| one.degraded) { "?" } else { "" };
-        format!("{priority} {zone}{doubt}")
+    let subset = service.expect("service exists").subset(&Tags::new());
+    let entry = |((priority, zone), endpoints): (&(u32, Arc<str>), &Vec<Endpoint>)| {
+        let marker = if endpoints.iter().all(|entry| entry.degraded) { "?" } else { "" };
+        format!("{priority} {zone}{marker}")
     };
-    subset.endpoints.iter().map(one).collect::<Vec<_>>().join(", ")
+    subset.endpoints.iter().map(entry).collect::<Vec<_>>().join(", ")
 }
 
 #[test]
-fn zones_that_are_offline_come_last_and_those_that_drain_only_alone() {
-    for (local, local_first, west, north, expected) in [
-        (true, false, USUAL, USUAL, "0 east, 0 north, 0 west"),
-        (true, false, OFFLINE, USUAL, "0 east, 0 north, 1 west?"),
-        (true, false, DRAINING, USUAL, "0 east, 0 north"),
-        (true, false, GONE, OFFLINE, "0 east, 1 north?"),
-        (true, true, USUAL, USUAL, "0 east, 1 north, 1 west"),
-        (true, true, OFFLINE, USUAL, "0 east, 1 north, 2 west?"),
+fn deprioritizes_offline_and_draining_zones() {
+    for (local, locality_aware, west, north, expected) in [
+        (true, false, ACTIVE, ACTIVE, "0 east, 0 north, 0 west"),
+        (true, false, OFFLINE, ACTIVE, "0 east, 0 north, 1 west?"),
+        (true, false, DRAINING, ACTIVE, "0 east, 0 north"),
+        (true, false, OFFLINE_DRAINING, OFFLINE, "0 east, 1 north?"),
+        (true, true, ACTIVE, ACTIVE, "0 east, 1 north, 1 west"),
+        (true, true, OFFLINE, ACTIVE, "0 east, 1 north, 2 west?"),
         (true, true, OFFLINE, OFFLINE, "0 east, 1 north?, 1 west?"),
         (true, true, DRAINING, OFFLINE, "0 east, 1 north?"),
-        (false, true, USUAL, USUAL, "0 north, 0 west"),
-        (false, false, DRAINING, USUAL, "0 north"),
-        (false, false, OFFLINE, USUAL, "0 north, 1 west?"),
-        // Nobody else has it.
+        (false, true, ACTIVE, ACTIVE, "0 north, 0 west"),
+        (false, false, DRAINING, ACTIVE, "0 north"),
+        (false, false, OFFLINE, ACTIVE, "0 north, 1 west?"),
+        // No active zone runs the service.
         (false, false, DRAINING, DRAINING, "0 north, 0 west"),
         (false, true, DRAINING, OFFLINE, "0 west, 1 north?"),
         (false, false, OFFLINE, OFFLINE, "0 north?, 0 west?"),
-        (false, false, GONE, GONE, "0 north?, 0 west?"),
+        (false, false, OFFLINE_DRAINING, OFFLINE_DRAINING, "0 north?, 0 west?"),
     ] {
-        let resources = [of_mesh(local_first), offers("west", 1), offers("north", 2)];
+        let resources =
+            [test_mesh(locality_aware), api_ingress("west", 1), api_ingress("north", 2)];
         let resources = resources.into_iter().chain(local.then(instance));
-        let statuses = [("west", west), ("north", north), ("east", GONE)];
+        let statuses = [("west", west), ("north", north), ("east", OFFLINE_DRAINING)];
         let statuses = statuses.map(|(zone, status)| zone_status(zone, status, 2));
-        let world = World::new("east", Loopback::Refused, &snapshot(resources.chain(statuses)));
-        let what = format!("local {local}, local first {local_first}, {west:?}, {north:?}");
-        assert_eq!(shown(&world), expected, "{what}");
+        let world = World::new("east", Loopback::Denied, &snapshot(resources.chain(statuses)));
+        let context =
+            format!("local {local}, locality aware {locality_aware}, {west:?}, {north:?}");
+        assert_eq!(localities(&world), expected, "{context}");
     }
 }
 
 #[test]
-fn a_status_touches_the_endpoints_of_what_the_zone_offers_and_nothing_else() {
+fn zone_status_affects_only_its_endpoints() {
     let other = dataplane("web-1").address("10.0.0.2").tag("kuma.io/service", "web").inbound(80);
     let other = other.resource(Owner::zone("east"), 1);
-    let mut state = snapshot([of_mesh(false), offers("west", 1), instance(), other]);
-    let mut world = World::new("east", Loopback::Refused, &state);
+    let mut state = snapshot([test_mesh(false), api_ingress("west", 1), instance(), other]);
+    let mut world = World::new("east", Loopback::Denied, &state);
     let api = [(Arc::from("default"), Arc::from("api"))].into();
-    let of_api = Touched { endpoints: api, ..Touched::default() };
-    for (version, zone, status, touched, seen) in [
-        (2, "west", OFFLINE, &of_api, "0 east, 1 west?"),
-        (3, "west", DRAINING, &of_api, "0 east"),
-        (4, "east", DRAINING, &Touched::default(), "0 east"),
-        (5, "west", USUAL, &of_api, "0 east, 0 west"),
+    let api_only = Affected { endpoints: api, ..Affected::default() };
+    for (version, zone, status, affected, expected) in [
+        (2, "west", OFFLINE, &api_only, "0 east, 1 west?"),
+        (3, "west", DRAINING, &api_only, "0 east"),
+        (4, "east", DRAINING, &Affected::default(), "0 east"),
+        (5, "west", ACTIVE, &api_only, "0 east, 0 west"),
     ] {
         let before = state.clone();
         state.put(Arc::new(zone_status(zone, status, version)));
-        assert_eq!(world.update(&state, &state.since(&before)), *touched, "{version}");
-        assert_eq!(shown(&world), seen, "{version}");
+        assert_eq!(world.update(&state, &state.since(&before)), *affected, "{version}");
+        assert_eq!(localities(&world), expected, "{version}");
     }
 }
 
@@ -109,22 +111,22 @@ fn silent_proxies_are_tried_last() {
         (vec![silent(instance()), other("10.0.0.2")], "0 east, 1 east?"),
         (vec![silent(instance()), other("10.0.0.1")], "0 east"),
         (vec![instance(), silent(other("10.0.0.1"))], "0 east"),
-        (vec![silent(instance()), offers("west", 1), draining], "0 west, 1 east?"),
-        (vec![instance(), silent(offers("west", 1))], "0 east, 1 west?"),
+        (vec![silent(instance()), api_ingress("west", 1), draining], "0 west, 1 east?"),
+        (vec![instance(), silent(api_ingress("west", 1))], "0 east, 1 west?"),
         (vec![instance(), all_silent.clone()], "0 east, 1 west?"),
         (vec![all_silent], "0 west?"),
     ] {
-        let state = snapshot([of_mesh(false)].into_iter().chain(resources));
-        assert_eq!(shown(&World::new("east", Loopback::Refused, &state)), expected);
+        let state = snapshot([test_mesh(false)].into_iter().chain(resources));
+        assert_eq!(localities(&World::new("east", Loopback::Denied, &state)), expected);
     }
 }
 
 #[test]
-fn a_silent_instance_stays_reachable_through_the_ingress() {
-    let state = snapshot([of_mesh(false), silent(instance())]);
-    let world = World::new("east", Loopback::Refused, &state);
-    let offered = crate::offered(&world).services;
-    assert_eq!(offered.iter().map(|set| set.instances).collect::<Vec<_>>(), [0]);
-    let door = &world.mesh("default").unwrap().service("api").unwrap().doors()[0];
-    assert!(door.endpoints[&(0, "east".into())][0].degraded);
+fn silent_instance_stays_reachable_through_ingress() {
+    let state = snapshot([test_mesh(false), silent(instance())]);
+    let world = World::new("east", Loopback::Denied, &state);
+    let available = crate::available_services(&world).services;
+    assert_eq!(available.iter().map(|set| set.instances).collect::<Vec<_>>(), [0]);
+    let route = &world.mesh("default").unwrap().service("api").unwrap().sni_routes()[0];
+    assert!(route.endpoints[&(0, "east".into())][0].degraded);
 }

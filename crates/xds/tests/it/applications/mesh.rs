@@ -1,4 +1,4 @@
-//! A mesh with each service twice: in the client's zone, and in another one.
+//! A test mesh that runs each service both in the client's zone and in another zone.
 //!
 //! ```text
 //! client ──► its sidecar ──mTLS──► near sidecar ──► applications
@@ -13,16 +13,16 @@ use higuma_testkit::{free_port, loopback};
 
 use crate::ads::{Authority, ControlPlane};
 use crate::cases::state;
-use crate::running::Envoy;
+use crate::process::Envoy;
 
 const MESH: &str = "type: Mesh\nname: default\n\
     mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}\n";
 const ALLOW: &str = "type: TrafficPermission\nname: all\nmesh: default\n\
     sources: [{match: {kuma.io/service: client}}]\ndestinations: [{match: {kuma.io/service: '*'}}]\n";
 
-/// Where the application is, seen from the client.
+/// The application's location relative to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Place {
+pub(super) enum Location {
     Direct,
     OneZone,
     TwoZones,
@@ -30,15 +30,15 @@ pub(super) enum Place {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Service {
-    /// Its `kuma.io/protocol`.
+    /// The `kuma.io/protocol` tag.
     pub(super) protocol: &'static str,
     pub(super) instances: usize,
     pub(super) ipv6: bool,
 }
 
-/// How one service of one zone is called.
+/// The addresses on the path to one service in one zone.
 #[derive(Debug, Clone)]
-pub(super) struct Way {
+pub(super) struct Route {
     pub(super) outbound: SocketAddr,
     pub(super) applications: Vec<SocketAddr>,
     inbounds: Vec<SocketAddr>,
@@ -46,31 +46,31 @@ pub(super) struct Way {
 
 pub(super) struct Mesh {
     pub(super) envoys: [Envoy; 4],
-    near: Vec<Way>,
-    far: Vec<Way>,
+    near: Vec<Route>,
+    far: Vec<Route>,
     east: ControlPlane,
     west: ControlPlane,
-    /// Of each zone, less the permission.
+    /// Each zone's resources, without the permission.
     documents: [Vec<String>; 2],
     version: u64,
 }
 
 impl Mesh {
-    /// Nobody may call anybody until [`Self::permit`].
+    /// Starts the mesh. All calls are denied until [`Self::permit`].
     pub(super) async fn start(services: &[Service]) -> Self {
-        let [client, near_host, far_host, door] = std::array::from_fn(|_| loopback());
-        let ways = |host: IpAddr| -> Vec<Way> {
-            services.iter().map(|service| way(service, client, host)).collect()
+        let [client, near_host, far_host, ingress_host] = std::array::from_fn(|_| loopback());
+        let routes = |host: IpAddr| -> Vec<Route> {
+            services.iter().map(|service| route(service, client, host)).collect()
         };
-        let (near, far) = (ways(near_host), ways(far_host));
-        let door_1 = ingress(door, services);
+        let (near, far) = (routes(near_host), routes(far_host));
+        let ingress_doc = ingress(ingress_host, services);
         let documents = [
             vec![
-                caller(client, &near, &far),
-                called("near", near_host, &near, services),
-                door_1.clone(),
+                client_dataplane(client, &near, &far),
+                server_dataplane("near", near_host, &near, services),
+                ingress_doc.clone(),
             ],
-            vec![called("far", far_host, &far, services), door_1],
+            vec![server_dataplane("far", far_host, &far, services), ingress_doc],
         ];
         let authority = Arc::new(Authority::new());
         let [east, west] = [("east", &documents[0]), ("west", &documents[1])];
@@ -85,35 +85,35 @@ impl Mesh {
             start("default", "client-1", client, &east),
             start("default", "near-1", near_host, &east),
             start("default", "far-1", far_host, &west),
-            start("", "west-1", door, &west),
+            start("", "west-1", ingress_host, &west),
         ];
         let started = Self { envoys, near, far, east, west, documents, version: 1 };
-        started.converged().await;
+        started.wait_converged().await;
         started
     }
 
-    /// Whether the client may call, from now on.
-    pub(super) async fn permit(&mut self, may: bool) {
+    /// Grants or revokes the client's access.
+    pub(super) async fn permit(&mut self, allowed: bool) {
         self.version += 1;
         let [east, west] = &self.documents;
-        self.east.set(state(self.version, "east", &mesh(east, may)));
-        self.west.set(state(self.version, "west", &mesh(west, may)));
-        self.converged().await;
+        self.east.set(state(self.version, "east", &mesh(east, allowed)));
+        self.west.set(state(self.version, "west", &mesh(west, allowed)));
+        self.wait_converged().await;
     }
 
-    async fn converged(&self) {
-        self.east.converged(&["default.client-1", "default.near-1"]).await;
-        self.west.converged(&["default.far-1", ".west-1"]).await;
+    async fn wait_converged(&self) {
+        self.east.wait_converged(&["default.client-1", "default.near-1"]).await;
+        self.west.wait_converged(&["default.far-1", ".west-1"]).await;
     }
 
-    pub(super) fn way(&self, service: usize, place: Place) -> Way {
-        match place {
-            Place::Direct => {
-                let here = unique_port(self.near[service].inbounds[0].ip());
-                Way { outbound: here, applications: vec![here], inbounds: Vec::new() }
+    pub(super) fn route(&self, service: usize, location: Location) -> Route {
+        match location {
+            Location::Direct => {
+                let addr = unique_port(self.near[service].inbounds[0].ip());
+                Route { outbound: addr, applications: vec![addr], inbounds: Vec::new() }
             }
-            Place::OneZone => self.near[service].clone(),
-            Place::TwoZones => self.far[service].clone(),
+            Location::OneZone => self.near[service].clone(),
+            Location::TwoZones => self.far[service].clone(),
         }
     }
 }
@@ -123,31 +123,33 @@ fn mesh(documents: &[String], permitted: bool) -> Vec<&str> {
     [MESH].into_iter().chain(permission).chain(documents.iter().map(String::as_str)).collect()
 }
 
-/// A port that nobody has, and that was not drawn before: it is bound later.
+/// Returns a free port. Ports are bound later, so none is returned twice.
 fn unique_port(ip: IpAddr) -> SocketAddr {
-    static DRAWN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    static USED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     loop {
-        let drawn = free_port(ip);
-        if DRAWN.lock().unwrap().insert(drawn.port()) {
-            return drawn;
+        let addr = free_port(ip);
+        if USED.lock().unwrap().insert(addr.port()) {
+            return addr;
         }
     }
 }
 
-fn way(service: &Service, client: IpAddr, host: IpAddr) -> Way {
+fn route(service: &Service, client: IpAddr, host: IpAddr) -> Route {
     let local = IpAddr::V6(Ipv6Addr::LOCALHOST);
     let [client, host] = if service.ipv6 { [local; 2] } else { [client, host] };
     let ports = || (0..service.instances).map(|_| unique_port(host)).collect();
-    Way { outbound: unique_port(client), applications: ports(), inbounds: ports() }
+    Route { outbound: unique_port(client), applications: ports(), inbounds: ports() }
 }
 
-fn caller(host: IpAddr, near: &[Way], far: &[Way]) -> String {
-    let outbound = |(place, at, way): (&str, usize, &Way)| {
-        let (ip, port) = (way.outbound.ip(), way.outbound.port());
-        format!("  - {{port: {port}, address: '{ip}', tags: {{kuma.io/service: {place}-{at}}}}}\n")
+fn client_dataplane(host: IpAddr, near: &[Route], far: &[Route]) -> String {
+    let outbound = |(location, i, route): (&str, usize, &Route)| {
+        let (ip, port) = (route.outbound.ip(), route.outbound.port());
+        format!(
+            "  - {{port: {port}, address: '{ip}', tags: {{kuma.io/service: {location}-{i}}}}}\n"
+        )
     };
-    let near = near.iter().enumerate().map(|(at, way)| ("near", at, way));
-    let far = far.iter().enumerate().map(|(at, way)| ("far", at, way));
+    let near = near.iter().enumerate().map(|(i, route)| ("near", i, route));
+    let far = far.iter().enumerate().map(|(i, route)| ("far", i, route));
     let outbounds: String = near.chain(far).map(outbound).collect();
     format!(
         "type: Dataplane\nname: client-1\nmesh: default\nnetworking:\n  address: {host}\n  \
@@ -156,38 +158,43 @@ fn caller(host: IpAddr, near: &[Way], far: &[Way]) -> String {
     )
 }
 
-fn called(place: &str, host: IpAddr, ways: &[Way], services: &[Service]) -> String {
+fn server_dataplane(
+    location: &str,
+    host: IpAddr,
+    routes: &[Route],
+    services: &[Service],
+) -> String {
     let mut inbounds = String::new();
-    for (at, (way, service)) in ways.iter().zip(services).enumerate() {
-        let tags = tags(place, at, service);
-        for (inbound, application) in way.inbounds.iter().zip(&way.applications) {
-            let (ip, port, own) = (inbound.ip(), inbound.port(), application.port());
+    for (i, (route, service)) in routes.iter().zip(services).enumerate() {
+        let tags = tags(location, i, service);
+        for (inbound, application) in route.inbounds.iter().zip(&route.applications) {
+            let (ip, port, service_port) = (inbound.ip(), inbound.port(), application.port());
             inbounds += &format!(
-                "  - {{port: {port}, address: '{ip}', servicePort: {own}, serviceAddress: '{ip}', \
+                "  - {{port: {port}, address: '{ip}', servicePort: {service_port}, serviceAddress: '{ip}', \
                  tags: {{{tags}}}}}\n"
             );
         }
     }
     format!(
-        "type: Dataplane\nname: {place}-1\nmesh: default\nnetworking:\n  address: {host}\n  \
+        "type: Dataplane\nname: {location}-1\nmesh: default\nnetworking:\n  address: {host}\n  \
          inbound:\n{inbounds}"
     )
 }
 
-fn tags(place: &str, at: usize, service: &Service) -> String {
-    format!("kuma.io/service: {place}-{at}, kuma.io/protocol: {}", service.protocol)
+fn tags(location: &str, i: usize, service: &Service) -> String {
+    format!("kuma.io/service: {location}-{i}, kuma.io/protocol: {}", service.protocol)
 }
 
 fn ingress(host: IpAddr, services: &[Service]) -> String {
-    let offer = |(at, service): (usize, &Service)| {
-        let (tags, instances) = (tags("far", at, service), service.instances);
+    let entry = |(i, service): (usize, &Service)| {
+        let (tags, instances) = (tags("far", i, service), service.instances);
         format!(
             "- {{mesh: default, instances: {instances}, tags: {{{tags}, kuma.io/zone: west}}}}\n"
         )
     };
-    let offers: String = services.iter().enumerate().map(offer).collect();
+    let entries: String = services.iter().enumerate().map(entry).collect();
     format!(
         "type: ZoneIngress\nname: west-1\nzone: west\nnetworking: {{address: {host}, port: 10001, \
-         advertisedAddress: {host}, advertisedPort: 10001}}\navailableServices:\n{offers}"
+         advertisedAddress: {host}, advertisedPort: 10001}}\navailableServices:\n{entries}"
     )
 }

@@ -1,4 +1,4 @@
-//! Requests are balanced, permitted and tried again one by one, whatever connection they come on.
+//! Load balancing, authorization and retries apply per request, not per connection.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -15,31 +15,31 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use super::mesh::{Mesh, Place, Service};
+use super::mesh::{Location, Mesh, Service};
 
-/// Between proxies. An ingress gives all requests of one connection to one instance.
+/// The limit between proxies. An ingress pins each connection to one instance.
 const REQUESTS_PER_CONNECTION: usize = 100;
 const REQUESTS: usize = 3 * REQUESTS_PER_CONNECTION;
-const MESHED: [Place; 2] = [Place::OneZone, Place::TwoZones];
+const MESHED: [Location; 2] = [Location::OneZone, Location::TwoZones];
 
 fn service(protocol: &'static str) -> Service {
     Service { protocol, instances: 2, ipv6: false }
 }
 
-/// Answers every request with a name, over any version of HTTP.
+/// Responds to every request with `name`, over any HTTP version.
 async fn serve(listener: TcpListener, name: &'static str) {
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         stream.set_nodelay(true).unwrap();
         connections.spawn(async move {
-            let answer = service::service_fn(|_: Request<Incoming>| async move {
+            let handler = service::service_fn(|_: Request<Incoming>| async move {
                 let trailers = HeaderMap::from_iter([grpc_status("0")]);
                 let body = Full::new(Bytes::from_static(name.as_bytes()));
                 let body = body.with_trailers(async { Some(Ok::<_, Infallible>(trailers)) });
                 Ok::<_, Infallible>(Response::new(body))
             });
             let server = auto::Builder::new(TokioExecutor::new());
-            let _ = server.serve_connection(TokioIo::new(stream), answer).await;
+            let _ = server.serve_connection(TokioIo::new(stream), handler).await;
         });
     }
 }
@@ -48,28 +48,28 @@ fn grpc_status(code: &'static str) -> (hyper::header::HeaderName, HeaderValue) {
     (hyper::header::HeaderName::from_static("grpc-status"), HeaderValue::from_static(code))
 }
 
-/// A client that makes all of its requests on one connection.
+/// A client that sends all requests over one connection.
 struct Caller {
     requests: http2::SendRequest<Full<Bytes>>,
-    content: &'static str,
+    content_type: &'static str,
     _connection: JoinSet<()>,
 }
 
 impl Caller {
-    async fn connect(mesh: &Mesh, at: usize, place: Place, protocol: &str) -> Self {
-        let stream = TcpStream::connect(mesh.way(at, place).outbound).await.unwrap();
+    async fn connect(mesh: &Mesh, i: usize, location: Location, protocol: &str) -> Self {
+        let stream = TcpStream::connect(mesh.route(i, location).outbound).await.unwrap();
         stream.set_nodelay(true).unwrap();
         let stream = TokioIo::new(stream);
         let (requests, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
         let mut task = JoinSet::new();
         task.spawn(async { connection.await.unwrap_or_default() });
-        let content = if protocol == "grpc" { "application/grpc" } else { "text/plain" };
-        Self { requests, content, _connection: task }
+        let content_type = if protocol == "grpc" { "application/grpc" } else { "text/plain" };
+        Self { requests, content_type, _connection: task }
     }
 
-    /// The status, that of gRPC, and the body.
-    async fn ask(&mut self) -> (u16, String, String) {
-        let request = Request::post("http://api/a.B/C").header("content-type", self.content);
+    /// Sends a request and returns the HTTP status, gRPC status and body.
+    async fn call(&mut self) -> (u16, String, String) {
+        let request = Request::post("http://api/a.B/C").header("content-type", self.content_type);
         let request = request.body(Full::from("question")).unwrap();
         let (head, body) = self.requests.send_request(request).await.unwrap().into_parts();
         let body = body.collect().await.unwrap();
@@ -82,86 +82,87 @@ impl Caller {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_request_is_balanced_and_permitted_by_itself() {
+async fn balances_and_authorizes_each_request() {
     let protocols = ["http", "http2", "grpc"];
     let mut mesh = Mesh::start(&protocols.map(service)).await;
     let mut applications = JoinSet::new();
     let mut callers = Vec::new();
-    for (at, protocol) in protocols.into_iter().enumerate() {
-        for place in MESHED {
-            for (address, name) in mesh.way(at, place).applications.iter().zip(["one", "two"]) {
+    for (i, protocol) in protocols.into_iter().enumerate() {
+        for location in MESHED {
+            for (address, name) in mesh.route(i, location).applications.iter().zip(["one", "two"]) {
                 applications.spawn(serve(TcpListener::bind(address).await.unwrap(), name));
             }
-            let caller = Caller::connect(&mesh, at, place, protocol).await;
-            callers.push((format!("{protocol}, {place:?}"), caller));
+            let caller = Caller::connect(&mesh, i, location, protocol).await;
+            callers.push((format!("{protocol}, {location:?}"), caller));
         }
     }
-    let denied = |caller: &Caller| match caller.content {
+    let denied = |caller: &Caller| match caller.content_type {
         "application/grpc" => (200, "7".to_owned(), String::new()),
         _ => (403, String::new(), "RBAC: access denied".to_owned()),
     };
-    for (what, caller) in &mut callers {
-        assert_eq!(caller.ask().await, denied(caller), "{what}");
+    for (context, caller) in &mut callers {
+        assert_eq!(caller.call().await, denied(caller), "{context}");
     }
     mesh.permit(true).await;
-    for (what, caller) in &mut callers {
-        let mut seen = BTreeMap::new();
+    for (context, caller) in &mut callers {
+        let mut counts = BTreeMap::new();
         for _ in 0..REQUESTS {
-            let (status, grpc, body) = caller.ask().await;
-            // HTTP/1.1 has trailers for clients that ask for them.
-            let expected = if what.starts_with("http,") { "" } else { "0" };
-            assert_eq!((status, &*grpc), (200, expected), "{what}: {body}");
-            *seen.entry(body).or_insert(0) += 1;
+            let (status, grpc, body) = caller.call().await;
+            // HTTP/1.1 sends trailers only if the client requests them.
+            let expected = if context.starts_with("http,") { "" } else { "0" };
+            assert_eq!((status, &*grpc), (200, expected), "{context}: {body}");
+            *counts.entry(body).or_insert(0) += 1;
         }
-        let fair = seen.len() == 2 && seen.values().all(|count| *count >= REQUESTS / 10);
-        assert!(fair, "{what}: {seen:?}");
+        let fair = counts.len() == 2 && counts.values().all(|count| *count >= REQUESTS / 10);
+        assert!(fair, "{context}: {counts:?}");
     }
     mesh.permit(false).await;
-    for (what, caller) in &mut callers {
-        assert_eq!(caller.ask().await, denied(caller), "{what}, on the connection that it had");
+    for (context, caller) in &mut callers {
+        assert_eq!(caller.call().await, denied(caller), "{context}, on the existing connection");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_that_reached_no_application_is_tried_on_another_instance() {
+async fn retries_undelivered_request_on_another_instance() {
     let protocols = ["http", "http2", "grpc"];
     let mut mesh = Mesh::start(&protocols.map(service)).await;
     mesh.permit(true).await;
     let mut applications = JoinSet::new();
-    for (at, protocol) in protocols.into_iter().enumerate() {
-        for place in MESHED {
-            // Nothing listens where the second one should.
-            let address = mesh.way(at, place).applications[0];
+    for (i, protocol) in protocols.into_iter().enumerate() {
+        for location in MESHED {
+            // The second instance is not listening.
+            let address = mesh.route(i, location).applications[0];
             applications.spawn(serve(TcpListener::bind(address).await.unwrap(), "one"));
-            let mut caller = Caller::connect(&mesh, at, place, protocol).await;
-            // In one zone each request may come to either instance, across zones each connection.
-            let requests = if place == Place::OneZone { 20 } else { 2 * REQUESTS_PER_CONNECTION };
+            let mut caller = Caller::connect(&mesh, i, location, protocol).await;
+            // Balancing is per request within a zone, and per connection across zones.
+            let requests =
+                if location == Location::OneZone { 20 } else { 2 * REQUESTS_PER_CONNECTION };
             for request in 0..requests {
-                let (status, _, body) = caller.ask().await;
-                let what = format!("{protocol}, {place:?}, request {request}");
-                assert_eq!((status, &*body), (200, "one"), "{what}");
+                let (status, _, body) = caller.call().await;
+                let context = format!("{protocol}, {location:?}, request {request}");
+                assert_eq!((status, &*body), (200, "one"), "{context}");
             }
         }
     }
 }
 
-/// Its greeting may reach the caller: Envoy asks for the permission when the first byte comes.
+/// The server's greeting may reach the caller, because Envoy checks RBAC on the first client byte.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denied_caller_reaches_no_application() {
+async fn denied_caller_cannot_reach_application() {
     let mut mesh = Mesh::start(&[Service { protocol: "tcp", instances: 1, ipv6: false }]).await;
-    for place in MESHED {
-        let way = mesh.way(0, place);
-        let listener = TcpListener::bind(way.applications[0]).await.unwrap();
+    for location in MESHED {
+        let route = mesh.route(0, location);
+        let listener = TcpListener::bind(route.applications[0]).await.unwrap();
         for permitted in [false, true] {
             mesh.permit(permitted).await;
-            let mut client = TcpStream::connect(way.outbound).await.unwrap();
+            let mut client = TcpStream::connect(route.outbound).await.unwrap();
             let (mut application, _) = listener.accept().await.unwrap();
             application.write_all(b"220 ready").await.unwrap();
             client.write_all(b"HELO").await.unwrap();
-            let mut heard = [0; 4];
-            let read = application.read(&mut heard).await.unwrap_or(0);
+            let mut received = [0; 4];
+            let read = application.read(&mut received).await.unwrap_or(0);
             let expected: &[u8] = if permitted { b"HELO" } else { b"" };
-            assert_eq!(&heard[..read], expected, "{place:?}");
+            assert_eq!(&received[..read], expected, "{location:?}");
         }
     }
 }

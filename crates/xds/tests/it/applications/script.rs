@@ -1,4 +1,4 @@
-//! What one side does on a connection, step by step, and what it saw meanwhile.
+//! Scripted connection peers that record what they receive.
 
 use std::io::{Error, ErrorKind, Result};
 use std::time::Duration;
@@ -6,10 +6,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 
-/// How headers begin that the mesh changes by design: what it says of a request and of who sent it,
-/// what Envoys tell each other, how messages are put on a connection, and offers of other protocols
-/// that a server may ignore.
-const BY_DESIGN: [&str; 13] = [
+/// Prefixes of the headers that the mesh may change: request and client metadata, Envoy's internal
+/// headers, hop-by-hop headers, and upgrades that a server may ignore.
+const IGNORED_HEADERS: [&str; 13] = [
     "connection: ",
     "date: ",
     "keep-alive: ",
@@ -27,98 +26,101 @@ const BY_DESIGN: [&str; 13] = [
 
 #[derive(Debug, Clone)]
 pub(super) enum Step {
-    Say(Vec<u8>),
-    /// Reads as many bytes as this has.
-    Hear(&'static str),
+    Write(Vec<u8>),
+    /// Reads as many bytes as the string contains.
+    Read(&'static str),
     /// Reads the first line and the headers of an HTTP message.
     Head,
-    /// Reads what is left of that message.
+    /// Reads the rest of the HTTP message.
     Body,
-    /// Reads one chunk of it.
+    /// Reads one body chunk.
     Chunk,
-    /// Does nothing for so long; the connection has to last.
+    /// Idles. The connection must stay open.
     Pause(Duration),
-    /// Sends so many bytes of a known pattern.
-    Pour(usize),
-    /// Reads them.
-    Drain(usize),
-    /// Sends nothing more.
-    Finish,
-    /// Reads until the other side sends nothing more.
-    End,
+    /// Writes this many bytes of a known pattern.
+    WriteBulk(usize),
+    /// Reads and verifies this many bytes of the pattern.
+    ReadBulk(usize),
+    /// Closes the write half.
+    Shutdown,
+    /// Reads until EOF.
+    ReadToEnd,
 }
 
-/// How the body of a message ends.
+/// The framing of an HTTP body.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Framing {
     #[default]
     None,
     Length(usize),
-    Chunks,
-    End,
+    Chunked,
+    UntilEof,
 }
 
-/// Walks through the steps. What it saw ends with the reason if one of them fails.
-pub(super) async fn play(stream: TcpStream, steps: &[Step]) -> (TcpStream, Vec<String>) {
-    let mut side = Side { stream, ahead: Vec::new(), framing: Framing::None, saw: Vec::new() };
-    for (at, step) in steps.iter().enumerate() {
-        if let Err(error) = side.take(step).await {
-            side.saw.push(format!("{FAILED} {at}: {error}"));
+/// Runs the steps and returns the transcript, which ends with the error if a step fails.
+pub(super) async fn run_script(stream: TcpStream, steps: &[Step]) -> (TcpStream, Vec<String>) {
+    let mut peer =
+        Peer { stream, buffer: Vec::new(), framing: Framing::None, transcript: Vec::new() };
+    for (i, step) in steps.iter().enumerate() {
+        if let Err(error) = peer.run_step(step).await {
+            peer.transcript.push(format!("{FAILED} {i}: {error}"));
             break;
         }
     }
-    (side.stream, side.saw)
+    (peer.stream, peer.transcript)
 }
 
 pub(super) const FAILED: &str = "failed at step";
 
-struct Side {
+struct Peer {
     stream: TcpStream,
-    /// Read, and not looked at yet.
-    ahead: Vec<u8>,
+    /// Received bytes that have not been consumed.
+    buffer: Vec<u8>,
     framing: Framing,
-    saw: Vec<String>,
+    transcript: Vec<String>,
 }
 
-impl Side {
-    async fn take(&mut self, step: &Step) -> Result<()> {
+impl Peer {
+    async fn run_step(&mut self, step: &Step) -> Result<()> {
         match step {
-            Step::Say(bytes) => self.stream.write_all(bytes).await?,
-            Step::Hear(text) => {
-                let bytes = self.exactly(text.len()).await?;
-                self.saw.push(text_of(&bytes));
+            Step::Write(bytes) => self.stream.write_all(bytes).await?,
+            Step::Read(text) => {
+                let bytes = self.read_exact(text.len()).await?;
+                self.transcript.push(to_text(&bytes));
             }
             Step::Head => self.head().await?,
             Step::Body => self.body().await?,
             Step::Chunk => {
                 let chunk = self.chunk().await?;
-                self.saw.push(text_of(&chunk));
+                self.transcript.push(to_text(&chunk));
             }
-            Step::Pause(long) => {
-                let breaks = self.stream.ready(Interest::ERROR);
-                if tokio::time::timeout(*long, breaks).await.is_ok() {
-                    return Err(Error::other("the connection breaks in a pause"));
+            Step::Pause(duration) => {
+                let error = self.stream.ready(Interest::ERROR);
+                if tokio::time::timeout(*duration, error).await.is_ok() {
+                    return Err(Error::other("connection failed while idle"));
                 }
             }
-            Step::Pour(bytes) => {
-                for at in (0..*bytes).step_by(BLOCK) {
-                    self.stream.write_all(&pattern(at)[..BLOCK.min(bytes - at)]).await?;
+            Step::WriteBulk(bytes) => {
+                for offset in (0..*bytes).step_by(BLOCK_BYTES) {
+                    self.stream
+                        .write_all(&pattern(offset)[..BLOCK_BYTES.min(bytes - offset)])
+                        .await?;
                 }
             }
-            Step::Drain(bytes) => {
-                for at in (0..*bytes).step_by(BLOCK) {
-                    let length = BLOCK.min(bytes - at);
-                    if self.exactly(length).await? != pattern(at)[..length] {
-                        return Err(Error::other(format!("other bytes than sent at {at}")));
+            Step::ReadBulk(bytes) => {
+                for offset in (0..*bytes).step_by(BLOCK_BYTES) {
+                    let length = BLOCK_BYTES.min(bytes - offset);
+                    if self.read_exact(length).await? != pattern(offset)[..length] {
+                        return Err(Error::other(format!("data mismatch at offset {offset}")));
                     }
                 }
-                self.saw.push(format!("{bytes} bytes"));
+                self.transcript.push(format!("{bytes} bytes"));
             }
-            Step::Finish => self.stream.shutdown().await?,
-            Step::End => {
-                while self.more().await? {}
-                let rest = std::mem::take(&mut self.ahead);
-                self.saw.push(format!("{:?} and the end", text_of(&rest)));
+            Step::Shutdown => self.stream.shutdown().await?,
+            Step::ReadToEnd => {
+                while self.fill().await? {}
+                let rest = std::mem::take(&mut self.buffer);
+                self.transcript.push(format!("{:?} then EOF", to_text(&rest)));
             }
         }
         Ok(())
@@ -132,22 +134,24 @@ impl Side {
             let Some((name, value)) = line.split_once(':') else { break };
             headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
         }
-        let has = |wanted: &str| {
+        let header = |wanted: &str| {
             headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
         };
         let status = first.strip_prefix("HTTP/1.").map(|rest| &rest[2..5]);
-        self.framing = match (has("transfer-encoding"), has("content-length"), status) {
+        self.framing = match (header("transfer-encoding"), header("content-length"), status) {
             (_, _, Some("100" | "101" | "103" | "204" | "304")) => Framing::None,
-            (Some(_), _, _) => Framing::Chunks,
+            (Some(_), _, _) => Framing::Chunked,
             (None, Some(length), _) => Framing::Length(length.parse().map_err(Error::other)?),
-            (None, None, Some(_)) => Framing::End,
+            (None, None, Some(_)) => Framing::UntilEof,
             (None, None, None) => Framing::None,
         };
         let first = match status {
             Some(status) => status.to_owned(),
-            None => first.rsplit_once(' ').map_or(&*first, |(asked, _)| asked).to_owned(),
+            None => {
+                first.rsplit_once(' ').map_or(&*first, |(request_line, _)| request_line).to_owned()
+            }
         };
-        self.saw.push(format!("{first}\n{}", listed(headers)));
+        self.transcript.push(format!("{first}\n{}", format_headers(headers)));
         Ok(())
     }
 
@@ -155,12 +159,12 @@ impl Side {
         let mut body = Vec::new();
         match self.framing {
             Framing::None => {}
-            Framing::Length(length) => body = self.exactly(length).await?,
-            Framing::End => {
-                while self.more().await? {}
-                body = std::mem::take(&mut self.ahead);
+            Framing::Length(length) => body = self.read_exact(length).await?,
+            Framing::UntilEof => {
+                while self.fill().await? {}
+                body = std::mem::take(&mut self.buffer);
             }
-            Framing::Chunks => loop {
+            Framing::Chunked => loop {
                 let chunk = self.chunk().await?;
                 if chunk.is_empty() {
                     break;
@@ -168,24 +172,24 @@ impl Side {
                 body.extend(chunk);
             },
         }
-        self.saw.push(text_of(&body));
+        self.transcript.push(to_text(&body));
         let mut trailers = Vec::new();
-        while self.framing == Framing::Chunks {
+        while self.framing == Framing::Chunked {
             let line = self.line().await?;
             let Some((name, value)) = line.split_once(':') else { break };
             trailers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
         }
         if !trailers.is_empty() {
-            self.saw.push(format!("trailers\n{}", listed(trailers)));
+            self.transcript.push(format!("trailers\n{}", format_headers(trailers)));
         }
         Ok(())
     }
 
-    /// Without bytes it is the last one.
+    /// Reads a chunk. The last one is empty.
     async fn chunk(&mut self) -> Result<Vec<u8>> {
         let line = self.line().await?;
         let length = usize::from_str_radix(&line, 16).map_err(Error::other)?;
-        let chunk = self.exactly(length).await?;
+        let chunk = self.read_exact(length).await?;
         if length > 0 {
             self.line().await?;
         }
@@ -194,53 +198,54 @@ impl Side {
 
     async fn line(&mut self) -> Result<String> {
         loop {
-            if let Some(end) = self.ahead.windows(2).position(|two| two == b"\r\n") {
-                let line = text_of(&self.ahead[..end]);
-                self.ahead.drain(..end + 2);
+            if let Some(end) = self.buffer.windows(2).position(|pair| pair == b"\r\n") {
+                let line = to_text(&self.buffer[..end]);
+                self.buffer.drain(..end + 2);
                 return Ok(line);
             }
-            self.must_have_more().await?;
+            self.fill_or_fail().await?;
         }
     }
 
-    async fn exactly(&mut self, length: usize) -> Result<Vec<u8>> {
-        while self.ahead.len() < length {
-            self.must_have_more().await?;
+    async fn read_exact(&mut self, length: usize) -> Result<Vec<u8>> {
+        while self.buffer.len() < length {
+            self.fill_or_fail().await?;
         }
-        let rest = self.ahead.split_off(length);
-        Ok(std::mem::replace(&mut self.ahead, rest))
+        let rest = self.buffer.split_off(length);
+        Ok(std::mem::replace(&mut self.buffer, rest))
     }
 
-    async fn must_have_more(&mut self) -> Result<()> {
-        if self.more().await? {
+    async fn fill_or_fail(&mut self) -> Result<()> {
+        if self.fill().await? {
             return Ok(());
         }
-        let rest = text_of(&self.ahead);
-        Err(Error::new(ErrorKind::UnexpectedEof, format!("the connection ends after {rest:?}")))
+        let rest = to_text(&self.buffer);
+        Err(Error::new(ErrorKind::UnexpectedEof, format!("connection closed after {rest:?}")))
     }
 
-    async fn more(&mut self) -> Result<bool> {
-        self.ahead.reserve(BLOCK);
-        Ok(self.stream.read_buf(&mut self.ahead).await? > 0)
+    async fn fill(&mut self) -> Result<bool> {
+        self.buffer.reserve(BLOCK_BYTES);
+        Ok(self.stream.read_buf(&mut self.buffer).await? > 0)
     }
 }
 
-/// Sorted, without what is the mesh's by design.
-fn listed(headers: Vec<(String, String)>) -> String {
+/// Formats headers in sorted order, without the ignored ones.
+fn format_headers(headers: Vec<(String, String)>) -> String {
     let lines = headers.into_iter().map(|(name, value)| format!("{name}: {value}\n"));
-    let mut lines: Vec<String> =
-        lines.filter(|line| !BY_DESIGN.iter().any(|begin| line.starts_with(begin))).collect();
+    let mut lines: Vec<String> = lines
+        .filter(|line| !IGNORED_HEADERS.iter().any(|prefix| line.starts_with(prefix)))
+        .collect();
     lines.sort();
     lines.concat()
 }
 
-fn text_of(bytes: &[u8]) -> String {
+fn to_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-const BLOCK: usize = 1 << 16;
+const BLOCK_BYTES: usize = 1 << 16;
 
-/// Each block of a large body begins at another byte, so that one lost or doubled is seen.
-fn pattern(at: usize) -> Vec<u8> {
-    vec![(at / BLOCK % 251) as u8; BLOCK]
+/// Fills each block with a different byte, to detect lost or duplicated blocks.
+fn pattern(offset: usize) -> Vec<u8> {
+    vec![(offset / BLOCK_BYTES % 251) as u8; BLOCK_BYTES]
 }

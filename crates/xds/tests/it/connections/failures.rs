@@ -1,4 +1,4 @@
-//! Connections that break underneath a request.
+//! Connection failures during a request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::streams::read_head;
 use crate::ads::{Authority, ControlPlane};
 use crate::cases::state;
-use crate::running::Envoy;
+use crate::process::Envoy;
 use crate::traffic::{ALLOW, Client, MESH, api, host, serve, web};
 
 /// Runs `web` on the first host and an instance of `api` on each other one.
@@ -26,18 +26,18 @@ async fn start(hosts: &[String]) -> (ControlPlane, Vec<Envoy>) {
     let mut envoys = Vec::new();
     for (name, host) in names.iter().zip(hosts) {
         envoys.push(Envoy::start("default", name, host, &plane, &authority.pem));
-        plane.converged(&[&format!("default.{name}")]).await;
+        plane.wait_converged(&[&format!("default.{name}")]).await;
     }
     (plane, envoys)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_get_is_retried_when_the_application_closes_a_reused_connection_and_a_post_is_not() {
+async fn retries_get_but_not_post_on_closed_connection() {
     let hosts = [host(), host()];
     let listener = TcpListener::bind((hosts[1].as_str(), 18080)).await.unwrap();
     let (received, mut requests) = mpsc::unbounded_channel();
     let mut application = JoinSet::new();
-    // It closes each connection at the moment its second request arrives.
+    // The application closes each connection when its second request arrives.
     application.spawn(async move {
         while let Ok((mut socket, _)) = listener.accept().await {
             received.send(read_head(&mut socket).await).unwrap();
@@ -58,7 +58,7 @@ async fn a_get_is_retried_when_the_application_closes_a_reused_connection_and_a_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_get_to_an_unresponsive_instance_is_retried_on_another() {
+async fn retries_get_when_instance_is_unresponsive() {
     let (hosts, mut applications) = ([host(), host(), host()], JoinSet::new());
     for (host, name) in hosts[1..].iter().zip(["one", "two"]) {
         serve(&mut applications, TcpListener::bind((host.as_str(), 18080)).await.unwrap(), name);
@@ -66,7 +66,7 @@ async fn a_get_to_an_unresponsive_instance_is_retried_on_another() {
     let (_plane, envoys) = start(&hosts).await;
     let mut client = Client::connect(&hosts[0], 9001).await;
     let connected = async { while client.get().await.1 != "two" {} };
-    tokio::time::timeout(super::PATIENCE, connected).await.unwrap();
+    tokio::time::timeout(super::TIMEOUT, connected).await.unwrap();
     kill_process(Pid::from_child(&envoys[2].process), Signal::STOP).unwrap();
     // Round robin sends one of them over the open connection. Detection takes 10 s.
     for _ in 0..2 {

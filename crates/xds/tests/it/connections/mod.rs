@@ -1,4 +1,4 @@
-//! What happens to open connections when the configuration changes, with real Envoys.
+//! Effects of configuration changes on open connections, tested with real Envoys.
 
 mod failures;
 mod streams;
@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use crate::running::admin;
+use crate::process::admin;
 use crate::traffic::MESH;
 use streams::{Stream, channel};
 use zones::{SERVICES, Zones, allow};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The services of the streams that are closed, for streams from `Zones::open_all`.
+/// Returns the services whose streams, opened by `Zones::open_all`, are closed.
 async fn closed(streams: &mut [Stream]) -> Vec<&'static str> {
     let mut closed = Vec::new();
     for (stream, service) in streams.iter_mut().zip(SERVICES.into_iter().cycle()) {
@@ -81,7 +81,7 @@ async fn permitted_connections_survive_changes_and_failovers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_survive_while_their_service_has_no_endpoints() {
+async fn connections_survive_service_without_endpoints() {
     let mut zones = Zones::start().await;
     let mut streams = zones.open_all().await;
     let ready = zones.documents["ingress"].clone();
@@ -101,10 +101,10 @@ async fn connections_survive_while_their_service_has_no_endpoints() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_caller_that_loses_access_is_disconnected_after_a_warning() {
+async fn revoking_access_warns_and_disconnects() {
     let mut zones = Zones::start().await;
     let (narrow, wide) = (allow(&["batch"]), allow(&["batch", "web"]));
-    // The second round returns to the very rules that the filter chains were created with.
+    // The second round restores the rules that the filter chains were created with.
     for fails_over in [false, true] {
         let mut streams = zones.open_all().await;
         let warnings = match fails_over {
@@ -125,7 +125,7 @@ async fn a_caller_that_loses_access_is_disconnected_after_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strict_mode_and_idle_timeouts_close_what_they_should() {
+async fn strict_mode_and_idle_timeout_close_connections() {
     let mut zones = Zones::start().await;
     zones.apply("mesh", &permissive()).await;
     let socket = TcpStream::connect((zones.hosts[1].as_str(), 8000)).await.unwrap();
@@ -137,7 +137,7 @@ async fn strict_mode_and_idle_timeouts_close_what_they_should() {
     zones.apply("timeouts", &timeouts("{idleTimeout: 200ms}")).await;
     for service in [0, 1] {
         let mut idle = zones.connect(service).await;
-        let read = tokio::time::timeout(PATIENCE, idle.read_u8()).await;
+        let read = tokio::time::timeout(TIMEOUT, idle.read_u8()).await;
         assert!(read.expect("the idle timeout applies").is_err());
     }
 }

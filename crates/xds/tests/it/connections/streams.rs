@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 
 type Message = Result<Frame<Bytes>, Infallible>;
 pub(super) type Channel = http2::SendRequest<StreamBody<ReceiverStream<Message>>>;
@@ -76,7 +76,7 @@ impl Stream {
         if protocol == "http" {
             let request = format!("GET / HTTP/1.1\r\nhost: api\r\n{UPGRADE}");
             socket.write_all(request.as_bytes()).await.unwrap();
-            let head = tokio::time::timeout(PATIENCE, read_head(&mut socket)).await;
+            let head = tokio::time::timeout(TIMEOUT, read_head(&mut socket)).await;
             let head = head.expect("a response").unwrap();
             assert!(head.starts_with("HTTP/1.1 101"), "{head}");
         }
@@ -87,7 +87,7 @@ impl Stream {
         let (sender, messages) = mpsc::channel(1);
         let request = Request::post("http://api/a.B/C").header("content-type", "application/grpc");
         let request = request.body(StreamBody::new(ReceiverStream::new(messages))).unwrap();
-        let response = tokio::time::timeout(PATIENCE, channel.send_request(request)).await;
+        let response = tokio::time::timeout(TIMEOUT, channel.send_request(request)).await;
         Self::Grpc(sender, response.expect("a response").unwrap().into_body())
     }
 
@@ -105,6 +105,6 @@ impl Stream {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, round_trip).await.expect("the stream hangs") == Some(b'x')
+        tokio::time::timeout(TIMEOUT, round_trip).await.expect("the stream hangs") == Some(b'x')
     }
 }

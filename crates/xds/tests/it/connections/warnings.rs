@@ -1,4 +1,4 @@
-//! Which changes are reported as closing connections.
+//! Warnings for changes that close connections.
 
 use higuma_model::{ClusterVersion, Key, Kind, Loopback};
 use higuma_xds::{Config, Identity, Proxy, ProxyKind, World, configure, disruptions};
@@ -18,7 +18,7 @@ fn permission(spec: &str) -> String {
     format!("type: MeshTrafficPermission\nname: callers\nmesh: default\nspec: {spec}\n")
 }
 
-/// Rules in order, each `(action, tags)`. Without tags it is the whole mesh.
+/// Builds a permission from ordered `(action, tags)` rules. Empty tags select the whole mesh.
 fn from(rules: &[(&str, &str)]) -> String {
     let rule = |(action, tags): &(&str, &str)| {
         let kind = if tags.is_empty() {
@@ -35,7 +35,7 @@ fn from(rules: &[(&str, &str)]) -> String {
 fn only_narrowing_a_permission_closes_connections() {
     let (all, not_a) = (("Allow", ""), ("Deny", "a: p"));
     let any_a = allow(&["*"]).replacen("'*'", "'*', a: '*'", 1);
-    let many: Vec<String> = (0..300).map(|at| format!("service-{at}")).collect();
+    let many: Vec<String> = (0..300).map(|i| format!("service-{i}")).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
     for (narrow, wide) in [
         (allow(&["web"]), allow(&["batch", "web"])),
@@ -67,7 +67,7 @@ fn toggling_mtls_and_changing_the_protocol_are_reported() {
     assert!(text.contains("to api in mesh default: it replaces a listener"), "{text}");
 }
 
-fn config_of_web(world: &World) -> Config {
+fn web_config(world: &World) -> Config {
     let (key, kind) = (Key::new(Kind::Dataplane, "default", "web-1"), ProxyKind::Sidecar);
     let proxy = Proxy { key, kind, zone: "east".into(), bind_outbounds: true, metrics: None };
     configure(world, &proxy, &Identity::default()).config
@@ -78,16 +78,16 @@ fn ecds_is_used_only_once_every_replica_serves_it() {
     let mut state = state(1, "east", &[MESH, &web("10.0.0.1")]);
     (2..=8).for_each(|version| state.upgrade(ClusterVersion(version)));
     let mut world = World::new("east", Loopback::Allowed, &state);
-    assert!(config_of_web(&world).filters.is_empty());
+    assert!(web_config(&world).filters.is_empty());
     state.upgrade(ClusterVersion(9));
     assert!(world.update(&state, &state.since(&state)).meshes.contains("default"));
-    assert_eq!(config_of_web(&world).filters.len(), 2);
+    assert_eq!(web_config(&world).filters.len(), 2);
 }
 
 #[test]
-fn a_mesh_host_name_keeps_its_listener_while_its_service_has_no_endpoints() {
+fn keeps_vip_listener_without_endpoints() {
     let vip = "type: Vip\nname: db.mesh\naddress: 240.1.0.1\nservices: {default: db}\n";
     let state = state(1, "east", &[MESH, vip, &web("10.0.0.1")]);
-    let config = config_of_web(&World::new("east", Loopback::Allowed, &state));
+    let config = web_config(&World::new("east", Loopback::Allowed, &state));
     assert!(config.listeners.contains_key("outbound:240.1.0.1:80"));
 }

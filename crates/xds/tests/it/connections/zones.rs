@@ -8,11 +8,11 @@ use higuma_model::Snapshot;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use super::streams::{Stream, echo};
 use crate::ads::{Authority, ControlPlane};
 use crate::cases::state;
-use crate::running::{Envoy, admin};
+use crate::process::{Envoy, admin};
 use crate::traffic::{MESH, host};
 
 /// A service's index is the last digit of its ports.
@@ -47,13 +47,13 @@ fn protocol(service: usize) -> &'static str {
 }
 
 fn documents([web, near, far, ingress]: &[String; 4]) -> Documents {
-    let tags = |at: usize| {
-        let (service, protocol) = (SERVICES[at], protocol(at));
+    let tags = |i: usize| {
+        let (service, protocol) = (SERVICES[i], protocol(i));
         format!("tags: {{kuma.io/service: {service}, kuma.io/protocol: {protocol}, v: A, w: b}}")
     };
-    let inbound = |at| format!("{{port: 800{at}, servicePort: 700{at}, {}}}", tags(at));
-    let outbound = |at: usize| {
-        format!("{{port: 900{at}, address: {web}, tags: {{kuma.io/service: {}}}}}", SERVICES[at])
+    let inbound = |i| format!("{{port: 800{i}, servicePort: 700{i}, {}}}", tags(i));
+    let outbound = |i: usize| {
+        format!("{{port: 900{i}, address: {web}, tags: {{kuma.io/service: {}}}}}", SERVICES[i])
     };
     let dataplane = |name: &str, host: &str, inbounds: &str, outbounds: &str| {
         format!(
@@ -61,17 +61,17 @@ fn documents([web, near, far, ingress]: &[String; 4]) -> Documents {
              networking: {{address: {host}, inbound: [{inbounds}], outbound: [{outbounds}]}}\n"
         )
     };
-    let offers = [3, 4, 5].map(|at| format!("{{mesh: default, instances: 1, {}}}", tags(at)));
+    let available = [3, 4, 5].map(|i| format!("{{mesh: default, instances: 1, {}}}", tags(i)));
     let ingress = format!(
         "type: ZoneIngress\nname: ingress\nzone: west\nnetworking: {{address: {ingress}, port: 10001, \
          advertisedAddress: {ingress}, advertisedPort: 10001}}\navailableServices: [{}]\n",
-        offers.join(", ")
+        available.join(", ")
     );
-    let own = "{port: 8080, servicePort: 8081, tags: {kuma.io/service: web}}";
+    let web_inbound = "{port: 8080, servicePort: 8081, tags: {kuma.io/service: web}}";
     Documents::from([
         ("mesh", MESH.to_owned()),
         ("permission", allow(&["web"])),
-        ("web", dataplane("web", web, own, &[0, 1, 2, 3, 4, 5].map(outbound).join(", "))),
+        ("web", dataplane("web", web, web_inbound, &[0, 1, 2, 3, 4, 5].map(outbound).join(", "))),
         ("near", dataplane("near", near, &[0, 1, 2].map(inbound).join(", "), "")),
         ("far", dataplane("far", far, &[3, 4, 5].map(inbound).join(", "), "")),
         ("ingress", ingress),
@@ -79,19 +79,19 @@ fn documents([web, near, far, ingress]: &[String; 4]) -> Documents {
 }
 
 fn states(version: u64, documents: &Documents) -> [Snapshot; 2] {
-    [("east", &["far"][..]), ("west", &["web", "near"])].map(|(zone, elsewhere)| {
-        let here =
-            documents.iter().filter(|(key, text)| !elsewhere.contains(key) && !text.is_empty());
-        state(version, zone, &here.map(|(_, text)| text.as_str()).collect::<Vec<_>>())
+    [("east", &["far"][..]), ("west", &["web", "near"])].map(|(zone, excluded)| {
+        let local =
+            documents.iter().filter(|(key, text)| !excluded.contains(key) && !text.is_empty());
+        state(version, zone, &local.map(|(_, text)| text.as_str()).collect::<Vec<_>>())
     })
 }
 
 impl Zones {
     pub(super) async fn start() -> Self {
         let (hosts, mut tasks) = (NODES.map(|_| host()), JoinSet::new());
-        for at in 0..SERVICES.len() {
-            let listener = TcpListener::bind(format!("{}:700{at}", hosts[1 + at / 3])).await;
-            tasks.spawn(echo(listener.unwrap(), protocol(at)));
+        for i in 0..SERVICES.len() {
+            let listener = TcpListener::bind(format!("{}:700{i}", hosts[1 + i / 3])).await;
+            tasks.spawn(echo(listener.unwrap(), protocol(i)));
         }
         let (documents, authority) = (documents(&hosts), Arc::new(Authority::new()));
         let [east, west] = states(1, &documents);
@@ -99,9 +99,9 @@ impl Zones {
             ControlPlane::start("east", east, &authority).await,
             ControlPlane::start("west", west, &authority).await,
         ];
-        let envoy = |at: usize| {
-            let node = NODES[at].split_once('.').unwrap();
-            Envoy::start_with(node, &hosts[at], &planes[at / 2], &authority.pem, &SHORT_DRAIN)
+        let envoy = |i: usize| {
+            let node = NODES[i].split_once('.').unwrap();
+            Envoy::start_with(node, &hosts[i], &planes[i / 2], &authority.pem, &SHORT_DRAIN)
         };
         let _envoys = (0..NODES.len()).map(envoy).collect();
         let zones = Self { tasks, documents, hosts, planes, version: 1, _envoys };
@@ -114,7 +114,7 @@ impl Zones {
         self.change(key, document, ControlPlane::set).await
     }
 
-    /// The same, but proxies learn of it from control planes that have no record of them.
+    /// Like `apply`, but restarts the control planes so that they have no record of the proxies.
     pub(super) async fn fail_over(&mut self, key: &'static str, document: &str) -> String {
         self.change(key, document, ControlPlane::restart).await
     }
@@ -129,17 +129,17 @@ impl Zones {
         self.documents.insert(key, document.to_owned());
         self.version += 1;
         let mut warnings = Vec::new();
-        for (at, after) in states(self.version, &self.documents).into_iter().enumerate() {
-            warnings.extend(higuma_xds::disruptions(&before[at], &after));
-            deliver(&self.planes[at], after);
+        for (i, after) in states(self.version, &self.documents).into_iter().enumerate() {
+            warnings.extend(higuma_xds::disruptions(&before[i], &after));
+            deliver(&self.planes[i], after);
         }
         self.settle().await;
         warnings.join("\n")
     }
 
     async fn settle(&self) {
-        self.planes[0].converged(&NODES[..2]).await;
-        self.planes[1].converged(&NODES[2..]).await;
+        self.planes[0].wait_converged(&NODES[..2]).await;
+        self.planes[1].wait_converged(&NODES[2..]).await;
         let mut ticks = tokio::time::interval(Duration::from_millis(50));
         let is_settled = |stats: String| {
             let zero = ["listeners_warming: 0", "listeners_draining: 0", "chains_draining: 0"];
@@ -152,7 +152,7 @@ impl Zones {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, drained).await.expect("listeners finish draining");
+        tokio::time::timeout(TIMEOUT, drained).await.expect("listeners finish draining");
     }
 
     pub(super) async fn connect(&self, service: usize) -> TcpStream {
@@ -168,7 +168,7 @@ impl Zones {
         stream
     }
 
-    /// One stream to each service.
+    /// Opens one stream to each service.
     pub(super) async fn open_all(&mut self) -> Vec<Stream> {
         let mut streams = Vec::new();
         for service in 0..SERVICES.len() {

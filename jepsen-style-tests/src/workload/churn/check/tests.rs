@@ -1,4 +1,4 @@
-//! Hand-made histories: what holds, and one violation of each rule.
+//! Handwritten histories, both valid and violating each rule.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::workload::requests::path::tests::{both_zones, event, kill, request};
 
 const SECOND: Micros = 1_000_000;
 
-fn operation<C, A>(id: u64, node: &str, at: (u64, u64), call: C, answer: A) -> Operation<C, A> {
+fn operation<C, A>(id: u64, node: &str, at: (u64, u64), call: C, response: A) -> Operation<C, A> {
     Operation {
         id,
         client: node.to_owned(),
@@ -20,7 +20,7 @@ fn operation<C, A>(id: u64, node: &str, at: (u64, u64), call: C, answer: A) -> O
         start: at.0 * SECOND,
         end: at.1 * SECOND,
         call,
-        outcome: Outcome::Done { answer },
+        outcome: Outcome::Done { response },
     }
 }
 
@@ -40,16 +40,16 @@ fn list(id: u64, node: &str, second: u64, listed: &[&str]) -> ListOp {
     operation(id, node, (second, second), None, names(listed))
 }
 
-fn answered_by(id: u64, instance: &str, second: u64) -> RequestOp {
+fn served_by(id: u64, instance: &str, second: u64) -> RequestOp {
     let mut op = request(id, "web", "backend", second * SECOND, 200);
-    if let Outcome::Done { answer } = &mut op.outcome {
-        answer.instance = instance.to_owned();
+    if let Outcome::Done { response } = &mut op.outcome {
+        response.instance = instance.to_owned();
     }
     op
 }
 
-/// backend-v1-2 joins at 1 s, is asked at 4 s, leaves at 20 s and joins again at 60 s; and these.
-fn judged(requests: Vec<RequestOp>, lists: Vec<ListOp>, faults: &[FaultEvent]) -> Finding {
+/// Checks a history in which backend-v1-2 joins at 1 s, leaves at 20 s and rejoins at 60 s.
+fn check_churn(requests: Vec<RequestOp>, lists: Vec<ListOp>, faults: &[FaultEvent]) -> CheckResult {
     let changes = [
         join(100, "backend-v1-2", 1),
         leave(101, "backend-v1-2", 20),
@@ -58,87 +58,98 @@ fn judged(requests: Vec<RequestOp>, lists: Vec<ListOp>, faults: &[FaultEvent]) -
     let topology = both_zones();
     let end = list(999, "west", 100, &[]);
     let (requests, lists) = (requests, lists.into_iter().chain([end]).collect::<Vec<_>>());
-    let seen = Seen { requests: &requests, lists: &lists, topology: &topology, faults };
-    seen.verdict(&changes).finding
+    let observations =
+        Observations { requests: &requests, lists: &lists, topology: &topology, faults };
+    observations.verdict(&changes).result
 }
 
-/// What makes both joins good.
-fn asked() -> Vec<RequestOp> {
-    vec![answered_by(1, "backend-v1-2", 4), answered_by(2, "backend-v1-2", 62)]
+/// Returns requests that meet the deadline of both joins.
+fn timely_requests() -> Vec<RequestOp> {
+    vec![served_by(1, "backend-v1-2", 4), served_by(2, "backend-v1-2", 62)]
 }
 
-fn violates(finding: &Finding, ids: &[u64]) -> bool {
-    matches!(finding, Finding::Violated { operations, .. } if operations == ids)
+fn violates(result: &CheckResult, ids: &[u64]) -> bool {
+    matches!(result, CheckResult::Violated { operations, .. } if operations == ids)
 }
 
 #[test]
-fn who_joins_is_asked_and_who_leaves_is_gone() {
+fn accepts_timely_join_and_leave() {
     let lists =
         vec![list(200, "east", 10, &["backend-v1-2"]), list(201, "east", 40, &["backend-v1"])];
-    assert_eq!(judged(asked(), lists, &[]), Finding::Held);
+    assert_eq!(check_churn(timely_requests(), lists, &[]), CheckResult::Held);
 }
 
 #[test]
-fn a_joined_proxy_that_is_not_asked_in_time_is_a_violation() {
-    let late = vec![answered_by(1, "backend-v1-2", 18), answered_by(2, "backend-v1-2", 62)];
-    assert!(violates(&judged(late.clone(), vec![], &[]), &[100]));
-    // With the globals down all the same; with its own control plane down it is excused.
+fn detects_late_first_request() {
+    let late = vec![served_by(1, "backend-v1-2", 18), served_by(2, "backend-v1-2", 62)];
+    assert!(violates(&check_churn(late.clone(), vec![], &[]), &[100]));
+    // A zone control plane outage exempts the join; a global outage does not.
     let globals = [kill(&["global-1", "global-2", "global-3"], 0, 15)];
-    assert!(violates(&judged(late.clone(), vec![], &globals), &[100]));
-    assert_eq!(judged(late, vec![], &[kill(&["east"], 0, 5)]), Finding::Held);
+    assert!(violates(&check_churn(late.clone(), vec![], &globals), &[100]));
+    assert_eq!(check_churn(late, vec![], &[kill(&["east"], 0, 5)]), CheckResult::Held);
 }
 
 #[test]
-fn a_proxy_that_left_answers_nothing() {
-    let mut requests = asked();
-    requests.push(answered_by(3, "backend-v1-2", 30));
-    assert!(violates(&judged(requests, vec![], &[]), &[101, 3]));
+fn detects_response_after_leave() {
+    let mut requests = timely_requests();
+    requests.push(served_by(3, "backend-v1-2", 30));
+    assert!(violates(&check_churn(requests, vec![], &[]), &[101, 3]));
 }
 
 #[test]
-fn the_dataplane_of_a_proxy_that_left_goes() {
+fn detects_leftover_dataplane() {
     let zone = || vec![list(200, "east", 30, &["backend-v1", "backend-v1-2"])];
-    assert!(violates(&judged(asked(), zone(), &[]), &[101, 200]));
-    assert!(violates(&judged(asked(), zone(), &[kill(&["global-1"], 22, 25)]), &[101, 200]));
-    assert_eq!(judged(asked(), zone(), &[kill(&["east"], 20, 25)]), Finding::Held);
+    assert!(violates(&check_churn(timely_requests(), zone(), &[]), &[101, 200]));
+    assert!(violates(
+        &check_churn(timely_requests(), zone(), &[kill(&["global-1"], 22, 25)]),
+        &[101, 200]
+    ));
+    assert_eq!(
+        check_churn(timely_requests(), zone(), &[kill(&["east"], 20, 25)]),
+        CheckResult::Held
+    );
     let global = || vec![list(200, "global-1", 30, &["backend-v1", "backend-v1-2"])];
-    assert!(violates(&judged(asked(), global(), &[]), &[101, 200]));
-    assert_eq!(judged(asked(), global(), &[kill(&["global-1"], 22, 25)]), Finding::Held);
-    // Zones refuse globals that lost something, and go on among themselves.
+    assert!(violates(&check_churn(timely_requests(), global(), &[]), &[101, 200]));
+    assert_eq!(
+        check_churn(timely_requests(), global(), &[kill(&["global-1"], 22, 25)]),
+        CheckResult::Held
+    );
+    // After a rollback, zones are fenced but keep working locally.
     let all = ["global-1", "global-2", "global-3"].map(str::to_owned).to_vec();
     let rolled_back = [event(Fault::Rollback { nodes: all }, 5, 6)];
-    assert_eq!(judged(asked(), global(), &rolled_back), Finding::Held);
-    assert!(violates(&judged(asked(), zone(), &rolled_back), &[101, 200]));
+    assert_eq!(check_churn(timely_requests(), global(), &rolled_back), CheckResult::Held);
+    assert!(violates(&check_churn(timely_requests(), zone(), &rolled_back), &[101, 200]));
     let soon = vec![list(200, "east", 24, &["backend-v1-2"])];
-    assert_eq!(judged(asked(), soon, &[]), Finding::Held);
+    assert_eq!(check_churn(timely_requests(), soon, &[]), CheckResult::Held);
 }
 
 #[test]
-fn at_the_end_every_control_plane_has_the_running_proxies() {
+fn final_listing_must_match_running_proxies() {
     let at_end = |id, node, listed: &[&str]| {
         operation(id, node, (1, 1), Some(names(&["web", "backend-v1"])), names(listed))
     };
-    let right = at_end(1, "east", &["web", "backend-v1"]);
-    assert_eq!(equal(std::slice::from_ref(&right)).finding, Finding::Held);
-    for wrong in [&["web"][..], &["web", "backend-v1", "web-2"]] {
-        let lists = [right.clone(), at_end(2, "global-1", wrong)];
-        assert!(violates(&equal(&lists).finding, &[2]), "{wrong:?}");
+    let correct = at_end(1, "east", &["web", "backend-v1"]);
+    assert_eq!(final_state(std::slice::from_ref(&correct)).result, CheckResult::Held);
+    for incorrect in [&["web"][..], &["web", "backend-v1", "web-2"]] {
+        let lists = [correct.clone(), at_end(2, "global-1", incorrect)];
+        assert!(violates(&final_state(&lists).result, &[2]), "{incorrect:?}");
     }
-    let mut silent = right;
-    silent.outcome = Outcome::Refused { why: "no answer".to_owned() };
-    assert!(matches!(equal(&[silent]).finding, Finding::Undecided { .. }));
-    assert!(matches!(equal(&[]).finding, Finding::Undecided { .. }));
+    let mut unresponsive = correct;
+    unresponsive.outcome = Outcome::Rejected { reason: "no response".to_owned() };
+    assert!(matches!(final_state(&[unresponsive]).result, CheckResult::Undecided { .. }));
+    assert!(matches!(final_state(&[]).result, CheckResult::Undecided { .. }));
 }
 
 #[test]
-fn who_is_called_from_another_zone_only_is_owed_answers_to_its_own_calls() {
+fn proxy_without_local_callers_is_checked_by_own_requests() {
     let topology = both_zones();
     let (changes, lists) = ([join(100, "billing-2", 1)], [list(999, "west", 100, &[])]);
-    let found = |requests: &[RequestOp]| {
-        let seen = Seen { requests, lists: &lists, topology: &topology, faults: &[] };
-        seen.verdict(&changes).finding
+    let check = |requests: &[RequestOp]| {
+        let observations =
+            Observations { requests, lists: &lists, topology: &topology, faults: &[] };
+        observations.verdict(&changes).result
     };
     let own = request(1, "billing-2", "backend", 4 * SECOND, 200);
-    assert!(matches!(found(&[own]), Finding::Undecided { .. }), "nobody left");
-    assert!(violates(&found(&[request(1, "web", "billing", 4 * SECOND, 200)]), &[100]));
+    assert!(matches!(check(&[own]), CheckResult::Undecided { .. }), "no proxy left");
+    assert!(violates(&check(&[request(1, "web", "billing", 4 * SECOND, 200)]), &[100]));
 }

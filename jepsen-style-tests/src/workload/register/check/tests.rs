@@ -1,15 +1,15 @@
-use super::super::{Answer, Found};
+use super::super::{Response, TaggedValue};
 use super::*;
 
-/// A history by hand: each line `client start end call → outcome`, on one key.
-struct Story(Vec<Op>);
+/// A handwritten history on one key.
+struct History(Vec<Op>);
 
-impl Story {
+impl History {
     fn new() -> Self {
         Self(Vec::new())
     }
 
-    fn with(mut self, (start, end): (u64, u64), call: Call, outcome: Outcome<Answer>) -> Self {
+    fn with(mut self, (start, end): (u64, u64), call: Call, outcome: Outcome<Response>) -> Self {
         let id = self.0.len() as u64;
         let (client, node, class) =
             (format!("c{id}"), "global-1".to_owned(), call.class().to_owned());
@@ -17,41 +17,47 @@ impl Story {
         self
     }
 
-    fn writes(self, time: (u64, u64), value: &str, tag: u64) -> Self {
-        let answer = Answer::Written { version: tag, tag };
-        self.with(time, write(value), Outcome::Done { answer })
+    fn writes(self, time: (u64, u64), value: &str, etag: u64) -> Self {
+        let response = Response::Written { version: etag, etag };
+        self.with(time, write(value), Outcome::Done { response })
     }
 
     fn maybe_writes(self, start: u64, value: &str) -> Self {
-        self.with((start, start + 1), write(value), Outcome::Unknown { why: "broke".to_owned() })
+        self.with((start, start + 1), write(value), Outcome::Unknown { reason: "reset".to_owned() })
     }
 
-    /// At the version of the tag.
+    /// Adds a read whose version equals the ETag.
     fn reads(self, time: (u64, u64), found: Option<(&str, u64)>) -> Self {
-        let version = found.map_or(0, |(_, tag)| tag);
-        self.with(time, Call::Read { key: key() }, shown(version, found))
+        let version = found.map_or(0, |(_, etag)| etag);
+        self.with(time, Call::Read { key: key() }, read_result(version, found))
     }
 
-    fn swaps(self, time: (u64, u64), (from, tag): (&str, u64), value: &str, now: u64) -> Self {
-        let answer = Answer::Written { version: now, tag: now };
-        self.with(time, swap(from, tag, value), Outcome::Done { answer })
+    fn swaps(
+        self,
+        time: (u64, u64),
+        (from, etag): (&str, u64),
+        value: &str,
+        new_etag: u64,
+    ) -> Self {
+        let response = Response::Written { version: new_etag, etag: new_etag };
+        self.with(time, swap(from, etag, value), Outcome::Done { response })
     }
 
-    fn mismatches(self, time: (u64, u64), (from, tag): (&str, u64), value: &str) -> Self {
-        self.with(time, swap(from, tag, value), Outcome::Done { answer: Answer::Mismatch })
+    fn mismatches(self, time: (u64, u64), (from, etag): (&str, u64), value: &str) -> Self {
+        self.with(time, swap(from, etag, value), Outcome::Done { response: Response::Mismatch })
     }
 
-    fn search(&self) -> Search {
+    fn search(&self) -> SearchResult {
         search(&self.0.iter().collect::<Vec<_>>(), Duration::from_secs(10))
     }
 
     fn shrunk(&self) -> Vec<u64> {
-        let few = shrink(&self.0.iter().collect::<Vec<_>>(), Duration::from_secs(10));
-        few.iter().map(|op| op.id).collect()
+        let minimal = shrink(&self.0.iter().collect::<Vec<_>>(), Duration::from_secs(10));
+        minimal.iter().map(|op| op.id).collect()
     }
 
-    fn contradictions(&self) -> Vec<Vec<u64>> {
-        versions::check(&self.0).into_iter().map(|wrong| wrong.operations).collect()
+    fn version_violations(&self) -> Vec<Vec<u64>> {
+        versions::check(&self.0).into_iter().map(|violation| violation.operations).collect()
     }
 }
 
@@ -63,21 +69,21 @@ fn write(value: &str) -> Call {
     Call::Write { key: key(), value: value.to_owned() }
 }
 
-fn swap(from: &str, tag: u64, value: &str) -> Call {
-    Call::Swap { key: key(), from: from.to_owned(), tag, value: value.to_owned() }
+fn swap(from: &str, etag: u64, value: &str) -> Call {
+    Call::Swap { key: key(), from: from.to_owned(), etag, value: value.to_owned() }
 }
 
-fn shown(version: u64, found: Option<(&str, u64)>) -> Outcome<Answer> {
-    let found = found.map(|(value, tag)| Found { value: value.to_owned(), tag });
-    Outcome::Done { answer: Answer::Value { version, found } }
+fn read_result(version: u64, found: Option<(&str, u64)>) -> Outcome<Response> {
+    let found = found.map(|(value, etag)| TaggedValue { value: value.to_owned(), etag });
+    Outcome::Done { response: Response::Value { version, found } }
 }
 
 #[test]
-fn what_can_be_explained_holds() {
-    let story = Story::new()
+fn accepts_linearizable_history() {
+    let history = History::new()
         .reads((0, 1), None)
         .writes((2, 9), "a", 5)
-        // While it is being written, it is there or not.
+        // A concurrent read may or may not see the write.
         .reads((3, 4), None)
         .reads((5, 6), Some(("a", 5)))
         .swaps((10, 12), ("a", 5), "b", 6)
@@ -86,104 +92,111 @@ fn what_can_be_explained_holds() {
         .reads((20, 21), Some(("b", 6)))
         .reads((30, 31), Some(("d", 7)))
         .maybe_writes(32, "e")
-        // Because of "e", which nobody saw.
+        // Explained by the unobserved write of "e".
         .mismatches((40, 41), ("d", 7), "f");
-    assert_eq!(story.search(), Search::Linearizable);
-    assert_eq!(story.contradictions(), Vec::<Vec<u64>>::new());
+    assert_eq!(history.search(), SearchResult::Linearizable);
+    assert_eq!(history.version_violations(), Vec::<Vec<u64>>::new());
 }
 
 #[test]
-fn a_stale_read_is_found_by_both_and_shown_with_its_witnesses_only() {
-    let mut story = Story::new();
+fn detects_and_shrinks_stale_read() {
+    let mut history = History::new();
     for n in 0..50 {
         let at = n * 10;
-        story = story.writes((at, at + 1), &format!("v{n}"), n + 1);
-        story = story.reads((at + 3, at + 4), Some((&format!("v{n}"), n + 1)));
+        history = history.writes((at, at + 1), &format!("v{n}"), n + 1);
+        history = history.reads((at + 3, at + 4), Some((&format!("v{n}"), n + 1)));
     }
-    // Operation 100, and some more that are fine.
-    story = story.reads((600, 601), Some(("v48", 49))).reads((610, 611), Some(("v49", 50)));
-    assert_eq!(story.search(), Search::NotLinearizable);
-    assert_eq!(story.shrunk(), [96, 98, 100], "both writes and the read");
-    assert_eq!(story.contradictions(), [vec![98, 100]]);
+    // Operation 100 is stale; the next one is valid.
+    history = history.reads((600, 601), Some(("v48", 49))).reads((610, 611), Some(("v49", 50)));
+    assert_eq!(history.search(), SearchResult::NotLinearizable);
+    assert_eq!(history.shrunk(), [96, 98, 100], "both writes and the read");
+    assert_eq!(history.version_violations(), [vec![98, 100]]);
 }
 
 #[test]
-fn a_lost_write_and_a_swap_that_should_not_have_been_are_found() {
-    let lost = Story::new().writes((0, 1), "a", 5).reads((2, 3), None);
-    assert_eq!(lost.search(), Search::NotLinearizable);
+fn detects_lost_write_and_invalid_swap() {
+    let lost = History::new().writes((0, 1), "a", 5).reads((2, 3), None);
+    assert_eq!(lost.search(), SearchResult::NotLinearizable);
     assert_eq!(lost.shrunk(), [0, 1]);
-    assert_eq!(lost.contradictions(), [vec![0, 1]]);
-    let both = Story::new().writes((0, 1), "a", 5).swaps((2, 5), ("a", 5), "b", 6).swaps(
+    assert_eq!(lost.version_violations(), [vec![0, 1]]);
+    let both = History::new().writes((0, 1), "a", 5).swaps((2, 5), ("a", 5), "b", 6).swaps(
         (3, 6),
         ("a", 5),
         "c",
         7,
     );
-    assert_eq!(both.search(), Search::NotLinearizable);
-    assert_eq!(both.contradictions(), [vec![1, 2]]);
-    let mismatch = Story::new().writes((0, 1), "a", 5).mismatches((2, 3), ("a", 5), "b");
-    assert_eq!(mismatch.search(), Search::NotLinearizable);
+    assert_eq!(both.search(), SearchResult::NotLinearizable);
+    assert_eq!(both.version_violations(), [vec![1, 2]]);
+    let mismatch = History::new().writes((0, 1), "a", 5).mismatches((2, 3), ("a", 5), "b");
+    assert_eq!(mismatch.search(), SearchResult::NotLinearizable);
 }
 
 #[test]
-fn what_was_refused_or_never_written_is_not_read() {
-    let refused = Outcome::Refused { why: "no leader".to_owned() };
-    let story = Story::new().with((0, 1), write("a"), refused).reads((2, 3), Some(("a", 5)));
-    assert_eq!(story.contradictions(), [vec![0, 1]]);
-    assert_eq!(story.search(), Search::NotLinearizable);
-    assert_eq!(Story::new().reads((2, 3), Some(("x", 5))).contradictions(), [vec![0]]);
+fn detects_read_of_rejected_or_unwritten_value() {
+    let rejected = Outcome::Rejected { reason: "no leader".to_owned() };
+    let history = History::new().with((0, 1), write("a"), rejected).reads((2, 3), Some(("a", 5)));
+    assert_eq!(history.version_violations(), [vec![0, 1]]);
+    assert_eq!(history.search(), SearchResult::NotLinearizable);
+    assert_eq!(History::new().reads((2, 3), Some(("x", 5))).version_violations(), [vec![0]]);
 }
 
 #[test]
-fn an_unknown_write_does_not_come_and_go() {
-    let story = Story::new()
+fn observed_unknown_write_cannot_be_undone() {
+    let history = History::new()
         .writes((0, 1), "a", 1)
         .maybe_writes(2, "b")
         .reads((10, 11), Some(("b", 2)))
         .reads((12, 13), Some(("a", 1)));
-    assert_eq!(story.search(), Search::NotLinearizable);
-    assert_eq!(story.shrunk(), [0, 1, 2, 3]);
-    assert_eq!(story.contradictions(), [vec![2, 3]]);
+    assert_eq!(history.search(), SearchResult::NotLinearizable);
+    assert_eq!(history.shrunk(), [0, 1, 2, 3]);
+    assert_eq!(history.version_violations(), [vec![2, 3]]);
 }
 
 #[test]
-fn reads_that_are_not_linearizable_keep_what_they_promise() {
+fn checks_stale_and_min_version_reads() {
     let since = |version| Call::ReadSince { key: key(), version };
-    let story = Story::new()
+    let history = History::new()
         .writes((0, 1), "a", 5)
         .writes((2, 3), "b", 6)
-        .with((4, 5), Call::StaleRead { key: key() }, shown(5, Some(("a", 5))))
-        .with((4, 5), since(5), shown(5, Some(("a", 5))));
-    assert_eq!(story.search(), Search::Linearizable, "stale reads are no part of it");
-    assert_eq!(story.contradictions(), Vec::<Vec<u64>>::new());
-    let late = Story::new().writes((0, 1), "a", 5).with((4, 5), since(6), shown(5, Some(("a", 5))));
-    assert_eq!(late.contradictions(), [vec![1]]);
-    let torn = Story::new().writes((0, 1), "a", 5).writes((2, 3), "b", 6).with(
+        .with((4, 5), Call::StaleRead { key: key() }, read_result(5, Some(("a", 5))))
+        .with((4, 5), since(5), read_result(5, Some(("a", 5))));
+    assert_eq!(history.search(), SearchResult::Linearizable, "stale reads are excluded");
+    assert_eq!(history.version_violations(), Vec::<Vec<u64>>::new());
+    let late = History::new().writes((0, 1), "a", 5).with(
+        (4, 5),
+        since(6),
+        read_result(5, Some(("a", 5))),
+    );
+    assert_eq!(late.version_violations(), [vec![1]]);
+    let torn = History::new().writes((0, 1), "a", 5).writes((2, 3), "b", 6).with(
         (4, 5),
         Call::StaleRead { key: key() },
-        shown(7, Some(("a", 5))),
+        read_result(7, Some(("a", 5))),
     );
-    assert_eq!(torn.contradictions(), [vec![1, 2]]);
+    assert_eq!(torn.version_violations(), [vec![1, 2]]);
 }
 
 #[test]
-fn one_etag_is_one_value() {
-    let story = Story::new().writes((0, 1), "a", 5).reads((0, 3), Some(("b", 5)));
-    assert_eq!(story.contradictions(), [vec![0, 1]]);
-    let twice = Story::new().writes((0, 1), "a", 5).reads((2, 3), Some(("a", 8)));
-    assert_eq!(twice.contradictions(), [vec![0, 1]]);
+fn etags_and_values_map_one_to_one() {
+    let history = History::new().writes((0, 1), "a", 5).reads((0, 3), Some(("b", 5)));
+    assert_eq!(history.version_violations(), [vec![0, 1]]);
+    let twice = History::new().writes((0, 1), "a", 5).reads((2, 3), Some(("a", 8)));
+    assert_eq!(twice.version_violations(), [vec![0, 1]]);
 }
 
 #[test]
-fn too_little_is_undecided_and_so_is_what_takes_too_long() {
-    let story = Story::new().writes((0, 1), "a", 5);
-    assert!(matches!(linearizable(&story.0, SEARCH_LIMIT).finding, Finding::Undecided { .. }));
+fn short_history_or_timeout_is_undecided() {
+    let history = History::new().writes((0, 1), "a", 5);
+    assert!(matches!(
+        linearizable(&history.0, SEARCH_TIMEOUT).result,
+        CheckResult::Undecided { .. }
+    ));
     // Overlapping writes that a late read contradicts: every order has to be tried.
-    let mut hard = Story::new();
+    let mut hard = History::new();
     for n in 0..40 {
         hard = hard.writes((0, 1000), &format!("v{n}"), n + 1);
     }
     hard = hard.reads((2000, 2001), None);
     let verdict = linearizable(&hard.0, Duration::from_millis(50));
-    assert!(matches!(verdict.finding, Finding::Undecided { .. }), "{verdict:?}");
+    assert!(matches!(verdict.result, CheckResult::Undecided { .. }), "{verdict:?}");
 }

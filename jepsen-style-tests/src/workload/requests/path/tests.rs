@@ -1,16 +1,16 @@
-//! A topology and what happens in it, for the tests of the checkers.
+//! Topology tests, and fixtures shared by the checker tests.
 
 use super::super::{Request, RequestOp, Response};
 use super::*;
 use crate::history::Outcome;
 
 pub(crate) fn both_zones() -> Topology {
-    let place = |(name, role, zone): (&str, &str, &str)| Place {
+    let node = |(name, role, zone): (&str, &str, &str)| NodeInfo {
         name: name.to_owned(),
         role: role.to_owned(),
         zone: (!zone.is_empty()).then(|| zone.to_owned()),
     };
-    let places = [
+    let nodes = [
         ("global-1", "global", ""),
         ("global-2", "global", ""),
         ("global-3", "global", ""),
@@ -25,18 +25,18 @@ pub(crate) fn both_zones() -> Topology {
         ("billing", "workload", "west"),
         ("billing-2", "workload", "west"),
     ];
-    Topology { places: places.map(place).to_vec() }
+    Topology { nodes: nodes.map(node).to_vec() }
 }
 
-/// Took 10 ms; answered by the service's instance in the west.
+/// Builds a 10 ms request served by the service's instance in zone west.
 pub(crate) fn request(id: u64, from: &str, service: &str, start: u64, status: u16) -> RequestOp {
     let (instance, version) =
         if service == "billing" { ("billing", "v1") } else { ("backend-v2", "v2") };
-    let mut answer = Response { status, ..Response::default() };
+    let mut response = Response { status, ..Response::default() };
     if status == 200 {
-        answer.instance = instance.to_owned();
-        answer.version = version.to_owned();
-        answer.zone = "west".to_owned();
+        response.instance = instance.to_owned();
+        response.version = version.to_owned();
+        response.zone = "west".to_owned();
     }
     Operation {
         id,
@@ -45,8 +45,8 @@ pub(crate) fn request(id: u64, from: &str, service: &str, start: u64, status: u1
         class: super::super::class(service).to_owned(),
         start,
         end: start + 10_000,
-        call: Request { service: service.to_owned(), open: true },
-        outcome: Outcome::Done { answer },
+        call: Request { service: service.to_owned(), keep_alive: true },
+        outcome: Outcome::Done { response },
     }
 }
 
@@ -54,7 +54,7 @@ fn names(nodes: &[&str]) -> Vec<String> {
     nodes.iter().map(|&node| node.to_owned()).collect()
 }
 
-/// From one second to another.
+/// Builds a fault event. Times are in seconds.
 pub(crate) fn event(fault: Fault, from: u64, to: u64) -> FaultEvent {
     let (from, to) = (from * 1_000_000, to * 1_000_000);
     FaultEvent {
@@ -64,7 +64,7 @@ pub(crate) fn event(fault: Fault, from: u64, to: u64) -> FaultEvent {
         healing: Some(to),
         healed: Some(to),
         failure: None,
-        refusal: None,
+        fail_stop: None,
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn partition(left: &[&str], right: &[&str], from: u64, to: u64) -> Fa
 }
 
 #[test]
-fn a_zone_has_its_proxies_less_those_that_may_join() {
+fn proxy_count_excludes_spares() {
     let topology = both_zones();
     assert_eq!((topology.proxies("east"), topology.proxies("west")), (3, 3));
     assert_eq!(topology.zones_of("backend").into_iter().collect::<Vec<_>>(), ["east", "west"]);
@@ -85,14 +85,15 @@ fn a_zone_has_its_proxies_less_those_that_may_join() {
 }
 
 #[test]
-fn a_control_plane_that_cannot_write_is_in_the_way_of_its_own_proxies_only() {
+fn full_disk_affects_only_control_paths() {
     let topology = both_zones();
     let full = |node: &str| event(Fault::DiskFull { node: node.to_owned() }, 1, 2);
-    let covered = |path: &Path, fault| topology.excuses(path, &[fault]).cover(1_500_000, 1_600_000);
-    assert!(covered(&topology.control("web"), full("east")));
-    assert!(!covered(&topology.control("web"), full("west")));
-    assert!(!covered(&topology.request("web", "billing"), full("east")));
-    assert!(covered(&topology.upward("east"), full("global-2")));
-    let both = topology.control("web").and(topology.upward("east"));
+    let covered =
+        |path: &Path, fault| topology.exemptions(path, &[fault]).cover(1_500_000, 1_600_000);
+    assert!(covered(&topology.control_path("web"), full("east")));
+    assert!(!covered(&topology.control_path("web"), full("west")));
+    assert!(!covered(&topology.request_path("web", "billing"), full("east")));
+    assert!(covered(&topology.global_path("east"), full("global-2")));
+    let both = topology.control_path("web").merge(topology.global_path("east"));
     assert!(covered(&both, full("global-2")) && covered(&both, full("east")));
 }

@@ -1,10 +1,10 @@
-//! Hand-made histories: the policies that hold, and one violation of each kind.
+//! Handwritten histories, both valid and violating each rule.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::super::operator::{Deed, Standing};
+use super::super::operator::{Action, PolicyState};
 use super::*;
 use crate::history::{Operation, Outcome};
 use crate::nemesis::Fault;
@@ -13,8 +13,8 @@ use crate::workload::requests::path::tests::{both_zones, event, request};
 
 const SECOND: u64 = 1_000_000;
 
-/// The operator's; takes half a second.
-fn deed(id: u64, start: u64, call: Deed, outcome: Outcome<Standing>) -> DeedOp {
+/// Builds an operator action that takes half a second.
+fn action(id: u64, start: u64, call: Action, outcome: Outcome<PolicyState>) -> ActionOp {
     Operation {
         id,
         client: "operator".to_owned(),
@@ -27,24 +27,24 @@ fn deed(id: u64, start: u64, call: Deed, outcome: Outcome<Standing>) -> DeedOp {
     }
 }
 
-fn change(id: u64, start: u64, number: u64, policy: Policy) -> DeedOp {
-    let standing = Standing { number, version: id };
-    deed(id, start, Deed::Change { number, policy }, Outcome::Done { answer: standing })
+fn change(id: u64, start: u64, seq: u64, policy: Policy) -> ActionOp {
+    let state = PolicyState { seq, version: id };
+    action(id, start, Action::Change { seq, policy }, Outcome::Done { response: state })
 }
 
-fn unknown(mut deed: DeedOp) -> DeedOp {
-    deed.outcome = Outcome::Unknown { why: "no answer".to_owned() };
-    deed
+fn unknown(mut action: ActionOp) -> ActionOp {
+    action.outcome = Outcome::Unknown { reason: "no response".to_owned() };
+    action
 }
 
 fn only(service: &str) -> Policy {
     Policy::AllowOnly { service: service.to_owned() }
 }
 
-/// Both zones have confirmed a version, with all proxies.
-fn word(id: u64, at: u64, version: u64, zones: &[&str]) -> ProgressOp {
+/// Builds a report that all proxies in `zones` have applied `version`.
+fn report(id: u64, at: u64, version: u64, zones: &[&str]) -> ProgressOp {
     let progress = ZoneProgress { version, proxies: 3 };
-    let answer: BTreeMap<_, _> = zones.iter().map(|&zone| (zone.to_owned(), progress)).collect();
+    let response: BTreeMap<_, _> = zones.iter().map(|&zone| (zone.to_owned(), progress)).collect();
     Operation {
         id,
         client: "progress".to_owned(),
@@ -53,149 +53,169 @@ fn word(id: u64, at: u64, version: u64, zones: &[&str]) -> ProgressOp {
         start: at * SECOND,
         end: at * SECOND,
         call: Value::Null,
-        outcome: Outcome::Done { answer },
+        outcome: Outcome::Done { response },
     }
 }
 
-fn at(id: u64, second: u64, service: &str, status: u16) -> RequestOp {
+fn request_at(id: u64, second: u64, service: &str, status: u16) -> RequestOp {
     request(id, "web", service, second * SECOND, status)
 }
 
-fn judged(requests: &[RequestOp], deeds: &[DeedOp], words: &[ProgressOp]) -> Finding {
-    policies(requests, deeds, words, &both_zones(), &[]).finding
+fn check_policies(
+    requests: &[RequestOp],
+    actions: &[ActionOp],
+    reports: &[ProgressOp],
+) -> CheckResult {
+    policies(requests, actions, reports, &both_zones(), &[]).result
 }
 
 const BOTH: &[&str] = &["east", "west"];
 
-/// Three changes of the permission at 1, 5 and 9 s; both zones confirm each two seconds later.
-fn three() -> (Vec<DeedOp>, Vec<ProgressOp>) {
-    let deeds = vec![
+/// Builds permission changes at 1, 5 and 9 s, each confirmed by both zones 2 s later.
+fn three_changes() -> (Vec<ActionOp>, Vec<ProgressOp>) {
+    let actions = vec![
         change(100, 1, 1, only("backend")),
         change(101, 5, 2, Policy::AllowAll),
         change(102, 9, 3, only("backend")),
     ];
-    let words = vec![word(200, 3, 100, BOTH), word(201, 7, 101, BOTH), word(202, 11, 102, BOTH)];
-    (deeds, words)
+    let reports =
+        vec![report(200, 3, 100, BOTH), report(201, 7, 101, BOTH), report(202, 11, 102, BOTH)];
+    (actions, reports)
 }
 
-fn operations(finding: Finding) -> Vec<u64> {
-    match finding {
-        Finding::Violated { operations, .. } => operations,
+fn operations(result: CheckResult) -> Vec<u64> {
+    match result {
+        CheckResult::Violated { operations, .. } => operations,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn what_was_confirmed_binds_and_what_is_under_way_binds_nothing() {
-    let (deeds, words) = three();
+fn only_confirmed_changes_constrain_requests() {
+    let (actions, reports) = three_changes();
     let requests = [
-        at(0, 0, "billing", 200),
-        // Either is right between the change and its confirmation.
-        at(1, 2, "billing", 200),
-        at(2, 2, "billing", 403),
-        at(3, 4, "billing", 403),
-        at(4, 4, "backend", 200),
-        at(5, 6, "billing", 403),
-        at(6, 8, "billing", 200),
-        at(7, 12, "billing", 403),
+        request_at(0, 0, "billing", 200),
+        // Either result is valid between a change and its confirmation.
+        request_at(1, 2, "billing", 200),
+        request_at(2, 2, "billing", 403),
+        request_at(3, 4, "billing", 403),
+        request_at(4, 4, "backend", 200),
+        request_at(5, 6, "billing", 403),
+        request_at(6, 8, "billing", 200),
+        request_at(7, 12, "billing", 403),
     ];
-    assert_eq!(judged(&requests, &deeds, &words), Finding::Held);
-    assert!(matches!(judged(&requests[..1], &deeds[..1], &words), Finding::Undecided { .. }));
+    assert_eq!(check_policies(&requests, &actions, &reports), CheckResult::Held);
+    assert!(matches!(
+        check_policies(&requests[..1], &actions[..1], &reports),
+        CheckResult::Undecided { .. }
+    ));
 }
 
 #[test]
-fn what_a_confirmed_policy_denies_does_not_get_through() {
-    let (deeds, words) = three();
-    let found = judged(&[at(9, 4, "billing", 200)], &deeds, &words);
-    assert_eq!(operations(found), [9, 100, 200]);
+fn detects_wrongly_allowed_request() {
+    let (actions, reports) = three_changes();
+    let result = check_policies(&[request_at(9, 4, "billing", 200)], &actions, &reports);
+    assert_eq!(operations(result), [9, 100, 200]);
 }
 
 #[test]
-fn what_every_policy_allows_is_not_denied() {
-    let (deeds, words) = three();
-    let found = judged(&[at(9, 8, "billing", 403)], &deeds, &words);
-    assert_eq!(operations(found), [9, 101, 201]);
-    let never_denied = judged(&[at(9, 4, "backend", 403)], &deeds, &words);
+fn detects_wrongly_denied_request() {
+    let (actions, reports) = three_changes();
+    let result = check_policies(&[request_at(9, 8, "billing", 403)], &actions, &reports);
+    assert_eq!(operations(result), [9, 101, 201]);
+    let never_denied = check_policies(&[request_at(9, 4, "backend", 403)], &actions, &reports);
     assert_eq!(operations(never_denied), [9, 100, 200]);
 }
 
 #[test]
-fn a_zone_that_confirmed_nothing_is_frozen_in_policy() {
-    let (deeds, mut words) = three();
-    words.retain(|word| word.id == 201);
-    words.push(word(203, 11, 102, &["east"]));
-    // billing is in the west, which goes on to allow it.
-    let requests = [at(9, 12, "billing", 200), at(10, 12, "billing", 403)];
-    let found = judged(&requests, &deeds, &words);
-    assert!(matches!(found, Finding::Undecided { .. }), "nothing was bound: {found:?}");
+fn unconfirmed_zone_may_keep_old_policy() {
+    let (actions, mut reports) = three_changes();
+    reports.retain(|report| report.id == 201);
+    reports.push(report(203, 11, 102, &["east"]));
+    // billing runs in zone west, which may still allow the request.
+    let requests = [request_at(9, 12, "billing", 200), request_at(10, 12, "billing", 403)];
+    let result = check_policies(&requests, &actions, &reports);
+    assert!(
+        matches!(result, CheckResult::Undecided { .. }),
+        "no request was constrained: {result:?}"
+    );
 }
 
 #[test]
-fn a_zone_with_a_proxy_away_does_not_speak_for_it() {
-    let (deeds, mut words) = three();
-    let Outcome::Done { answer } = &mut words[2].outcome else { panic!() };
-    answer.get_mut("west").unwrap().proxies = 2;
-    let requests = [at(9, 12, "billing", 200), at(10, 4, "billing", 403)];
-    assert_eq!(judged(&requests, &deeds, &words), Finding::Held);
+fn ignores_report_with_missing_proxy() {
+    let (actions, mut reports) = three_changes();
+    let Outcome::Done { response } = &mut reports[2].outcome else { panic!() };
+    response.get_mut("west").unwrap().proxies = 2;
+    let requests = [request_at(9, 12, "billing", 200), request_at(10, 4, "billing", 403)];
+    assert_eq!(check_policies(&requests, &actions, &reports), CheckResult::Held);
 }
 
 #[test]
-fn a_change_of_unknown_fate_may_be_in_force_unless_the_next_replaced_what_was_before_it() {
-    let (mut deeds, words) = three();
-    deeds[2] = unknown(deeds[2].clone());
-    deeds.push(change(103, 0, 4, Policy::AllowAll));
-    let may = [at(0, 12, "billing", 403), at(1, 12, "billing", 200), at(2, 4, "billing", 403)];
-    assert_eq!(judged(&may, &deeds, &words), Finding::Held);
-    let (mut deeds, words) = three();
-    deeds[0] = unknown(deeds[0].clone());
-    let never_came = judged(&[at(9, 4, "billing", 403)], &deeds, &words);
-    assert_eq!(operations(never_came), [9, 200]);
+fn unknown_change_may_apply_until_ruled_out() {
+    let (mut actions, reports) = three_changes();
+    actions[2] = unknown(actions[2].clone());
+    actions.push(change(103, 0, 4, Policy::AllowAll));
+    let requests = [
+        request_at(0, 12, "billing", 403),
+        request_at(1, 12, "billing", 200),
+        request_at(2, 4, "billing", 403),
+    ];
+    assert_eq!(check_policies(&requests, &actions, &reports), CheckResult::Held);
+    let (mut actions, reports) = three_changes();
+    actions[0] = unknown(actions[0].clone());
+    let never_applied = check_policies(&[request_at(9, 4, "billing", 403)], &actions, &reports);
+    assert_eq!(operations(never_applied), [9, 200]);
 }
 
 #[test]
-fn a_look_tells_that_a_change_of_unknown_fate_came() {
-    let (mut deeds, words) = three();
-    deeds[0] = unknown(deeds[0].clone());
-    let standing = Standing { number: 1, version: 100 };
-    let look = Deed::Look { kind: Kind::Permission };
-    deeds.push(deed(104, 2, look, Outcome::Done { answer: standing }));
-    let found = judged(&[at(9, 4, "billing", 200)], &deeds, &words);
-    assert_eq!(operations(found), [9, 100, 200]);
+fn read_resolves_unknown_change() {
+    let (mut actions, reports) = three_changes();
+    actions[0] = unknown(actions[0].clone());
+    let state = PolicyState { seq: 1, version: 100 };
+    let read = Action::Read { kind: Kind::Permission };
+    actions.push(action(104, 2, read, Outcome::Done { response: state }));
+    let result = check_policies(&[request_at(9, 4, "billing", 200)], &actions, &reports);
+    assert_eq!(operations(result), [9, 100, 200]);
 }
 
 #[test]
-fn no_instance_answers_to_which_no_route_leads() {
-    let deeds = vec![
+fn detects_misrouted_request() {
+    let actions = vec![
         change(100, 1, 1, Policy::ByVersion { v1: 100 }),
         change(101, 5, 2, Policy::ToZone { zone: "west".to_owned() }),
         change(102, 9, 3, Policy::ByVersion { v1: 30 }),
     ];
-    let words = vec![word(200, 3, 100, BOTH), word(201, 7, 101, BOTH), word(202, 11, 102, BOTH)];
-    // All are answered by v2 in the west.
-    let right = [at(0, 2, "backend", 200), at(1, 8, "backend", 200), at(2, 12, "backend", 200)];
-    assert_eq!(judged(&right, &deeds, &words), Finding::Held);
-    let found = judged(&[at(9, 4, "backend", 200)], &deeds, &words);
-    assert_eq!(operations(found), [9, 100, 200]);
+    let reports =
+        vec![report(200, 3, 100, BOTH), report(201, 7, 101, BOTH), report(202, 11, 102, BOTH)];
+    // All are served by v2 in zone west.
+    let valid = [
+        request_at(0, 2, "backend", 200),
+        request_at(1, 8, "backend", 200),
+        request_at(2, 12, "backend", 200),
+    ];
+    assert_eq!(check_policies(&valid, &actions, &reports), CheckResult::Held);
+    let result = check_policies(&[request_at(9, 4, "backend", 200)], &actions, &reports);
+    assert_eq!(operations(result), [9, 100, 200]);
 }
 
 #[test]
-fn nothing_is_said_of_policies_once_the_globals_have_another_history() {
-    let (deeds, words) = three();
-    let wrong = [at(9, 4, "billing", 200)];
+fn ignores_requests_after_history_loss() {
+    let (actions, reports) = three_changes();
+    let invalid = [request_at(9, 4, "billing", 200)];
     let empty = |from| event(Fault::Empty { nodes: vec!["global-1".to_owned()] }, from, from + 1);
-    let found = |from| policies(&wrong, &deeds, &words, &both_zones(), &[empty(from)]).finding;
-    assert!(matches!(found(3), Finding::Undecided { .. }));
-    assert!(matches!(found(6), Finding::Violated { .. }));
+    let check = |from| policies(&invalid, &actions, &reports, &both_zones(), &[empty(from)]).result;
+    assert!(matches!(check(3), CheckResult::Undecided { .. }));
+    assert!(matches!(check(6), CheckResult::Violated { .. }));
 }
 
-/// Versions begin anew: a change of then is not taken for one that was long confirmed.
+/// Versions restart after a history loss, so a later change must not look already confirmed.
 #[test]
-fn what_was_changed_in_another_history_was_not_in_force_before() {
-    let (mut deeds, mut words) = three();
-    words.insert(0, word(199, 0, 99, BOTH));
-    deeds.push(change(50, 20, 4, only("backend")));
-    let right = [at(9, 8, "billing", 200)];
+fn ignores_changes_after_history_loss() {
+    let (mut actions, mut reports) = three_changes();
+    reports.insert(0, report(199, 0, 99, BOTH));
+    actions.push(change(50, 20, 4, only("backend")));
+    let valid = [request_at(9, 8, "billing", 200)];
     let emptied = event(Fault::Empty { nodes: vec!["global-1".to_owned()] }, 15, 16);
-    let found = policies(&right, &deeds, &words, &both_zones(), &[emptied]).finding;
-    assert!(!matches!(found, Finding::Violated { .. }), "{found:?}");
+    let result = policies(&valid, &actions, &reports, &both_zones(), &[emptied]).result;
+    assert!(!matches!(result, CheckResult::Violated { .. }), "{result:?}");
 }

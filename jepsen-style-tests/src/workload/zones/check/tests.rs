@@ -3,134 +3,132 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::nemesis::Fault;
 
-/// Operations in the order of their starts; each begins when the one before it has ended.
-struct Story(Vec<Op>);
+/// A handwritten, sequential history.
+struct History(Vec<Op>);
 
-impl Story {
-    fn and(mut self, call: Call, outcome: Outcome<Answer>) -> Self {
+impl History {
+    fn with(mut self, call: Call, outcome: Outcome<Response>) -> Self {
         let id = self.0.len() as u64;
         let class = call.class().to_owned();
-        let (client, node) = ("somebody".to_owned(), "somewhere".to_owned());
+        let (client, node) = ("client".to_owned(), "node".to_owned());
         let (start, end) = (id * 1000, id * 1000 + 500);
         self.0.push(Op { id, client, node, class, start, end, call, outcome });
         self
     }
 
     fn put(self, key: &str, value: u64) -> Self {
-        let answer = Answer::Written { version: None };
-        self.and(Call::Put { key: key.to_owned(), value }, Outcome::Done { answer })
+        let response = Response::Written { version: None };
+        self.with(Call::Put { key: key.to_owned(), value }, Outcome::Done { response })
     }
 
     fn view(self, version: u64, changed: &[(&str, u64)], missing: &[&str]) -> Self {
         let changed = changed.iter().map(|(key, value)| ((*key).to_owned(), *value)).collect();
         let missing = missing.iter().map(|key| (*key).to_owned()).collect();
-        let answer = Answer::Viewed { version, changed, missing };
-        self.and(Call::View { zone: "east".to_owned() }, Outcome::Done { answer })
+        let response = Response::Viewed { version, changed, missing };
+        self.with(Call::View { zone: "east".to_owned() }, Outcome::Done { response })
     }
 
-    fn delete(self, key: &str, outcome: Outcome<Answer>) -> Self {
-        self.and(Call::Delete { key: key.to_owned() }, outcome)
+    fn delete(self, key: &str, outcome: Outcome<Response>) -> Self {
+        self.with(Call::Delete { key: key.to_owned() }, outcome)
     }
 }
 
-fn refused() -> Outcome<Answer> {
-    Outcome::Refused { why: "503 no leader".to_owned() }
+fn rejected() -> Outcome<Response> {
+    Outcome::Rejected { reason: "503 no leader".to_owned() }
 }
 
-fn unknown() -> Outcome<Answer> {
-    Outcome::Unknown { why: "504".to_owned() }
+fn unknown() -> Outcome<Response> {
+    Outcome::Unknown { reason: "504".to_owned() }
 }
 
-/// Enough for a decision: writes that the zone shows one after the other.
-fn story() -> Story {
-    (1..=20).fold(Story(Vec::new()), |story, value| {
-        story.put("a", value).view(value, &[("a", value)], &[])
+/// Returns enough writes and matching views for a verdict.
+fn baseline() -> History {
+    (1..=20).fold(History(Vec::new()), |history, value| {
+        history.put("a", value).view(value, &[("a", value)], &[])
     })
 }
 
 #[test]
-fn what_zones_may_show_holds() {
-    let held = [
-        story().view(21, &[], &[]),
-        // Versions in between may be skipped.
-        story().put("a", 21).put("a", 22).view(21, &[("a", 22)], &[]),
-        story().delete("a", Outcome::Done { answer: Answer::Written { version: None } }).view(
-            21,
-            &[],
-            &["a"],
-        ),
-        story().delete("a", unknown()).view(21, &[], &["a"]),
-        story().and(Call::Put { key: "a".to_owned(), value: 21 }, unknown()).view(
+fn accepts_valid_views() {
+    let cases = [
+        baseline().view(21, &[], &[]),
+        // Intermediate values may be skipped.
+        baseline().put("a", 21).put("a", 22).view(21, &[("a", 22)], &[]),
+        baseline()
+            .delete("a", Outcome::Done { response: Response::Written { version: None } })
+            .view(21, &[], &["a"]),
+        baseline().delete("a", unknown()).view(21, &[], &["a"]),
+        baseline().with(Call::Put { key: "a".to_owned(), value: 21 }, unknown()).view(
             21,
             &[("a", 21)],
             &[],
         ),
     ];
-    for (number, story) in held.iter().enumerate() {
-        assert_eq!(views(&story.0).finding, Finding::Held, "story {number}");
+    for (index, history) in cases.iter().enumerate() {
+        assert_eq!(check_views(&history.0).result, CheckResult::Held, "case {index}");
     }
 }
 
 #[test]
-fn what_zones_may_not_show_is_found_with_its_operations() {
-    let wrong: [(&str, Story, &[u64]); 6] = [
-        ("gone, and nobody had deleted it", story().view(21, &[], &["a"]), &[39, 40]),
+fn reports_invalid_views_with_their_operations() {
+    let cases: [(&str, History, &[u64]); 6] = [
+        ("disappeared without a delete", baseline().view(21, &[], &["a"]), &[39, 40]),
         (
-            "gone, and nobody had deleted it",
-            story().delete("a", refused()).view(21, &[], &["a"]),
+            "disappeared without a delete",
+            baseline().delete("a", rejected()).view(21, &[], &["a"]),
             &[39, 41],
         ),
-        ("goes back from 20 to 19", story().view(21, &[("a", 19)], &[]), &[36, 39, 40]),
-        ("goes back from version 20 to 3", story().view(3, &[], &[]), &[39, 40]),
-        ("which nobody had written", story().view(21, &[("b", 1)], &[]), &[40]),
+        ("regressed from 20 to 19", baseline().view(21, &[("a", 19)], &[]), &[36, 39, 40]),
+        ("regressed from version 20 to 3", baseline().view(3, &[], &[]), &[39, 40]),
+        ("which was never written", baseline().view(21, &[("b", 1)], &[]), &[40]),
         (
-            "was gone, and is there again",
-            story().delete("a", unknown()).view(21, &[], &["a"]).view(22, &[("a", 20)], &[]),
+            "reappeared after deletion",
+            baseline().delete("a", unknown()).view(21, &[], &["a"]).view(22, &[("a", 20)], &[]),
             &[38, 41, 42],
         ),
     ];
-    for (says, story, ids) in wrong {
-        match views(&story.0).finding {
-            Finding::Violated { why, operations } => {
-                assert!(why.contains(says) && why.starts_with("east: "), "{why}");
-                assert_eq!(operations, ids, "{why}");
+    for (expected, history, ids) in cases {
+        match check_views(&history.0).result {
+            CheckResult::Violated { reason, operations } => {
+                assert!(reason.contains(expected) && reason.starts_with("east: "), "{reason}");
+                assert_eq!(operations, ids, "{reason}");
             }
-            other => panic!("{says}: {other:?}"),
+            other => panic!("{expected}: {other:?}"),
         }
     }
-    let refused = story().and(Call::Put { key: "a".to_owned(), value: 21 }, refused()).view(
+    let rejected = baseline().with(Call::Put { key: "a".to_owned(), value: 21 }, rejected()).view(
         21,
         &[("a", 21)],
         &[],
     );
     assert!(
-        matches!(views(&refused.0).finding, Finding::Violated { why, .. } if why.contains("refused"))
+        matches!(check_views(&rejected.0).result, CheckResult::Violated { reason, .. } if reason.contains("rejected"))
     );
-    let little = Story(Vec::new()).put("a", 1).view(1, &[("a", 1)], &[]);
-    assert!(matches!(views(&little.0).finding, Finding::Undecided { .. }));
+    let short = History(Vec::new()).put("a", 1).view(1, &[("a", 1)], &[]);
+    assert!(matches!(check_views(&short.0).result, CheckResult::Undecided { .. }));
 }
 
 fn compared(differences: &[&str]) -> Op {
     let differences = differences.iter().map(|text| (*text).to_owned()).collect();
-    let answer = Answer::Compared { resources: 3, differences };
+    let response = Response::Compared { resources: 3, differences };
     let call = Call::Compare { zone: "east".to_owned() };
-    Story(Vec::new()).and(call, Outcome::Done { answer }).0.remove(0)
+    History(Vec::new()).with(call, Outcome::Done { response }).0.remove(0)
 }
 
 #[test]
-fn zones_that_differ_in_the_end_are_found() {
-    assert_eq!(equal(&[compared(&[]), compared(&[])]).finding, Finding::Held);
+fn detects_diverged_zone() {
+    assert_eq!(check_convergence(&[compared(&[]), compared(&[])]).result, CheckResult::Held);
     for ops in [
-        [compared(&["a: the global has 1, the zone 2"]), compared(&[])],
-        [compared(&[]), compared(&["a: the global has 1, the zone 2"])],
+        [compared(&["a: global has 1, zone has 2"]), compared(&[])],
+        [compared(&[]), compared(&["a: global has 1, zone has 2"])],
     ] {
-        assert!(matches!(equal(&ops).finding, Finding::Violated { .. }));
+        assert!(matches!(check_convergence(&ops).result, CheckResult::Violated { .. }));
     }
-    assert!(matches!(equal(&[]).finding, Finding::Undecided { .. }));
+    assert!(matches!(check_convergence(&[]).result, CheckResult::Undecided { .. }));
 }
 
 #[test]
-fn a_fence_needs_globals_that_lost_something() {
+fn fencing_requires_history_loss() {
     let nodes = vec!["global-1".to_owned()];
     let event = |fault| FaultEvent {
         fault,
@@ -139,27 +137,26 @@ fn a_fence_needs_globals_that_lost_something() {
         healing: None,
         healed: None,
         failure: None,
-        refusal: None,
+        fail_stop: None,
     };
     let (lost, killed) =
         (event(Fault::Rollback { nodes: nodes.clone() }), event(Fault::Kill { nodes }));
     let call = Call::Adopt { zone: "east".to_owned(), reason: "rolled back".to_owned() };
-    let adopted = Outcome::Done { answer: Answer::Adopted };
-    let done = Story(Vec::new()).and(call.clone(), adopted).0;
-    let not = Story(Vec::new()).and(call, refused()).0;
-    assert_eq!(fences(&done, std::slice::from_ref(&lost)).finding, Finding::Held);
-    assert_eq!(fences(&[], std::slice::from_ref(&lost)).finding, Finding::Held);
-    assert!(matches!(fences(&done, &[killed]).finding, Finding::Violated { .. }));
-    assert!(matches!(fences(&not, &[lost]).finding, Finding::Violated { .. }));
+    let adopted = Outcome::Done { response: Response::Adopted };
+    let done = History(Vec::new()).with(call.clone(), adopted).0;
+    let failed = History(Vec::new()).with(call, rejected()).0;
+    assert_eq!(check_fencing(&done, std::slice::from_ref(&lost)).result, CheckResult::Held);
+    assert_eq!(check_fencing(&[], std::slice::from_ref(&lost)).result, CheckResult::Held);
+    assert!(matches!(check_fencing(&done, &[killed]).result, CheckResult::Violated { .. }));
+    assert!(matches!(check_fencing(&failed, &[lost]).result, CheckResult::Violated { .. }));
 }
 
-/// What is written into a history is read back as it was.
 #[test]
-fn operations_are_written_and_read() {
+fn operation_round_trips() {
     let changed = BTreeMap::from([("a".to_owned(), 1)]);
-    let answer = Answer::Viewed { version: 7, changed, missing: vec!["b".to_owned()] };
+    let response = Response::Viewed { version: 7, changed, missing: vec!["b".to_owned()] };
     let call = Call::View { zone: "east".to_owned() };
-    let op = Story(Vec::new()).and(call, Outcome::Done { answer }).0.remove(0);
+    let op = History(Vec::new()).with(call, Outcome::Done { response }).0.remove(0);
     let text = serde_json::to_string(&op).expect("JSON");
-    assert_eq!(serde_json::from_str::<Op>(&text).expect("an operation"), op);
+    assert_eq!(serde_json::from_str::<Op>(&text).expect("valid operation"), op);
 }

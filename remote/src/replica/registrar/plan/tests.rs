@@ -10,21 +10,21 @@ use crate::replica::verified::VerifiedProxy;
 
 const GRACE: Duration = Duration::from_secs(30);
 
-struct World {
+struct Fixture {
     role: Role,
     resources: Vec<Resource>,
-    live: LiveProxies,
-    memory: Memory,
+    connected: ProxyTable,
+    state: PlannerState,
     start: Instant,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         Self {
             role: Role::Zone("east".into()),
             resources: vec![mesh("default").resource(Owner::Global, 1)],
-            live: LiveProxies::default(),
-            memory: Memory::default(),
+            connected: ProxyTable::default(),
+            state: PlannerState::default(),
             start: Instant::now(),
         }
     }
@@ -32,24 +32,24 @@ impl World {
     fn connect(&mut self, stream: u64) -> Key {
         let document = dataplane("web-1").tag("kuma.io/service", "web").inbound(80).document();
         let key = document.key();
-        let proxy = LiveProxy::new(stream, "i", document, Timestamp(1_000));
-        self.live.insert(key.clone(), proxy);
+        let proxy = ConnectedProxy::new(stream, "i", document, Timestamp(1_000));
+        self.connected.insert(key.clone(), proxy);
         key
     }
 
-    /// Plans at some seconds after the start, and applies what is planned.
+    /// Plans at `seconds` after the start, and applies the plan.
     fn step(&mut self, seconds: u64, instance: &str) -> Plan {
         let view = View::new("east", Loopback::Allowed, Arc::new(snapshot(self.resources.clone())));
-        let moment = Moment {
+        let context = PlanContext {
             now: self.start + Duration::from_secs(seconds),
             settled_at: self.start + GRACE,
             time: Timestamp(2_000),
             instance,
             quota: higuma_model::DEFAULT_QUOTA_BYTES,
-            leads: true,
+            is_leader: true,
             replicas: None,
         };
-        let plan = plan(&self.role, &view, &self.live, &mut self.memory, &moment);
+        let plan = plan(&self.role, &view, &self.connected, &mut self.state, &context);
         for operation in &plan.operations {
             self.apply(operation);
         }
@@ -97,189 +97,189 @@ impl World {
 }
 
 #[test]
-fn a_live_proxy_is_registered_once_with_its_insight() {
-    let mut world = World::new();
-    let key = world.connect(1);
-    let plan = world.step(0, "cp");
+fn registers_proxy_and_insight_once() {
+    let mut fixture = Fixture::new();
+    let key = fixture.connect(1);
+    let plan = fixture.step(0, "cp");
     assert_eq!(plan.operations.len(), 3, "{:?}", plan.operations);
     let vip = vip::key("web.mesh");
     let mesh = Key::mesh_resource("default");
     assert_eq!(plan.checks, [Check::Absent(key.clone()), Check::Exists(mesh), Check::Absent(vip)]);
-    assert_eq!(world.online(&key), Some(true));
-    assert_eq!(world.step(1, "cp"), Plan::default(), "nothing more to do");
+    assert_eq!(fixture.online(&key), Some(true));
+    assert_eq!(fixture.step(1, "cp"), Plan::default(), "nothing more to do");
 }
 
 #[test]
-fn a_proxy_whose_stream_ends_is_offline_at_once_and_deleted_later() {
-    let mut world = World::new();
-    let key = world.connect(1);
-    world.step(40, "cp");
-    world.live = LiveProxies::default();
-    let plan = world.step(41, "cp");
-    assert_eq!(world.online(&key), Some(false));
-    assert_eq!(plan.wake_at, Some(world.start + Duration::from_secs(51)));
-    world.connect(2);
-    world.step(45, "cp");
-    assert_eq!(world.online(&key), Some(true), "it is back");
-    world.live = LiveProxies::default();
-    world.step(50, "cp");
-    world.step(59, "cp");
-    assert_eq!(world.online(&key), Some(false));
-    assert_eq!(world.silent(&key), Some(false), "a reconnect moves no traffic");
-    let plan = world.step(60, "cp");
-    assert_eq!(world.silent(&key), Some(true));
-    assert_eq!(plan.wake_at, Some(world.start + Duration::from_secs(360)));
-    assert_eq!(world.step(359, "cp").operations, []);
-    world.step(360, "cp");
-    assert_eq!(world.names(), ["default", "web.mesh"], "the mesh is left, and the address");
+fn disconnected_proxy_goes_offline_then_is_deleted() {
+    let mut fixture = Fixture::new();
+    let key = fixture.connect(1);
+    fixture.step(40, "cp");
+    fixture.connected = ProxyTable::default();
+    let plan = fixture.step(41, "cp");
+    assert_eq!(fixture.online(&key), Some(false));
+    assert_eq!(plan.wake_at, Some(fixture.start + Duration::from_secs(51)));
+    fixture.connect(2);
+    fixture.step(45, "cp");
+    assert_eq!(fixture.online(&key), Some(true), "reconnected");
+    fixture.connected = ProxyTable::default();
+    fixture.step(50, "cp");
+    fixture.step(59, "cp");
+    assert_eq!(fixture.online(&key), Some(false));
+    assert_eq!(fixture.silent(&key), Some(false), "a reconnect moves no traffic");
+    let plan = fixture.step(60, "cp");
+    assert_eq!(fixture.silent(&key), Some(true));
+    assert_eq!(plan.wake_at, Some(fixture.start + Duration::from_secs(360)));
+    assert_eq!(fixture.step(359, "cp").operations, []);
+    fixture.step(360, "cp");
+    assert_eq!(fixture.names(), ["default", "web.mesh"], "the mesh and the VIP remain");
 }
 
 #[test]
-fn after_a_start_nobody_is_called_gone_before_the_grace_is_over() {
-    let mut world = World::new();
-    let key = world.connect(1);
-    world.step(40, "before");
-    world.live = LiveProxies::default();
-    world.memory = Memory::default();
-    world.start += Duration::from_secs(100);
-    let plan = world.step(5, "after");
-    assert_eq!((plan.operations.len(), world.online(&key)), (0, Some(true)));
-    assert_eq!(plan.wake_at, Some(world.start + GRACE));
-    world.step(29, "after");
-    assert_eq!(world.online(&key), Some(true));
-    world.step(30, "after");
-    assert_eq!((world.online(&key), world.silent(&key)), (Some(false), Some(true)));
-    world.connect(2);
-    world.step(100, "after");
-    assert_eq!((world.online(&key), world.silent(&key)), (Some(true), Some(false)));
+fn proxies_stay_online_during_start_grace() {
+    let mut fixture = Fixture::new();
+    let key = fixture.connect(1);
+    fixture.step(40, "before");
+    fixture.connected = ProxyTable::default();
+    fixture.state = PlannerState::default();
+    fixture.start += Duration::from_secs(100);
+    let plan = fixture.step(5, "after");
+    assert_eq!((plan.operations.len(), fixture.online(&key)), (0, Some(true)));
+    assert_eq!(plan.wake_at, Some(fixture.start + GRACE));
+    fixture.step(29, "after");
+    assert_eq!(fixture.online(&key), Some(true));
+    fixture.step(30, "after");
+    assert_eq!((fixture.online(&key), fixture.silent(&key)), (Some(false), Some(true)));
+    fixture.connect(2);
+    fixture.step(100, "after");
+    assert_eq!((fixture.online(&key), fixture.silent(&key)), (Some(true), Some(false)));
 }
 
 #[test]
-fn after_a_start_what_was_known_of_an_application_holds_until_its_proxy_speaks() {
-    let mut world = World::new();
-    let key = world.connect(1);
-    let is_ready = |world: &World| {
-        let stored = world.resources.iter().find(|resource| resource.key == key).unwrap();
+fn keeps_stored_health_during_start_grace() {
+    let mut fixture = Fixture::new();
+    let key = fixture.connect(1);
+    let is_ready = |fixture: &Fixture| {
+        let stored = fixture.resources.iter().find(|resource| resource.key == key).unwrap();
         stored.decode::<Dataplane>().unwrap().networking.inbound[0].is_ready()
     };
     let (port, address) = (80, String::new());
-    let dead = InboundHealth { port, address, ready: false, service_address: None };
-    world.live.get_mut(&key).unwrap().take(&[dead].into());
-    world.step(40, "before");
-    assert!(!is_ready(&world));
+    let unready = InboundHealth { port, address, ready: false, service_address: None };
+    fixture.connected.get_mut(&key).unwrap().set_report(&[unready].into());
+    fixture.step(40, "before");
+    assert!(!is_ready(&fixture));
 
-    world.connect(2);
-    world.start += Duration::from_secs(100);
-    let plan = world.step(5, "after");
-    assert_eq!((is_ready(&world), plan.wake_at), (false, Some(world.start + GRACE)));
-    world.step(30, "after");
-    assert!(is_ready(&world), "its proxy does not look at it");
+    fixture.connect(2);
+    fixture.start += Duration::from_secs(100);
+    let plan = fixture.step(5, "after");
+    assert_eq!((is_ready(&fixture), plan.wake_at), (false, Some(fixture.start + GRACE)));
+    fixture.step(30, "after");
+    assert!(is_ready(&fixture), "the agent does not report health");
 }
 
 #[test]
-fn a_leaving_proxy_is_taken_out_at_once_and_an_operators_stays() {
-    let mut world = World::new();
-    let key = world.connect(1);
-    let own = dataplane("by-hand").tag("kuma.io/service", "db").inbound(81);
-    world.resources.push(own.resource(Owner::zone("east"), 5));
-    world.step(40, "cp");
-    world.live.get_mut(&key).unwrap().leaving = true;
-    world.step(41, "cp");
-    let left = ["by-hand", "db.mesh", "default", "web.mesh"];
-    assert_eq!(world.names(), left);
-    assert_eq!(world.step(1000, "cp").operations, [], "it is neither demoted nor removed");
+fn removes_leaving_proxy_but_keeps_manual_dataplane() {
+    let mut fixture = Fixture::new();
+    let key = fixture.connect(1);
+    let manual = dataplane("by-hand").tag("kuma.io/service", "db").inbound(81);
+    fixture.resources.push(manual.resource(Owner::zone("east"), 5));
+    fixture.step(40, "cp");
+    fixture.connected.get_mut(&key).unwrap().leaving = true;
+    fixture.step(41, "cp");
+    let remaining = ["by-hand", "db.mesh", "default", "web.mesh"];
+    assert_eq!(fixture.names(), remaining);
+    assert_eq!(fixture.step(1000, "cp").operations, [], "it is neither demoted nor removed");
 }
 
 #[test]
-fn an_ingress_says_what_other_zones_reach_through_it() {
-    let mut world = World::new();
-    // Without mTLS nobody comes from another zone.
-    world.resources = vec![mesh("default").mtls("ca-1").resource(Owner::Global, 1)];
-    world.connect(1);
+fn ingress_lists_available_services() {
+    let mut fixture = Fixture::new();
+    // Cross-zone traffic requires mTLS.
+    fixture.resources = vec![mesh("default").mtls("ca-1").resource(Owner::Global, 1)];
+    fixture.connect(1);
     let document = zone_ingress("ingress-1").address("127.0.0.1", 10001).document();
     let key = document.key();
-    let proxy = LiveProxy::new(2, "j", document, Timestamp(1_000));
-    world.live.insert(key.clone(), proxy);
-    world.step(0, "cp");
-    world.step(1, "cp");
-    let ingress = world.resources.iter().find(|resource| resource.key == key).unwrap();
+    let proxy = ConnectedProxy::new(2, "j", document, Timestamp(1_000));
+    fixture.connected.insert(key.clone(), proxy);
+    fixture.step(0, "cp");
+    fixture.step(1, "cp");
+    let ingress = fixture.resources.iter().find(|resource| resource.key == key).unwrap();
     let spec: ZoneIngress = ingress.decode().unwrap();
     assert_eq!((spec.zone.as_str(), spec.available_services.len()), ("east", 1));
     assert_eq!(spec.available_services[0].tags.get("kuma.io/service").unwrap(), "web");
-    assert_eq!(world.step(2, "cp"), Plan::default());
+    assert_eq!(fixture.step(2, "cp"), Plan::default());
 }
 
 #[test]
-fn a_service_gets_its_address_with_its_first_proxy_and_keeps_it() {
-    let mut world = World::new();
-    world.connect(1);
-    world.step(40, "cp");
-    let vips = |world: &World| {
-        let vips = world.resources.iter().filter(|resource| resource.key.kind() == Kind::Vip);
+fn service_keeps_its_vip() {
+    let mut fixture = Fixture::new();
+    fixture.connect(1);
+    fixture.step(40, "cp");
+    let vips = |fixture: &Fixture| {
+        let vips = fixture.resources.iter().filter(|resource| resource.key.kind() == Kind::Vip);
         vips.map(|vip| (vip.key.clone(), vip.spec.clone())).collect::<Vec<_>>()
     };
-    let first = vips(&world);
+    let first = vips(&fixture);
     assert_eq!(first.iter().map(|(key, _)| key.name()).collect::<Vec<_>>(), ["web.mesh"]);
-    world.live = LiveProxies::default();
-    world.step(41, "cp");
-    world.step(400, "cp");
-    assert_eq!(vips(&world), first, "the service is gone, its address stays its own");
+    fixture.connected = ProxyTable::default();
+    fixture.step(41, "cp");
+    fixture.step(400, "cp");
+    assert_eq!(vips(&fixture), first, "the VIP outlives the service");
 
-    let elsewhere = zone_ingress("west-1")
+    let remote_ingress = zone_ingress("west-1")
         .available("default", &[("kuma.io/service", "billing")], 1)
         .available("default", &[("kuma.io/service", "web")], 1);
-    world.resources.push(elsewhere.resource(Owner::zone("west"), 5));
-    let plan = world.step(401, "cp");
+    fixture.resources.push(remote_ingress.resource(Owner::zone("west"), 5));
+    let plan = fixture.step(401, "cp");
     assert_eq!(plan.checks, [Check::Absent(vip::key("billing.mesh"))]);
     assert_eq!(plan.operations.len(), 1, "{:?}", plan.operations);
-    assert_eq!(vips(&world).len(), 2);
-    assert_eq!(world.step(402, "cp"), Plan::default());
+    assert_eq!(vips(&fixture).len(), 2);
+    assert_eq!(fixture.step(402, "cp"), Plan::default());
 }
 
 #[test]
-fn a_stream_neither_overwrites_nor_deletes_a_dataplane_that_its_credential_does_not_cover() {
-    let of = |service| dataplane("pay-1").tag("kuma.io/service", service).inbound(80);
+fn stream_cannot_modify_uncovered_dataplane() {
+    let proxy_for = |service| dataplane("pay-1").tag("kuma.io/service", service).inbound(80);
     for leaving in [false, true] {
-        let mut world = World::new();
-        let web = VerifiedProxy::for_test(of("web").document(), Some("web"));
+        let mut fixture = Fixture::new();
+        let web = VerifiedProxy::for_test(proxy_for("web").document(), Some("web"));
         let key = web.key().clone();
-        let mut proxy = LiveProxy::verified(1, "i", web, Timestamp(0));
-        world.live.insert(key.clone(), proxy.clone());
-        assert!(world.step(1, "cp").checks.contains(&Check::Absent(key.clone())));
+        let mut proxy = ConnectedProxy::verified(1, "i", web, Timestamp(0));
+        fixture.connected.insert(key.clone(), proxy.clone());
+        assert!(fixture.step(1, "cp").checks.contains(&Check::Absent(key.clone())));
 
-        let pay = of("pay").resource(Owner::zone("east"), 99);
-        world.resources.retain(|resource| resource.key != key);
-        world.resources.push(pay.clone());
+        let pay = proxy_for("pay").resource(Owner::zone("east"), 99);
+        fixture.resources.retain(|resource| resource.key != key);
+        fixture.resources.push(pay.clone());
         proxy.leaving = leaving;
-        world.live.insert(key, proxy);
-        world.step(2, "cp");
-        assert!(world.resources.contains(&pay), "leaving: {leaving}");
+        fixture.connected.insert(key, proxy);
+        fixture.step(2, "cp");
+        assert!(fixture.resources.contains(&pay), "leaving: {leaving}");
     }
 }
 
 #[test]
-fn whatever_is_removed_from_the_store_is_restored_without_a_timer() {
-    let mut world = World::new();
-    let key = world.connect(1);
-    let default = world.resources.remove(0);
-    assert_eq!(world.step(40, "cp"), Plan::default(), "its mesh is missing");
-    world.resources.push(default);
-    world.step(40, "cp");
-    assert_eq!(world.online(&key), Some(true));
+fn restores_deleted_resources_immediately() {
+    let mut fixture = Fixture::new();
+    let key = fixture.connect(1);
+    let default = fixture.resources.remove(0);
+    assert_eq!(fixture.step(40, "cp"), Plan::default(), "its mesh is missing");
+    fixture.resources.push(default);
+    fixture.step(40, "cp");
+    assert_eq!(fixture.online(&key), Some(true));
     for removed in [insight_key(&key), vip::key("web.mesh"), key] {
-        assert_eq!(world.step(40, "cp"), Plan::default());
-        world.apply(&Operation::Delete(removed.clone()));
-        world.step(40, "cp");
-        assert!(world.resources.iter().any(|resource| resource.key == removed), "{removed}");
+        assert_eq!(fixture.step(40, "cp"), Plan::default());
+        fixture.apply(&Operation::Delete(removed.clone()));
+        fixture.step(40, "cp");
+        assert!(fixture.resources.iter().any(|resource| resource.key == removed), "{removed}");
     }
 }
 
 #[test]
-fn a_change_replans_only_the_proxies_that_read_it() {
-    let mut world = World::new();
-    let key = world.connect(1);
-    world.step(40, "cp");
-    world.step(40, "cp");
+fn replans_only_dependent_proxies() {
+    let mut fixture = Fixture::new();
+    let key = fixture.connect(1);
+    fixture.step(40, "cp");
+    fixture.step(40, "cp");
     let other = dataplane("web-2").tag("kuma.io/service", "web").inbound(81);
     let other = other.resource(Owner::zone("east"), 51);
     for (changed, expected) in [
@@ -287,12 +287,13 @@ fn a_change_replans_only_the_proxies_that_read_it() {
         (other.clone(), vec![other.key]),
         (mesh("default").mtls("ca").resource(Owner::Global, 52), vec![key]),
     ] {
-        world.resources.retain(|resource| resource.key != changed.key);
-        world.resources.push(changed);
+        fixture.resources.retain(|resource| resource.key != changed.key);
+        fixture.resources.push(changed);
         let view =
-            View::new("east", Loopback::Allowed, Arc::new(snapshot(world.resources.clone())));
-        let replanned = look(&view, &world.live, &mut world.memory, world.start);
+            View::new("east", Loopback::Allowed, Arc::new(snapshot(fixture.resources.clone())));
+        let replanned =
+            changed_proxies(&view, &fixture.connected, &mut fixture.state, fixture.start);
         assert_eq!(Vec::from_iter(replanned), expected);
-        assert!(world.memory.settled_vips.is_some(), "no service was added or removed");
+        assert!(fixture.state.settled_vips.is_some(), "no service was added or removed");
     }
 }

@@ -1,4 +1,4 @@
-//! openraft's own suite for log storages and state machines, on real files.
+//! openraft's conformance suite for log storage and state machines, run on real files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,44 +15,46 @@ use tokio::sync::watch;
 use super::super::LogStorage;
 use crate::SecretsKeys;
 use crate::history::History;
-use crate::host::Folder;
-use crate::identity::{DataFolder, Identity};
+use crate::host::Directory;
+use crate::identity::{DataDir, Identity};
 use crate::log::Options;
-use crate::log::disk::{DiskFile as _, Syncs};
-use crate::raft::state_machine::{Applied, Builder, Files, SnapshotData, StateMachine};
-use crate::raft::types::{Entry, LogId, Membership, Payload, Peer, Types};
+use crate::log::disk::{DiskFile as _, SyncMode};
+use crate::raft::state_machine::{
+    AppliedState, SnapshotBuilder, SnapshotData, SnapshotFiles, StateMachine,
+};
+use crate::raft::types::{Entry, LogId, MembershipConfig, Payload, Peer, Types};
 use crate::raft::wire::log_id;
-use crate::snapshot::Found;
-use crate::upgrade::Supported;
+use crate::snapshot::SnapshotScan;
+use crate::upgrade::SupportedVersions;
 use higuma_model::{ClusterId, Snapshot};
 
-/// The state machine, with what brings it a snapshot of another node: the suite hands over the other's
-/// own file, which here travels first.
+/// A state machine wrapper that simulates the snapshot transfer, because the suite passes another
+/// node's file directly.
 struct Node {
     machine: StateMachine,
-    files: Arc<Files>,
-    applied: watch::Receiver<Applied>,
+    files: Arc<SnapshotFiles>,
+    applied: watch::Receiver<AppliedState>,
 }
 
 impl Node {
     fn receive(&self, sent: SnapshotData) -> io::Result<SnapshotData> {
-        let SnapshotData::Kept(kept) = sent else { return Ok(sent) };
-        let receiving = self.files.receiving.clone().try_lock_owned().map_err(io::Error::other)?;
-        let part = self.files.part(receiving, kept.digest, kept.bytes);
+        let SnapshotData::Stored(stored) = sent else { return Ok(sent) };
+        let guard = self.files.receive_lock.clone().try_lock_owned().map_err(io::Error::other)?;
+        let part = self.files.open_partial(guard, stored.digest, stored.bytes);
         let mut part = part.map_err(io::Error::other)?;
-        let mut bytes = vec![0; kept.bytes as usize];
-        kept.file.read_at(&mut bytes, 0)?;
+        let mut bytes = vec![0; stored.bytes as usize];
+        stored.file.read_at(&mut bytes, 0)?;
         part.append(&bytes)?;
-        let received = self.files.check(part).map_err(io::Error::other)?;
+        let received = self.files.verify(part).map_err(io::Error::other)?;
         Ok(SnapshotData::Received(Box::new(received)))
     }
 }
 
-/// The suite asks for a snapshot where the log was purged and nothing was ever applied. A store does not
-/// start in that state; so this says what there is, which is nothing.
+/// A builder that also handles a purged log with nothing applied. The suite requires this, although
+/// a real store never starts in that state.
 enum AnyBuilder {
-    Real(Box<Builder>),
-    BeforeTheFirstEntry,
+    Real(Box<SnapshotBuilder>),
+    Empty,
 }
 
 impl RaftSnapshotBuilder<Types> for AnyBuilder {
@@ -61,8 +63,8 @@ impl RaftSnapshotBuilder<Types> for AnyBuilder {
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, SnapshotData>> {
         match self {
             Self::Real(builder) => builder.build_snapshot().await,
-            Self::BeforeTheFirstEntry => {
-                let (_other, mut other) = node_with(&[&[1]]).await;
+            Self::Empty => {
+                let (_other, mut other) = node_with_memberships(&[&[1]]).await;
                 let built = other.machine.get_snapshot_builder().await.build_snapshot().await?;
                 Ok(SnapshotOf::<Types, SnapshotData> {
                     meta: SnapshotMetaOf::<Types>::default(),
@@ -90,7 +92,7 @@ impl RaftStateMachine<Types> for Node {
 
     async fn get_snapshot_builder(&mut self) -> AnyBuilder {
         match self.machine.applied_state().await {
-            Ok((None, _)) => AnyBuilder::BeforeTheFirstEntry,
+            Ok((None, _)) => AnyBuilder::Empty,
             _ => AnyBuilder::Real(Box::new(self.machine.get_snapshot_builder().await)),
         }
     }
@@ -111,56 +113,57 @@ impl RaftStateMachine<Types> for Node {
     }
 }
 
-struct Nodes;
+struct NodeBuilder;
 
-impl StoreBuilder<Types, LogStorage, Node, TempDir> for Nodes {
+impl StoreBuilder<Types, LogStorage, Node, TempDir> for NodeBuilder {
     async fn build(&self) -> Result<(TempDir, LogStorage, Node), StorageError<Types>> {
         let temp = tempfile::tempdir().unwrap();
-        let folder = DataFolder::lock(temp.path()).unwrap();
+        let data_dir = DataDir::lock(temp.path()).unwrap();
         let identity = Identity { cluster: ClusterId(7), node: 1 };
-        let snapshots = Folder::new(folder.snapshots_path().unwrap(), Syncs::Done);
-        let (files, state) = Found::read(snapshots, identity.cluster, &SecretsKeys::default())
-            .unwrap()
-            .serve(None)
-            .unwrap();
+        let snapshots = Directory::new(data_dir.snapshots_path().unwrap(), SyncMode::Normal);
+        let (files, state) =
+            SnapshotScan::read(snapshots, identity.cluster, &SecretsKeys::default())
+                .unwrap()
+                .recover(None)
+                .unwrap();
         let files = Arc::new(files);
-        let options = Options { segment_bytes: 4096, prepare_ahead: false, ..Options::default() };
-        let (storage, _) = LogStorage::open(&folder, identity, options).unwrap();
+        let options = Options { segment_bytes: 4096, preallocate: false, ..Options::default() };
+        let (storage, _) = LogStorage::open(&data_dir, identity, options).unwrap();
         let empty = Arc::new(Snapshot::new(identity.cluster));
-        let (applied_out, applied) = watch::channel(Applied::nothing(empty.clone()));
-        let outputs = (applied_out, watch::Sender::new(empty));
-        let history = History::new(folder.history_path(), identity.cluster);
+        let (applied_tx, applied) = watch::channel(AppliedState::initial(empty.clone()));
+        let outputs = (applied_tx, watch::Sender::new(empty));
+        let history = History::new(data_dir.history_path(), identity.cluster);
         let start = (identity.cluster, state);
         let machine = StateMachine::new(
             start,
             outputs,
             files.clone(),
-            storage.raise(),
-            (history, Supported::OWN),
+            storage.fatal_signal(),
+            (history, SupportedVersions::CURRENT),
         )
         .unwrap();
         Ok((temp, storage, Node { machine, files, applied }))
     }
 }
 
-/// What the first to apply these entries has of them.
-async fn node_with(members: &[&[u64]]) -> (TempDir, Node) {
-    let (temp, _, mut node) = Nodes.build().await.unwrap();
+/// Returns a new node that has applied the given membership entries.
+async fn node_with_memberships(members: &[&[u64]]) -> (TempDir, Node) {
+    let (temp, _, mut node) = NodeBuilder.build().await.unwrap();
     let entries = (1..).zip(members).map(|(index, ids)| {
         let ids: BTreeSet<u64> = ids.iter().copied().collect();
         let peers: BTreeMap<u64, Peer> = ids.iter().map(|id| (*id, Peer::default())).collect();
-        let payload = Payload::Membership(Membership::new(vec![ids], peers).unwrap());
+        let payload = Payload::Membership(MembershipConfig::new(vec![ids], peers).unwrap());
         Ok((Entry { log_id: log_id(1, index), payload }, None))
     });
     node.apply(futures::stream::iter(entries.collect::<Vec<_>>())).await.unwrap();
     (temp, node)
 }
 
-/// A version that knows nothing of numbers that were used sends a snapshot.
+/// The sender stands in for an older release that does not track used node IDs.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_that_knows_less_gives_no_number_back() {
-    let (_old, mut sender) = node_with(&[&[1, 2], &[1, 2], &[1, 2]]).await;
-    let (_new, mut receiver) = node_with(&[&[1, 2, 4], &[1, 2]]).await;
+async fn installing_snapshot_keeps_used_node_ids() {
+    let (_old, mut sender) = node_with_memberships(&[&[1, 2], &[1, 2], &[1, 2]]).await;
+    let (_new, mut receiver) = node_with_memberships(&[&[1, 2, 4], &[1, 2]]).await;
     sender.get_snapshot_builder().await.build_snapshot().await.unwrap();
     let sent = sender.get_current_snapshot().await.unwrap().unwrap();
     receiver.install_snapshot(&sent.meta, sent.snapshot).await.unwrap();
@@ -168,6 +171,6 @@ async fn a_snapshot_that_knows_less_gives_no_number_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn passes_the_suite_of_openraft() {
-    Suite::test_all(Nodes).await.unwrap();
+async fn passes_openraft_suite() {
+    Suite::test_all(NodeBuilder).await.unwrap();
 }

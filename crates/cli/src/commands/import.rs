@@ -1,0 +1,166 @@
+//! `higuma import`: copies meshes from a Kuma export or REST API.
+//!
+//! ```text
+//! documents ──plan──► entries ──server dry run──► outcomes ──one transaction per mesh──► results
+//! ```
+
+mod ca;
+mod entry;
+mod generated;
+mod plan;
+mod policies;
+#[cfg(test)]
+mod tests;
+
+use std::io::{IsTerminal as _, stdin};
+
+use higuma_model::{MAX_BULK_OPERATIONS, MAX_OPERATIONS, MAX_TRANSACTION_BYTES};
+use serde_json::{Value, json};
+
+use super::{Session, at_version};
+use crate::args::ImportArgs;
+use crate::client::trust::{Token, Trust};
+use crate::client::{CallError, Request};
+use crate::failure::Failure;
+use crate::manifest;
+use crate::output::{self, Format, confirm, note, print};
+use entry::{Entry, Outcome};
+use plan::{Plan, withhold};
+
+/// Prefix of the output of `kumactl export`.
+const EXPORT_HEADER: &str = "# Product: ";
+
+pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
+    let session = Session::open(&args.connection)?;
+    let mut plan = read(args).await?;
+    for entries in plan.meshes.values_mut() {
+        let preview =
+            send(&session, entries, |request| Ok(request.query("dry-run", "true"))).await?;
+        let warnings = preview.iter().filter_map(|body| body["advice"].as_array()).flatten();
+        plan.warnings.extend(warnings.filter_map(Value::as_str).map(str::to_owned));
+    }
+    plan.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
+    let count = plan.entries().filter(|entry| entry.is_written()).count();
+    let mut version = None;
+    if !args.dry_run && count > 0 {
+        if !args.yes && stdin().is_terminal() {
+            note(table(&plan));
+            if !confirm(
+                &format!("\nImport {count} resources?"),
+                "Run the command again with --yes",
+            )? {
+                return Err(Failure::error("nothing was changed"));
+            }
+        }
+        for (mesh, entries) in &mut plan.meshes {
+            let prepare = |request: Request| request.reason(args.audit.reason.clone()).idempotent();
+            let Some(response) = send(&session, entries, prepare).await? else { continue };
+            version = response["version"].as_u64();
+            let scope = if mesh.is_empty() { "zones" } else { &format!("mesh {mesh}") };
+            note(format!("imported {scope}{}", at_version(version)));
+        }
+    }
+    let printed = show(&plan, args);
+    let wrote_zone = plan.entries().any(|entry| entry.is_written() && entry.body["type"] == "Zone");
+    let propagated = args.waiting.until_propagated(&session, version, wrote_zone).await;
+    match (plan.check_complete(), propagated) {
+        (Err(incomplete), Err(wait_error)) => {
+            Err(Failure::error(format!("{incomplete}\n{wait_error}")))
+        }
+        (result, propagated) => result.and(propagated).and(printed),
+    }
+}
+
+async fn read(args: &ImportArgs) -> Result<Plan, Failure> {
+    let to_failure = |errors: Vec<String>| {
+        Failure::error(format!("{}\nNothing was imported.", errors.join("\n")))
+    };
+    let token = args.kuma_token_file.as_deref().map(Token::read).transpose();
+    let trust = Trust { token: token.map_err(Failure::usage)?, ca_file: args.kuma_ca_file.clone() };
+    let inputs = match manifest::fetch_from_kuma(&args.from, &trust)
+        .await
+        .map_err(|reason| to_failure(vec![reason]))?
+    {
+        Some(input) => vec![input],
+        None if trust != Trust::default() => {
+            return Err(Failure::usage(
+                "--kuma-token-file and --kuma-ca-file require the URL of Kuma's REST API",
+            ));
+        }
+        None => manifest::inputs(std::slice::from_ref(&args.from)).await.map_err(to_failure)?,
+    };
+    let sources = manifest::sources(inputs).map_err(to_failure)?;
+    let is_export = sources.iter().any(|source| source.text.starts_with(EXPORT_HEADER));
+    let documents = manifest::unvalidated(sources).map_err(to_failure)?;
+    Ok(Plan::new(documents, is_export && !args.assume_complete))
+}
+
+/// Sends one mesh as one transaction and returns the response. Returns `None` if there is nothing
+/// to write or the server rejects it; the reason is recorded in the entries.
+async fn send(
+    session: &Session,
+    entries: &mut [Entry],
+    prepare: impl Fn(Request) -> Result<Request, Failure>,
+) -> Result<Option<Value>, Failure> {
+    let written = entries.iter().filter(|entry| entry.is_written());
+    let operations: Vec<_> = written.map(|entry| json!({"put": entry.body})).collect();
+    let (count, body) = (operations.len(), json!({ "operations": operations }));
+    if count == 0 {
+        return Ok(None);
+    }
+    if count > MAX_BULK_OPERATIONS || body.to_string().len() > MAX_TRANSACTION_BYTES {
+        let cause = format!(
+            "the mesh exceeds one transaction ({MAX_BULK_OPERATIONS} resources, {MAX_TRANSACTION_BYTES} bytes): \
+             import it in parts, before any proxy joins"
+        );
+        withhold(entries, &cause);
+        return Ok(None);
+    }
+    let request = Request::post(&["_transactions"], body).query("strict", "true");
+    let request = if count > MAX_OPERATIONS { request.query("bulk", "true") } else { request };
+    let rejection = match session.client.send(&prepare(request)?).await {
+        Ok(response) => return Ok(Some(response.body)),
+        Err(CallError::Rejected(rejection)) => rejection,
+        Err(error) => return Err(error.into()),
+    };
+    let mut cause = rejection.detail;
+    for (index, entry) in entries.iter_mut().filter(|entry| entry.is_written()).enumerate() {
+        for (field, reason) in &rejection.fields {
+            let Some(field) = field.strip_prefix(&format!("operations[{index}].put")) else {
+                continue;
+            };
+            let field = field.strip_prefix('.').map(|field| format!("{field}: "));
+            entry.mark(Outcome::Rejected, field.unwrap_or_default() + reason);
+            cause = format!("{entry} was rejected");
+        }
+    }
+    withhold(entries, &cause);
+    Ok(None)
+}
+
+fn row(entry: &Entry) -> [String; 5] {
+    let reason = entry.reasons.join("; ");
+    [entry.outcome.name(), entry.kind(), entry.text("mesh"), entry.name(), &reason]
+        .map(str::to_owned)
+}
+
+fn table(plan: &Plan) -> String {
+    let rows: Vec<_> = plan.entries().map(|entry| row(entry).to_vec()).collect();
+    output::table(&["RESULT", "TYPE", "MESH", "NAME", "REASON"], &rows)
+}
+
+fn show(plan: &Plan, args: &ImportArgs) -> Result<(), Failure> {
+    if args.output == Format::Table {
+        print(table(plan))?;
+    } else {
+        let items = plan.entries().map(row).map(|[result, kind, mesh, name, reason]| {
+            json!({"result": result, "type": kind, "mesh": mesh, "name": name, "why": reason})
+        });
+        let report = json!({"resources": Vec::from_iter(items), "warnings": plan.warnings});
+        print(output::value(&report, args.output)?)?;
+    }
+    let counts = Outcome::ALL.map(|outcome| format!("{} {}", plan.count(outcome), outcome.name()));
+    let suffix = if args.dry_run { " (dry run: nothing was written)" } else { "" };
+    note(format!("\n{}{suffix}", counts.join(", ")));
+    Ok(())
+}

@@ -1,0 +1,133 @@
+//! A source resource and its import outcome.
+
+use std::fmt;
+
+use higuma_model::{DEFAULT_MESH, Kind, Scope, Timestamp, labels, parse_rfc3339};
+use serde_json::{Value, json};
+
+use crate::manifest::{Form, GLOBAL_SECRET, read_form};
+
+/// The import outcome of a resource. Later variants take precedence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Outcome {
+    Imported,
+    /// Imported with a modification that is reported to the user.
+    Changed,
+    /// Valid, but its mesh cannot be imported safely.
+    Withheld,
+    Rejected,
+    /// Not needed here, so nothing is lost.
+    Skipped,
+}
+
+impl Outcome {
+    pub(super) const ALL: [Self; 5] =
+        [Self::Imported, Self::Changed, Self::Withheld, Self::Rejected, Self::Skipped];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Imported => "imported",
+            Self::Changed => "changed",
+            Self::Withheld => "withheld",
+            Self::Rejected => "rejected",
+            Self::Skipped => "skipped",
+        }
+    }
+}
+
+pub(super) struct Entry {
+    /// The document in the universal format; always a JSON object. May hold a secret.
+    pub(super) body: Value,
+    /// The Kubernetes namespace.
+    pub(super) namespace: Option<String>,
+    pub(super) created: Option<Timestamp>,
+    pub(super) outcome: Outcome,
+    pub(super) reasons: Vec<String>,
+}
+
+impl Entry {
+    pub(super) fn new(document: Value) -> Self {
+        let metadata = &document["metadata"];
+        let namespace =
+            metadata.get("namespace").or_else(|| document["labels"].get("k8s.kuma.io/namespace"));
+        let created = metadata.get("creationTimestamp").or_else(|| document.get("creationTime"));
+        let mut entry = Self {
+            body: json!({"type": document["kind"], "name": metadata["name"]}),
+            namespace: namespace.and_then(Value::as_str).map(str::to_owned),
+            created: created.and_then(Value::as_str).and_then(parse_rfc3339),
+            outcome: Outcome::Imported,
+            reasons: Vec::new(),
+        };
+        let is_global_secret = document["type"] == GLOBAL_SECRET;
+        match read_form(document) {
+            _ if is_global_secret => entry.body["type"] = Kind::GlobalSecret.name().into(),
+            Form::Universal(body) | Form::Kubernetes(body) if body.is_object() => entry.body = body,
+            Form::Foreign(reason) => entry.mark(Outcome::Skipped, reason),
+            _ => entry.mark(Outcome::Rejected, "the document is not an object"),
+        }
+        let is_global = match entry.kind().parse::<Kind>() {
+            Ok(kind) => kind.scope() == Scope::Global,
+            Err(_) => matches!(entry.kind(), "HostnameGenerator" | "MeshInsight" | "ZoneEgress"),
+        };
+        if !is_global && entry.text("mesh").is_empty() && entry.is_written() {
+            entry.body["mesh"] = entry.label(labels::MESH).unwrap_or(DEFAULT_MESH).into();
+        }
+        entry
+    }
+
+    pub(super) fn text(&self, field: &str) -> &str {
+        self.body[field].as_str().unwrap_or_default()
+    }
+
+    pub(super) fn kind(&self) -> &str {
+        self.text("type")
+    }
+
+    pub(super) fn is(&self, kind: Kind) -> bool {
+        self.kind() == kind.name()
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.text("name")
+    }
+
+    /// Returns the mesh that the entry is imported with, or an empty string if it has none.
+    pub(super) fn mesh(&self) -> &str {
+        if self.is(Kind::Mesh) { self.name() } else { self.text("mesh") }
+    }
+
+    pub(super) fn label(&self, key: &str) -> Option<&str> {
+        self.body["labels"][key].as_str()
+    }
+
+    /// Returns whether this is a targetRef policy, even of an unsupported kind.
+    pub(super) fn has_target_ref(&self) -> bool {
+        ["targetRef", "from", "to", "rules"]
+            .iter()
+            .any(|field| self.body["spec"].get(field).is_some())
+    }
+
+    pub(super) fn is_shadow(&self) -> bool {
+        self.has_target_ref() && self.label(labels::EFFECT) == Some("shadow")
+    }
+
+    pub(super) fn is_written(&self) -> bool {
+        self.outcome <= Outcome::Changed
+    }
+
+    pub(super) fn mark(&mut self, outcome: Outcome, reason: impl Into<String>) {
+        if outcome > self.outcome {
+            self.outcome = outcome;
+            self.reasons.clear();
+        }
+        if outcome == self.outcome {
+            self.reasons.push(reason.into());
+        }
+    }
+}
+
+impl fmt::Display for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind(), self.name())
+    }
+}

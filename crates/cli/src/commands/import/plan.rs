@@ -1,0 +1,191 @@
+//! Import planning. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use higuma_model::{Author, Document, Kind, UnknownKind, check, is_internal_secret, labels};
+use serde_json::Value;
+
+use super::entry::{Entry, Outcome};
+use super::{ca, generated, policies};
+use crate::failure::Failure;
+
+/// `kumactl export` reads only the first page of each kind in a mesh.
+const EXPORT_PAGE_SIZE: usize = 100;
+
+pub(super) struct Plan {
+    /// The entries of each mesh, with the Mesh first. Those outside any mesh have the empty name.
+    pub(super) meshes: BTreeMap<String, Vec<Entry>>,
+    pub(super) warnings: Vec<String>,
+    /// The source probably lacks resources.
+    truncated: bool,
+}
+
+impl Plan {
+    /// Builds the plan. With `check_export`, also detects resources that `kumactl export` silently
+    /// omits.
+    pub(super) fn new(documents: Vec<Value>, check_export: bool) -> Self {
+        let mut plan = Self { meshes: BTreeMap::new(), warnings: Vec::new(), truncated: false };
+        if check_export && documents.iter().any(|document| document.get("apiVersion").is_some()) {
+            let warning = "kumactl's Kubernetes format drops labels, so shadow policies will be enforced: import \
+                           Kuma's URL, or export with --format universal";
+            plan.warnings.push(warning.to_owned());
+        }
+        let mut entries: Vec<_> = documents.into_iter().map(Entry::new).collect();
+        if entries.iter().any(Entry::is_from_global) {
+            let warning = "the source is a federated zone, which lacks the policies of other zones: import from \
+                           Kuma's global control plane instead";
+            plan.warnings.push(warning.to_owned());
+        }
+        let standalone = policies::is_standalone(&entries);
+        entries.sort_by_key(|entry| !entry.is(Kind::Mesh));
+        for entry in entries {
+            plan.meshes.entry(entry.mesh().to_owned()).or_default().push(entry);
+        }
+        for entries in plan.meshes.values_mut() {
+            plan_mesh(entries, standalone);
+        }
+        if check_export {
+            plan.check_export();
+        }
+        plan
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.meshes.values().flatten()
+    }
+
+    pub(super) fn count(&self, outcome: Outcome) -> usize {
+        self.entries().filter(|entry| entry.outcome == outcome).count()
+    }
+
+    /// Fails if any resource was omitted or no resources were found.
+    pub(super) fn check_complete(&self) -> Result<(), Failure> {
+        let (rejected, withheld) = (self.count(Outcome::Rejected), self.count(Outcome::Withheld));
+        if rejected + withheld > 0 {
+            let lost = self
+                .meshes
+                .iter()
+                .filter(|(mesh, group)| !mesh.is_empty() && !group.iter().any(Entry::is_written));
+            let lost: String =
+                lost.map(|(mesh, _)| format!("\nMesh {mesh} was not imported.")).collect();
+            Err(Failure::error(format!(
+                "the import is incomplete: {rejected} rejected, {withheld} withheld{lost}"
+            )))
+        } else if !self.entries().any(Entry::is_written) {
+            Err(Failure::error("found nothing to import: check the file or URL"))
+        } else if self.truncated {
+            Err(Failure::error("the export is probably incomplete: see the warnings above"))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn check_export(&mut self) {
+        const REASON: &str = "the export probably lacks permissions";
+        if !self.entries().any(Entry::has_target_ref) {
+            let warning = "the export has no targetRef policies, which kumactl omits by default: export with \
+                           --profile federation-with-policies, or pass --assume-complete";
+            self.warnings.push(warning.to_owned());
+            self.truncated = true;
+            // Without a TrafficPermission the mesh denies every call, so no denial is lost.
+            let allows = |group: &&mut Vec<Entry>| {
+                group.iter().any(|entry| entry.is(Kind::TrafficPermission))
+            };
+            self.meshes.values_mut().filter(allows).for_each(|group| withhold(group, REASON));
+        }
+        for (mesh, entries) in &mut self.meshes {
+            let mut kinds = BTreeMap::<&str, Vec<&Entry>>::new();
+            entries.iter().for_each(|entry| kinds.entry(entry.kind()).or_default().push(entry));
+            kinds.retain(|_, group| {
+                group.len() == EXPORT_PAGE_SIZE
+                    && group.iter().any(|entry| entry.outcome != Outcome::Skipped)
+            });
+            self.truncated |= !kinds.is_empty();
+            self.warnings.extend(kinds.keys().map(|kind| {
+                format!(
+                    "mesh {mesh} has exactly {EXPORT_PAGE_SIZE} resources of kind {kind}, where kumactl stops exporting: \
+                     import Kuma's URL, or pass --assume-complete"
+                )
+            }));
+            if kinds.keys().any(|kind| restricts_access(kind, entries)) {
+                withhold(entries, REASON);
+            }
+        }
+    }
+}
+
+fn plan_mesh(entries: &mut [Entry], standalone: bool) {
+    ca::preserve(entries);
+    for entry in entries.iter_mut().filter(|entry| entry.is_written()) {
+        match generated::skip_reason(entry) {
+            Some(reason) => entry.mark(Outcome::Skipped, reason),
+            None => validate(entry),
+        }
+    }
+    policies::preserve(entries, standalone);
+    let mut seen = BTreeSet::new();
+    for entry in entries.iter_mut().filter(|entry| entry.is_written()) {
+        if let Some(Value::Object(entry_labels)) = entry.body.get_mut("labels") {
+            let computed = [labels::DISPLAY_NAME, labels::ENV, labels::ORIGIN, labels::ZONE];
+            entry_labels.retain(|key, _| !computed.contains(&key.as_str()));
+        }
+        if !seen.insert(entry.to_string()) {
+            entry.mark(Outcome::Rejected, "the name occurs twice in this mesh: rename one");
+        }
+    }
+    let mut rejected =
+        entries.iter().filter(|entry| entry.outcome == Outcome::Rejected && !entry.is_shadow());
+    if let Some(lost) = rejected.find(|entry| restricts_access(entry.kind(), entries)) {
+        let reason = format!("{lost} was rejected");
+        withhold(entries, &reason);
+    }
+}
+
+fn validate(entry: &mut Entry) {
+    let checked = Document::parse(entry.body.clone()).and_then(|document| {
+        let is_reserved = document.kind == Kind::Secret && is_internal_secret(&document.key());
+        if is_reserved || document.kind.info().author == Author::ControlPlane {
+            entry.mark(Outcome::Rejected, "reserved for the control plane");
+            return Ok(Vec::new());
+        }
+        Ok(check(&document, true)?.warnings)
+    });
+    match checked {
+        Ok(warnings) => {
+            warnings.into_iter().for_each(|reason| entry.mark(Outcome::Changed, reason))
+        }
+        Err(violations) => {
+            violations.iter().for_each(|reason| entry.mark(Outcome::Rejected, reason.to_string()))
+        }
+    }
+}
+
+/// Returns whether omitting a resource of this kind could open up the mesh. Even an allow-only
+/// permission can deny traffic, because it replaces less specific ones.
+fn restricts_access(kind: &str, mesh: &[Entry]) -> bool {
+    let is_strict = |entry: &Entry| {
+        let mtls = &entry.body["mtls"];
+        let mut backends = mtls["backends"].as_array().into_iter().flatten();
+        backends.any(|backend| {
+            backend["name"] == mtls["enabledBackend"]
+                && (backend["mode"].is_null() || backend["mode"] == "STRICT")
+        })
+    };
+    match kind {
+        "Mesh"
+        | "MeshIdentity"
+        | "MeshTrafficPermission"
+        | "TrafficPermission"
+        | "MeshOPA"
+        | "OPAPolicy" => true,
+        "MeshTLS" => !mesh.first().is_some_and(is_strict),
+        _ => matches!(kind.parse::<Kind>(), Err(UnknownKind::Unknown { .. })),
+    }
+}
+
+/// Excludes all resources of a mesh from the import.
+pub(super) fn withhold(entries: &mut [Entry], reason: &str) {
+    for entry in entries.iter_mut().filter(|entry| entry.is_written()) {
+        entry.mark(Outcome::Withheld, reason);
+    }
+}

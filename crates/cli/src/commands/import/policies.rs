@@ -1,0 +1,179 @@
+//! Preserves the scope and precedence of policies. In Kuma, both depend on metadata that an import
+//! cannot set: the zone, namespace and creation time.
+
+use std::collections::BTreeSet;
+
+use higuma_model::spec::{Selector, TrafficPermission};
+use higuma_model::{Kind, Labels, hashed_name, labels, unhashed_name};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::entry::{Entry, Outcome};
+use crate::manifest::SYSTEM_NAMESPACE;
+
+const ROLE: &str = "kuma.io/policy-role";
+
+impl Entry {
+    /// Returns the name without the namespace that Kuma's REST API appends on Kubernetes.
+    fn local_name(&self) -> &str {
+        let stripped = |namespace: &str| self.name().strip_suffix(namespace)?.strip_suffix('.');
+        self.namespace.as_deref().and_then(stripped).unwrap_or_else(|| self.name())
+    }
+
+    /// Returns the user-assigned name, which determines policy order.
+    fn original_name(&self) -> &str {
+        let name = self.local_name();
+        self.label(labels::DISPLAY_NAME).or_else(|| unhashed_name(name)).unwrap_or(name)
+    }
+
+    fn is_synced_copy(&self) -> bool {
+        unhashed_name(self.local_name()).is_some()
+    }
+
+    fn is_from_zone(&self) -> bool {
+        // The Kubernetes format drops the labels, but the zone is also part of the hash.
+        let hashed_with_zone = self.is_synced_copy()
+            && self.label(labels::DISPLAY_NAME).is_none()
+            && self.local_name() != hashed_name(self.mesh(), self.original_name(), &Labels::new());
+        hashed_with_zone
+            || self.label(labels::ZONE).is_some()
+            || self.label(labels::ORIGIN) == Some("zone")
+    }
+
+    pub(super) fn is_from_global(&self) -> bool {
+        self.is_synced_copy() && !self.is_from_zone()
+    }
+
+    fn only_denies(&self) -> bool {
+        let items = |field: &str| self.body["spec"][field].as_array().into_iter().flatten();
+        let lacks = |rule: &Value, list: &str| rule["default"][list].get(0).is_none();
+        self.is(Kind::MeshTrafficPermission)
+            && items("from")
+                .all(|item| matches!(item["default"]["action"].as_str(), Some("Deny" | "DENY")))
+            && items("rules").all(|rule| lacks(rule, "allow") && lacks(rule, "allowWithShadowDeny"))
+    }
+
+    fn target_kind(&self) -> &str {
+        self.body["spec"]["targetRef"]["kind"].as_str().unwrap_or("Mesh")
+    }
+}
+
+/// Returns whether the source is a standalone zone, whose policies apply to the entire mesh.
+pub(super) fn is_standalone(entries: &[Entry]) -> bool {
+    let declared = entries.iter().filter(|entry| entry.is(Kind::Zone)).map(Entry::name);
+    let zones: BTreeSet<_> =
+        entries.iter().filter_map(|entry| entry.label(labels::ZONE)).chain(declared).collect();
+    let federated =
+        |entry: &Entry| entry.is_synced_copy() || entry.label(labels::ORIGIN) == Some("global");
+    zones.len() <= 1 && !entries.iter().any(federated)
+}
+
+/// Restores the original names in one mesh and rejects policies whose meaning would change.
+pub(super) fn preserve(entries: &mut [Entry], standalone: bool) {
+    // In a federated zone, every resource that is not a synced copy is local, even without labels.
+    let at_zone = entries.iter().any(Entry::is_from_global);
+    let from_zone = |entry: &Entry| entry.is_from_zone() || at_zone && !entry.is_synced_copy();
+    let zonal: Vec<bool> = entries.iter().map(from_zone).collect();
+    for (entry, zonal) in entries.iter_mut().zip(&zonal) {
+        let is_legacy = entry.is(Kind::TrafficPermission) || entry.is(Kind::TrafficRoute);
+        // Zones may use the same name, so their copies keep the hash.
+        if (is_legacy || entry.has_target_ref()) && (standalone || !zonal) {
+            entry.body["name"] = entry.original_name().into();
+        }
+    }
+    let mut marks = ties(entries);
+    let enforced =
+        |entry: &Entry| entry.is_written() && entry.has_target_ref() && !entry.is_shadow();
+    for (index, entry) in entries.iter().enumerate().filter(|(_, entry)| enforced(entry)) {
+        let global =
+            entries.iter().zip(&zonal).filter(|(other, zonal)| !**zonal && enforced(other));
+        if let Some(reason) = check_namespace_scope(entry) {
+            marks.push((index, Outcome::Rejected, reason));
+        } else if zonal[index]
+            && let Some((outcome, reason)) =
+                check_zone_scope(entry, global.map(|(other, _)| other), standalone)
+        {
+            marks.push((index, outcome, reason));
+        }
+    }
+    marks.into_iter().for_each(|(index, outcome, reason)| entries[index].mark(outcome, reason));
+}
+
+fn check_namespace_scope(policy: &Entry) -> Option<String> {
+    let namespace = policy.namespace.as_deref()?;
+    let is_system =
+        policy.label(ROLE).map_or(namespace == SYSTEM_NAMESPACE, |role| role == "system");
+    (!is_system).then(|| {
+        format!(
+            "it belongs to namespace {namespace}, and would apply to the whole mesh here: narrow its targetRef, and \
+             label it {ROLE}: system"
+        )
+    })
+}
+
+fn check_zone_scope<'a>(
+    policy: &Entry,
+    mut global: impl Iterator<Item = &'a Entry>,
+    standalone: bool,
+) -> Option<(Outcome, String)> {
+    let zone = policy
+        .label(labels::ZONE)
+        .map_or_else(|| "one zone".to_owned(), |zone| format!("zone {zone}"));
+    if !standalone && !policy.only_denies() {
+        let reason = format!(
+            "it applies only in {zone}, and would apply everywhere here: rewrite it as a global policy whose \
+             targetRef selects kuma.io/zone"
+        );
+        return Some((Outcome::Rejected, reason));
+    }
+    // In Kuma a zone's policy overrides a global one. Here the first name would win instead.
+    let overrides = |other: &&Entry| {
+        (other.kind(), other.target_kind()) == (policy.kind(), policy.target_kind())
+            && other.name() < policy.name()
+            && !(other.only_denies() && policy.only_denies())
+    };
+    if let Some(other) = global.find(overrides) {
+        let reason =
+            format!("as a policy of {zone} it overrides {other}: rename it to sort before that");
+        return Some((Outcome::Rejected, reason));
+    }
+    (!standalone)
+        .then(|| (Outcome::Changed, format!("deny policy from {zone} now applies in all zones")))
+}
+
+/// Finds legacy policies that would win a tie only after the import. The newest of equally specific
+/// policies wins, but imported policies have the same age, so the first name wins.
+fn ties(entries: &[Entry]) -> Vec<(usize, Outcome, String)> {
+    let tie = |a: &[Selector], b: &[Selector]| a.iter().any(|a| b.iter().any(|b| a.ties_with(b)));
+    let mut marks = Vec::new();
+    for kind in [Kind::TrafficPermission, Kind::TrafficRoute] {
+        let policies =
+            entries.iter().enumerate().filter(|(_, entry)| entry.is(kind) && entry.is_written());
+        // A route has the same selectors as a permission.
+        let policies = policies.filter_map(|(index, entry)| {
+            Some((index, entry, TrafficPermission::deserialize(&entry.body).ok()?))
+        });
+        let policies: Vec<_> = policies.collect();
+        for (index, older, selectors) in &policies {
+            let displaced = policies.iter().find(|(_, newer, other)| {
+                newer.created > older.created
+                    && newer.name() > older.name()
+                    && tie(&selectors.destinations, &other.destinations)
+                    && match kind {
+                        Kind::TrafficPermission => selectors.sources != other.sources,
+                        _ => {
+                            tie(&selectors.sources, &other.sources)
+                                && older.body["conf"] != newer.body["conf"]
+                        }
+                    }
+            });
+            if let Some((_, newer, _)) = displaced {
+                let reason = format!(
+                    "in Kuma the newer {newer} overrides it: delete it, or rename it to sort after that"
+                );
+                marks.push((*index, Outcome::Rejected, reason));
+            }
+        }
+    }
+    marks
+}

@@ -1,0 +1,115 @@
+use higuma_model::{Labels, hashed_name};
+
+use super::Outcome::{Changed, Imported, Rejected, Skipped, Withheld};
+use super::*;
+
+fn mesh(mode: &str) -> Value {
+    let conf = json!({"cert": {"secret": "cert"}, "key": {"secret": "key"}});
+    let backend = json!({"name": "ca", "type": "provided", "mode": mode, "conf": conf});
+    json!({"type": "Mesh", "name": "m", "mtls": {"enabledBackend": "ca", "backends": [backend]}})
+}
+
+fn resource(kind: &str, name: &str, spec: Value) -> Value {
+    json!({"type": kind, "mesh": "m", "name": name, "spec": spec})
+}
+
+fn permission(name: &str, action: &str, labels: Value) -> Value {
+    let from = json!([{"targetRef": {"kind": "Mesh"}, "default": {"action": action}}]);
+    let mut permission = resource("MeshTrafficPermission", name, json!({ "from": from }));
+    permission["labels"] = labels;
+    permission
+}
+
+fn legacy(name: &str, source: &str, year: u32) -> Value {
+    json!({"type": "TrafficPermission", "mesh": "m", "name": name,
+        "creationTime": format!("{year}-01-01T00:00:00Z"),
+        "sources": [{"match": {"kuma.io/service": source}}],
+        "destinations": [{"match": {"kuma.io/service": "api"}}]})
+}
+
+fn plan(documents: &[Value], check_export: bool) -> Plan {
+    Plan::new([&[mesh("STRICT")], documents].concat(), check_export)
+}
+
+/// Returns the outcome of the Mesh, followed by those of the documents.
+fn outcomes(documents: &[Value]) -> Vec<Outcome> {
+    plan(documents, false).entries().map(|entry| entry.outcome).collect()
+}
+
+#[test]
+fn imports_standalone_zone_policies() {
+    let labels = json!({"kuma.io/zone": "default", "kuma.io/origin": "zone", "team": "shop"});
+    let zone = json!({"type": "Zone", "name": "default"});
+    let plan = plan(&[permission("a", "Allow", labels), zone], false);
+    assert!(plan.check_complete().is_ok() && plan.count(Skipped) == 1);
+    assert_eq!(plan.meshes["m"][1].body["labels"], json!({"team": "shop"}));
+}
+
+#[test]
+fn zone_scoped_policy_never_widens_access() {
+    let east = Labels::from([("kuma.io/zone".into(), "east".into())]);
+    // The Kubernetes format has no labels.
+    for labels in [json!(east), json!({})] {
+        let zone_policy =
+            |name, action| permission(&hashed_name("m", name, &east), action, labels.clone());
+        let with_allow = |other| outcomes(&[permission("b", "Allow", json!({})), other]);
+        assert_eq!(with_allow(zone_policy("a", "Deny")), [Imported, Imported, Changed]);
+        assert_eq!(with_allow(zone_policy("c", "Deny")), [Withheld, Withheld, Rejected]);
+        assert_eq!(with_allow(zone_policy("a", "Allow")), [Withheld, Withheld, Rejected]);
+    }
+}
+
+#[test]
+fn withholds_mesh_that_would_lose_denial_or_mtls() {
+    let namespace =
+        json!({"k8s.kuma.io/namespace": "shop", "kuma.io/policy-role": "workload-owner"});
+    for lost in [
+        permission("b", "Forbid", json!({})),
+        permission("a", "Deny", json!({})),
+        permission("b", "Allow", namespace),
+        resource("MeshIdentity", "b", json!({})),
+        resource("MeshTraficPermission", "b", json!({})),
+    ] {
+        let documents = [permission("a", "Allow", json!({})), lost.clone()];
+        assert_eq!(outcomes(&documents), [Withheld, Withheld, Rejected], "{lost}");
+    }
+    for (mode, expected) in [("STRICT", Imported), ("PERMISSIVE", Withheld)] {
+        let plan = Plan::new(vec![mesh(mode), resource("MeshTLS", "strict", json!({}))], false);
+        assert!(
+            plan.meshes["m"][0].outcome == expected && plan.check_complete().is_err(),
+            "{mode}"
+        );
+    }
+}
+
+#[test]
+fn overridden_legacy_permission_does_not_take_effect() {
+    assert_eq!(
+        outcomes(&[legacy("a", "*", 2024), legacy("b", "web", 2025)]),
+        [Withheld, Rejected, Withheld]
+    );
+    assert_eq!(outcomes(&[legacy("b", "*", 2024), legacy("a", "web", 2025)]), [Imported; 3]);
+}
+
+#[test]
+fn only_unmodified_defaults_are_skipped() {
+    let mut limits =
+        resource("MeshCircuitBreaker", "mesh-circuit-breaker-all-m", generated::default_limits());
+    assert_eq!(outcomes(&[limits.clone()]), [Imported, Skipped]);
+    assert!(Plan::new(vec![limits.clone()], false).check_complete().is_err(), "nothing was found");
+    let kubernetes = json!({"apiVersion": "kuma.io/v1alpha1", "kind": limits["type"], "mesh": "m",
+        "metadata": {"name": limits["name"]}, "spec": limits["spec"]});
+    assert_eq!(outcomes(&[kubernetes]), [Imported, Skipped]);
+    limits["spec"]["to"][0]["default"]["connectionLimits"]["maxRetries"] = 1.into();
+    assert_eq!(outcomes(&[limits]), [Imported, Rejected]);
+}
+
+#[test]
+fn withholds_export_that_may_lack_permissions() {
+    let page: Vec<_> = (0..100).map(|n| permission(&format!("p{n}"), "Allow", json!({}))).collect();
+    assert!(plan(&page[1..], true).check_complete().is_ok());
+    for documents in [page, vec![legacy("all", "*", 2025)]] {
+        assert_eq!(plan(&documents, true).count(Withheld), documents.len() + 1);
+        assert!(plan(&documents, false).check_complete().is_ok());
+    }
+}

@@ -1,0 +1,235 @@
+//! `higuma cluster add`, `replace` and `remove`. A new node joins as a learner and is promoted once
+//! it has caught up. The leader performs each step, and each step is idempotent.
+
+use std::time::Duration;
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::Session;
+use crate::args::{AddArgs, RemoveArgs, ReplaceArgs};
+use crate::client::{CallError, Client, Request};
+use crate::failure::{Exit, Failure};
+use crate::output::{note, print};
+
+/// Maximum lag, in log entries, at which promotion is requested. The leader's limit is 1,000.
+const MAX_PROMOTION_LAG: u64 = 500;
+
+/// Interval between checks of the learner's progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Minimum interval between progress messages.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) async fn add(args: &AddArgs) -> Result<(), Failure> {
+    let client = Session::open(&args.connection)?.client;
+    let before = voters(&fetch_status(&client).await?);
+    let node = NewNode { id: args.id, address: &args.address, replaces: None };
+    node.join(&client, args.timeout).await?;
+    print(format!(
+        "node {} is now a voter: {}",
+        args.id,
+        describe_quorum(voters(&fetch_status(&client).await?).len())
+    ))?;
+    if let [only] = before[..] {
+        note(format!(
+            "next: start node {only} with --join instead of --members from now on. With a \
+             single-node --members list and an empty data directory, it would bootstrap a \
+             separate cluster"
+        ));
+    }
+    print_addition_hint(args.id);
+    Ok(())
+}
+
+pub(super) async fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
+    let client = Session::open(&args.connection)?.client;
+    let ReplaceArgs { old, with, .. } = *args;
+    let before = fetch_status(&client).await?;
+    if member(&before, old).is_none() && member(&before, with).is_none() {
+        return Err(Failure::error(format!(
+            "node {old} is not a member; run `higuma cluster status` to list the members"
+        )));
+    }
+    let node = NewNode { id: with, address: &args.address, replaces: Some(old) };
+    node.join(&client, args.timeout).await?;
+    let quorum =
+        describe_quorum(remaining_voters(&before, old).filter(|id| *id != with).count() + 1);
+    print(format!("node {with} replaced node {old} as a voter: {quorum}"))?;
+    print_removal_hint(old);
+    print_addition_hint(with);
+    Ok(())
+}
+
+pub(super) async fn remove(args: &RemoveArgs) -> Result<(), Failure> {
+    let client = Session::open(&args.connection)?.client;
+    let before = fetch_status(&client).await?;
+    let mut request = Request::get(&["_cluster", "members", &args.id.to_string()]);
+    request.method = Method::DELETE;
+    match client.send(&request).await {
+        Ok(_) => {}
+        // An earlier attempt already removed the node.
+        Err(CallError::Rejected(rejection))
+            if rejection.retried && member(&fetch_status(&client).await?, args.id).is_none() => {}
+        Err(error) => return Err(error.into()),
+    }
+    print(format!(
+        "node {} removed: {}",
+        args.id,
+        describe_quorum(remaining_voters(&before, args.id).count())
+    ))?;
+    print_removal_hint(args.id);
+    Ok(())
+}
+
+/// A node that is joining the cluster.
+struct NewNode<'a> {
+    id: u64,
+    address: &'a str,
+    replaces: Option<u64>,
+}
+
+impl NewNode<'_> {
+    async fn join(&self, client: &Client, timeout: Duration) -> Result<(), Failure> {
+        if self.has_joined(&fetch_status(client).await?) {
+            return Ok(());
+        }
+        let body = json!({"id": self.id, "address": self.address, "replaces": self.replaces});
+        client.send(&Request::post(&["_cluster", "members"], body)).await?;
+        print(format!("node {} at {} added as a learner", self.id, self.address))?;
+        self.catch_up(client, timeout).await?;
+        let body = json!({"replaces": self.replaces});
+        let id = self.id.to_string();
+        let promoted =
+            client.send(&Request::post(&["_cluster", "members", &id, "vote"], body)).await;
+        promoted.map(drop).map_err(|error| {
+            let Failure { exit, message } = error.into();
+            Failure::new(exit, format!("{message}\n{}", self.resume_hint()))
+        })
+    }
+
+    /// Returns whether an earlier run already completed the change.
+    fn has_joined(&self, cluster: &Value) -> bool {
+        let replaced = self.replaces.is_none_or(|old| member(cluster, old).is_none());
+        let is_voter = |node: &Value| node["votes"] == true && node["address"] == self.address;
+        replaced && member(cluster, self.id).is_some_and(is_voter)
+    }
+
+    async fn catch_up(&self, client: &Client, timeout: Duration) -> Result<(), Failure> {
+        let (started, mut last_report) = (Instant::now(), None);
+        loop {
+            let cluster = fetch_status(client).await?;
+            let learner = member(&cluster, self.id);
+            let lag = learner.and_then(|member| member["lag"].as_u64());
+            if lag.is_some_and(|lag| lag <= MAX_PROMOTION_LAG) {
+                return Ok(());
+            }
+            let progress = match (lag, learner.and_then(|member| member["error"].as_str())) {
+                (Some(lag), _) => format!("node {} is {lag} entries behind", self.id),
+                (None, Some(reason)) => {
+                    format!("node {} is not responding yet ({reason})", self.id)
+                }
+                (None, None) => format!("node {} is not a member yet", self.id),
+            };
+            if started.elapsed() >= timeout {
+                let reason = format!("node did not catch up within {timeout:.0?}: {progress}");
+                return Err(Failure::new(
+                    Exit::Unavailable,
+                    format!("{reason}\n{}", self.resume_hint()),
+                ));
+            }
+            if last_report
+                .is_none_or(|last_report: Instant| last_report.elapsed() >= PROGRESS_INTERVAL)
+            {
+                note(progress);
+                last_report = Some(Instant::now());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns instructions for resuming or canceling an incomplete join.
+    fn resume_hint(&self) -> String {
+        format!(
+            "Node {} remains a learner. Run the command again to resume, or `higuma cluster \
+             remove {}` to cancel.",
+            self.id, self.id
+        )
+    }
+}
+
+async fn fetch_status(client: &Client) -> Result<Value, Failure> {
+    Ok(client.send(&Request::get(&["_cluster"])).await?.body)
+}
+
+fn members(cluster: &Value) -> impl Iterator<Item = &Value> {
+    cluster["members"].as_array().into_iter().flatten()
+}
+
+fn member(cluster: &Value, id: u64) -> Option<&Value> {
+    members(cluster).find(|member| member["id"] == id)
+}
+
+fn voters(cluster: &Value) -> Vec<u64> {
+    let voters = members(cluster).filter(|member| member["votes"] == true);
+    voters.filter_map(|member| member["id"].as_u64()).collect()
+}
+
+/// Returns the voters that remain after a removal. Uses the earlier status, because a new request
+/// could reach the removed node, which does not learn of the change.
+fn remaining_voters(before: &Value, removed: u64) -> impl Iterator<Item = u64> {
+    voters(before).into_iter().filter(move |id| *id != removed)
+}
+
+/// Describes the quorum size and fault tolerance of a cluster.
+fn describe_quorum(voters: usize) -> String {
+    let even_hint = match voters % 2 {
+        0 => format!(
+            ". This tolerates no more failures than a cluster of {}; add or remove a node",
+            voters - voters.min(1)
+        ),
+        _ => String::new(),
+    };
+    match voters {
+        1 => "1 voter, no fault tolerance".to_owned(),
+        _ => {
+            format!("{voters} voters, quorum is {}{even_hint}", voters / 2 + 1)
+        }
+    }
+}
+
+fn print_removal_hint(id: u64) {
+    note(format!(
+        "next: node {id} exits automatically if it is still running. Disable its service \
+         and delete its data directory. Its ID cannot be reused"
+    ));
+}
+
+fn print_addition_hint(id: u64) {
+    note(format!(
+        "next: add node {id} to HIGUMA_SERVER, your contexts and each zone's --global. The \
+         other nodes' --members can stay unchanged"
+    ));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn describes_quorum() {
+        let members = [(1, true), (2, true), (3, true), (9, false)];
+        let members = members.map(|(id, is_voter)| json!({"id": id, "votes": is_voter}));
+        let cluster = json!({"members": members});
+        assert_eq!(remaining_voters(&cluster, 1).collect::<Vec<_>>(), [2, 3]);
+        assert_eq!(remaining_voters(&cluster, 9).count(), 3);
+        assert_eq!(describe_quorum(1), "1 voter, no fault tolerance");
+        assert_eq!(describe_quorum(3), "3 voters, quorum is 2");
+        assert_eq!(
+            describe_quorum(4),
+            "4 voters, quorum is 3. This tolerates no more failures than a cluster of 3; \
+             add or remove a node"
+        );
+    }
+}

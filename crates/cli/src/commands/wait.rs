@@ -1,0 +1,288 @@
+//! `higuma wait` and the `--wait` flag: wait for a change to propagate.
+
+mod status;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use higuma_model::printable_lines;
+use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use serde_json::{Map, Value, json};
+use tokio::time::Instant;
+
+use super::Session;
+use crate::args::{WaitArgs, WaitFlags, WaitTarget};
+use crate::client::{CallError, Client, Request};
+use crate::failure::{Exit, Failure};
+use crate::output::{self, Format, note, print};
+use status::{Progress, State, Tracker, ZoneStatus};
+
+/// Interval between progress requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Maximum number of zone progress bars shown at a time.
+const MAX_BARS: usize = 10;
+
+/// Maximum number of zones listed in the result.
+const MAX_LISTED: usize = 20;
+
+pub(crate) async fn wait(args: &WaitArgs) -> Result<(), Failure> {
+    let client = Session::open(&args.connection)?.client;
+    let latest = latest_version(&client).await?;
+    let version = args.version.unwrap_or(latest);
+    if version > latest {
+        let text = format!("version {version} does not exist yet; the latest is {latest}");
+        return Err(Failure::error(text));
+    }
+    let result = poll_until_settled(&client, (args.target, None), version, args.timeout).await?;
+    match args.output {
+        Format::Table => {}
+        format => print(output::value(&result.to_json(), format)?)?,
+    }
+    let summary = result.summary()?;
+    if args.output == Format::Table { print(summary) } else { Ok(()) }
+}
+
+/// Returns the current version of the server's store.
+async fn latest_version(client: &Client) -> Result<u64, Failure> {
+    let version = client.send(&Request::get(&["zones"]).query("size", "1")).await?.version;
+    version.ok_or_else(|| Failure::new(Exit::Unconfirmed, "the server did not report its version"))
+}
+
+impl WaitFlags {
+    /// With `--wait`, waits for everything that is stored so far.
+    pub(super) async fn until_current(&self, client: &Client) -> Result<(), Failure> {
+        if self.wait.is_some() { self.confirm(client, None).await } else { Ok(()) }
+    }
+
+    /// Waits until a revoked token is rejected. Every replica accepts tokens, even one that has no proxies.
+    pub(super) async fn until_revoked(&self, client: &Client) -> Result<(), Failure> {
+        Self { wait: self.wait.map(|_| WaitTarget::Zones), ..*self }.confirm(client, None).await
+    }
+
+    /// With `--wait`, waits for all stored changes in every zone other than `except`. Otherwise
+    /// prints that delivery is unconfirmed.
+    pub(super) async fn confirm(
+        &self,
+        client: &Client,
+        except: Option<&str>,
+    ) -> Result<(), Failure> {
+        let Some(target) = self.wait else {
+            note(
+                "the change is stored and propagates to zones asynchronously; use --wait to \
+                 confirm delivery",
+            );
+            return Ok(());
+        };
+        let version = latest_version(client).await.map_err(|reason| {
+            let text = format!("the change is stored, but its delivery is unknown: {reason}");
+            Failure::new(Exit::Unconfirmed, text)
+        })?;
+        note(poll_until_settled(client, (target, except), version, self.timeout).await?.summary()?);
+        Ok(())
+    }
+
+    /// With `--wait`, waits for the change at `version`. Writing a Zone also stores revocation
+    /// lists at later versions, so `wrote_zone` waits for those too.
+    pub(super) async fn until_propagated(
+        &self,
+        session: &Session,
+        version: Option<u64>,
+        wrote_zone: bool,
+    ) -> Result<(), Failure> {
+        let (Some(target), Some(version)) = (self.wait, version) else { return Ok(()) };
+        if wrote_zone {
+            return self.until_current(&session.client).await;
+        }
+        let result =
+            poll_until_settled(&session.client, (target, None), version, self.timeout).await?;
+        note(result.summary()?);
+        Ok(())
+    }
+}
+
+/// Waits until the proxies in all other zones have `version`. Returns a line per skipped zone.
+///
+/// # Errors
+/// See [`WaitResult::summary`].
+pub(super) async fn until_other_zones_apply(
+    client: &Client,
+    zone: &str,
+    version: u64,
+    timeout: Duration,
+) -> Result<String, Failure> {
+    let result =
+        poll_until_settled(client, (WaitTarget::Proxies, Some(zone)), version, timeout).await?;
+    result.summary()?;
+    Ok(result.caveats())
+}
+
+/// The propagation status of a change when the wait ended.
+struct WaitResult {
+    target: WaitTarget,
+    version: u64,
+    statuses: Vec<ZoneStatus>,
+    elapsed: Duration,
+}
+
+async fn fetch_progress(client: &Client) -> Result<Progress, CallError> {
+    let body = client.send(&Request::get(&["_progress"])).await?.body;
+    // An unparsable response comes from a different release.
+    Ok(serde_json::from_value(body).unwrap_or_default())
+}
+
+/// Polls until every zone other than `except` has the version, or the timeout expires.
+async fn poll_until_settled(
+    client: &Client,
+    (target, except): (WaitTarget, Option<&str>),
+    version: u64,
+    timeout: Duration,
+) -> Result<WaitResult, Failure> {
+    let started = Instant::now();
+    let (mut bars, mut last_seen, mut last_error) = (ProgressBars::new(), None, String::new());
+    let mut tracker = Tracker::default();
+    while started.elapsed() < timeout {
+        match tokio::time::timeout_at(started + timeout, fetch_progress(client)).await {
+            Ok(Ok(progress)) if !progress.is_complete() => {
+                return Err(unconfirmed(
+                    version,
+                    "the server runs an older release that does not report all zones",
+                ));
+            }
+            // A lagging server may not know all zones yet.
+            Ok(Ok(progress)) if progress.version < version => {
+                last_error = format!("the server is still at version {}", progress.version);
+            }
+            Ok(Ok(progress)) => {
+                let mut statuses = tracker.statuses(&progress, target, version);
+                statuses.retain(|status| Some(&*status.zone) != except);
+                bars.show(&statuses);
+                let settled = statuses.iter().all(ZoneStatus::is_settled);
+                last_seen = Some(statuses);
+                if settled {
+                    break;
+                }
+            }
+            Ok(Err(CallError::Rejected(reason))) => {
+                return Err(unconfirmed(version, &reason.to_string()));
+            }
+            Ok(Err(error)) => last_error = Failure::from(error).message,
+            Err(_) => break,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let statuses = last_seen.ok_or_else(|| unconfirmed(version, &last_error))?;
+    Ok(WaitResult { target, version, statuses, elapsed: started.elapsed() })
+}
+
+/// Returns the failure for a committed change whose propagation status is unavailable.
+fn unconfirmed(version: u64, reason: &str) -> Failure {
+    let text = format!("version {version} is applied, but its delivery is unknown: {reason}");
+    Failure::new(Exit::Unconfirmed, text)
+}
+
+impl WaitResult {
+    /// Returns the aggregate state of all zones.
+    fn state(&self) -> State {
+        self.statuses.iter().map(|status| status.state).fold(State::Confirmed, State::max)
+    }
+
+    /// Returns the success message.
+    ///
+    /// # Errors
+    /// [`Exit::Lagging`] if a connected proxy or zone is lagging, otherwise [`Exit::Unconfirmed`]
+    /// if one is not responding.
+    fn summary(&self) -> Result<String, Failure> {
+        let Self { version, statuses, elapsed, .. } = self;
+        let elapsed = format!("{:.1} s", elapsed.as_secs_f64());
+        let pending: Vec<_> = statuses.iter().filter(|status| !status.is_settled()).collect();
+        if !pending.is_empty() {
+            let mut lines = vec![format!(
+                "version {version} is applied, but not confirmed everywhere after {elapsed}:"
+            )];
+            lines.extend(pending.iter().take(MAX_LISTED).map(|status| format!("  {status}")));
+            if pending.len() > MAX_LISTED {
+                lines.push(format!("  and {} more zones", pending.len() - MAX_LISTED));
+            }
+            let flag = if self.target == WaitTarget::Zones { " --for zones" } else { "" };
+            lines.push(format!("Run `higuma wait --version {version}{flag}` to keep waiting."));
+            let exit = if self.state() == State::Late { Exit::Lagging } else { Exit::Unconfirmed };
+            return Err(Failure::new(exit, lines.join("\n")));
+        }
+        let confirmed = statuses.iter().filter(|status| status.state == State::Confirmed);
+        let (zones, proxies) =
+            confirmed.fold((0, 0), |(zones, proxies), status| (zones + 1, proxies + status.total));
+        let message = match self.target {
+            _ if zones == 0 => {
+                format!("version {version} is applied; there is no zone to wait for")
+            }
+            WaitTarget::Zones => format!("version {version} reached all zones: {zones}"),
+            WaitTarget::Proxies => {
+                let zones = if zones == 1 { "1 zone" } else { &format!("{zones} zones") };
+                format!("version {version} reached all proxies: {proxies} in {zones}")
+            }
+        };
+        Ok(format!("{message} ({elapsed}){}", self.caveats()))
+    }
+
+    /// Returns the caveats of a successful wait, one per line.
+    fn caveats(&self) -> String {
+        let caveats = self.statuses.iter().filter(|status| !status.reasons.is_empty());
+        caveats.take(MAX_LISTED).map(|status| format!("\n{status}")).collect()
+    }
+
+    fn to_json(&self) -> Value {
+        let state = self.state();
+        let zones: Map<_, _> =
+            self.statuses.iter().map(|status| (status.zone.clone(), status.to_json())).collect();
+        json!({"version": self.version, "arrived": state == State::Confirmed, "state": state, "zones": zones})
+    }
+}
+
+/// One progress bar per pending zone, drawn on stderr if it is a terminal.
+struct ProgressBars {
+    multi: MultiProgress,
+    by_zone: BTreeMap<String, ProgressBar>,
+}
+
+impl ProgressBars {
+    fn new() -> Self {
+        let multi = MultiProgress::with_draw_target(ProgressDrawTarget::stderr());
+        Self { multi, by_zone: BTreeMap::new() }
+    }
+
+    fn show(&mut self, statuses: &[ZoneStatus]) {
+        for status in statuses {
+            if status.is_settled() {
+                if let Some(bar) = self.by_zone.remove(&status.zone) {
+                    bar.finish_and_clear();
+                }
+                continue;
+            }
+            if !self.by_zone.contains_key(&status.zone) && self.by_zone.len() < MAX_BARS {
+                let bar = self.multi.add(bar(&status.zone));
+                self.by_zone.insert(status.zone.clone(), bar);
+            }
+            if let Some(bar) = self.by_zone.get(&status.zone) {
+                bar.set_length(status.total);
+                bar.set_position(status.done);
+                bar.set_message(printable_lines(&status.reason()).into_owned());
+            }
+        }
+    }
+}
+
+impl Drop for ProgressBars {
+    fn drop(&mut self) {
+        self.by_zone.values().for_each(ProgressBar::finish_and_clear);
+    }
+}
+
+fn bar(zone: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template("{prefix:12} {bar:12} {pos}/{len}  {wide_msg}");
+    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
+    ProgressBar::no_length().with_style(style).with_prefix(zone.to_owned())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,18 @@
+//! Warnings for commands that write without showing a preview.
+
+use serde_json::{Value, json};
+
+use super::Session;
+use crate::client::Request;
+use crate::output::note;
+
+/// Prints the control plane's warnings for these transaction operations, such as the connections
+/// that they close. Prints nothing if the dry run fails: the write that follows reports why.
+pub(super) async fn warn_before(session: &Session, operations: &[Value]) {
+    let request = Request::post(&["_transactions"], json!({ "operations": operations }));
+    let request = request.query("dry-run", "true").query("disable-mtls", "true");
+    let Ok(response) = session.client.send(&request).await else { return };
+    for line in response.body["advice"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        note(format!("warning: {line}"));
+    }
+}

@@ -1,0 +1,104 @@
+//! Warnings about policies that protect less than they appear to.
+
+use serde_json::Value;
+
+use crate::spec::{Mesh, MtlsMode, ZONE_TAG};
+use crate::{Key, Kind, Resource, Snapshot, Spec};
+
+pub(super) const BOTH_FORMS: &str =
+    "both apply and a denial in either wins, whereas Kuma ignores `from` there";
+
+/// Returns warnings about the `written` resources, which `state` already contains.
+pub(super) fn policy_warnings(state: &Snapshot, written: &[Key]) -> [Vec<String>; 4] {
+    [shadow, unenforced, trusts_zone_tag, denies_by_prefix].map(|warning| {
+        let line = |key: &Key| {
+            let text = warning(state, state.get(key)?)?;
+            Some(format!("{} {}: {text}", key.kind(), key.name()))
+        };
+        written.iter().filter_map(line).collect()
+    })
+}
+
+fn shadow(_: &Snapshot, policy: &Resource) -> Option<String> {
+    let text = match policy.key.kind().info().policy {
+        Some(_) => {
+            "has the label kuma.io/effect: shadow, so it is stored but does not affect traffic"
+        }
+        None => {
+            "takes effect despite the label kuma.io/effect: shadow, which only targetRef policies support"
+        }
+    };
+    policy.has_shadow_label().then(|| text.to_owned())
+}
+
+fn is_permission(policy: &Resource) -> bool {
+    matches!(policy.key.kind(), Kind::TrafficPermission | Kind::MeshTrafficPermission)
+}
+
+fn unenforced(state: &Snapshot, policy: &Resource) -> Option<String> {
+    let name = is_permission(policy).then(|| policy.key.mesh())?;
+    let mesh: Mesh = state.get(&Key::mesh_resource(name))?.decode().ok()?;
+    match mesh.enabled_backend().map(|backend| backend.mode) {
+        None => Some(format!(
+            "is not enforced, because mesh {name} has no mTLS. Set mtls.enabledBackend in the Mesh"
+        )),
+        Some(MtlsMode::Permissive) => Some(format!(
+            "is not enforced for plaintext callers while mesh {name} is in PERMISSIVE mode"
+        )),
+        Some(MtlsMode::Strict) => None,
+    }
+}
+
+fn trusts_zone_tag(_: &Snapshot, policy: &Resource) -> Option<String> {
+    let spec = is_permission(policy).then(|| spec(policy))?;
+    let items = |field: &str| spec[field].as_array().into_iter().flatten();
+    let from = items("from").map(|item| &item["targetRef"]["tags"]);
+    let mut callers = items("sources").map(|source| &source["match"]).chain(from);
+    callers.any(|tags| tags.get(ZONE_TAG).is_some_and(|zone| zone != "*")).then(|| {
+        format!(
+            "selects callers by {ZONE_TAG}, but every zone's CA can sign any zone tag, so this does not keep out a \
+             compromised zone. To isolate a zone, limit `meshes` in its Zone"
+        )
+    })
+}
+
+/// Kuma compares a SPIFFE prefix as text, so the same denial covers more callers there.
+fn denies_by_prefix(_: &Snapshot, policy: &Resource) -> Option<String> {
+    let spec = is_permission(policy).then(|| spec(policy))?;
+    let denied =
+        spec["rules"].as_array()?.iter().filter_map(|rule| rule["default"]["deny"].as_array());
+    let ids =
+        denied.flatten().map(|client| &client["spiffeID"]).filter(|id| id["type"] == "Prefix");
+    let whole_mesh = format!("spiffe://{}", policy.key.mesh());
+    let prefix = ids.filter_map(|id| id["value"].as_str()).find(|id| *id != whole_mesh)?;
+    Some(format!(
+        "a prefix matches whole path segments: unlike in Kuma, {prefix} does not deny {prefix}-v2"
+    ))
+}
+
+/// Warns about mixing `from` and `rules` in a mesh that has no proxies to evaluate yet.
+pub(super) fn mixed_forms(state: &Snapshot, mesh: &str) -> Option<String> {
+    if state.in_mesh(Kind::Dataplane, mesh).next().is_some() {
+        return None;
+    }
+    let with = |form: &str| {
+        let mut all = state.in_mesh(Kind::MeshTrafficPermission, mesh);
+        Some(
+            all.find(|policy| !policy.has_shadow_label() && spec(policy)[form].is_array())?
+                .key
+                .name(),
+        )
+    };
+    let (from, rules) = (with("from")?, with("rules")?);
+    Some(format!(
+        "mesh {mesh} has MeshTrafficPermissions with `from` ({from}) and with `rules` ({rules}). Where they select \
+         the same inbound, {BOTH_FORMS}"
+    ))
+}
+
+fn spec(policy: &Resource) -> Value {
+    match &policy.spec {
+        Spec::Json(json) => serde_json::from_str(json).unwrap_or_default(),
+        Spec::Secret(_) => Value::Null,
+    }
+}

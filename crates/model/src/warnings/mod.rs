@@ -1,0 +1,111 @@
+//! Warnings about a change: newly denied calls, excluded proxies and selectors that match nothing.
+//! The change may be intentional, so these are not violations.
+
+mod calls;
+mod effect;
+mod names;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::spec::{Mesh, MtlsMode};
+use crate::{Key, Kind, Snapshot};
+
+/// Maximum number of warnings per category.
+const MAX_LINES: usize = 10;
+
+/// Returns the warnings for a change from `before` to `after` that puts the `written` resources.
+pub fn change_warnings(before: &Snapshot, after: &Snapshot, written: &[Key]) -> Vec<String> {
+    let affects_access = |key: &&Key| {
+        matches!(key.kind(), Kind::Mesh | Kind::TrafficPermission | Kind::MeshTrafficPermission)
+    };
+    // Use the delta, because deletions also affect access.
+    let changed = after.since(before);
+    let mesh = |key: &Key| match key.kind() {
+        Kind::Mesh => key.name().to_owned(),
+        _ => key.mesh().to_owned(),
+    };
+    let meshes: BTreeSet<String> = changed.keys().filter(affects_access).map(mesh).collect();
+    let (mut lines, mut budget) = (Vec::new(), calls::MAX_EVALUATIONS);
+    for mesh in &meshes {
+        lines.extend(mtls_warning(before, after, mesh));
+        append_truncated(&mut lines, excluded_proxies(before, after, mesh));
+        let denied = calls::newly_denied(before, after, mesh, &mut budget);
+        let pairs = denied.pairs.iter();
+        let pairs = pairs.map(|(from, to)| format!("now denied in mesh {mesh}: {from} → {to}"));
+        append_truncated(&mut lines, pairs.collect());
+        append_truncated(&mut lines, denied.overlaps.into_iter().collect());
+        lines.extend(effect::mixed_forms(after, mesh));
+        if denied.truncated {
+            lines.push(format!(
+                "mesh {mesh} is too large to analyze completely; other calls may also be \
+                 denied"
+            ));
+        }
+    }
+    let (mut inventory, mut names) = (BTreeMap::new(), names::MAX_REFERENCES);
+    let policies = written.iter().filter(|key| names::references_proxies(key.kind()));
+    for policy in policies.filter_map(|key| after.get(key)) {
+        let mesh = policy.key.mesh();
+        let inventory =
+            inventory.entry(mesh).or_insert_with(|| names::Inventory::from_snapshot(after, mesh));
+        append_truncated(&mut lines, inventory.check_policy(policy, &mut names));
+    }
+    for warnings in effect::policy_warnings(after, written) {
+        append_truncated(&mut lines, warnings);
+    }
+    lines
+}
+
+fn append_truncated(lines: &mut Vec<String>, mut more: Vec<String>) {
+    let omitted = more.len().saturating_sub(MAX_LINES);
+    more.truncate(MAX_LINES);
+    lines.append(&mut more);
+    if omitted > 0 {
+        lines.push(format!("… and {omitted} more"));
+    }
+}
+
+/// Warns about existing proxies that violate the mesh's new constraints.
+fn excluded_proxies(before: &Snapshot, after: &Snapshot, mesh: &str) -> Vec<String> {
+    let constraints =
+        |state: &Snapshot| state.get(&Key::mesh_resource(mesh))?.decode::<Mesh>().ok()?.constraints;
+    let Some(updated) =
+        constraints(after).filter(|updated| constraints(before).as_ref() != Some(updated))
+    else {
+        return Vec::new();
+    };
+    let excluded = after.in_mesh(Kind::Dataplane, mesh).filter_map(|proxy| {
+        let (_, reason) = updated.violation(&proxy.decode().ok()?)?;
+        let name = proxy.display_name();
+        Some(format!("proxy {name} in mesh {mesh} will be rejected when it restarts: {reason}"))
+    });
+    excluded.collect()
+}
+
+/// Warns about disabling mTLS, or enabling it without going through PERMISSIVE mode.
+fn mtls_warning(before: &Snapshot, after: &Snapshot, mesh: &str) -> Option<String> {
+    let mode = |state: &Snapshot| {
+        let mesh: Mesh = state.get(&Key::mesh_resource(mesh))?.decode().ok()?;
+        Some(mesh.enabled_backend().map(|backend| backend.mode))
+    };
+    // A mesh without proxies has no traffic to break.
+    after.in_mesh(Kind::Dataplane, mesh).next()?;
+    match (mode(before)?, mode(after)?) {
+        (None, Some(MtlsMode::Strict)) => Some(format!(
+            "mesh {mesh} switches from plaintext to strict mTLS in one step, which blocks \
+             clients without a proxy. Set mode: PERMISSIVE first to keep them working"
+        )),
+        (Some(MtlsMode::Strict), None) => Some(format!(
+            "mesh {mesh} switches from strict mTLS to plaintext in one step, but cross-zone \
+             traffic requires mTLS. Set mode: PERMISSIVE first to see what still depends on \
+             it"
+        )),
+        (Some(_), None) => Some(format!(
+            "services of mesh {mesh} in other zones become unreachable, because cross-zone \
+             traffic requires mTLS"
+        )),
+        _ => None,
+    }
+}

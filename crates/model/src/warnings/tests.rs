@@ -1,0 +1,214 @@
+mod effect;
+
+use std::sync::Arc;
+
+use super::*;
+use crate::testing::{dataplane, mesh, snapshot, traffic_permission};
+use crate::{Owner, Resource};
+
+const SERVICE: &str = "kuma.io/service";
+
+fn proxy(service: &str) -> Resource {
+    let proxy = dataplane(&format!("{service}-1")).address("10.0.0.1").tag(SERVICE, service);
+    proxy.inbound(80).resource(Owner::zone("east"), 2)
+}
+
+fn strict_mesh() -> Resource {
+    mesh("default").mtls("ca").resource(Owner::Global, 1)
+}
+
+fn allow(name: &str, from: &str, to: &str) -> Resource {
+    let permission = traffic_permission(name).source(&[(SERVICE, from)]);
+    permission.destination(&[(SERVICE, to)]).resource(Owner::Global, 3)
+}
+
+/// Builds a targetRef policy from a JSON spec.
+fn policy(kind: Kind, name: &str, spec: &str) -> Resource {
+    let mut policy = allow(name, "*", "*");
+    policy.key = Key::new(kind, "default", name);
+    policy.spec = crate::Spec::Json(spec.into());
+    policy
+}
+
+/// Returns the warnings for writing one resource.
+fn warnings_for(state: &Snapshot, put: Resource) -> Vec<String> {
+    let (mut after, key) = (state.clone(), put.key.clone());
+    let modified_at = state.version() + 1;
+    after.put(Arc::new(Resource { modified_at, ..put }));
+    change_warnings(state, &after, &[key])
+}
+
+#[test]
+fn warns_about_newly_denied_calls() {
+    let state = snapshot([
+        mesh("default").mtls("ca").resource(Owner::Global, 1),
+        proxy("storefront"),
+        proxy("web"),
+        proxy("api"),
+        allow("all", "*", "*"),
+    ]);
+    // Only the most specific permission applies.
+    let lines = warnings_for(&state, allow("to-api", "web", "api"));
+    assert_eq!(
+        lines,
+        ["now denied in mesh default: api → api", "now denied in mesh default: storefront → api"]
+    );
+    assert_eq!(warnings_for(&state, allow("to-api", "*", "api")), [""; 0]);
+    let denied = r#"{"targetRef":{"kind":"MeshService","name":"api"},"from":[{"targetRef":{"kind":"MeshService",
+        "name":"web"},"default":{"action":"Deny"}}]}"#;
+    let lines = warnings_for(&state, policy(Kind::MeshTrafficPermission, "no-web", denied));
+    let denies = |from: &str| format!("now denied in mesh default: {from} → api");
+    // A MeshTrafficPermission supersedes legacy permissions.
+    assert_eq!(lines[..3], ["api", "storefront", "web"].map(denies));
+    assert!(lines[3].starts_with("TrafficPermission all is ignored for api"), "{lines:?}");
+}
+
+#[test]
+fn identifies_client_only_proxy_by_name() {
+    let laptop = dataplane("laptop").address("10.0.0.9").resource(Owner::zone("east"), 2);
+    let state = snapshot([
+        mesh("default").mtls("ca").resource(Owner::Global, 1),
+        proxy("web"),
+        laptop,
+        allow("all", "*", "*"),
+    ]);
+    let lines = warnings_for(&state, allow("to-web", "web", "web"));
+    assert_eq!(lines, ["now denied in mesh default: proxy laptop → web"]);
+    let rule = r#"{"rules":[{"default":{"deny":[{"spiffeID":{"type":"Exact","value":"spiffe://default/dataplane/laptop"}}],
+        "allow":[{"spiffeID":{"type":"Prefix","value":"spiffe://default"}}]}}]}"#;
+    let lines = warnings_for(&state, policy(Kind::MeshTrafficPermission, "no-laptop", rule));
+    assert_eq!(lines[0], "now denied in mesh default: proxy laptop → web");
+    assert!(lines.len() == 2 && lines[1].contains("is ignored for web"), "{lines:?}");
+}
+
+#[test]
+fn warns_about_skipping_permissive_mode() {
+    let plain = mesh("default").resource(Owner::Global, 1);
+    let strict = || mesh("default").mtls("ca").resource(Owner::Global, 1);
+    assert_eq!(warnings_for(&snapshot([plain.clone()]), strict()), [""; 0], "no proxies");
+    let lines = warnings_for(&snapshot([plain.clone(), proxy("web")]), strict());
+    assert!(lines[0].contains("mode: PERMISSIVE first"), "{lines:?}");
+    assert_eq!(lines[1..], ["now denied in mesh default: web → web"], "no permissions");
+    let lines = warnings_for(&snapshot([strict(), proxy("web")]), plain);
+    assert!(lines.len() == 1 && lines[0].contains("to plaintext in one step"), "{lines:?}");
+}
+
+#[test]
+fn warns_about_unmatched_names() {
+    let state = snapshot([strict_mesh(), proxy("api"), proxy("web")]);
+    let prefix = "TrafficPermission p: no proxy offers";
+    assert_eq!(
+        warnings_for(&state, allow("p", "web", "apj")),
+        [format!("{prefix} apj; did you mean api?")]
+    );
+    assert_eq!(warnings_for(&state, allow("p", "billing", "*")), [format!("{prefix} billing yet")]);
+    assert_eq!(
+        warnings_for(&snapshot([strict_mesh()]), allow("p", "billing", "*")),
+        [""; 0],
+        "no proxies"
+    );
+    let timeout = r#"{"to":[{"targetRef":{"kind":"MeshService","labels":{"kuma.io/display-name":"wep"}},
+        "default":{"idleTimeout":"1s"}}]}"#;
+    let lines = warnings_for(&state, policy(Kind::MeshTimeout, "t", timeout));
+    assert_eq!(lines, ["MeshTimeout t: no proxy offers wep; did you mean web?"]);
+    let subset = r#"{"targetRef":{"kind":"MeshSubset","tags":{"version":"v77"}},"to":[]}"#;
+    let lines = warnings_for(&state, policy(Kind::MeshTimeout, "t", subset));
+    assert_eq!(lines, ["MeshTimeout t: no proxy has version: v77 yet"]);
+    for (target, expected) in
+        [(r#""name":"web-1""#, 0), (r#""name":"web-9""#, 1), (r#""labels":{"app":"x"}"#, 1)]
+    {
+        let spec = format!(r#"{{"targetRef":{{"kind":"Dataplane",{target}}},"to":[]}}"#);
+        let lines = warnings_for(&state, policy(Kind::MeshTimeout, "t", &spec));
+        assert_eq!(lines.len(), expected, "{target}: {lines:?}");
+    }
+}
+
+#[test]
+fn warns_about_unmatched_subset_tags() {
+    let state = snapshot([mesh("default").resource(Owner::Global, 1), proxy("api"), proxy("web")]);
+    let mut route = allow("r", "*", "*");
+    route.key = Key::new(Kind::TrafficRoute, "default", "r");
+    let to = r#"{"sources":[{"match":{"kuma.io/service":"*"}}],"destinations":[{"match":{"kuma.io/service":"api"}}],
+        "conf":{"destination":{"kuma.io/service":"api","version":"v77"}}}"#;
+    route.spec = crate::Spec::Json(to.into());
+    assert_eq!(
+        warnings_for(&state, route),
+        ["TrafficRoute r: no proxy of api has version: v77 yet"]
+    );
+}
+
+#[test]
+fn warns_about_unmatched_identities() {
+    let state = snapshot([strict_mesh(), proxy("api"), proxy("web")]);
+    let form = "proxy identities have the form spiffe://default/SERVICE";
+    for (match_type, id, expected) in [
+        ("Exact", "spiffe://default/web", ""),
+        ("Exact", "spiffe://default/dataplane/web-1", ""),
+        ("Exact", "spiffe://default/dataplane/laptop", "no proxy is named laptop yet"),
+        ("Exact", "spiffe://default/weeb", "did you mean web?"),
+        ("Prefix", "spiffe://default", ""),
+        ("Prefix", "spiffe://default/web", ""),
+        ("Prefix", "spiffe://default/we", "a prefix matches whole path segments"),
+        ("Exact", "spiffe://other/web", form),
+        ("Exact", "spiffe://default/ns/shop/sa/web", form),
+    ] {
+        let rule = format!(
+            r#"{{"rules":[{{"default":{{"allow":[{{"spiffeID":{{"type":"{match_type}","value":"{id}"}}}}]}}}}]}}"#
+        );
+        let lines = warnings_for(&state, policy(Kind::MeshTrafficPermission, "p", &rule));
+        let found = lines.iter().any(|line| !expected.is_empty() && line.contains(expected));
+        assert_eq!(
+            (lines.is_empty(), found),
+            (expected.is_empty(), !expected.is_empty()),
+            "{id}: {lines:?}"
+        );
+    }
+}
+
+#[test]
+fn warns_about_proxies_excluded_by_constraints() {
+    let state = snapshot([mesh("default").resource(Owner::Global, 1), proxy("api")]);
+    let mut constrained = mesh("default").resource(Owner::Global, 1);
+    let rules = r#"{"constraints":{"dataplaneProxy":{"requirements":[{"tags":{"team":"a"}}]}}}"#;
+    constrained.spec = crate::Spec::Json(rules.into());
+    assert_eq!(
+        warnings_for(&state, constrained),
+        ["proxy api-1 in mesh default will be rejected when it restarts: the mesh only \
+             allows proxies with team=a"]
+    );
+}
+
+/// Any user who can write a policy can request a dry run, so its cost must be bounded.
+#[test]
+fn truncates_analysis_of_large_mesh() {
+    let proxies = (0..300).map(|n| proxy(&format!("s{n}")));
+    let all =
+        (0..3000).map(|n| allow(&format!("p{n}"), &format!("s{n}"), &format!("s{}", n % 300)));
+    let mesh = mesh("default").mtls("ca").resource(Owner::Global, 1);
+    let state = snapshot([mesh].into_iter().chain(proxies).chain(all));
+    let lines = warnings_for(&state, allow("to-all", "nobody", "s1"));
+    assert!(lines.iter().any(|line| line.contains("too large to analyze completely")), "{lines:?}");
+}
+
+#[test]
+fn truncates_analysis_of_large_change() {
+    let proxies = (0..500).map(|n| proxy(&format!("s{n}")));
+    let mesh = mesh("default").resource(Owner::Global, 1);
+    let state = snapshot([mesh].into_iter().chain(proxies));
+    let (mut after, mut put) = (state.clone(), Vec::new());
+    for n in 0..128 {
+        let to: Vec<_> = (0..300)
+            .map(|m| format!(r#"{{"targetRef":{{"kind":"MeshService","name":"nobody-{n}-{m}"}}}}"#))
+            .collect();
+        let timeout =
+            policy(Kind::MeshTimeout, &format!("p{n}"), &format!(r#"{{"to":[{}]}}"#, to.join(",")));
+        put.push(timeout.key.clone());
+        after.put(Arc::new(Resource { modified_at: state.version() + 1, ..timeout }));
+    }
+    let lines = change_warnings(&state, &after, &put);
+    assert_eq!(
+        lines.iter().filter(|line| line.contains("more")).count(),
+        4,
+        "only 1000 references are checked"
+    );
+}

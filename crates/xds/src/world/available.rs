@@ -1,0 +1,196 @@
+//! The available services that this zone publishes through its ingresses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use higuma_model::spec::{AvailableService, SERVICE_TAG, Tags};
+use higuma_model::{MAX_AVAILABLE_SERVICES_BYTES, fair_order};
+
+use super::{Ingress, World};
+
+/// Maximum number of published tag sets, equal to the length limit for lists.
+const MAX_TAG_SETS: usize = 16_384;
+
+/// JSON overhead per tag and per tag set.
+const TAG_OVERHEAD_BYTES: usize = 6;
+const SET_OVERHEAD_BYTES: usize = 48;
+
+/// Services within this many bytes count as equally large. Among those, published entries are kept.
+const QUANTUM_BYTES: usize = 4 << 10;
+
+/// Ready instances by mesh and full tag set, in that order. Silent instances are not counted: other zones try
+/// a set with a count of 0 last.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AvailableServices {
+    pub services: Vec<AvailableService>,
+    /// Number of tag sets that do not fit in a ZoneIngress and are invisible to other zones.
+    pub omitted: usize,
+}
+
+type Sets = BTreeMap<(Arc<str>, Arc<Tags>), u32>;
+
+/// Returns the services to publish in the zone's ingresses. If they exceed the resource size limit,
+/// the largest services of the largest meshes are truncated first.
+pub fn available_services(world: &World) -> AvailableServices {
+    let mut sets = Sets::new();
+    // Cross-zone traffic requires mTLS, so it must stop before proxies stop accepting mTLS.
+    for (mesh, mesh_world) in world.meshes.iter().filter(|(_, mesh)| mesh.mtls.sends_tls) {
+        for service in mesh_world.services.values() {
+            for (tags, count) in service.members.sets.iter().filter(|(_, count)| count.ready > 0) {
+                *sets.entry((mesh.clone(), tags.clone())).or_default() +=
+                    count.ready - count.silent;
+            }
+        }
+    }
+    let published = published_counts(world);
+    for ((mesh, tags), instances) in &mut sets {
+        if let Some(published) = published.get(&(&**mesh, &**tags)) {
+            *instances = with_hysteresis(*published, *instances);
+        }
+    }
+    let omitted =
+        if count_fitting(sets.keys()) < sets.len() { truncate(&mut sets, &published) } else { 0 };
+    let service = |((mesh, tags), instances): ((Arc<str>, Arc<Tags>), u32)| AvailableService {
+        tags: Tags::clone(&tags),
+        instances,
+        mesh: mesh.to_string(),
+    };
+    AvailableServices { services: sets.into_iter().map(service).collect(), omitted }
+}
+
+/// The currently published instance counts, by mesh and tags.
+type PublishedCounts<'a> = BTreeMap<(&'a str, &'a Tags), u32>;
+
+fn published_counts(world: &World) -> PublishedCounts<'_> {
+    let local = world.ingresses.values().filter(|ingress| ingress.zone == world.zone);
+    let sets = local.flat_map(|ingress| &ingress.spec.available_services);
+    sets.map(|set| ((&*set.mesh, &set.tags), set.instances)).collect()
+}
+
+/// Keeps the published count while it is within 25%. Every change is sent to all other zones, which
+/// use the count as a weight.
+fn with_hysteresis(published: u32, current: u32) -> u32 {
+    let is_near = current > 0 && published.abs_diff(current) <= published / 4;
+    if is_near { published } else { current }
+}
+
+/// Returns how many leading tag sets fit in a ZoneIngress.
+fn count_fitting<'a>(sets: impl Iterator<Item = &'a (Arc<str>, Arc<Tags>)>) -> usize {
+    let mut bytes = 0;
+    let fits = |(mesh, tags): &&(Arc<str>, Arc<Tags>)| {
+        bytes += size(mesh, tags);
+        bytes <= MAX_AVAILABLE_SERVICES_BYTES
+    };
+    sets.take(MAX_TAG_SETS).take_while(fits).count()
+}
+
+fn size(mesh: &str, tags: &Tags) -> usize {
+    let tags = tags.iter().map(|(key, value)| key.len() + value.len() + TAG_OVERHEAD_BYTES);
+    mesh.len() + tags.sum::<usize>() + SET_OVERHEAD_BYTES
+}
+
+/// Removes the tag sets that do not fit and returns their number.
+fn truncate(sets: &mut Sets, published: &PublishedCounts<'_>) -> usize {
+    let mut all: Vec<_> = sets.keys().cloned().collect();
+    all.sort_by_key(|(mesh, tags)| !published.contains_key(&(&**mesh, &**tags)));
+    let all = fair_order(all, QUANTUM_BYTES, |(mesh, tags)| {
+        ((mesh.clone(), tags.get(SERVICE_TAG).cloned()), size(mesh, tags))
+    });
+    let mut all = fair_order(all, QUANTUM_BYTES, |(mesh, tags)| (mesh.clone(), size(mesh, tags)));
+    let dropped = all.split_off(count_fitting(all.iter()));
+    dropped.iter().for_each(|set| {
+        sets.remove(set);
+    });
+    dropped.len()
+}
+
+/// Returns the mesh and name of each service available through an ingress.
+pub(super) fn ingress_services(ingress: &Ingress) -> BTreeSet<(Arc<str>, Arc<str>)> {
+    let sets = ingress.spec.available_services.iter();
+    let services = sets.filter_map(|set| {
+        Some((Arc::from(&*set.mesh), Arc::from(set.tags.get(SERVICE_TAG)?.as_str())))
+    });
+    services.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use higuma_model::testing::{dataplane, mesh, snapshot, zone_ingress};
+    use higuma_model::{Loopback, Owner, Resource};
+
+    use super::*;
+
+    const LONG: &str = "kilobyte";
+
+    /// Returns a Dataplane with 1 KB of tags.
+    fn proxy(service: &str, version: u64) -> Resource {
+        let mut proxy = dataplane(service).tag("kuma.io/service", service);
+        for key in ["a", "b", "c", "d"] {
+            proxy = proxy.tag(key, &LONG.repeat(31));
+        }
+        proxy.inbound(80).resource(Owner::zone("east"), version)
+    }
+
+    #[test]
+    fn republishes_count_only_after_large_change() {
+        for (published, current, expected) in
+            [(1, 2, 2), (3, 4, 4), (4, 5, 4), (4, 3, 4), (4, 6, 6), (100, 125, 100), (8, 0, 0)]
+        {
+            assert_eq!(with_hysteresis(published, current), expected, "{published} and {current}");
+        }
+    }
+
+    #[test]
+    fn truncation_keeps_published_services() {
+        let mut state = snapshot([mesh("default").mtls("ca").resource(Owner::Global, 1)]);
+        for i in 500..1000 {
+            state.put(Arc::new(proxy(&format!("s-{i:03}"), 2)));
+        }
+        let all = available_services(&World::new("east", Loopback::Denied, &state));
+        assert_eq!((all.services.len(), all.omitted), (500, 0));
+        let mut ingress = zone_ingress("east-1").zone("east");
+        for set in &all.services {
+            let tags: Vec<_> = set.tags.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
+            ingress = ingress.available(&set.mesh, &tags, set.instances);
+        }
+        state.put(Arc::new(ingress.resource(Owner::zone("east"), 3)));
+
+        // These sort first, and not all of them fit.
+        for i in 0..500 {
+            state.put(Arc::new(proxy(&format!("s-{i:03}"), 4)));
+        }
+        let truncated = available_services(&World::new("east", Loopback::Denied, &state));
+        assert_eq!(truncated.services.len() + truncated.omitted, 1000);
+        assert!(all.services.iter().all(|set| truncated.services.contains(set)));
+        let bytes = serde_json::to_string(&truncated.services).unwrap().len();
+        assert!(
+            bytes <= MAX_AVAILABLE_SERVICES_BYTES && bytes > MAX_AVAILABLE_SERVICES_BYTES / 10 * 9,
+            "{bytes}"
+        );
+    }
+
+    #[test]
+    fn large_service_or_mesh_does_not_displace_others() {
+        for other_mesh in ["default", "other"] {
+            let meshes = ["default", "other"].map(|name| mesh(name).mtls("ca"));
+            let mut state = snapshot(meshes.map(|mesh| mesh.resource(Owner::Global, 1)));
+            for i in 0..250 {
+                let name = format!("aaa-{i}");
+                let service = if other_mesh == "default" { "aaa" } else { name.as_str() };
+                let mut large = dataplane(&name).tag(SERVICE_TAG, service);
+                for tag in 0..14 {
+                    large = large.tag(&format!("a{tag}"), &format!("{i:0245}"));
+                }
+                state.put(Arc::new(large.inbound(80).resource(Owner::zone("east"), 2)));
+            }
+            let web = dataplane("web").mesh(other_mesh).tag(SERVICE_TAG, "web").inbound(80);
+            state.put(Arc::new(web.resource(Owner::zone("east"), 3)));
+            let available = available_services(&World::new("east", Loopback::Denied, &state));
+            assert!(available.omitted > 0);
+            assert!(
+                available.services.iter().any(|set| set.tags.get(SERVICE_TAG).unwrap() == "web"),
+                "{other_mesh}"
+            );
+        }
+    }
+}

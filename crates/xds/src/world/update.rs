@@ -1,0 +1,387 @@
+//! Incremental updates of the `World`.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use higuma_model::spec::{
+    Dataplane, Mesh, MtlsProgress, SERVICE_TAG, Tags, TrafficPermission, TrafficRoute,
+};
+use higuma_model::spec::{Vip, ZONE_TAG, ZoneIngress, ZoneStatus};
+use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError};
+use higuma_policy::legacy::Legacy;
+use higuma_policy::subset_tags;
+
+use super::affected::{self, Affected, ServiceKey};
+use super::available::ingress_services;
+use super::service::{Instance, RemoteEndpoints, Service, ServiceDiff};
+use super::{Ingress, MeshWorld, World};
+use crate::proxy::Problem;
+
+/// Services to rebuild after a change. A mesh entry covers all of its services.
+#[derive(Default)]
+struct Stale {
+    services: BTreeSet<ServiceKey>,
+    meshes: BTreeSet<Arc<str>>,
+}
+
+impl World {
+    /// Applies a delta and returns the affected proxies.
+    pub(super) fn apply(&mut self, delta: &Delta) -> Affected {
+        let before = self.clone();
+        let mut affected = self.index(delta);
+        for key in delta.keys() {
+            affected::add_resource(key, &before, self, &mut affected);
+        }
+        affected
+    }
+
+    /// Applies a delta and returns only the effects of service changes.
+    pub(super) fn index(&mut self, delta: &Delta) -> Affected {
+        let mut stale = Stale::default();
+        for resource in &delta.removed {
+            self.remove(&resource.key, &mut stale);
+        }
+        for resource in &delta.upserts {
+            self.remove(&resource.key, &mut stale);
+            if let Err(problem) = self.insert(resource, &mut stale) {
+                self.set_problems(&resource.key, vec![problem]);
+            }
+        }
+        self.refresh(stale)
+    }
+
+    fn insert(&mut self, resource: &Arc<Resource>, stale: &mut Stale) -> Result<(), Problem> {
+        let (key, mesh) = (resource.key.clone(), Arc::<str>::from(resource.key.mesh()));
+        match key.kind() {
+            Kind::Mesh => {
+                let name = Arc::<str>::from(key.name());
+                let spec = Arc::new(decode::<Mesh>(resource)?);
+                let world = self.meshes.entry(name.clone()).or_default();
+                world.spec = Some(spec);
+                world.recompute();
+                stale.meshes.insert(name);
+            }
+            Kind::MtlsProgress => {
+                let progress = Arc::new(decode::<MtlsProgress>(resource)?);
+                let world = self.meshes.entry(mesh.clone()).or_default();
+                world.progress = Some(progress);
+                world.recompute();
+                stale.meshes.insert(mesh);
+            }
+            Kind::TrafficPermission => {
+                let policy = policy::<TrafficPermission>(resource)?;
+                self.meshes.entry(mesh).or_default().permissions.insert(key, policy);
+            }
+            Kind::TrafficRoute => {
+                let policy = policy::<TrafficRoute>(resource)?;
+                let world = self.meshes.entry(mesh.clone()).or_default();
+                for name in route_subsets(&policy.spec) {
+                    *world.route_subsets.entry(name.clone()).or_default() += 1;
+                    stale.mark_destination(&mesh, world, &name.0);
+                }
+                world.routes.insert(key, policy);
+            }
+            Kind::Dataplane if resource.owner == Owner::Zone(self.zone.clone()) => {
+                self.insert_dataplane(resource, stale)?;
+            }
+            Kind::ZoneIngress => {
+                let spec = decode::<ZoneIngress>(resource)?;
+                let zone = if spec.zone.is_empty() { &*self.zone } else { &*spec.zone };
+                let (zone, silent) = (Arc::<str>::from(zone), resource.is_silent());
+                self.track_host(&key, &spec.networking.advertised_address);
+                if zone == self.zone {
+                    self.track_host(&key, &spec.networking.address);
+                }
+                let ingress = Arc::new(Ingress { zone, key: key.clone(), spec, silent });
+                self.add_remote_endpoints(&ingress, stale);
+                self.ingresses.insert(key, ingress);
+            }
+            Kind::ZoneStatus => self.set_zone_status(key.name(), decode(resource)?, stale),
+            Kind::Vip => {
+                let vip = Arc::new(decode::<Vip>(resource)?);
+                self.vips.insert(key.name().into(), vip);
+            }
+            _ => {
+                let ignored = |reason| Problem::new(&key, format!("ignored: {reason}"));
+                if let Some(policy) = resource.to_policy().map_err(ignored)? {
+                    let unknown = policy.unknown_fields().join(", ");
+                    self.meshes.entry(mesh).or_default().policies.insert(key, policy);
+                    if !unknown.is_empty() {
+                        let message = format!("ignored unknown fields {unknown}: upgrade the zone");
+                        return Err(Problem::new(&resource.key, message));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Indexes a Dataplane of this zone.
+    fn insert_dataplane(
+        &mut self,
+        resource: &Arc<Resource>,
+        stale: &mut Stale,
+    ) -> Result<(), Problem> {
+        let (key, mesh) = (resource.key.clone(), Arc::<str>::from(resource.key.mesh()));
+        let mut dataplane = decode::<Dataplane>(resource)?;
+        let address = &mut dataplane.networking.address;
+        self.track_host(&key, address);
+        self.track_host(&key, &dataplane.networking.advertised_address);
+        // Envoy binds to the same resolved address that other proxies connect to.
+        if let Ok(resolved) = self.resolve_address(address) {
+            *address = resolved[0].to_string();
+        }
+        let dataplane = Arc::new(dataplane);
+        self.add_instances(&key, &dataplane, resource.is_silent(), stale);
+        let world = self.meshes.entry(mesh).or_default();
+        for service in dataplane.services() {
+            world.by_service.insert((service.into(), key.clone()));
+        }
+        world.labels.insert(key.clone(), resource.clone());
+        world.dataplanes.insert(key, dataplane);
+        Ok(())
+    }
+
+    /// Removes a resource from the index.
+    fn remove(&mut self, key: &Key, stale: &mut Stale) {
+        self.problems.remove(key);
+        self.untrack_hosts(key);
+        let mesh = Arc::<str>::from(key.mesh());
+        match key.kind() {
+            Kind::Mesh => {
+                let name = Arc::<str>::from(key.name());
+                if let Some(world) = self.meshes.get_mut(&name) {
+                    world.spec = None;
+                    world.recompute();
+                    stale.meshes.insert(name);
+                }
+            }
+            Kind::MtlsProgress => {
+                if let Some(world) = self.meshes.get_mut(&mesh) {
+                    world.progress = None;
+                    world.recompute();
+                    stale.meshes.insert(mesh.clone());
+                }
+            }
+            Kind::TrafficPermission => {
+                if let Some(world) = self.meshes.get_mut(&mesh) {
+                    world.permissions.remove(key);
+                }
+            }
+            Kind::TrafficRoute => {
+                let Some(world) = self.meshes.get_mut(&mesh) else { return };
+                let Some(policy) = world.routes.remove(key) else { return };
+                for name in route_subsets(&policy.spec) {
+                    world.release_route_subset(&name);
+                    stale.mark_destination(&mesh, world, &name.0);
+                }
+            }
+            Kind::Dataplane => {
+                let Some(world) = self.meshes.get_mut(&mesh) else { return };
+                world.labels.remove(key);
+                let Some(dataplane) = world.dataplanes.remove(key) else { return };
+                for service in dataplane.services() {
+                    world.by_service.remove(&(service.into(), key.clone()));
+                }
+                for (index, inbound) in dataplane.networking.inbound.iter().enumerate() {
+                    let service = Arc::<str>::from(inbound.service());
+                    world.update_members(&service, |members| members.remove(&(key.clone(), index)));
+                    stale.services.insert((mesh.clone(), service));
+                }
+            }
+            Kind::ZoneIngress => {
+                if let Some(ingress) = self.ingresses.remove(key) {
+                    self.remove_remote_endpoints(&ingress, stale);
+                }
+            }
+            Kind::ZoneStatus => self.set_zone_status(key.name(), ZoneStatus::default(), stale),
+            Kind::Vip => {
+                self.vips.remove(key.name());
+            }
+            kind => {
+                if let Some(world) =
+                    self.meshes.get_mut(&mesh).filter(|_| kind.info().policy.is_some())
+                {
+                    world.policies.remove(key);
+                }
+            }
+        }
+        if self.meshes.get(&mesh).is_some_and(MeshWorld::is_empty) {
+            self.meshes.remove(&mesh);
+        }
+    }
+
+    /// Adds the inbounds of a Dataplane of this zone to their services.
+    fn add_instances(&mut self, key: &Key, dataplane: &Dataplane, silent: bool, stale: &mut Stale) {
+        let mut problems = Vec::new();
+        let mesh = Arc::<str>::from(key.mesh());
+        for (index, inbound) in dataplane.networking.inbound.iter().enumerate() {
+            let inbound_ip = inbound.address.parse::<IpAddr>();
+            let text = match inbound_ip {
+                _ if !dataplane.networking.advertised_address.is_empty() => {
+                    &dataplane.networking.advertised_address
+                }
+                Ok(ip) if !ip.is_unspecified() => &inbound.address,
+                _ => &dataplane.networking.address,
+            };
+            let address = match self.resolve_address(text) {
+                Ok(resolved) => resolved[0],
+                Err(reason) => {
+                    let message =
+                        format!("inbound {index} is excluded from endpoints: address {reason}");
+                    problems.push(Problem::new(key, message));
+                    continue;
+                }
+            };
+            let mut tags = inbound.tags.clone();
+            tags.entry(ZONE_TAG.to_owned()).or_insert_with(|| self.zone.to_string());
+            let (dataplane, tags) = (key.clone(), Arc::new(tags));
+            let (port, ready) = (inbound.port, inbound.is_ready());
+            let instance = Instance { dataplane, address, port, tags, ready, silent };
+            let service = Arc::<str>::from(inbound.service());
+            self.meshes.entry(mesh.clone()).or_default().update_members(&service, |members| {
+                members.insert((key.clone(), index), instance);
+            });
+            stale.services.insert((mesh.clone(), service));
+        }
+        self.set_problems(key, problems);
+    }
+
+    /// Adds the services available through another zone's ingress.
+    fn add_remote_endpoints(&mut self, ingress: &Ingress, stale: &mut Stale) {
+        let zone = ingress.zone.clone();
+        let (addresses, port) = match self.advertised_address(ingress) {
+            Ok(resolved) => resolved,
+            Err(problem) => return self.set_problems(&ingress.key, vec![problem]),
+        };
+        if zone == self.zone {
+            return;
+        }
+        for (mesh, service) in ingress_services(ingress) {
+            let matches_service =
+                |tags: &Tags| tags.get(SERVICE_TAG).is_some_and(|name| **name == *service);
+            let sets = ingress.spec.available_services.iter();
+            let sets = sets.filter(|set| *set.mesh == *mesh && matches_service(&set.tags));
+            let with_zone = |tags: &Tags| {
+                let mut tags = tags.clone();
+                tags.entry(ZONE_TAG.to_owned()).or_insert_with(|| zone.to_string());
+                tags
+            };
+            let remote = Arc::new(RemoteEndpoints {
+                ingress: ingress.key.clone(),
+                zone: zone.clone(),
+                status: self.zone_statuses.get(&zone).copied().unwrap_or_default(),
+                addresses: addresses.clone(),
+                port,
+                silent: ingress.silent,
+                sets: sets.map(|set| (with_zone(&set.tags), set.instances)).collect(),
+            });
+            self.meshes.entry(mesh.clone()).or_default().update_members(&service, |members| {
+                members.remotes.insert(ingress.key.clone(), remote);
+            });
+            stale.services.insert((mesh, service));
+        }
+    }
+
+    /// Records a zone's status and updates its remote endpoints.
+    fn set_zone_status(&mut self, zone: &str, status: ZoneStatus, stale: &mut Stale) {
+        self.zone_statuses.insert(zone.into(), status);
+        let ingresses = self.ingresses.values().filter(|ingress| *ingress.zone == *zone);
+        for ingress in ingresses.cloned().collect::<Vec<_>>() {
+            self.add_remote_endpoints(&ingress, stale);
+        }
+    }
+
+    fn remove_remote_endpoints(&mut self, ingress: &Ingress, stale: &mut Stale) {
+        for (mesh, service) in ingress_services(ingress) {
+            if let Some(world) = self.meshes.get_mut(&mesh) {
+                world.update_members(&service, |members| {
+                    members.remotes.remove(&ingress.key);
+                });
+            }
+            stale.services.insert((mesh, service));
+        }
+    }
+
+    fn set_problems(&mut self, key: &Key, problems: Vec<Problem>) {
+        if !problems.is_empty() {
+            self.problems.insert(key.clone(), problems.into());
+        }
+    }
+
+    /// Rebuilds the stale services and returns the effects.
+    fn refresh(&mut self, mut stale: Stale) -> Affected {
+        let mut affected = Affected::default();
+        for name in &stale.meshes {
+            if let Some(world) = self.meshes.get(name) {
+                let all = world.members.keys().map(|service| (name.clone(), service.clone()));
+                stale.services.extend(all.collect::<Vec<_>>());
+            }
+        }
+        for (name, service) in stale.services {
+            let Some(settings) = self.meshes.get(&name).map(|mesh| self.settings(&name, mesh))
+            else {
+                continue;
+            };
+            let Some(mesh) = self.meshes.get_mut(&name) else { continue };
+            let before = mesh.services.get(&service).cloned();
+            let members = mesh.members.get(&service).cloned();
+            let after = members.map(|members| {
+                let route_subsets = mesh.route_subsets_for(&service);
+                Arc::new(Service::new(&service, &settings, members, route_subsets))
+            });
+            let diff = ServiceDiff::between(before.as_deref(), after.as_deref());
+            if diff == ServiceDiff::NONE {
+                continue;
+            }
+            affected.add_service((name, service.clone()), diff);
+            match after {
+                Some(after) => mesh.services.insert(service, after),
+                None => mesh.services.remove(&service),
+            };
+        }
+        let empty = self.meshes.iter().filter(|(_, mesh)| mesh.is_empty());
+        for name in empty.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.meshes.remove(&name);
+        }
+        affected
+    }
+}
+
+impl Stale {
+    /// Marks a route's destination service as stale, or the whole mesh for `*`.
+    fn mark_destination(&mut self, mesh: &Arc<str>, world: &MeshWorld, service: &Arc<str>) {
+        if **service == *"*" {
+            self.meshes.insert(mesh.clone());
+        } else if world.members.contains_key(service) {
+            self.services.insert((mesh.clone(), service.clone()));
+        }
+    }
+}
+
+fn ignored(error: SpecDecodeError) -> Problem {
+    Problem::new(&error.key, format!("ignored: {}", error.reason))
+}
+
+fn decode<T: KindSpec>(resource: &Resource) -> Result<T, Problem> {
+    resource.decode().map_err(ignored)
+}
+
+fn policy<T: KindSpec>(resource: &Resource) -> Result<Arc<Legacy<T>>, Problem> {
+    resource.to_legacy().map(Arc::new).map_err(ignored)
+}
+
+/// Returns the services (`*` for any) and tag sets of a route's destinations, without wildcard
+/// tags.
+fn route_subsets(route: &TrafficRoute) -> BTreeSet<(Arc<str>, Tags)> {
+    let split = route.conf.split.iter().map(|entry| &entry.destination);
+    let all = split.chain(std::iter::once(&route.conf.destination));
+    let route_subsets = all.filter_map(|destination| {
+        let service = destination.get(SERVICE_TAG).map_or("*", String::as_str);
+        let mut tags = subset_tags(destination);
+        tags.retain(|_, value| value != "*");
+        (!tags.is_empty()).then(|| (Arc::from(service), tags))
+    });
+    route_subsets.collect()
+}

@@ -1,0 +1,98 @@
+//! Parsing and admission of the node metadata that a proxy sends when it connects.
+
+use envoy_types::pb::envoy::config::core::v3::Node;
+use envoy_types::pb::google::protobuf::value::Kind as ValueKind;
+use higuma_model::{
+    Admission, ApplyRejection, Document, Key, Kind, Rejection, RequestId, UniqueKeys,
+};
+use tonic::Status;
+
+use crate::replica::connected::check_instance;
+use crate::replica::quota;
+use crate::zone::{Zone, now, random};
+
+/// Node metadata keys set by the bootstrap: the proxy's document and its agent's instance ID.
+pub(crate) const DOCUMENT_KEY: &str = "dataplane.resource";
+pub(crate) const INSTANCE_KEY: &str = "higuma.instance";
+/// Node metadata key, set to `true` if the proxy listens on `.mesh` VIPs.
+pub(crate) const BIND_OUTBOUNDS_KEY: &str = "higuma.bind-outbounds";
+
+/// Node metadata key for the agent's local metrics address.
+pub(crate) const METRICS_KEY: &str = "higuma.metrics";
+
+/// Extracts the document and the instance ID from a node's metadata.
+pub(crate) fn parse_node(node: &Node) -> Result<(Document, String), Status> {
+    let required = |key: &str| {
+        metadata_str(node, key).ok_or_else(|| {
+            Status::invalid_argument(format!(
+                "node metadata {key} is missing: start Envoy with a bootstrap from this \
+                 control plane (`higuma dp run` fetches it)"
+            ))
+        })
+    };
+    let invalid =
+        |error: String| Status::invalid_argument(format!("node metadata {DOCUMENT_KEY}: {error}"));
+    let UniqueKeys(value) =
+        serde_json::from_str(required(DOCUMENT_KEY)?).map_err(|e| invalid(e.to_string()))?;
+    let document = Document::parse(value).map_err(|violations| {
+        invalid(violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+    })?;
+    let instance = required(INSTANCE_KEY)?;
+    check_instance(instance).map_err(Status::invalid_argument)?;
+    Ok((document, instance.to_owned()))
+}
+
+/// Returns a string from a node's metadata.
+pub(crate) fn metadata_str<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
+    match node.metadata.as_ref()?.fields.get(key)?.kind.as_ref()? {
+        ValueKind::StringValue(text) => Some(text),
+        _ => None,
+    }
+}
+
+/// The reason a proxy is not admitted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AdmissionError {
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    #[error("the zone cannot accept new proxies: {0}")]
+    Full(ApplyRejection),
+}
+
+/// Checks a proxy's document against the state; the registrar writes it.
+pub(crate) fn check_admission(zone: &Zone, document: &Document) -> Result<(), AdmissionError> {
+    let snapshot = zone.store.snapshot();
+    let id = RequestId { at: now(), random: random() };
+    let admission = Admission {
+        snapshot: &snapshot,
+        role: &zone.role,
+        id,
+        now: id.at,
+        strict: false,
+        disable_mtls: false,
+        loopback: zone.loopback,
+    };
+    let admitted = admission.register(document.clone())?;
+    let operations = admitted.transaction.map(|transaction| transaction.operations);
+    let growth = quota::growth(&snapshot, zone.quota, 0, &operations.unwrap_or_default());
+    growth.map(|_| ()).map_err(AdmissionError::Full)
+}
+
+pub(crate) fn admit(zone: &Zone, document: &Document) -> Result<(), Status> {
+    check_admission(zone, document).map_err(|error| match error {
+        AdmissionError::Rejected(Rejection::MeshNotFound(_)) => {
+            Status::not_found(error.to_string())
+        }
+        AdmissionError::Rejected(_) => Status::invalid_argument(error.to_string()),
+        AdmissionError::Full(_) => Status::resource_exhausted(error.to_string()),
+    })
+}
+
+/// Returns the key of a Dataplane, or of a ZoneIngress if `mesh` is empty.
+pub(crate) fn proxy_key(mesh: &str, name: &str) -> Key {
+    if mesh.is_empty() {
+        Key::new(Kind::ZoneIngress, "", name)
+    } else {
+        Key::new(Kind::Dataplane, mesh, name)
+    }
+}

@@ -1,0 +1,124 @@
+//! Admin operations, which any member forwards to the leader.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{AdminError, LEADER_TIMEOUT, Store};
+use crate::options::NodeId;
+use crate::proto;
+use crate::proto::administer_request::{Learner, Order, Promotion};
+use crate::raft::admin::AdminOutcome;
+use crate::raft::forwarding::is_connect_error;
+
+/// Timeout for an admin operation: two entries for a membership change, or one election.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Store {
+    /// Transfers leadership to `to`, or to the most up-to-date voter, and returns the new leader.
+    ///
+    /// # Errors
+    /// Fails if the node cannot become leader or the outcome is unknown.
+    pub async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, AdminError> {
+        self.administer(Order::TransferLeader(to.unwrap_or_default())).await
+    }
+
+    /// Adds the node waiting at `address` as a non-voting learner. It may reuse the address of the
+    /// member that it replaces.
+    ///
+    /// # Errors
+    /// Fails if the ID or address is in use, or no node is waiting to join at the address.
+    pub async fn add_learner(
+        &self,
+        id: NodeId,
+        address: &str,
+        replaces: Option<NodeId>,
+    ) -> Result<(), AdminError> {
+        let (address, replaces) = (address.to_owned(), replaces.unwrap_or_default());
+        self.administer(Order::AddLearner(Learner { id, address, replaces })).await.map(drop)
+    }
+
+    /// Promotes a learner that has caught up to voter, and removes `replaces` in the same
+    /// membership change.
+    ///
+    /// # Errors
+    /// Fails if the learner has not caught up or the cluster would lose quorum.
+    pub async fn promote(&self, id: NodeId, replaces: Option<NodeId>) -> Result<(), AdminError> {
+        let replaces = replaces.unwrap_or_default();
+        self.administer(Order::Promote(Promotion { id, replaces })).await.map(drop)
+    }
+
+    /// Permanently removes a member; its ID is never reused. A leader transfers leadership first.
+    ///
+    /// # Errors
+    /// Fails if the node is not a member or the cluster would lose quorum.
+    pub async fn remove(&self, id: NodeId) -> Result<(), AdminError> {
+        self.administer(Order::Remove(id)).await.map(drop)
+    }
+
+    /// Transfers leadership, if this node has it, in preparation for shutdown. The node keeps
+    /// accepting and forwarding writes.
+    pub async fn step_down(&self) {
+        match self.raft_node().transfer(None).await {
+            AdminOutcome::Done(leader) => tracing::info!(leader, "leadership transferred"),
+            AdminOutcome::NotLeader(_) => {}
+            AdminOutcome::Rejected(reason) | AdminOutcome::Unknown(reason) => {
+                tracing::warn!(reason, "failed to transfer leadership");
+            }
+        }
+    }
+
+    async fn administer(&self, operation: Order) -> Result<NodeId, AdminError> {
+        let started = Instant::now();
+        loop {
+            match self.administer_once(operation.clone()).await {
+                AdminOutcome::Done(node) => return Ok(node),
+                AdminOutcome::Rejected(reason) => return Err(AdminError::Rejected(reason)),
+                AdminOutcome::Unknown(reason) => return Err(AdminError::Unknown(reason)),
+                AdminOutcome::NotLeader(leader) => {
+                    let timeout = leader.map_or(LEADER_TIMEOUT, |_| ADMIN_TIMEOUT);
+                    if started.elapsed() >= timeout {
+                        return Err(AdminError::NoLeader(self.describe_unreachable().await));
+                    }
+                    self.wait_before_retry(timeout.saturating_sub(started.elapsed())).await;
+                }
+            }
+        }
+    }
+
+    async fn administer_once(&self, operation: Order) -> AdminOutcome {
+        use proto::administer_reply::Result as Wire;
+        let leader = match self.raft_node().leader() {
+            None => return AdminOutcome::NotLeader(None),
+            Some(leader) if leader == self.node() => {
+                return self.raft_node().execute_admin(operation).await;
+            }
+            Some(leader) => leader,
+        };
+        let Some(mut client) = self.raft_node().membership.client(leader) else {
+            return AdminOutcome::NotLeader(None);
+        };
+        let request = client.administer(proto::AdministerRequest { order: Some(operation) });
+        let reply = match tokio::time::timeout(ADMIN_TIMEOUT, request).await {
+            Ok(Ok(reply)) => reply.into_inner().result,
+            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
+                let reason = "is the leader and does not support this operation: upgrade it first";
+                return AdminOutcome::Rejected(format!("node {leader} {reason}"));
+            }
+            Ok(Err(status)) if is_connect_error(&status) => {
+                return AdminOutcome::NotLeader(None);
+            }
+            Ok(Err(status)) => return AdminOutcome::Unknown(status.message().to_owned()),
+            Err(_) => return AdminOutcome::Unknown(format!("node {leader} did not respond")),
+        };
+        match reply {
+            Some(Wire::Done(node)) => AdminOutcome::Done(node),
+            Some(Wire::Leader(leader)) => {
+                AdminOutcome::NotLeader(Some(leader).filter(|leader| *leader != 0))
+            }
+            Some(Wire::Refused(reason)) => AdminOutcome::Rejected(reason),
+            Some(Wire::Unknown(reason)) => AdminOutcome::Unknown(reason),
+            None => AdminOutcome::Unknown(format!("unrecognized response from node {leader}")),
+        }
+    }
+}

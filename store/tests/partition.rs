@@ -1,0 +1,276 @@
+//! Tests for a node that stops responding while its connections stay open, because it is paused or
+//! partitioned.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use higuma_model::{
+    Audience, Draft, Key, Operation, Owner, RequestId, Spec, Timestamp, Transaction, WriteOptions,
+};
+use higuma_store::{Consistency, Options, SecretsKeys, Store, Timers};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum delay after an election. A request that waited for the old leader would take longer: the
+/// 4 s forwarding timeout minus an election of at most 1.2 s.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Three members connected through relays that can stall traffic.
+struct Cluster {
+    stores: BTreeMap<u64, Store>,
+    /// The members' real listen addresses.
+    addresses: Vec<SocketAddr>,
+    /// The ID of the partitioned member, or 0 for none.
+    partitioned: Arc<watch::Sender<u64>>,
+    _relays: JoinSet<()>,
+    _dir: tempfile::TempDir,
+}
+
+impl Cluster {
+    async fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let partitioned = Arc::new(watch::channel(0).0);
+        let mut relays = JoinSet::new();
+        let mut listeners = BTreeMap::new();
+        for id in 1..=3_u64 {
+            listeners.insert(id, TcpListener::bind("127.0.0.1:0").await.unwrap());
+        }
+        let real: BTreeMap<u64, SocketAddr> =
+            listeners.iter().map(|(id, l)| (*id, l.local_addr().unwrap())).collect();
+        let mut opening = Vec::new();
+        for (id, listener) in listeners {
+            let mut members = BTreeMap::new();
+            for (peer, address) in &real {
+                let advertised = match *peer == id {
+                    true => *address,
+                    false => {
+                        relay(&mut relays, [id, *peer], *address, partitioned.subscribe()).await
+                    }
+                };
+                members.insert(*peer, advertised.to_string());
+            }
+            opening.push(Store::open(Options {
+                data_dir: dir.path().join(id.to_string()),
+                node: id,
+                members,
+                listener: Some(listener),
+                tls: None,
+                timers: Timers::default(),
+                secrets_keys: SecretsKeys::default(),
+                mutant: None,
+            }));
+        }
+        let opened = futures::future::join_all(opening).await;
+        let stores = (1..).zip(opened.into_iter().map(Result::unwrap)).collect();
+        let addresses = real.into_values().collect();
+        Self { stores, addresses, partitioned, _relays: relays, _dir: dir }
+    }
+
+    /// Waits until all members agree on a leader.
+    async fn leader(&self) -> u64 {
+        let agreed = async {
+            loop {
+                let leaders: Vec<_> = self.stores.values().map(Store::leader).collect();
+                if let Some(leader) =
+                    leaders[0].filter(|_| leaders.windows(2).all(|w| w[0] == w[1]))
+                {
+                    return leader;
+                }
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(TIMEOUT, agreed).await.expect("a leader")
+    }
+}
+
+/// Starts a relay for connections from `nodes[0]` to `nodes[1]`.
+async fn relay(
+    relays: &mut JoinSet<()>,
+    nodes: [u64; 2],
+    to: SocketAddr,
+    partitioned: watch::Receiver<u64>,
+) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    relays.spawn(async move {
+        let mut connections = JoinSet::new();
+        while let Ok((from, _)) = listener.accept().await {
+            let Ok(to) = TcpStream::connect(to).await else { continue };
+            let (from_read, from_write) = from.into_split();
+            let (to_read, to_write) = to.into_split();
+            connections.spawn(forward(from_read, to_write, nodes, partitioned.clone()));
+            connections.spawn(forward(to_read, from_write, nodes, partitioned.clone()));
+        }
+    });
+    address
+}
+
+/// Forwards bytes, and stalls without closing the connection while either node is partitioned.
+async fn forward(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    nodes: [u64; 2],
+    mut partitioned: watch::Receiver<u64>,
+) {
+    let mut buffer = vec![0; 64 << 10];
+    while let Ok(length @ 1..) = from.read(&mut buffer).await {
+        let connected =
+            partitioned.wait_for(|partitioned| !nodes.contains(partitioned)).await.is_ok();
+        if !connected || to.write_all(&buffer[..length]).await.is_err() {
+            return;
+        }
+    }
+}
+
+fn put(random: u64) -> Transaction {
+    Transaction {
+        id: RequestId { at: Timestamp(1_000), random },
+        at: Timestamp(1_000),
+        writer: Owner::Global,
+        preconditions: vec![],
+        checks: vec![],
+        operations: vec![Operation::Put(Draft {
+            key: Key::mesh_resource(&format!("m{random}")),
+            audience: Audience::AllZones,
+            labels: BTreeMap::new(),
+            spec: Spec::Json("{}".into()),
+            status: None,
+        })],
+        options: WriteOptions::default(),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_to_partitioned_leader_are_retried_on_new_leader() {
+    let cluster = Cluster::new().await;
+    let leader = cluster.leader().await;
+    let followers: Vec<_> = cluster.stores.iter().filter(|(id, _)| **id != leader).collect();
+    let written = followers[0].1.write(&put(1)).await;
+    let before = written.expect("a follower forwards to the leader");
+
+    cluster.partitioned.send_replace(leader);
+    let second = put(2);
+    let elected = async {
+        let next = followers[0].1.leader_changed(Some(leader)).await;
+        let next = match next.unwrap() {
+            None => followers[0].1.leader_changed(None).await.unwrap(),
+            next => next,
+        };
+        assert_ne!(next, Some(leader));
+        Instant::now()
+    };
+    let read = async {
+        loop {
+            // On a loaded machine, a read can time out before the election finishes.
+            if let Ok(read) = followers[1].1.read(Consistency::Linearizable).await {
+                return read;
+            }
+        }
+    };
+    let all = async { tokio::join!(followers[0].1.write(&second), read, elected) };
+    let (write, read, elected) = timeout(TIMEOUT, all).await.expect("the new leader responds");
+    let elapsed = elected.elapsed();
+    assert!(write.expect("the new leader commits the write") > before);
+    assert!(read.version() >= before);
+    assert!(elapsed < MAX_RETRY_DELAY, "waited {elapsed:?} for the partitioned leader");
+
+    cluster.partitioned.send_replace(0);
+    let old = &cluster.stores[&leader];
+    let rejoined = timeout(TIMEOUT, async {
+        while !old.read(Consistency::Linearizable).await.is_ok_and(|s| s.len() == 2) {}
+    });
+    rejoined.await.expect("the old leader rejoins after the partition heals");
+}
+
+/// The number of in-flight writes during a fault. They do not fit in one message.
+const CONCURRENT_WRITES: u64 = 300;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn in_flight_writes_are_applied_once_across_failover() {
+    let cluster = Cluster::new().await;
+    let leader = cluster.leader().await;
+    let follower = cluster.stores.iter().find(|(id, _)| **id != leader).unwrap().1;
+    let transactions: Vec<_> = (0..CONCURRENT_WRITES).map(put).collect();
+    let writes = transactions.iter().map(|put| follower.write(put));
+    let partition = async {
+        // Partition after the first write commits, while the rest are in flight.
+        let mut snapshots = follower.watch();
+        let started = snapshots.wait_for(|snapshot| !snapshot.is_empty()).await.is_ok();
+        assert!(started);
+        cluster.partitioned.send_replace(leader);
+    };
+    let (written, ()) = tokio::join!(futures::future::join_all(writes), partition);
+    let versions: Vec<u64> = written.into_iter().map(|version| version.expect("written")).collect();
+    let unique: std::collections::BTreeSet<_> = versions.iter().collect();
+    assert_eq!(unique.len(), versions.len(), "each write has a distinct version");
+    let snapshot = follower.read(Consistency::Linearizable).await.expect("read");
+    assert_eq!(snapshot.len() as u64, CONCURRENT_WRITES);
+    for (transaction, version) in transactions.iter().zip(&versions) {
+        let Operation::Put(draft) = &transaction.operations[0] else { unreachable!() };
+        assert_eq!(snapshot.get(&draft.key).unwrap().version, *version, "{}", draft.key);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partitioned_follower_does_not_block_writes_and_catches_up() {
+    let cluster = Cluster::new().await;
+    let leader = cluster.leader().await;
+    let follower = *cluster.stores.keys().find(|id| **id != leader).unwrap();
+    let store = &cluster.stores[&leader];
+    store.write(&put(CONCURRENT_WRITES)).await.expect("the cluster is healthy");
+    cluster.partitioned.send_replace(follower);
+    let transactions: Vec<_> = (0..CONCURRENT_WRITES).map(put).collect();
+    let written = futures::future::join_all(transactions.iter().map(|put| store.write(put))).await;
+    let last = written.into_iter().map(|version| version.expect("two nodes form a quorum")).max();
+
+    let lagging = &cluster.stores[&follower];
+    assert!(Some(lagging.snapshot().version()) < last, "the partitioned follower lags");
+    cluster.partitioned.send_replace(0);
+    let mut snapshots = lagging.watch();
+    let caught_up = snapshots.wait_for(|snapshot| snapshot.len() as u64 == CONCURRENT_WRITES + 1);
+    timeout(TIMEOUT, caught_up).await.expect("the follower catches up").unwrap();
+}
+
+/// More than a member's connection limit, which is an eighth of the open file limit.
+const IDLE_CLIENTS: usize = 600;
+
+/// Regression test: idle unauthenticated clients used up all connection slots on the Raft port and
+/// blocked peers.
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_connections_do_not_block_election() {
+    let limit =
+        Rlimit { current: Some(8 * IDLE_CLIENTS as u64 - 800), ..getrlimit(Resource::Nofile) };
+    setrlimit(Resource::Nofile, limit).unwrap();
+    let cluster = Cluster::new().await;
+    let leader = cluster.leader().await;
+    let mut clients = VecDeque::new();
+    for _ in 0..IDLE_CLIENTS {
+        for address in &cluster.addresses {
+            clients.push_back(TcpStream::connect(address).await.unwrap());
+        }
+    }
+    let churn = async {
+        let mut next = tokio::time::interval(Duration::from_millis(12));
+        for address in cluster.addresses.iter().cycle() {
+            next.tick().await;
+            clients.pop_front();
+            clients.push_back(TcpStream::connect(address).await.unwrap());
+        }
+    };
+    let follower = cluster.stores.iter().find(|(id, _)| **id != leader).unwrap().1;
+    cluster.partitioned.send_replace(leader);
+    let write = async { while follower.write(&put(1)).await.is_err() {} };
+    tokio::select! {
+        written = timeout(Duration::from_secs(10), write) => written.expect("a new leader"),
+        () = churn => {}
+    }
+}
