@@ -2,7 +2,7 @@
 # with curl). Two ways to build them:
 #
 #   docker build -f deploy/Dockerfile --target higuma .         compiles, in BUILD_IMAGE
-#   scripts/lab-image                                           takes binaries that are there
+#   scripts/build-images                                           takes binaries that are there
 #
 # The second gives a context with a folder `prebuilt` in it, and needs no image of Rust. INPUTS is
 # its mark of what it built from.

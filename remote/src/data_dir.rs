@@ -13,14 +13,14 @@ pub(crate) enum DataDirError {
         "data directory {} belongs to a standalone zone (it wrote {key}), but --global is \
          set: start without --global; or, to join that global, apply the zone's manifests \
          there (`higuma get KIND -o yaml`) and start with an empty --data-dir",
-        folder.display()
+        dir.display()
     )]
     Standalone { dir: PathBuf, key: Key },
     #[error(
         "data directory {} syncs from a global control plane (cluster {cluster}), but \
          --global is not set: set --global, even if the global is down; or, for a standalone \
          zone, start with an empty --data-dir",
-        folder.display()
+        dir.display()
     )]
     Federated { dir: PathBuf, cluster: String },
     #[error(
@@ -28,7 +28,7 @@ pub(crate) enum DataDirError {
          zone {zone}: start with --zone {owner}, or with the data directory of {zone}. To \
          rename a zone, start the new zone with an empty --data-dir, move the proxies, and \
          run `higuma delete zone {owner}`",
-        folder.display()
+        dir.display()
     )]
     OtherZone { dir: PathBuf, owner: String, zone: String, key: Key },
 }

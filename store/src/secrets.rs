@@ -57,7 +57,7 @@ pub enum DecryptError {
         "secrets are encrypted with secrets key {key}, but {}. Copy the line that starts \
          with {key} from another node or from your key backup to the --secrets-key-file (or \
          HIGUMA_SECRETS_KEYS)",
-        describe_keys(have)
+        describe_keys(available)
     )]
     MissingKey { key: SecretsKeyId, available: Vec<SecretsKeyId> },
     #[error("{secret} is corrupt: decryption failed although secrets key {key} is the correct key")]
@@ -286,7 +286,7 @@ impl SecretsKey {
         let mut id_bytes = [0; 8];
         hex::decode_to_slice(id_hex.trim(), &mut id_bytes).map_err(|_| malformed())?;
         let id = SecretsKeyId(u64::from_be_bytes(id_bytes));
-        if id != self::key_id(&bytes) {
+        if id != key_id(&bytes) {
             return Err(ParseKeysError::IdMismatch { line, id });
         }
         let key = UnboundKey::new(&AES_256_GCM, &bytes);

@@ -75,7 +75,7 @@ impl RequestHandler for UdpHandler {
         mut handler: R,
     ) -> ResponseInfo {
         let response = self.0.respond(request).await;
-        match response.send_response(response.message(request)).await {
+        match handler.send_response(response.message(request)).await {
             Ok(info) => info,
             Err(error) => {
                 tracing::debug!(%error, to = %request.src(), "failed to send DNS response");

@@ -179,7 +179,7 @@ pub enum Outcome {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyRejection {
     /// A precondition failed. `current` is the resource's `modified_at`, if it exists.
-    #[error("precondition failed: found {} for {key}", have.map_or("no resource".to_owned(), |v| format!("version {v}")))]
+    #[error("precondition failed: found {} for {key}", current.map_or("no resource".to_owned(), |v| format!("version {v}")))]
     Precondition { key: Key, current: Option<u64> },
     /// The state that admission relied on has changed.
     #[error("the state changed concurrently: {detail}")]

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use higuma_model::{Key, Kind, Scope, UnknownKind};
-use higuma_serve::{Tasks, poll};
+use higuma_serve::{Tasks, poll_files};
 use serde::Deserialize;
 use tokio::sync::watch;
 

@@ -10,8 +10,8 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use higuma_model::{
     Admission, ApplyRejection, Effect, Key, MAX_BULK_OPERATIONS, MAX_OPERATIONS, Origin, Rejection,
-    Scope, Snapshot, Timestamp, Transaction, TransactionBuilder, Violation, WriteOptions, render,
-    warnings,
+    Scope, Snapshot, Timestamp, Transaction, TransactionBuilder, Violation, WriteOptions,
+    change_warnings, render,
 };
 use higuma_store::{Consistency, WriteError, preview};
 use http::request::Parts;

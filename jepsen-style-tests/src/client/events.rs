@@ -10,7 +10,9 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{ApiResponse, CALL_TIMEOUT, Call, CallError, REST_ADDRESS, read_response, request};
+use super::{
+    ApiResponse, CALL_TIMEOUT, Call, CallError, REST_ADDRESS, build_request, read_response,
+};
 use crate::cluster::Cluster;
 
 /// Fits a transaction of 128 resources with their old and new values.

@@ -9,7 +9,7 @@ use hyper_util::rt::TokioIo;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{ApiResponse, Call, CallError, Connection, exchange, request};
+use super::{ApiResponse, Call, CallError, Connection, build_request, exchange};
 use crate::cluster::Cluster;
 
 /// The longest that a user would plausibly wait.

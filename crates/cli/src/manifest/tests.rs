@@ -124,7 +124,7 @@ fn expands_lists() {
     }
     let errors = load_errors(&format!(r#"{{"items": {}}}"#, items.replace("\"b\"", "\"B\"")));
     assert!(errors[0].starts_with("m.yaml:2:34: name: invalid characters"), "{errors:?}");
-    assert!(self::load_errors(r#"{"items": []}"#)[0].starts_with("no documents"));
+    assert!(load_errors(r#"{"items": []}"#)[0].starts_with("no documents"));
 }
 
 #[test]

@@ -25,7 +25,7 @@ pub enum Fence {
     #[error(
         "the sender is cluster {sender}, restored from a backup at version {restored}, but \
          this zone has synced version {}. The zone keeps its data until the policies match \
-         or you run `higuma zone adopt`", have.version
+         or you run `higuma zone adopt`", local.version
     )]
     OlderBackup { local: Position, sender: ClusterId, restored: u64 },
     #[error(
@@ -36,12 +36,12 @@ pub enum Fence {
     #[error(
         "the sender's history up to version {} differs from the synced history: the cluster \
          was restored or recreated. The zone keeps its data until you run `higuma zone \
-         adopt`", have.version
+         adopt`", local.version
     )]
     HistoryMismatch { local: Position },
     #[error(
         "the sender's cluster is at version {sender}, behind the synced version {}: it was \
-         rolled back. The zone keeps its data until you run `higuma zone adopt`", have.version
+         rolled back. The zone keeps its data until you run `higuma zone adopt`", local.version
     )]
     RolledBack { local: Position, sender: u64 },
     #[error(

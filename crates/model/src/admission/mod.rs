@@ -86,7 +86,7 @@ pub enum Rejection {
     #[error("{0} does not exist")]
     NotFound(Key),
     /// A precondition failed. `current` is the resource's `modified_at`, if it exists.
-    #[error("{key} {}", have.map_or("does not exist".to_owned(), |v| format!("is at version {v}")))]
+    #[error("{key} {}", current.map_or("does not exist".to_owned(), |v| format!("is at version {v}")))]
     Precondition { key: Key, current: Option<u64> },
     #[error("{key} belongs to {owner}; change it there")]
     NotOwner { key: Key, owner: Owner },

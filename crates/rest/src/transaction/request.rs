@@ -146,7 +146,10 @@ fn parse_delete(name: Value) -> Result<(Key, Change), Vec<Violation>> {
             return Err(prefix_fields("delete", vec![violation("type", unknown.to_string())]));
         }
         None => {
-            return Err(prefix_fields("delete", vec![violation("type", "must be a resource type")]));
+            return Err(prefix_fields(
+                "delete",
+                vec![violation("type", "must be a resource type")],
+            ));
         }
     };
     if let Some(reason) = read_only_reason(kind) {

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::expiry::ExpiryWarnings;
 use super::material::{Material, Pem, provider};
 use super::{ClientAuth, Transport, TransportError, TransportPaths};
-use crate::poll;
+use crate::poll_files;
 
 /// Number of polls between repeated warnings about invalid files. The first warning waits for the
 /// second failed poll, because the three files are not replaced atomically.

@@ -92,7 +92,7 @@ impl Faults {
                 context.crash(&host, CrashKind::PowerCut);
                 self.active.push((until, Recovery::Start(host)));
             } else {
-                self::recover(context, recovery);
+                recover(context, recovery);
             }
         }
         if now < self.next
@@ -107,7 +107,7 @@ impl Faults {
 
     pub(crate) fn heal_all(&mut self, context: &mut FaultContext<'_, '_>) {
         for (_, recovery) in std::mem::take(&mut self.active) {
-            self::recover(context, recovery);
+            recover(context, recovery);
         }
         context.log("all faults healed");
     }
@@ -188,7 +188,7 @@ impl Faults {
         for (_, recovery) in self.active.extract_if(.., |(_, recovery)| {
             matches!(recovery, Recovery::Start(_) | Recovery::Crash(..))
         }) {
-            self::recover(context, recovery);
+            recover(context, recovery);
         }
         GLOBALS.iter().for_each(|host| context.crash(host, CrashKind::Killed));
         context.log("global nodes switched to empty data directories");

@@ -23,10 +23,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("remote", &["model", "store", "rest", "kds", "xds", "dns", "files", "serve", "tokens"]),
     ("dp", &["model", "dns", "files", "serve"]),
     ("ingress", &["model", "dp"]),
-    ("cli", &["model", "global", "remote", "dp", "ingress", "files", "serve", "tokens"]),
+    ("cli", &["model", "global", "remote", "dp", "ingress", "files", "serve", "tokens", "lab"]),
     ("testkit", &["model"]),
-    ("jepsen-style-tests", &[]),
-    ("bench", &[]),
+    ("lab", &[]),
+    ("e2e", &["lab"]),
+    ("jepsen-style-tests", &["lab"]),
+    ("bench", &["lab"]),
     ("fuzz", &["model", "kds", "xds", "dns", "tokens"]),
     (
         "simulation",
@@ -41,7 +43,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 const EXCLUSIVE: &[(&str, &[&str])] = &[
     ("openraft", &["store"]),
     ("sled", &["store"]),
-    ("hickory*", &["dns"]),
+    ("hickory*", &["dns", "e2e", "jepsen-style-tests"]),
     // `remote` implements the ADS service trait; it forwards Envoy messages but builds none.
     ("envoy-types", &["xds", "kds", "remote", "testkit", "fuzz", "simulation"]),
     // Others mount routers through `serve::axum`.

@@ -178,13 +178,13 @@ async fn rejects_noncontiguous_or_oversized_entries() {
 async fn replication_read_fits_in_one_message() {
     let mut cache = LogCache::default();
     cache.append((5..25).map(|index| command(index, 300 << 10)).collect());
-    let batch = cache.read_some(5, 25);
+    let batch = cache.read_limited(5, 25);
     assert_eq!((batch.len(), batch[0].log_id.index), (6, 5));
-    assert_eq!(cache.read_some(24, 25).len(), 1);
-    assert_eq!(cache.read_some(3, 5), []);
+    assert_eq!(cache.read_limited(24, 25).len(), 1);
+    assert_eq!(cache.read_limited(3, 5), []);
     assert_eq!(cache.read(..).len(), 20);
     cache.append(vec![command(25, 3 << 20)]);
-    assert_eq!(cache.read_some(25, 26).len(), 1, "at least one entry");
+    assert_eq!(cache.read_limited(25, 26).len(), 1, "at least one entry");
 }
 
 #[test]
