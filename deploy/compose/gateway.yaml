@@ -1,0 +1,7 @@
+# The Dataplane of a delegated gateway, such as Kong or nginx. It has no inbound.
+type: Dataplane
+mesh: default
+name: gateway
+networking:
+  address: "{{ address }}"
+  gateway: {type: DELEGATED, tags: {kuma.io/service: gateway}}
