@@ -70,6 +70,16 @@ impl Lab {
         Ok(self.backend.address(&self.node(node)?))
     }
 
+    /// Returns all source addresses of a node. In Compose, it has one on each of its networks.
+    pub fn addresses(&self, node: &str) -> Result<Vec<Ipv4Addr>> {
+        Ok(self.backend.addresses(&self.node(node)?))
+    }
+
+    /// Returns the DNS server of a zone replica as seen from node `from`.
+    pub fn dns(&self, from: &str, replica: &str) -> Result<Endpoint> {
+        self.endpoint(from, replica, self.backend.dns_port())
+    }
+
     /// Returns a node's network.
     pub fn network(&self, node: &str) -> Result<Network> {
         self.backend.network(&self.node(node)?)

@@ -1,5 +1,6 @@
 //! The environments that a lab can run in.
 
+mod compose;
 mod loopback;
 mod namespaces;
 
@@ -7,6 +8,7 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 
 use anyhow::Result;
+pub use compose::Compose;
 pub use loopback::Loopback;
 pub use namespaces::Namespaces;
 
@@ -19,6 +21,21 @@ use crate::{Network, Node, Process, Supervisor};
 pub trait Backend: Send + Sync + 'static {
     /// Returns the address at which other nodes reach `node`.
     fn address(&self, node: &Node) -> Ipv4Addr;
+
+    /// Returns all source addresses of `node`, which may be on several networks.
+    fn addresses(&self, node: &Node) -> Vec<Ipv4Addr> {
+        vec![self.address(node)]
+    }
+
+    /// Returns the port of the zones' DNS servers.
+    fn dns_port(&self) -> u16 {
+        crate::port::DNS
+    }
+
+    /// Returns whether the backend supplies its own credentials and proxy documents.
+    fn provides_inputs(&self) -> bool {
+        false
+    }
 
     /// Returns the address of the listeners that are private to `node`.
     fn local_address(&self, _node: &Node) -> Ipv4Addr {

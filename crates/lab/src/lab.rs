@@ -189,7 +189,7 @@ impl Lab {
                 |args: &str| self.cli_on(&process.name, &format!("generate {args}")).ok();
             for (path, source) in &process.inputs {
                 match source {
-                    _ if self.dir.join(path).exists() => {}
+                    _ if self.backend.provides_inputs() || self.dir.join(path).exists() => {}
                     Source::Text(text) => self.write(path, text)?,
                     Source::Generated(args) => drop(generate(args).await?),
                     Source::Token(args) => {

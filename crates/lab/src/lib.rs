@@ -65,7 +65,7 @@ mod supervisor;
 mod topology;
 mod wait;
 
-pub use backend::{Backend, Loopback, Namespaces};
+pub use backend::{Backend, Compose, Loopback, Namespaces};
 pub use endpoint::{Connection, Endpoint, Response};
 pub use exec::{Exec, Output, binary, higuma};
 pub use lab::Lab;

@@ -145,9 +145,10 @@ impl Lab {
         let (left, mut right) = (self.nodes(left)?, self.nodes(right)?);
         right.retain(|node| !left.contains(node));
         ensure!(!right.is_empty(), "invalid partition: all selected nodes are on one side");
-        let rule = |node| format!("-A PREROUTING -s {} -j DROP\n", self.backend.address(node));
-        self.filter(&left, &right.iter().map(rule).collect::<String>())?;
-        self.filter(&right, &left.iter().map(rule).collect::<String>())
+        let rule = |address| format!("-A PREROUTING -s {address} -j DROP\n");
+        let rules = |node| self.backend.addresses(node).into_iter().map(rule);
+        self.filter(&left, &right.iter().flat_map(rules).collect::<String>())?;
+        self.filter(&right, &left.iter().flat_map(rules).collect::<String>())
     }
 
     /// Removes all partitions.

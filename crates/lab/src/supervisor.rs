@@ -156,13 +156,18 @@ impl Supervisor {
     pub(crate) fn tree(&self, name: Option<&str>) -> Vec<Handle> {
         let suffix = name.map(|name| format!("{name}\0")).unwrap_or_default();
         let marker = format!("{MARKER}={}/{suffix}", self.id);
+        let names = name.map_or_else(|| list(&self.dir.join("run")), |name| vec![name.into()]);
+        let roots: Vec<_> = names.iter().filter_map(|name| self.handle(name)).collect();
+        // Processes in containers have no marker, so direct children also count.
+        let live = roots.iter().filter(|root| root.status().is_alive());
+        let parents: Vec<_> = live.map(|root| format!("\nPPid:\t{}\n", root.pid)).collect();
         let marked = |pid: String| {
             let (handle, _) = Handle::inspect(pid.parse().ok()?)?;
             let environ = fs::read(format!("/proc/{pid}/environ")).ok()?;
-            String::from_utf8_lossy(&environ).contains(&marker).then_some(handle)
+            let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+            let is_child = parents.iter().any(|line| status.contains(line));
+            (is_child || String::from_utf8_lossy(&environ).contains(&marker)).then_some(handle)
         };
-        let names = name.map_or_else(|| list(&self.dir.join("run")), |name| vec![name.into()]);
-        let roots: Vec<_> = names.iter().filter_map(|name| self.handle(name)).collect();
         let others = list(Path::new("/proc")).into_iter().filter_map(marked);
         let all = roots.iter().cloned().chain(others.filter(|handle| !roots.contains(handle)));
         all.filter(|handle| handle.status().is_alive()).collect()
@@ -197,7 +202,7 @@ impl Supervisor {
         String::from_utf8_lossy(&fs::read(self.log_path(name)).unwrap_or_default()).into_owned()
     }
 
-    fn log_path(&self, name: &str) -> PathBuf {
+    pub(crate) fn log_path(&self, name: &str) -> PathBuf {
         self.dir.join(format!("logs/{name}.log"))
     }
 }
