@@ -34,8 +34,8 @@ package: setup ## Debian packages of a release build, with systemd units, in tar
 	cargo build --release --locked --package higuma-cli --bin higuma
 	@scripts/package
 
-recipes: build ## Run what docs/operating.md tells operators to run, on machines with systemd (as root)
-	scripts/recipes
+recipes: build ## Test the commands in docs/operations on systemd containers (as root)
+	deploy/systemd/tests/recipes
 
 rolling-upgrade: build ## Upgrade a whole mesh from an older commit to this one, and no request fails: OLD=COMMIT
 	scripts/rolling-upgrade $(OLD)
@@ -109,7 +109,7 @@ test: ## All that must be green before a change goes in (read-only)
 LONG := simulate replicas recipes compose chaos mutants upgrade
 long-simulate := $(SIMULATE) --seeds 70 --from 31
 long-replicas := scripts/replicas
-long-recipes := scripts/if-possible recipes scripts/recipes
+long-recipes := deploy/systemd/tests/recipes
 long-compose := scripts/lab-smoke
 long-chaos := scripts/chaos-if-possible all
 long-mutants := scripts/chaos-if-possible mutants

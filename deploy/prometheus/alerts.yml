@@ -1,5 +1,5 @@
 # Alert rules for Higuma. List this file under `rule_files` in prometheus.yml.
-# The thresholds of 30 and 7 days match the warnings of `higuma inspect`. See docs/limits-and-expiry.md.
+# The thresholds of 30 and 7 days match the warnings of `higuma inspect`. See docs/operations/monitoring.md.
 groups:
 - name: higuma-credentials
   rules:
