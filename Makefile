@@ -18,6 +18,13 @@ setup: ## Check the tools, install Envoy below .tools/
 build: setup ## Build everything (debug)
 	cargo build $(SELECT)
 
+.PHONY: install uninstall
+install: ## Install higuma and Envoy: PREFIX=~/.local (/usr/local for root), DESTDIR, HIGUMA=BINARY
+	@scripts/install
+
+uninstall: ## Remove the files that `make install` installed
+	@scripts/install --uninstall
+
 demo: build ## A three-node global, two zones and real Envoys on this machine
 	scripts/demo
 

@@ -10,18 +10,18 @@ use higuma_model::Kind;
 use serde_json::Value;
 
 const RUN_EXAMPLES: &str = "\
-Examples:
-  # Run an ingress that other zones reach at 203.0.113.7:10001
-  cat > ingress.yaml <<END
+Example:
+  higuma ingress run --ingress-file ingress.yaml --cp east.internal:5678 \\
+    --tls-ca ca.pem --zone-token-file east.token
+
+Example ingress.yaml, which other zones reach at 203.0.113.7:10001:
   type: ZoneIngress
   name: ingress-1
   networking:
     address: 10.1.0.2
     port: 10001
     advertisedAddress: 203.0.113.7
-    advertisedPort: 10001
-  END
-  higuma ingress run --ingress-file ingress.yaml --cp east.internal:5678 --tls-ca ca.pem";
+    advertisedPort: 10001";
 
 /// Run a zone ingress proxy.
 #[derive(Args, Clone, Debug)]

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::{demo_app, generate, lab};
+use crate::{demo_app, dev, generate, lab};
 pub(crate) use cluster::{
     AddArgs, ClusterCommand, RemoveArgs, ReplaceArgs, RotateArgs, StatusArgs, TransferArgs,
 };
@@ -41,12 +41,8 @@ pub(crate) struct Arguments {
 
 const TOP_EXAMPLES: &str = "\
 Examples:
-  # Start a local global control plane and two zones, then use them
-  higuma lab up
-  export HIGUMA_SERVER=127.77.0.1,127.77.0.2,127.77.0.3
-  higuma apply -f mesh.yaml
-  higuma get traffic-permissions
-  higuma inspect cluster
+  higuma dev      # a local zone for your own application
+  higuma lab up   # a multi-zone mesh with demo services
 
 Exit codes:
   0  Success
@@ -59,6 +55,8 @@ Exit codes:
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Run a local zone for development
+    Dev(dev::DevArgs),
     /// Create or update resources
     Apply(ApplyArgs),
     /// Import resources from Kuma
@@ -148,7 +146,7 @@ pub(crate) enum RemoteCommand {
 }
 
 #[derive(Debug, Subcommand)]
-#[command(after_help = "Example:\n  higuma dp run --dataplane-file web.yaml")]
+#[command(after_help = "Example:\n  higuma dp run --service api --port 8080")]
 pub(crate) enum DpCommand {
     /// Run an Envoy sidecar for a workload
     Run(Box<higuma_dp::RunArgs>),

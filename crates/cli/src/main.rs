@@ -9,6 +9,7 @@ mod client;
 mod commands;
 mod config_file;
 mod demo_app;
+mod dev;
 mod failure;
 mod generate;
 mod kind_argument;
@@ -49,16 +50,15 @@ fn main() -> ExitCode {
 }
 
 fn start(arguments: Arguments) -> Result<(), Failure> {
-    if let lab::Session::Become(argv) = lab::session(&arguments.command) {
-        return Err(lab::become_leader(argv));
-    }
     if let Command::Dp { command: DpCommand::ExecEnvoy(args) } = &arguments.command {
         // Exec Envoy before starting any threads.
         return run::exec_envoy(args);
     }
     higuma_serve::install_crypto_provider();
     if run::is_daemon(&arguments.command) {
-        higuma_serve::logging::init(higuma_serve::logging::Format::Auto)
+        // Routine logs would bury the instructions that `higuma dev` prints.
+        let level = if matches!(arguments.command, Command::Dev(_)) { "warn" } else { "info" };
+        higuma_serve::logging::init(higuma_serve::logging::Format::Auto, level)
             .map_err(|error| Failure::usage(error.to_string()))?;
     }
     let mut builder = match arguments.command {

@@ -2,7 +2,7 @@
 
 use crate::args::{Command, DpCommand, GlobalCommand, IngressCommand, RemoteCommand, ZoneCommand};
 use crate::failure::Failure;
-use crate::{commands, demo_app, generate, lab};
+use crate::{commands, demo_app, dev, generate, lab};
 
 pub(crate) async fn run(command: Command) -> Result<(), Failure> {
     match command {
@@ -36,14 +36,20 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
         Command::Config(args) => commands::config(&args),
         Command::Generate(args) => generate::generate(&args).await,
         Command::Token(args) => commands::user_tokens(&args).await,
-        Command::Lab(args) => lab::lab(&args).await,
+        Command::Lab(args) => Ok(lab::lab(&args).await?),
+        Command::Dev(args) => Ok(dev::run(&args).await?),
         Command::Global { command: GlobalCommand::Run(args) } => {
             Ok(higuma_global::run(*args).await?)
         }
         Command::Remote { command: RemoteCommand::Run(args) } => {
             Ok(higuma_remote::run(*args).await?)
         }
-        Command::Dp { command: DpCommand::Run(args) } => Ok(higuma_dp::run(*args).await?),
+        Command::Dp { command: DpCommand::Run(mut args) } => {
+            if args.proxy.cp.is_empty() {
+                dev::join(&mut args).await?;
+            }
+            Ok(higuma_dp::run(*args).await?)
+        }
         Command::Dp { command: DpCommand::ExecEnvoy(args) } => exec_envoy(&args),
         Command::Ingress { command: IngressCommand::Run(args) } => {
             Ok(higuma_ingress::run(*args).await?)
@@ -60,6 +66,7 @@ pub(crate) fn is_daemon(command: &Command) -> bool {
             | Command::Remote { .. }
             | Command::Dp { .. }
             | Command::Ingress { .. }
+            | Command::Dev(_)
             | Command::DemoApp(_)
     )
 }

@@ -5,62 +5,87 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::ArgPredicate;
 
-use crate::{ClientCertificate, VariableError, Variables};
+use crate::{ClientCertificate, ServiceArgs, VariableError, Variables};
 
 /// Upper bound for `--drain-time`.
 const MAX_DRAIN_SECONDS: u64 = 3_600;
 
+const SHORT_EXAMPLES: &str = "\
+Examples (without --cp, the proxy joins `higuma dev`):
+  higuma dp run --service api --port 8080
+  higuma dp run --service web --upstream api:9000";
+
 const RUN_EXAMPLES: &str = "\
 Examples:
-  Run the proxy described by web.yaml, in a zone with one replica:
-    higuma dp run --dataplane-file web.yaml --cp east.internal:5678 --tls-ca ca.pem
+  Join `higuma dev` with a server, and a client that calls it at 127.0.0.1:9000:
+    higuma dp run --service api --port 8080
+    higuma dp run --service web --upstream api:9000
 
-  Use one file on many hosts, with `name: web-{{ HOSTNAME }}` and `address: {{ address }}` in it:
-    higuma dp run --dataplane-file web.yaml --dataplane-var HOSTNAME --dataplane-var address=10.1.0.3 \\
-        --cp east.internal:5678 --tls-ca ca.pem
+  Join a production zone:
+    higuma dp run --service api --port 8080 --protocol http --tag version=v1 \\
+      --cp east.internal:5678 --tls-ca ca.pem --dataplane-token-file api.token
 
-  Run two proxies on one host:
-    higuma dp run --dataplane-file a.yaml --cp 127.0.0.1:5678 --tls-ca ca.pem
-    higuma dp run --dataplane-file b.yaml --cp 127.0.0.1:5678 --tls-ca ca.pem \\
-        --diagnostics 127.0.0.1:5690
+  Use one file with `name: web-{{ HOSTNAME }}` on many hosts:
+    higuma dp run --dataplane-file web.yaml --dataplane-var HOSTNAME \\
+      --cp east.internal:5678 --tls-ca ca.pem --dataplane-token-file web.token
 
-  Make `curl http://billing.mesh/` work in a container that uses the zone's DNS server:
-    docker run --cap-add NET_ADMIN --dns 10.1.0.1 … higuma dp run --bind-outbounds \\
-        --dataplane-file web.yaml --cp east.internal:5678 --tls-ca ca.pem";
+  Make `curl http://billing.mesh/` work in a container, using the zone's DNS:
+    docker run --cap-add NET_ADMIN --dns 10.1.0.1 … \\
+      higuma dp run --service web --bind-outbounds --cp east.internal:5678 …";
 
 /// Flags of `higuma dp run`.
 #[derive(Args, Clone, Debug)]
-#[command(after_help = RUN_EXAMPLES)]
+#[command(after_help = SHORT_EXAMPLES, after_long_help = RUN_EXAMPLES)]
+#[command(override_usage = "higuma dp run [OPTIONS] <--service <NAME>|--dataplane-file <FILE>>")]
+#[command(mut_arg("cp", |flag| flag.required(false)))]
+#[command(mut_arg("diagnostics", |flag| {
+    flag.default_value_if("service", ArgPredicate::IsPresent, "127.0.0.1:0")
+}))]
 pub struct RunArgs {
+    #[command(flatten)]
+    pub service: ServiceArgs,
     /// Dataplane file (YAML or JSON), or `-` for stdin
     ///
     /// `{{ name }}` placeholders are replaced with values from --dataplane-var.
-    #[arg(long, env = "HIGUMA_DATAPLANE_FILE", value_name = "FILE")]
-    pub dataplane_file: PathBuf,
+    #[arg(long, env = "HIGUMA_DATAPLANE_FILE", value_name = "FILE", requires = "cp")]
+    pub dataplane_file: Option<PathBuf>,
     /// Make `http://SERVICE.mesh/` work from this workload
     ///
     /// Envoy listens on port 80, regardless of the service's port. The workload needs its own
     /// network namespace, such as a container's, and CAP_NET_ADMIN.
-    #[arg(long, env = "HIGUMA_BIND_OUTBOUNDS")]
+    #[arg(long, env = "HIGUMA_BIND_OUTBOUNDS", hide_short_help = true)]
     pub bind_outbounds: bool,
     /// Disable application health checks
     ///
     /// By default, an inbound receives traffic only while its application's port is listening.
-    #[arg(long, env = "HIGUMA_NO_HEALTH_CHECKS")]
+    #[arg(long, env = "HIGUMA_NO_HEALTH_CHECKS", hide_short_help = true)]
     pub no_health_checks: bool,
     /// File with the token that authenticates this proxy
     ///
     /// Create it with `higuma generate dataplane-token`. Reloaded when it changes.
-    #[arg(long, env = "HIGUMA_DATAPLANE_TOKEN_FILE", value_name = "FILE")]
+    #[arg(long, env = "HIGUMA_DATAPLANE_TOKEN_FILE", value_name = "FILE", requires = "cp")]
     pub dataplane_token_file: Option<PathBuf>,
     /// Client certificate (PEM) to use instead of a token
     ///
     /// Create it with `higuma generate dataplane-tls`. Reloaded when it changes.
-    #[arg(long, env = "HIGUMA_TLS_CERT", value_name = "FILE")]
+    #[arg(
+        long,
+        env = "HIGUMA_TLS_CERT",
+        value_name = "FILE",
+        hide_short_help = true,
+        requires = "cp"
+    )]
     pub tls_cert: Option<PathBuf>,
     /// Private key (PEM) for --tls-cert
-    #[arg(long, env = "HIGUMA_TLS_KEY", value_name = "FILE")]
+    #[arg(
+        long,
+        env = "HIGUMA_TLS_KEY",
+        value_name = "FILE",
+        hide_short_help = true,
+        requires = "cp"
+    )]
     pub tls_key: Option<PathBuf>,
     #[command(flatten)]
     pub proxy: ProxyArgs,
@@ -78,41 +103,44 @@ pub struct ProxyArgs {
     /// CA certificates (PEM) that verify the control plane
     ///
     /// Reloaded when the file changes.
-    #[arg(long, env = "HIGUMA_TLS_CA", value_name = "FILE")]
+    #[arg(long, env = "HIGUMA_TLS_CA", value_name = "FILE", requires = "cp")]
     pub tls_ca: Option<PathBuf>,
 
     /// Connect to the control plane without TLS
     ///
     /// Allowed only if every --cp address is a loopback address.
-    #[arg(long, env = "HIGUMA_PLAINTEXT")]
+    #[arg(long, env = "HIGUMA_PLAINTEXT", hide_short_help = true, requires = "cp")]
     pub plaintext: bool,
 
     /// Path to the Envoy binary (1.30 or newer)
     ///
-    /// Defaults to `envoy` in PATH, then .tools/envoy-1.40.0/envoy.
-    #[arg(long, env = "HIGUMA_ENVOY", value_name = "PATH")]
+    /// Defaults to the copy from `make install`, then `envoy` in PATH, then
+    /// .tools/envoy-1.40.0/envoy.
+    #[arg(long, env = "HIGUMA_ENVOY", value_name = "PATH", hide_short_help = true)]
     pub envoy: Option<PathBuf>,
 
     /// Loopback address for Envoy's admin interface
     ///
     /// Every local user can access it. Defaults to the document's networking.admin.port, or else an
     /// owner-only Unix socket in --work-dir.
-    #[arg(long, env = "HIGUMA_ADMIN", value_name = "ADDR:PORT")]
+    #[arg(long, env = "HIGUMA_ADMIN", value_name = "ADDR:PORT", hide_short_help = true)]
     pub admin: Option<SocketAddr>,
 
     /// Number of Envoy worker threads
     #[arg(long, env = "HIGUMA_CONCURRENCY", value_name = "N", default_value_t = 2,
-        value_parser = clap::value_parser!(u32).range(1..=256))]
+        value_parser = clap::value_parser!(u32).range(1..=256), hide_short_help = true)]
     pub concurrency: u32,
 
     /// Drain time on shutdown and listener changes
     #[arg(long, env = "HIGUMA_DRAIN_TIME", value_name = "DURATION", default_value = "5s",
-        value_parser = parse_drain_time)]
+        value_parser = parse_drain_time, hide_short_help = true)]
     pub drain_time: Duration,
 
     /// Address for `/healthy`, `/ready` and `/metrics`
+    ///
+    /// `dp run --service` defaults to a free loopback port instead, and logs it.
     #[arg(long, env = "HIGUMA_DIAGNOSTICS", value_name = "ADDR:PORT",
-        default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 5680)))]
+        default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 5680)), hide_short_help = true)]
     pub diagnostics: SocketAddr,
 
     /// The proxy's token file, set from command-specific flags.
@@ -126,30 +154,37 @@ pub struct ProxyArgs {
     /// Values for `{{ NAME }}` placeholders, comma-separated
     ///
     /// A NAME without a value reads the environment variable of that name.
-    #[arg(long, env = "HIGUMA_DATAPLANE_VAR", value_name = "NAME=VALUE", value_delimiter = ',')]
+    #[arg(
+        long,
+        env = "HIGUMA_DATAPLANE_VAR",
+        value_name = "NAME=VALUE",
+        value_delimiter = ',',
+        hide_short_help = true
+    )]
     pub dataplane_var: Vec<String>,
     /// File of placeholder values, one NAME=VALUE per line
-    #[arg(long, env = "HIGUMA_DATAPLANE_VAR_FILE", value_name = "FILE")]
+    #[arg(long, env = "HIGUMA_DATAPLANE_VAR_FILE", value_name = "FILE", hide_short_help = true)]
     pub dataplane_var_file: Option<PathBuf>,
 
     /// Directory for runtime files
     ///
     /// The files are removed on exit. Defaults to the system's temporary directory.
-    #[arg(long, env = "HIGUMA_WORK_DIR", value_name = "DIR")]
+    #[arg(long, env = "HIGUMA_WORK_DIR", value_name = "DIR", hide_short_help = true)]
     pub work_dir: Option<PathBuf>,
 
     /// Directory for caching the last accepted configuration
     ///
     /// Lets the proxy restart while the zone is down. The cache holds the workload's private key;
     /// use one directory per proxy. Disabled by default.
-    #[arg(long, env = "HIGUMA_STATE_DIR", value_name = "DIR")]
+    #[arg(long, env = "HIGUMA_STATE_DIR", value_name = "DIR", hide_short_help = true)]
     pub state_dir: Option<PathBuf>,
 
     /// Minimum log level of Envoy
     ///
     /// HIGUMA_LOG filters the output further, under the target `envoy`.
     #[arg(long, env = "HIGUMA_ENVOY_LOG_LEVEL", value_name = "LEVEL", default_value = "warning",
-        value_parser = ["trace", "debug", "info", "warning", "error", "critical"])]
+        value_parser = ["trace", "debug", "info", "warning", "error", "critical"],
+        hide_short_help = true)]
     pub envoy_log_level: String,
 }
 
@@ -204,9 +239,12 @@ mod tests {
     #[test]
     fn every_flag_has_env_var() {
         let command = <Dp as clap::CommandFactory>::command();
+        let service = ServiceArgs::augment_args(clap::Command::new("dp"));
         for flag in command.get_arguments().filter(|flag| flag.get_id() != "help") {
             let long = flag.get_long().expect("only long flags");
-            let variable = format!("HIGUMA_{}", long.to_uppercase().replace('-', "_"));
+            let is_service_flag = service.get_arguments().any(|own| own.get_id() == flag.get_id());
+            let prefix = if is_service_flag { "HIGUMA_DP" } else { "HIGUMA" };
+            let variable = format!("{prefix}_{}", long.to_uppercase().replace('-', "_"));
             assert_eq!(flag.get_env().and_then(|v| v.to_str()), Some(&*variable), "--{long}");
         }
     }

@@ -27,6 +27,7 @@ mod relay;
 mod reload;
 mod replicas;
 mod scrape;
+mod service;
 mod settings;
 mod state;
 mod status;
@@ -40,6 +41,7 @@ pub use document::{DocumentError, ProxyDocument};
 pub use envoy::{Envoy, ExecEnvoyArgs, Launcher, exec_envoy};
 pub use lifecycle::{Sidecar, run_proxy};
 pub use outbounds::{BindError, BoundOutbounds};
+pub use service::ServiceArgs;
 pub use template::{VariableError, Variables};
 
 use std::sync::{Mutex, MutexGuard};
@@ -61,8 +63,13 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
         ),
     };
     args.proxy.token_file = args.dataplane_token_file;
-    let variables = args.proxy.variables()?;
-    let document = ProxyDocument::read(&args.dataplane_file, Kind::Dataplane, &variables)?;
+    let (document, _reserved_port) = if let Some(file) = &args.dataplane_file {
+        (ProxyDocument::read(file, Kind::Dataplane, &args.proxy.variables()?)?, None)
+    } else {
+        args.service.validate(args.bind_outbounds)?;
+        let (document, reserved_port) = args.service.document(&args.proxy.cp).await?;
+        (document, Some(reserved_port))
+    };
     let outbounds = args.bind_outbounds.then(BoundOutbounds::bind).transpose()?;
     let sidecar = Sidecar { outbounds, health_checks: !args.no_health_checks };
     run_proxy(document, args.proxy, Launcher::current_exe(), sidecar).await

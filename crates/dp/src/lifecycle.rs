@@ -79,7 +79,7 @@ pub async fn run_proxy(
     listen::notify_ready();
     tracing::info!(
         kind = %document.kind, mesh = document.mesh, name = document.name,
-        envoy = binary.version.version, diagnostics = %args.diagnostics, "starting proxy"
+        envoy = binary.version.version, diagnostics = %listener.local_addr()?, "starting proxy"
     );
 
     let metrics = Metrics::new();

@@ -20,6 +20,9 @@ use crate::{ProxyDocument, lock};
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The range of automatic ports, which is below Linux's ephemeral ports.
+const AUTOMATIC_PORTS: std::ops::Range<u16> = 20_000..30_000;
+
 /// An Envoy listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Listener {
@@ -146,6 +149,34 @@ impl Ports {
     }
 }
 
+/// An automatically selected port, which no other proxy on this host selects until it is dropped.
+pub(crate) struct ReservedPort {
+    pub(crate) port: u16,
+    _socket: UnixListener,
+}
+
+impl ReservedPort {
+    /// Reserves a free port of `ip`. The search starts at a hash of `proxy`, so that a restarted
+    /// proxy keeps its port and can use its cached configuration.
+    pub(crate) async fn find(ip: IpAddr, proxy: &str, excluded: &[u16]) -> Option<Self> {
+        let start = crc32fast::hash(proxy.as_bytes()) as usize % AUTOMATIC_PORTS.len();
+        let candidates = AUTOMATIC_PORTS.cycle().skip(start).take(AUTOMATIC_PORTS.len());
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        for port in candidates.filter(|port| !excluded.contains(port)) {
+            let address = SocketAddr::new(ip, port);
+            let Some(socket) = claim(address, " reserved") else { continue };
+            // The Envoy of a killed predecessor may still be exiting.
+            while is_in_use(address) && Instant::now() < deadline {
+                sleep(POLL_INTERVAL).await;
+            }
+            if !is_in_use(address) && claim(address, "").is_some() {
+                return Some(Self { port, _socket: socket });
+            }
+        }
+        None
+    }
+}
+
 /// Parses the address from a listener name of the form `inbound:IP:PORT`.
 fn inbound_address(name: &str) -> Option<SocketAddr> {
     let (ip, port) = name.strip_prefix("inbound:")?.rsplit_once(':')?;
@@ -226,5 +257,19 @@ mod tests {
         assert!(other.starts_with(&format!("{port} is in use by another process")), "{other}");
         drop(envoy);
         Ports::acquire(single_listener(address)).await.expect("free again");
+    }
+
+    #[tokio::test]
+    async fn reserves_stable_free_ports() {
+        let ip = higuma_testkit::loopback();
+        let find = async |excluded: &[u16]| ReservedPort::find(ip, "api", excluded).await.unwrap();
+        let first = find(&[]).await;
+        let port = first.port;
+        assert_ne!(find(&[]).await.port, port, "reserved");
+        drop(first);
+        assert_eq!(find(&[]).await.port, port);
+        assert_ne!(find(&[port]).await.port, port, "excluded");
+        let _listener = std::net::TcpListener::bind((ip, port)).unwrap();
+        assert_ne!(find(&[]).await.port, port, "in use");
     }
 }

@@ -3,14 +3,25 @@
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::HANG_TIMEOUT;
 
+static USE_CURRENT_EXE: AtomicBool = AtomicBool::new(false);
+
+/// Makes [`binary`] return the current executable, whatever its name. Used by `higuma lab`.
+pub fn use_current_exe() {
+    USE_CURRENT_EXE.store(true, Ordering::Relaxed);
+}
+
 /// Finds the `higuma` binary: `$HIGUMA`, or else beside the current executable or one level up.
 pub fn binary() -> Result<PathBuf> {
+    if USE_CURRENT_EXE.load(Ordering::Relaxed) {
+        return Ok(std::env::current_exe()?);
+    }
     if let Some(path) = std::env::var_os("HIGUMA") {
         return Ok(std::path::absolute(path)?);
     }

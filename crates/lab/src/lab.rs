@@ -72,10 +72,13 @@ impl Lab {
         let path = dir.display();
         if let Some(previous) = State::load(dir)? {
             let is_stopped = Supervisor::new(&previous.id, dir).tree(None).is_empty();
-            ensure!(is_stopped, "the lab in {path} is already running: stop it first");
+            ensure!(
+                is_stopped,
+                "the lab in {path} is already running: stop it with `higuma lab down`"
+            );
             ensure!(
                 previous.address == address,
-                "the lab in {path} uses other addresses: remove it"
+                "the lab in {path} uses other addresses: remove it with `higuma lab down`"
             );
             state.initialized = previous.initialized;
         } else {

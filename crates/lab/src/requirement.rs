@@ -24,6 +24,8 @@ pub enum Requirement {
     Root,
     /// Network namespaces with bridges and iptables.
     Namespaces,
+    /// User namespaces, which give any user a private network and process tree.
+    UserNamespaces,
     /// A reachable Docker daemon and Compose.
     Docker,
     /// A free, writable loop device.
@@ -41,6 +43,9 @@ impl Requirement {
                 "network namespaces (root, iproute2 and iptables)",
                 "unshare --net sh -c 'ip link add br0 type bridge && iptables -w -t mangle -S'",
             ),
+            Self::UserNamespaces => {
+                ("user namespaces and iproute2", "unshare -rnpf --mount-proc ip link set lo up")
+            }
             Self::Docker => {
                 ("Docker with Compose", "timeout 60 docker info && docker compose version")
             }

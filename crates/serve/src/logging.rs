@@ -55,12 +55,13 @@ pub enum LoggingError {
     AlreadyInitialized,
 }
 
-/// Installs the global subscriber. Call it once at the start of `main`.
+/// Installs the global subscriber. Call it once at the start of `main`. `default_filter` applies
+/// if [`FILTER_ENV`] is unset.
 ///
 /// # Errors
 /// Fails if the filter is invalid or logging is already initialized.
-pub fn init(format: Format) -> Result<(), LoggingError> {
-    let text = std::env::var(FILTER_ENV).unwrap_or_else(|_| DEFAULT_FILTER.to_owned());
+pub fn init(format: Format, default_filter: &str) -> Result<(), LoggingError> {
+    let text = std::env::var(FILTER_ENV).unwrap_or_else(|_| default_filter.to_owned());
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter(&text)?).with_writer(stderr);
     let json = match format {
         Format::Auto => !stderr().is_terminal(),

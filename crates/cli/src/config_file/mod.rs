@@ -59,7 +59,8 @@ fn add_flag(command: Command, path: &[&str], example: &str) -> Command {
     match path {
         [name, rest @ ..] => command.mut_subcommand(*name, |inner| add_flag(inner, rest, example)),
         [] => {
-            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let help = command.get_after_long_help().or_else(|| command.get_after_help());
+            let help = help.map(ToString::to_string).unwrap_or_default();
             let example: String = example.lines().map(|line| format!("    {line}\n")).collect();
             let flag = Arg::new(ID)
                 .long(FLAG)
@@ -67,7 +68,7 @@ fn add_flag(command: Command, path: &[&str], example: &str) -> Command {
                 .value_name("FILE")
                 .value_parser(clap::value_parser!(PathBuf))
                 .help("YAML file of flag values; flags and env vars override it");
-            command.arg(flag).after_help(format!(
+            command.arg(flag).after_long_help(format!(
                 "{help}\n\nExample --config file (keys are long flag names; use a list for \
                  multiple values):\n{}",
                 example.trim_end()

@@ -50,7 +50,7 @@ fn value(matches: &ArgMatches, id: &str) -> Vec<String> {
 fn help_examples_are_valid_files() {
     for (path, example) in COMMANDS {
         parse(path, example, &[]).unwrap_or_else(|error| panic!("{path:?}: {error}"));
-        let help = run_command(path).get_after_help().expect("help").to_string();
+        let help = run_command(path).get_after_long_help().expect("help").to_string();
         let first = example.lines().next().expect("first line");
         assert!(help.contains(first) && help.contains("--config"), "{path:?}: {help}");
         assert!(help.contains("Example"), "{path:?}: existing examples must be preserved");

@@ -1,6 +1,4 @@
-//! The compose lab, as far as `lab status` goes: its containers, found by their labels.
-//!
-//! Compose itself starts and ends it (`make lab-up`, `make lab-down`).
+//! The containers of Compose labs, for `lab status`.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -12,50 +10,34 @@ use tokio::process::Command;
 use crate::failure::Failure;
 use crate::output::{note, print, table};
 
-/// A daemon that is there answers in milliseconds.
-const ANSWER: Duration = Duration::from_secs(5);
-/// On each container of `docker-compose.yml`.
-const ROLE: &str = "higuma.role";
-
-/// What docker prints of a container: a line of columns with tabs between them.
+const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The `docker ps` format: one line of tab-separated columns per container.
 const COLUMNS: &str = concat!(
     "{{.Label \"com.docker.compose.project\"}}\t{{.Label \"com.docker.compose.service\"}}\t",
     "{{.Label \"higuma.zone\"}}\t{{.Label \"higuma.role\"}}\t{{.ID}}\t{{.Status}}"
 );
 
-/// A project's containers: rows for a table.
+/// Table rows by Compose project.
 type Projects = BTreeMap<String, Vec<Vec<String>>>;
 
-/// Shows all compose labs of this machine; says whether there is one.
-///
-/// # Errors
-/// Nobody reads what is printed.
-pub(super) async fn status() -> Result<bool, Failure> {
+/// Prints all Compose labs on this machine, and returns whether there are any.
+pub(super) async fn print_status() -> Result<bool, Failure> {
     let mut docker = Command::new("docker");
-    docker.args(["ps", "--all", "--filter", &format!("label={ROLE}"), "--format", COLUMNS]);
+    docker.args(["ps", "--all", "--filter", "label=higuma.role", "--format", COLUMNS]);
     docker.stdin(Stdio::null()).kill_on_drop(true);
-    let output = match tokio::time::timeout(ANSWER, docker.output()).await {
-        Ok(Ok(output)) => output,
-        // Without Docker there is no such lab.
-        Ok(Err(error)) if error.kind() == ErrorKind::NotFound => return Ok(false),
-        Ok(Err(error)) => {
-            note(format!("whether a compose lab is up is not known: docker: {error}"));
-            return Ok(false);
+    let warn = |reason: &str| {
+        if !reason.contains("Is the docker daemon running") {
+            note(format!("warning: failed to list Compose labs: {}", reason.trim()));
         }
-        Err(_) => {
-            note(format!("whether a compose lab is up is not known: no answer in {ANSWER:?}"));
-            return Ok(false);
-        }
+        Ok(false)
     };
-    if !output.status.success() {
-        let why = String::from_utf8_lossy(&output.stderr);
-        let why = why.lines().next().unwrap_or("docker failed");
-        // A daemon that does not run has no containers.
-        if !why.contains("Is the docker daemon running") {
-            note(format!("whether a compose lab is up is not known: {why}"));
-        }
-        return Ok(false);
-    }
+    let output = match tokio::time::timeout(DOCKER_TIMEOUT, docker.output()).await {
+        Ok(Ok(output)) if output.status.success() => output,
+        Ok(Ok(output)) => return warn(&String::from_utf8_lossy(&output.stderr)),
+        Ok(Err(error)) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        Ok(Err(error)) => return warn(&error.to_string()),
+        Err(_) => return warn("docker timed out"),
+    };
     let projects = projects(&String::from_utf8_lossy(&output.stdout));
     for (project, rows) in &projects {
         print(format!("compose lab {project}:"))?;
@@ -74,7 +56,7 @@ fn projects(text: &str) -> Projects {
         projects.entry(project.to_owned()).or_default().push(row);
     }
     for rows in projects.values_mut() {
-        // The globals first, then zone by zone.
+        // Global nodes sort before all zones.
         rows.sort_by(|a, b| (&a[1], &a[0]).cmp(&(&b[1], &b[0])));
     }
     projects
@@ -85,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containers_are_shown_by_lab_and_zone() {
+    fn groups_containers_by_project_and_zone() {
         let text = "higuma\tweb\teast\tapp\tc3\tUp 3 seconds (healthy)\n\
                     other\tglobal-1\t\tglobal\tc4\tExited (137) 2 minutes ago\n\
                     higuma\tglobal-2\t\tglobal\tc2\tUp 3 seconds (Paused)\n\

@@ -1,48 +1,35 @@
-//! `higuma lab`: a whole system on one machine, as real processes of this binary, each with a
-//! loopback address, a data folder and a log of its own.
-//!
-//! ```text
-//! topology  who there is: name, address, command line, readiness      (data, no IO)
-//! record    what was started: ids that are never mistaken for others' (state.json)
-//! process   start in a session of its own, signal, look
-//! certificates  for those that are called
-//! compose   the lab that compose runs, for `status`
-//! up, down  the two in order; whatever goes wrong on the way up is taken down again
-//! ```
+//! `higuma lab`: a multi-zone deployment on loopback addresses, run by [`higuma_lab`].
 
 mod certificates;
 mod compose;
-mod down;
-mod process;
-mod record;
-mod tokens;
-mod topology;
-mod up;
 
-use std::ffi::OsString;
-use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args, Subcommand, ValueEnum};
+use higuma_lab::{Lab, Loopback, Process, Status, Topology, eventually_within, port};
 
-use crate::args::Command;
 use crate::failure::Failure;
-use crate::output::{print, table};
-use process::Health;
-use record::Record;
-use topology::{Layout, Plan};
+use crate::output::{note, print, table};
+
+/// Time for the whole lab to stop gracefully before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for a restarted lab to serve a call, which its saved policies may deny.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  higuma lab up                  three globals and two zones on 127.77.x.y, data in .lab
+  higuma lab up               # three global nodes and two zones on 127.77.x.y
   higuma lab status
-  higuma lab kill global-2       as if its power was cut
+  higuma lab kill global-2    # simulate a crash
   higuma lab start global-2
-  higuma lab start billing-2     a workload, its app and its proxy, that `up` leaves out
-  higuma lab down                ends everything and removes .lab")]
+  higuma lab start billing-2  # a spare workload that `up` does not start
+  higuma lab down             # stop everything and remove .lab")]
 pub(crate) struct LabArgs {
-    /// The lab's folder: data, certificates and logs
+    /// Directory for data, credentials and logs
     #[arg(long, value_name = "DIR", default_value = ".lab", global = true)]
     dir: PathBuf,
     #[command(subcommand)]
@@ -51,58 +38,56 @@ pub(crate) struct LabArgs {
 
 #[derive(Debug, Subcommand)]
 enum LabCommand {
-    /// Start the lab and wait until it is ready
+    /// Start the lab and wait until its mesh serves traffic
     #[command(
-        after_help = "Examples:\n  higuma lab up\n  higuma lab up --replicas 3\n  higuma lab up --globals-only --base 127.78"
+        after_help = "Examples:\n  higuma lab up\n  higuma lab up --replicas 3 --base 127.78"
     )]
     Up {
-        /// The first two numbers of all addresses
-        #[arg(long, value_name = "127.N", default_value = topology::DEFAULT_BASE, value_parser = topology::base)]
-        base: topology::Base,
-        /// Only the three globals, no zones
+        /// First two octets of all addresses
+        #[arg(long, value_name = "127.N", default_value = "127.77", value_parser = parse_base)]
+        base: u8,
+        /// Start only the three global nodes
         #[arg(long)]
         globals_only: bool,
-        /// How many control planes zone west has
-        #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=i64::from(topology::MAX_REPLICAS)))]
+        /// Number of control plane replicas in zone west
+        #[arg(long, value_name = "N", default_value_t = 1)]
+        #[arg(value_parser = clap::value_parser!(u8).range(1..=3))]
         replicas: u8,
     },
-    /// End all its processes and remove its folder
+    /// Stop all processes and remove the lab's files
     #[command(after_help = "Examples:\n  higuma lab down\n  higuma lab down --keep-data")]
     Down {
-        /// Keep data, certificates and logs, for the next `lab up`
+        /// Keep data, credentials and logs for the next `lab up`
         #[arg(long)]
         keep_data: bool,
     },
-    /// Show its processes, and the containers of the compose lab
+    /// List the lab's processes and any Compose lab's containers
     #[command(after_help = "Example:\n  higuma lab status")]
     Status,
-    /// Send a signal to processes or workloads, SIGKILL unless another is given
+    /// Send a signal to processes
     #[command(
-        after_help = "Examples:\n  higuma lab kill global-2\n  higuma lab kill global-2 --signal stop"
+        after_help = "Examples:\n  higuma lab kill west\n  higuma lab kill web --signal stop"
     )]
     Kill {
+        /// Process, workload, zone or role
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
+        /// Signal to send
         #[arg(long, value_enum, ignore_case = true, default_value_t = Signal::Kill)]
         signal: Signal,
     },
-    /// Start processes or workloads and wait until they are ready
+    /// Start processes and wait until they are ready
     #[command(after_help = "Example:\n  higuma lab start global-2 billing-2")]
     Start {
+        /// Process, workload, zone or role
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
     },
-    /// Make certificates for processes that a lab of another kind runs
+    /// Generate credentials for the Compose lab
     Certificates(certificates::CertificatesArgs),
-    /// What `up` and `start` run: a session of its own, then the process
-    #[command(hide = true)]
-    Session {
-        #[arg(last = true, required = true)]
-        argv: Vec<OsString>,
-    },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, ValueEnum)]
 enum Signal {
     Kill,
     Term,
@@ -110,125 +95,132 @@ enum Signal {
     Cont,
 }
 
-pub(crate) async fn lab(args: &LabArgs) -> Result<(), Failure> {
-    let folder = std::path::absolute(&args.dir)
-        .map_err(|error| Failure::usage(format!("--dir {}: {error}", args.dir.display())))?;
-    match &args.command {
-        LabCommand::Up { base, globals_only, replicas } => {
-            let (base, globals_only, replicas) = (*base, *globals_only, *replicas);
-            up::up(Layout { folder, base, globals_only, replicas }).await
-        }
-        LabCommand::Down { keep_data } => down::down(&folder, *keep_data).await,
-        LabCommand::Status => status(&folder).await,
-        LabCommand::Kill { names, signal } => kill(&Record::load(&folder)?, names, *signal).await,
-        LabCommand::Start { names } => {
-            let mut record = Record::load(&folder)?;
-            let plans = named(&record, names)?;
-            up::start(&mut record, &plans).await
-        }
-        LabCommand::Certificates(args) => certificates::certificates(args),
-        LabCommand::Session { .. } => Err(Failure::usage("`lab session` is internal")),
-    }
+/// Parses `127.N`. Rejects `127.0`, where other programs listen.
+fn parse_base(text: &str) -> Result<u8, &'static str> {
+    let octet = text.strip_prefix("127.").and_then(|octet| octet.parse().ok());
+    octet.filter(|octet| *octet > 0).ok_or("expected a loopback prefix from 127.1 to 127.255")
 }
 
-/// What [`session`] found.
-pub(crate) enum Session<'a> {
-    Become(&'a [OsString]),
-    None,
-}
-
-/// Whether this process only makes a session of its own and becomes another.
-pub(crate) fn session(command: &Command) -> Session<'_> {
+pub(crate) async fn lab(LabArgs { dir, command }: &LabArgs) -> Result<()> {
+    higuma_lab::use_current_exe();
     match command {
-        Command::Lab(LabArgs { command: LabCommand::Session { argv }, .. }) => {
-            Session::Become(argv)
+        LabCommand::Up { base, globals_only: true, .. } => {
+            up(dir, *base, Topology::new().globals(3)).await
         }
-        _ => Session::None,
+        LabCommand::Up { base, replicas, .. } => up(dir, *base, Topology::demo(*replicas)).await,
+        LabCommand::Down { keep_data } => down(open(dir)?, *keep_data).await,
+        LabCommand::Status => {
+            let only_compose = compose::print_status().await? && Lab::open(dir)?.is_none();
+            if only_compose { Ok(()) } else { Ok(print(status(&open(dir)?)?)?) }
+        }
+        LabCommand::Certificates(args) => args.run(),
+        LabCommand::Kill { names, signal } => kill(&open(dir)?, &names.join(","), *signal).await,
+        LabCommand::Start { names } => start(&open(dir)?, &names.join(",")).await,
     }
 }
 
-/// Leaves the caller's session and terminal, so that Ctrl-C there does not reach this process, and
-/// becomes `argv`. Between fork and exec only unsafe code could do that. Returns only on failure.
-pub(crate) fn become_leader(argv: &[OsString]) -> Failure {
-    let Some((program, arguments)) = argv.split_first() else {
-        return Failure::usage("`lab session` needs a command");
-    };
-    if let Err(error) = rustix::process::setsid() {
-        return Failure::error(format!("cannot make a session: {error}"));
-    }
-    let error = std::process::Command::new(program).args(arguments).exec();
-    Failure::error(format!("cannot run {}: {error}", program.display()))
+fn open(dir: &Path) -> Result<Lab> {
+    Lab::open(dir)?.with_context(|| {
+        format!("no lab in {}: start one with `higuma lab up`, or set --dir", dir.display())
+    })
 }
 
-/// Processes by their own names and those of their workloads, in the order of their start.
-fn named(record: &Record, names: &[String]) -> Result<Vec<Plan>, Failure> {
-    let plans = topology::plans(&record.layout()?);
-    for name in names {
-        if !plans.iter().any(|plan| plan.is_named(name)) {
-            let mut known: Vec<&str> = plans.iter().map(|plan| &*plan.name).collect();
-            known.extend(plans.iter().filter_map(|plan| plan.workload));
-            known.dedup();
-            let known = known.join(", ");
-            return Err(Failure::usage(format!(
-                "no process {name:?} in the lab; there are {known}"
-            )));
+/// Starts the lab. After a failure or an interruption, no process is left running.
+async fn up(dir: &Path, base: u8, topology: Topology) -> Result<()> {
+    // Check before the directory is tied to these addresses.
+    if Lab::open(dir)?.is_none() {
+        for node in &topology.nodes {
+            let (ip, port) = (node.address(Ipv4Addr::new(127, base, 0, 0)), port::DIAGNOSTICS);
+            if let Err(error) = TcpListener::bind((ip, port)) {
+                bail!(
+                    "{} cannot listen on {ip}:{port}: {error}; if another lab is running, choose \
+                     other addresses with --base",
+                    node.name
+                );
+            }
         }
     }
-    let chosen = |plan: &Plan| names.iter().any(|name| plan.is_named(name));
-    Ok(plans.into_iter().filter(chosen).collect())
+    let lab = Lab::create(topology, Loopback::fixed(base), dir).await?;
+    note(format!("starting the lab; logs are in {}", lab.dir().join("logs").display()));
+    lab.up().await?;
+    let mut mesh_steps = String::new();
+    let mut summary = "The lab is up.".to_owned();
+    if let Ok(billing) = lab.upstream("web", "billing") {
+        let call = || async { billing.get("/").await?.ok() };
+        match eventually_within(CALL_TIMEOUT, "web reaches billing", call).await {
+            Ok(_) => summary += " A call from web (east) to billing (west) succeeded.",
+            Err(error) => note(format!("warning: {error:#}; check the lab's saved policies")),
+        }
+        let (billing, backend) = (billing.address, lab.upstream("web", "backend")?.address);
+        mesh_steps = format!(
+            "  higuma inspect dataplanes\n  curl {backend}   # web calls backend\n  \
+             curl {billing}   # web calls billing\n"
+        );
+    }
+    let servers = [1, 2, 3].map(|id| format!("127.{base}.0.{id}:{}", port::REST)).join(",");
+    let is_default = dir == Path::new(".lab");
+    let flag = if is_default { String::new() } else { format!(" --dir {}", dir.display()) };
+    let status = status(&lab)?;
+    lab.detach();
+    Ok(print(format!(
+        "{}\n\n{summary} Try:\n  export HIGUMA_SERVER={servers}\n  higuma inspect cluster\n\
+         {mesh_steps}  higuma lab kill global-1{flag}\n  higuma lab down{flag}",
+        status.trim_end()
+    ))?)
 }
 
-/// Shows the lab in the folder and those that compose runs; one of them has to be there.
-async fn status(folder: &std::path::Path) -> Result<(), Failure> {
-    let record = Record::find(folder)?;
-    if let Some(record) = &record {
-        show(record)?;
+async fn down(lab: Lab, keep_data: bool) -> Result<()> {
+    if !matches!(tokio::time::timeout(STOP_TIMEOUT, lab.stop("*")).await, Ok(Ok(()))) {
+        note("warning: some processes did not stop gracefully; killing them");
     }
-    if !compose::status().await? && record.is_none() {
-        Record::load(folder)?;
+    if keep_data {
+        lab.kill("*").await?;
+        return Ok(print(format!("stopped the lab; its data is in {}", lab.dir().display()))?);
     }
-    Ok(())
+    lab.destroy()?;
+    Ok(print("stopped the lab and removed its data")?)
 }
 
-fn show(record: &Record) -> Result<(), Failure> {
-    let rows = topology::plans(&record.layout()?).into_iter().map(|plan| {
-        let started = record.started(&plan.name);
-        let state = match started.map(process::Started::health) {
-            None => "not started",
-            Some(Health::Running) => "running",
-            Some(Health::Stopped) => "stopped",
-            Some(Health::Gone) => "dead",
+fn status(lab: &Lab) -> Result<String> {
+    let mut rows = Vec::new();
+    for Process { name, node, role, .. } in lab.processes("*")? {
+        let state = match lab.status(&name)? {
+            Status::NotStarted => "not started",
+            Status::Running => "running",
+            Status::Paused => "paused",
+            Status::Exited => "exited",
         };
-        let pid = started.map_or_else(|| "-".to_owned(), |started| started.pid.to_string());
-        let (zone, role) = (plan.zone.unwrap_or("-").to_owned(), plan.role.name().to_owned());
-        vec![plan.name, zone, role, plan.address.to_string(), pid, state.to_owned()]
-    });
-    let heading = ["NAME", "ZONE", "ROLE", "ADDRESS", "PID", "STATE"];
-    print(table(&heading, &rows.collect::<Vec<_>>()))
+        let pid = lab.pid(&name).map_or_else(|_| "-".to_owned(), |pid| pid.to_string());
+        let (zone, address) =
+            (node.zone.as_deref().unwrap_or("-"), lab.address(&name)?.to_string());
+        rows.push([&name, zone, role.name(), &address, &pid, state].map(str::to_owned).to_vec());
+    }
+    Ok(table(&["NAME", "ZONE", "ROLE", "ADDRESS", "PID", "STATE"], &rows))
 }
 
-async fn kill(record: &Record, names: &[String], signal: Signal) -> Result<(), Failure> {
-    let sent_as = match signal {
-        Signal::Kill => process::Signal::KILL,
-        Signal::Term => process::Signal::TERM,
-        Signal::Stop => process::Signal::STOP,
-        Signal::Cont => process::Signal::CONT,
-    };
-    let mut sent = Vec::new();
-    for plan in named(record, names)? {
-        if let Some(started) = record.started(&plan.name)
-            && started.signal(sent_as)?
-        {
-            print(format!("{}: sent {signal:?} to {}", plan.name, started.pid))?;
-            sent.push(*started);
-        }
+/// Returns the selected processes whose liveness is `alive`, as a selector.
+fn select(lab: &Lab, selector: &str, alive: bool) -> Result<String> {
+    let processes = lab.processes(selector).map_err(|error| Failure::usage(error.to_string()))?;
+    let mut names: Vec<_> = processes.into_iter().map(|process| process.name).collect();
+    names.retain(|name| lab.status(name).is_ok_and(|status| status.is_alive() == alive));
+    let state = if alive { "not running" } else { "already running" };
+    ensure!(!names.is_empty(), "{selector}: {state}; see `higuma lab status`");
+    Ok(names.join(","))
+}
+
+async fn kill(lab: &Lab, selector: &str, signal: Signal) -> Result<()> {
+    let names = select(lab, selector, true)?;
+    match signal {
+        Signal::Kill => lab.kill(&names).await?,
+        Signal::Term => lab.signal(&names, higuma_lab::Signal::TERM)?,
+        Signal::Stop => lab.pause(&names)?,
+        Signal::Cont => lab.resume(&names)?,
     }
-    let names = names.join(", ");
-    if sent.is_empty() {
-        return Err(Failure::error(format!("{names}: not running; see `higuma lab status`")));
-    }
-    if matches!(signal, Signal::Kill) && !process::wait_gone(&sent, down::KILLED).await {
-        return Err(Failure::error(format!("{names}: still there after SIGKILL")));
-    }
-    Ok(())
+    Ok(print(format!("sent SIG{} to {names}", format!("{signal:?}").to_uppercase()))?)
+}
+
+async fn start(lab: &Lab, selector: &str) -> Result<()> {
+    let (names, started) = (select(lab, selector, false)?, Instant::now());
+    lab.start(&names).await?;
+    Ok(print(format!("{names}: ready after {:.1?}", started.elapsed()))?)
 }

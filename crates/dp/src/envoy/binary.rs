@@ -1,7 +1,7 @@
 //! Lookup and version check of the Envoy binary.
 
 use std::ffi::OsStr;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -13,6 +13,8 @@ use tokio::time::timeout;
 /// The oldest Envoy with the delta ADS and per-route RBAC behavior that the control plane relies
 /// on.
 const MIN_VERSION: (u32, u32) = (1, 30);
+/// Install location of `make install`, relative to the prefix that contains `bin/higuma`.
+const BUNDLED_PATH: &str = "libexec/higuma/envoy";
 /// Install location of `make setup`, relative to the working directory.
 const INSTALL_PATH: &str = ".tools/envoy-1.40.0/envoy";
 /// `envoy --version` takes about 50 ms, or longer with a cold cache (the binary exceeds 100 MB).
@@ -59,11 +61,21 @@ pub enum BinaryError {
 }
 
 impl Binary {
-    /// Finds Envoy at `explicit`, in PATH or at the `make setup` location, and checks its version.
+    /// Finds Envoy at `explicit`, at the `make install` location, in PATH or at the `make setup`
+    /// location, and checks its version.
     ///
     /// # Errors
     /// Fails if Envoy is missing, cannot run or is too old.
     pub async fn find(explicit: Option<&Path>) -> Result<Self, BinaryError> {
+        let exe = std::env::current_exe().unwrap_or_default();
+        let bundled = exe.ancestors().nth(2).map(|prefix| prefix.join(BUNDLED_PATH));
+        // The prefix may be a shared directory such as /tmp, where anyone can create this file.
+        let owner = |path: &Path| std::fs::symlink_metadata(path).ok().map(|file| file.uid());
+        let is_trusted = |path: &PathBuf| {
+            path.ancestors().take(3).all(|part| [Some(0), owner(&exe)].contains(&owner(part)))
+        };
+        let bundled = bundled.filter(|path| is_executable(path) && is_trusted(path));
+        let explicit = explicit.or(bundled.as_deref());
         let path = locate(explicit, std::env::var_os("PATH").as_deref(), Path::new(INSTALL_PATH))?;
         let version_error = |reason| BinaryError::NoVersion { path: path.clone(), reason };
         let mut command = Command::new(&path);

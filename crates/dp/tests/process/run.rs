@@ -36,8 +36,11 @@ fn proxy_helper() {
     let args = Run::parse_from(["run".to_owned()].into_iter().chain(argv)).args;
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
     let result = runtime.block_on(async {
-        let document =
-            ProxyDocument::read(&args.dataplane_file, Kind::Dataplane, &args.proxy.variables()?)?;
+        let document = ProxyDocument::read(
+            &args.dataplane_file.expect("a file"),
+            Kind::Dataplane,
+            &args.proxy.variables()?,
+        )?;
         let sidecar = Sidecar { health_checks: !args.no_health_checks, ..Sidecar::default() };
         run_proxy(document, args.proxy, support::launcher(), sidecar).await
     });

@@ -1,4 +1,7 @@
 //! End-to-end tests, with one module per topic. Slow tests belong in a submodule named `long`.
 
+mod dev;
+mod getting_started;
 mod harness;
+mod lab_command;
 mod multizone;
