@@ -36,6 +36,11 @@ pub fn higuma(args: &str) -> Exec {
     Exec::new(binary().map(|path| clean_env(Command::new(path)))).args(args.split_whitespace())
 }
 
+/// Prepares any command that needs no lab.
+pub fn command(program: impl AsRef<OsStr>) -> Exec {
+    Exec::new(Ok(clean_env(Command::new(program))))
+}
+
 /// Removes the caller's Higuma settings, except for the log level and the Envoy binary.
 pub(crate) fn clean_env(mut command: Command) -> Command {
     for (name, _) in std::env::vars_os() {

@@ -67,7 +67,7 @@ mod wait;
 
 pub use backend::{Backend, Compose, Loopback, Namespaces};
 pub use endpoint::{Connection, Endpoint, Response};
-pub use exec::{Exec, Output, binary, higuma, use_current_exe};
+pub use exec::{Exec, Output, binary, command, higuma, use_current_exe};
 pub use lab::Lab;
 pub use network::Network;
 pub use plan::{Process, Role, port};
