@@ -23,7 +23,8 @@ pub async fn consistently<T, F: Future<Output = Result<T>>>(
     }
 }
 
-pub(crate) fn ticker(period: Duration) -> tokio::time::Interval {
+/// Returns an interval that paces background work and does not burst after a delay.
+pub fn ticker(period: Duration) -> tokio::time::Interval {
     let mut interval = tokio::time::interval(period);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     interval

@@ -3,14 +3,16 @@
 
 mod checks;
 mod dns;
+mod http;
 mod load;
 pub mod manifest;
 mod streams;
 
 pub use anyhow::{Context as _, Result, bail, ensure};
-pub use checks::{LabExt, OutputExt, consistently};
+pub use checks::{LabExt, OutputExt, consistently, ticker};
 pub use dns::{DnsResponse, dns_query};
 pub use higuma_lab::*;
+pub use http::{DEMO_ROUTES, curl, wait_for_ok, wait_for_routes};
 pub use load::{Load, LoadReport};
 pub use serde_json::{Value, json};
 pub use streams::Streams;

@@ -1,8 +1,9 @@
-//! Policies for mesh `default` that several tests apply.
+//! Resources that several tests use. They belong to mesh `default` unless stated otherwise.
 
+use higuma_lab::{ALLOW_ALL, MTLS_MESH, Workload, port};
 use serde_json::json;
 
-/// Returns a replacement for [`crate::ALLOW_ALL`] that allows traffic only to `destination`.
+/// Returns a replacement for [`ALLOW_ALL`] that allows traffic only to `destination`.
 pub fn permission(destination: &str) -> String {
     let policy = json!({
         "type": "TrafficPermission", "mesh": "default", "name": "allow-all",
@@ -24,4 +25,22 @@ pub fn route(service: &str, tag: &str, weights: &[(&str, u32)]) -> String {
         "conf": {"split": split.collect::<Vec<_>>()},
     });
     policy.to_string()
+}
+
+/// Returns a Mesh named `name` with built-in mTLS, and a permission that allows all its traffic.
+pub fn open_mesh(name: &str) -> String {
+    format!("{MTLS_MESH}---\n{ALLOW_ALL}").replace("default", name)
+}
+
+/// Returns a delegated gateway, which has no inbound, with an outbound to each of `upstreams`.
+pub fn gateway(name: &str, upstreams: &[&str]) -> Workload {
+    let outbounds = upstreams.iter().zip(port::OUTBOUND..).map(|(service, port)| {
+        json!({"address": "$LOCAL", "port": port, "tags": {"kuma.io/service": service}})
+    });
+    let document = json!({"type": "Dataplane", "mesh": "default", "name": name, "networking": {
+        "address": "$ADDRESS", "outbound": outbounds.collect::<Vec<_>>(),
+        "gateway": {"type": "DELEGATED", "tags": {"kuma.io/service": name}},
+    }});
+    let workload = Workload::new(name).dataplane(document).without_app();
+    upstreams.iter().copied().fold(workload, Workload::upstream)
 }
