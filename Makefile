@@ -108,9 +108,6 @@ test: ## All that must be green before a change goes in (read-only)
 	@$(STEP) demo scripts/demo
 	@$(STEP) changes scripts/changes
 	@$(STEP) mtls scripts/mtls
-	@$(STEP) manifests scripts/manifests
-	@$(STEP) names scripts/if-possible names scripts/names
-	@$(STEP) stranger scripts/if-possible stranger scripts/stranger
 	@$(STEP) chaos scripts/chaos-if-possible smoke
 
 LONG := simulate replicas recipes compose chaos mutants upgrade

@@ -1,7 +1,10 @@
 //! End-to-end tests, with one module per topic. Slow tests belong in a submodule named `long`.
 
 mod dev;
+mod dns;
 mod getting_started;
 mod harness;
 mod lab_command;
+mod manifests;
 mod multizone;
+mod unauthenticated;

@@ -1,0 +1,93 @@
+//! `.mesh` names on port 80, with the zone's DNS server and `higuma dp run --bind-outbounds`.
+
+use higuma_e2e::*;
+
+const VIP_RANGE: &str = "240.0.0.0/4";
+const CURL_RESOLVE_FAILED: i32 = 6;
+const CURL_CONNECT_FAILED: i32 = 7;
+
+fn zone() -> Topology {
+    Topology::new()
+        .zone("solo", 1)
+        .workload("solo", Workload::new("web"))
+        .configure("remote", Settings::new().flag("--dns-port", 53))
+        .configure("proxy", Settings::new().switch("--bind-outbounds"))
+}
+
+#[tokio::test]
+async fn names_resolve_within_each_mesh() -> Result<()> {
+    require!(Namespaces, Binary("curl"));
+    let meshes = ["default", "other"].map(manifest::open_mesh);
+    let mut topology = zone()
+        .manifests(&[&meshes[0], &meshes[1]])
+        .workload("solo", Workload::new("other-web").mesh("other").service("web"))
+        .workload("solo", manifest::gateway("edge", &[]));
+    for (name, mesh, service, protocol, port) in [
+        ("billing", "default", "billing", "http", 9443),
+        ("other-billing", "other", "billing", "http", 9555),
+        ("db", "default", "db", "tcp", 5432),
+    ] {
+        let document = json!({"type": "Dataplane", "mesh": mesh, "name": name, "networking": {
+            "address": "$ADDRESS",
+            "inbound": [{
+                "port": port, "serviceAddress": "$LOCAL", "servicePort": port::APP,
+                "tags": {"kuma.io/service": service, "kuma.io/protocol": protocol},
+            }],
+        }});
+        topology = topology.workload("solo", Workload::new(name).mesh(mesh).dataplane(document));
+    }
+    let lab = Lab::namespaces(topology).await?;
+    let resolver = format!("nameserver {}\n", lab.address("solo")?);
+    lab.set_resolv_conf("proxy", &resolver)?;
+
+    for (client, host, expected) in [
+        ("web", "billing.mesh", "billing"),
+        ("web", "web.mesh", "web"),
+        ("web", "db.mesh", "db"),
+        ("billing", "web.mesh", "web"),
+        ("other-web", "billing.mesh", "other-billing"),
+        ("edge", "billing.mesh", "billing"),
+    ] {
+        assert_eq!(instance(&lab, client, host).await?, expected, "{host} from {client}");
+    }
+    curl(&lab, "other-web", "db.mesh").exits(CURL_CONNECT_FAILED).await?;
+    curl(&lab, "web", "unknown.mesh").exits(CURL_RESOLVE_FAILED).await?;
+    eventually("all proxies are online", || async {
+        let table = lab.cli("inspect dataplanes").ok().await?.stdout;
+        ensure!(table.contains(" gateway ") && !table.contains("Offline"), "{table}");
+        Ok(())
+    })
+    .await?;
+
+    // `use-vc` makes the resolver use TCP.
+    lab.set_resolv_conf("web", &format!("{resolver}options use-vc\n"))?;
+    assert_eq!(instance(&lab, "web", "billing.mesh").await?, "billing");
+    lab.finish()
+}
+
+async fn instance(lab: &Lab, client: &str, host: &str) -> Result<Value> {
+    let request = || curl(lab, client, host).args(["--fail"]).ok();
+    let output = eventually(&format!("{client} reaches {host}"), request).await?;
+    Ok(output.stdout.parse::<Value>()?["instance"].take())
+}
+
+#[tokio::test]
+async fn bind_outbounds_cleans_up_and_explains_failures() -> Result<()> {
+    require!(Namespaces, Binary("setpriv"));
+    let lab = Lab::namespaces(zone()).await?;
+    let routes = || lab.exec("web", "ip").args(["route", "show", "table", "local", VIP_RANGE]).ok();
+    routes().await?.assert_stdout(VIP_RANGE);
+    lab.signal("web-dp", Signal::TERM)?;
+    assert_eq!(lab.wait_exit("web-dp").await?, Some(0));
+    assert_eq!(routes().await?.stdout, "");
+
+    let args = lab.process("web-dp")?.args();
+    let drop_capability = ["--bounding-set=-net_admin", "--inh-caps=-net_admin"];
+    let unprivileged = lab.exec("web", "setpriv").args(drop_capability).args([binary()?]);
+    unprivileged.args(&args).exits(1).await?.assert_stderr("--cap-add NET_ADMIN");
+
+    let _listener = lab.network("web")?.endpoint(([0, 0, 0, 0], 80)).listen()?;
+    lab.exec("web", binary()?).args(&args).exits(1).await?.assert_stderr("port 80");
+    assert_eq!(routes().await?.stdout, "");
+    lab.finish()
+}
