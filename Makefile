@@ -25,16 +25,23 @@ install: ## Install higuma and Envoy: PREFIX=~/.local (/usr/local for root), DES
 uninstall: ## Remove the files that `make install` installed
 	@scripts/install --uninstall
 
-demo: build ## A three-node global, two zones and real Envoys on this machine
-	scripts/demo
+BUILD_DEMO := cargo build --locked -p higuma-cli -p higuma-e2e --bin higuma --bin demo
+DEMO := $${CARGO_TARGET_DIR:-target}/debug/demo
 
-lab-up: build ## The same in containers, with a network for each zone (Docker is set up if need be)
+demo: setup ## Tour a two-zone mesh with real Envoys and failures (KEEP=1 leaves it running)
+	$(BUILD_DEMO)
+	@$(DEMO) $(if $(filter-out 0,$(KEEP)),--keep)
+
+lab-up: setup ## Start a two-zone mesh in Docker Compose
+	$(BUILD_DEMO)
 	@scripts/lab up
 
-lab-demo: build ## The story of `make demo` on that lab, or on one of its own if none is up
-	@scripts/lab-demo
+lab-demo: setup ## Run the demo in a temporary Compose project (as root)
+	$(BUILD_DEMO)
+	@scripts/setup-docker
+	@$(DEMO) --compose
 
-lab-down: ## End that and remove its containers, networks and volumes
+lab-down: ## Remove the Compose lab's containers, networks and volumes
 	@scripts/lab down
 
 package: setup ## Debian packages of a release build, with systemd units, in target/package
@@ -105,7 +112,6 @@ test: ## All that must be green before a change goes in (read-only)
 	@$(STEP) simulate "$(or $(CARGO_TARGET_DIR),target)/debug/simulate" --seeds 30
 	@$(STEP) doctest cargo test --workspace --doc --locked --quiet
 	@$(STEP) power-cut scripts/power-cut --cuts 4 --seed 7 --writer "$(or $(CARGO_TARGET_DIR),target)/debug/examples/log_writer"
-	@$(STEP) demo scripts/demo
 	@$(STEP) changes scripts/changes
 	@$(STEP) mtls scripts/mtls
 	@$(STEP) chaos scripts/chaos-if-possible smoke
@@ -114,7 +120,7 @@ LONG := simulate replicas recipes compose chaos mutants upgrade
 long-simulate := $(SIMULATE) --seeds 70 --from 31
 long-replicas := scripts/replicas
 long-recipes := deploy/systemd/tests/recipes
-long-compose := scripts/lab-smoke
+long-compose := sh -c 'scripts/setup-docker; cargo test --workspace --locked --test e2e -- --test-threads 1 compose'
 long-chaos := scripts/chaos-if-possible all
 long-mutants := scripts/chaos-if-possible mutants
 long-upgrade := scripts/rolling-upgrade

@@ -1,11 +1,11 @@
-# The images of Higuma: `higuma` (control planes), `proxy` (with an Envoy), `demo` (an application
-# with curl). Two ways to build them:
+# Higuma's images: `higuma` (control planes), `proxy` (with Envoy), `demo` (an application
+# with curl). There are two ways to build them:
 #
-#   docker build -f deploy/Dockerfile --target higuma .         compiles, in BUILD_IMAGE
-#   scripts/build-images                                           takes binaries that are there
+#   docker build -f deploy/Dockerfile --target higuma .         compiles in BUILD_IMAGE
+#   scripts/build-images                                        uses existing binaries
 #
-# The second gives a context with a folder `prebuilt` in it, and needs no image of Rust. INPUTS is
-# its mark of what it built from.
+# The script adds a `prebuilt` directory to the build context, so it needs no Rust image. It sets
+# INPUTS to a hash of the build's inputs.
 ARG BASE=debian:bookworm-slim
 ARG BUILD_IMAGE=rust:1-bookworm
 
@@ -17,7 +17,7 @@ COPY . .
 RUN deploy/binaries /out
 
 FROM ${BASE} AS higuma
-# Volumes that are mounted here for the first time get their owner from here.
+# New volumes inherit the ownership of these mount points.
 RUN useradd --uid 10001 --no-create-home --shell /usr/sbin/nologin higuma \
     && install -d -m 0700 -o higuma /var/lib/higuma && install -d -m 0755 -o higuma /etc/higuma/pki
 COPY deploy/ready /usr/local/bin/ready

@@ -1,7 +1,8 @@
-# Prometheus from Debian, for where no registry has prom/prometheus:
+# Debian's Prometheus, for machines that cannot pull prom/prometheus:
 #
 #   docker build -t higuma-prometheus - < deploy/prometheus.Dockerfile
-#   HIGUMA_PROMETHEUS=higuma-prometheus COMPOSE_PROFILES=prometheus make lab-up
+#   HIGUMA_PROMETHEUS=higuma-prometheus \
+#     docker compose -f docker-compose.yml -f deploy/compose/monitoring.yml up --wait prometheus
 ARG BASE=debian:bookworm-slim
 FROM ${BASE}
 RUN apt-get update && apt-get install -y --no-install-recommends prometheus \

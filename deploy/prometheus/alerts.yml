@@ -7,7 +7,7 @@ groups:
     expr: higuma_credential_expiry_timestamp_seconds{kind=~"mesh_ca|zone_ca|control_plane_ca"} - time() < 30 * 86400
     labels: {severity: warning}
     annotations:
-      summary: '{{ $labels.kind }} {{ $labels.name }} expires in {{ $value | humanizeDuration }}. `higuma inspect zones` says how to replace it.'
+      summary: '{{ $labels.kind }} {{ $labels.name }} expires in {{ $value | humanizeDuration }}. `higuma inspect zones` explains how to replace it.'
   - alert: HigumaCertificateExpiresSoon
     expr: higuma_credential_expiry_timestamp_seconds{kind=~"control_plane_certificate|client_certificate"} - time() < 7 * 86400
     labels: {severity: warning}

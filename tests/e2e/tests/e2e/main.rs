@@ -1,5 +1,7 @@
 //! End-to-end tests, with one module per topic. Slow tests belong in a submodule named `long`.
 
+mod compose;
+mod demo;
 mod dev;
 mod dns;
 mod getting_started;
