@@ -13,11 +13,6 @@ pub(crate) fn ca(dir: &Path) -> PathBuf {
     dir.join("ca.pem")
 }
 
-/// Returns the path of the lab's secrets key file.
-pub(crate) fn secrets_keys(dir: &Path) -> PathBuf {
-    dir.join("secrets.keys")
-}
-
 /// Returns the paths of the offline token signing key and its public key.
 pub(crate) fn signing_key(dir: &Path) -> (PathBuf, PathBuf) {
     (dir.join("signing-key.pem"), dir.join("public-key.pem"))

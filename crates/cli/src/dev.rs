@@ -21,6 +21,10 @@ use crate::client::context::{Config, Overrides, config_path};
 use crate::output::{note, print};
 use state_dir::StateDir;
 
+/// Hides routine logs, which would bury the instructions, and messages about leadership, which do
+/// not matter with one replica.
+pub(crate) const LOG_FILTER: &str =
+    "warn,higuma_store::store::admin=error,openraft::raft::api::management=off";
 /// The name of the zone and of its token signing key.
 const NAME: &str = "dev";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

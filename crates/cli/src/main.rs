@@ -56,8 +56,8 @@ fn start(arguments: Arguments) -> Result<(), Failure> {
     }
     higuma_serve::install_crypto_provider();
     if run::is_daemon(&arguments.command) {
-        // Routine logs would bury the instructions that `higuma dev` prints.
-        let level = if matches!(arguments.command, Command::Dev(_)) { "warn" } else { "info" };
+        let level =
+            if matches!(arguments.command, Command::Dev(_)) { dev::LOG_FILTER } else { "info" };
         higuma_serve::logging::init(higuma_serve::logging::Format::Auto, level)
             .map_err(|error| Failure::usage(error.to_string()))?;
     }

@@ -120,23 +120,3 @@ async fn failed_start_reports_cause_and_stops_everything() -> Result<()> {
     fixture.lab("up --base 127.127").exits(1).await?.assert_stderr("other addresses");
     Ok(())
 }
-
-#[tokio::test]
-async fn certificates_are_replaced_only_if_incomplete() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let flags = "--holder a=10.0.0.1,a.lab --proxy default/web-1=web --ingresses east";
-    let run = |extra| higuma(&format!("lab certificates {flags} {extra} --out")).args([dir.path()]);
-    let read = |name| fs::read(dir.path().join(name));
-    run("").ok().await?;
-    let (ca, secrets) = (read("ca.pem")?, read("secrets.keys")?);
-    for (extra, keeps_ca) in [("", true), ("--holder b=::1", false)] {
-        run(extra).ok().await?;
-        assert!((read("ca.pem")? == ca) == keeps_ca && read("secrets.keys")? == secrets);
-    }
-    read("tokens/web-1.token").and(read("tokens/ingress-east.token"))?;
-    assert!(read("ca-key.pem").is_err());
-    for invalid in ["--holder a=x", "--holder ca=x", "--holder ../a=b", "--proxy a/b/c=d"] {
-        run(invalid).exits(1).await?;
-    }
-    Ok(())
-}

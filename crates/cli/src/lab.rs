@@ -1,6 +1,5 @@
 //! `higuma lab`: a multi-zone deployment on loopback addresses, run by [`higuma_lab`].
 
-mod certificates;
 mod compose;
 
 use std::net::{Ipv4Addr, TcpListener};
@@ -83,8 +82,6 @@ enum LabCommand {
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
     },
-    /// Generate credentials for the Compose lab
-    Certificates(certificates::CertificatesArgs),
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -113,7 +110,6 @@ pub(crate) async fn lab(LabArgs { dir, command }: &LabArgs) -> Result<()> {
             let only_compose = compose::print_status().await? && Lab::open(dir)?.is_none();
             if only_compose { Ok(()) } else { Ok(print(status(&open(dir)?)?)?) }
         }
-        LabCommand::Certificates(args) => args.run(),
         LabCommand::Kill { names, signal } => kill(&open(dir)?, &names.join(","), *signal).await,
         LabCommand::Start { names } => start(&open(dir)?, &names.join(",")).await,
     }
