@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::suite::Suite;
+
 #[derive(Debug, Parser)]
 #[command(
     name = "higuma-chaos",
@@ -24,6 +26,8 @@ pub(crate) struct Arguments {
 pub(crate) enum Command {
     /// Run a test under faults, check its history and write a report
     Run(RunArgs),
+    /// Run a predefined list of tests
+    Suite(SuiteArgs),
     /// Verify that the tests detect every deliberate defect
     Mutants(MutantArgs),
     /// Rerun the checkers on a run directory
@@ -34,12 +38,10 @@ pub(crate) enum Command {
     Tests,
     /// List the nemeses
     Nemeses,
-    /// Remove resources leaked by killed runs
-    Clean(CleanArgs),
 }
 
 #[derive(Debug, Clone, Args)]
-#[command(after_help = "Examples:\n  \
+#[command(after_long_help = "Examples:\n  \
     higuma-chaos run --test register --nemesis mixed --time 30s --seed 7\n  \
     higuma-chaos run --test set --nemesis power --time 2m\n  \
     higuma-chaos run --test append --nemesis flip --time 1m --seed 3\n  \
@@ -55,20 +57,21 @@ pub(crate) struct RunArgs {
     /// Duration of the workload, such as 30s, 5m or 1h
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     pub(crate) time: Duration,
-    /// Seed for the clients and the nemesis [default: random, printed at startup]
+    /// Seed for the clients and the nemesis [default: random]
     #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u64>,
     /// Backend that runs the system under test
     #[arg(long, value_enum, default_value_t = Database::Processes)]
     pub(crate) database: Database,
-    /// Deliberate defect to enable (HIGUMA_MUTANT); requires a binary from `make build`
+    /// Deliberate defect to enable; requires `make build`
     #[arg(long, value_name = "NAME")]
     pub(crate) mutant: Option<String>,
-    /// Use the default Raft log retention instead of a short one that forces snapshots and purges;
-    /// required for release builds
+    /// Use the default Raft log retention (required for release builds)
+    ///
+    /// Otherwise the log is kept short to force snapshots and purges.
     #[arg(long)]
     pub(crate) full_log: bool,
-    /// Number of replicas in zone west (tests with zones and --database processes only)
+    /// Number of replicas in zone west
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=3))]
     pub(crate) replicas: u8,
     /// Parent directory for run directories [default: target/chaos]
@@ -84,11 +87,11 @@ pub(crate) struct RunArgs {
 /// The binaries under test.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Binaries {
-    /// Path of the `higuma` binary [default: next to this binary]
-    #[arg(long, value_name = "FILE", env = "HIGUMA_BINARY")]
+    /// Binary that the nodes run [default: $HIGUMA, or `higuma` next to this binary]
+    #[arg(long, value_name = "FILE", env = "HIGUMA_BINARY", hide_short_help = true)]
     pub(crate) binary: Option<PathBuf>,
     /// Path of the Envoy binary, for tests with proxies [default: same lookup as `higuma dp run`]
-    #[arg(long, value_name = "FILE", env = "HIGUMA_ENVOY")]
+    #[arg(long, value_name = "FILE", env = "HIGUMA_ENVOY", hide_short_help = true)]
     pub(crate) envoy: Option<PathBuf>,
 }
 
@@ -111,9 +114,23 @@ pub(crate) struct DirArgs {
 }
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct CleanArgs {
-    /// Run to clean up [default: all runs whose harness has exited]
-    pub(crate) id: Option<String>,
+pub(crate) struct SuiteArgs {
+    /// Suite to run
+    pub(crate) suite: Suite,
+    /// Run only the cases whose TEST/NEMESIS contains this text
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) only: Option<String>,
+    /// Override the duration of each run
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) time: Option<Duration>,
+    /// Override the suite's seed
+    #[arg(long, value_name = "N")]
+    pub(crate) seed: Option<u64>,
+    /// Parent directory for run directories [default: target/chaos]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) out: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) binaries: Binaries,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -139,17 +156,10 @@ const MIN_DURATION: Duration = Duration::from_secs(5);
 const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 
 fn parse_duration(text: &str) -> Result<Duration, String> {
-    let unit_at = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(unit_at);
-    let seconds = match unit {
-        "s" | "" => 1,
-        "m" => 60,
-        "h" => 3600,
-        _ => return Err("expected a duration such as 30s, 5m or 1h".to_owned()),
-    };
-    let number: u64 =
-        number.parse().map_err(|_| "expected a duration such as 30s, 5m or 1h".to_owned())?;
-    let time = Duration::from_secs(number.saturating_mul(seconds));
+    let seconds = text.parse().map(Duration::from_secs);
+    let time = seconds.or_else(|_| humantime::parse_duration(text)).map_err(|e| e.to_string())?;
+    // The replay command records whole seconds.
+    let time = Duration::from_secs(time.as_secs());
     if !(MIN_DURATION..=MAX_DURATION).contains(&time) {
         return Err("must be between 5s and 24h".to_owned());
     }
@@ -173,7 +183,7 @@ mod tests {
         assert_eq!(parse_duration("90"), Ok(Duration::from_secs(90)));
         assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
         assert_eq!(parse_duration("1h"), Ok(Duration::from_secs(3600)));
-        for invalid in ["", "s", "1d", "-3s", "4s", "25h", "99999999999999999999s", "1.5m"] {
+        for invalid in ["", "s", "2d", "-3s", "4s", "25h", "99999999999999999999s"] {
             assert!(parse_duration(invalid).is_err(), "{invalid}");
         }
     }

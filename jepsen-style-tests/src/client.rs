@@ -1,6 +1,6 @@
 //! REST client for a control plane, and the mapping from responses to history outcomes.
 //!
-//! The API guarantees (docs/operating.md) that 503 means nothing changed, 504 means the outcome of
+//! The API guarantees that 503 means nothing changed, 504 means the outcome of
 //! a write is unknown, and 4xx means it was rejected. A request that failed after it was sent may
 //! have been applied; one that was never sent was not.
 
@@ -157,7 +157,14 @@ pub(crate) struct Client {
 struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
     /// Drives the connection until it is dropped.
-    _driver: JoinSet<()>,
+    _driver: JoinSet<hyper::Result<()>>,
+}
+
+impl Connection {
+    async fn new(stream: tokio::net::TcpStream) -> hyper::Result<Self> {
+        let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
+        Ok(Self { sender, _driver: JoinSet::from_iter([driver]) })
+    }
 }
 
 impl Client {
@@ -206,15 +213,7 @@ impl Client {
                 not_sent(format!("connect timed out after {} s", self.call_timeout.as_secs_f32()))
             })?
             .map_err(|error| not_sent(error.to_string()))?;
-        let (sender, driver) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| not_sent(error.to_string()))?;
-        let mut tasks = JoinSet::new();
-        tasks.spawn(async move {
-            // The in-flight call reports any connection error.
-            let _ = driver.await;
-        });
-        Ok(Connection { sender, _driver: tasks })
+Connection::new(stream).await.map_err(|error| not_sent(error.to_string()))
     }
 }
 

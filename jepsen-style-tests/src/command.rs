@@ -135,7 +135,7 @@ pub(crate) fn plan_run(args: RunArgs) -> Result<RunConfig, Failure> {
 }
 
 /// Writes the report, then prints the verdicts and the report's path.
-fn print_results(dir: &RunDir, status: RunStatus) -> anyhow::Result<()> {
+pub(crate) fn print_results(dir: &RunDir, status: RunStatus) -> anyhow::Result<()> {
     report::render(dir.path())?;
     let record = dir.record()?;
     output::verdicts(&dir.verdicts()?, &record.harness_failures, status);
@@ -181,7 +181,7 @@ pub(crate) fn default_out() -> PathBuf {
 fn binary(binaries: &Binaries) -> anyhow::Result<PathBuf> {
     let path = match &binaries.binary {
         Some(path) => path.clone(),
-        None => std::env::current_exe()?.with_file_name("higuma"),
+        None => higuma_lab::binary()?,
     };
     if !path.is_file() {
         bail!("{} not found; run `make build` or pass --binary FILE", path.display());

@@ -3,7 +3,6 @@
 
 mod args;
 mod checker;
-mod clean;
 mod client;
 mod cluster;
 mod command;
@@ -12,11 +11,11 @@ mod history;
 mod mutants;
 mod nemesis;
 mod output;
-mod registry;
 mod report;
 mod rng;
 mod run;
 mod runner;
+mod suite;
 #[cfg(test)]
 mod testing;
 mod verdict;
@@ -65,6 +64,7 @@ async fn run_with_signals(command: Command) -> Result<ExitCode, Failure> {
     }
     match command {
         Command::Run(args) => command::run(args, stop).await.map(RunStatus::exit_code),
+        Command::Suite(args) => suite::run(args, stop).await.map(RunStatus::exit_code),
         Command::Mutants(args) => mutants::mutants(args, stop).await,
         Command::Report(args) => command::report(&args).map(|()| ExitCode::SUCCESS),
         Command::Check(args) => command::check(&args).map(RunStatus::exit_code),
@@ -76,16 +76,6 @@ async fn run_with_signals(command: Command) -> Result<ExitCode, Failure> {
         }
         Command::Nemeses => {
             output::print(nemesis::names().join("\n"));
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Clean(args) => {
-            let removed = clean::clean(args.id.as_deref())?;
-            for line in &removed {
-                output::print(format!("removed {line}"));
-            }
-            if removed.is_empty() {
-                output::print("nothing to clean up");
-            }
             Ok(ExitCode::SUCCESS)
         }
     }

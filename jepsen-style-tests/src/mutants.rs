@@ -181,6 +181,9 @@ pub(crate) async fn mutants(
             names.join(", ")
         )));
     }
+    if crate::suite::should_skip("mutants")? {
+        return Ok(ExitCode::SUCCESS);
+    }
     let mut lines = Vec::new();
     let mut exit_code = ExitCode::SUCCESS;
     for mutant in selected {

@@ -113,7 +113,7 @@ fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RunRecord {
-    /// Unique run ID, embedded in namespace, mount and container names.
+    /// Unique run ID, which names the run directory.
     pub(crate) id: String,
     pub(crate) test: String,
     pub(crate) nemesis: String,

@@ -16,9 +16,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::args::Database;
-use crate::cluster::Cluster;
-use crate::cluster::compose::Compose;
-use crate::cluster::processes::{Plan, Processes, Shape};
+use crate::cluster::{Cluster, LabCluster, Plan, Shape};
 use crate::history::Recorder;
 use crate::run::{FaultEvent, RunDir, RunRecord};
 use crate::verdict::RunStatus;
@@ -80,7 +78,7 @@ pub(crate) async fn execute(
     dir.write_faults(&[])?;
     output::note(format!("run {}, seed {}: {}", record.id, run.seed, dir.path().display()));
     let mut failures = Failures::default();
-    if let Some(cluster) = failures.capture(start_cluster(run, &record.id, &dir, &stop).await) {
+    if let Some(cluster) = failures.capture(start_cluster(run, &dir, &stop).await) {
         failures.capture(run_phases(run, &dir, &cluster, &stop, &mut record).await);
         if run.keep && !stop.is_cancelled() {
             output::note(format!("keeping the cluster of run {} up until Ctrl-C", record.id));
@@ -145,34 +143,26 @@ async fn version(binary: &Path) -> anyhow::Result<String> {
 
 async fn start_cluster(
     run: &RunConfig,
-    id: &str,
     dir: &RunDir,
     stop: &CancellationToken,
 ) -> anyhow::Result<Arc<dyn Cluster>> {
     let shape = match run.workload.needs_zones() {
-        true => Shape::Whole { west_ingresses: 1, west_replicas: run.replicas },
+        true => Shape::Zones { west_replicas: run.replicas },
         false => Shape::Globals { spares: run.workload.spares() },
     };
     let plan = Plan {
-        id: id.to_owned(),
-        folder: dir.path().to_owned(),
+        database: run.database,
+        dir: dir.path().to_owned(),
         binary: run.binary.clone(),
         envoy: run.envoy.clone(),
         mutant: run.mutant.clone(),
         shape,
         clocks: nemesis::jumps_clocks(&run.nemesis),
-        traces: nemesis::affects_fsync(&run.nemesis),
-        little_log: !run.full_log,
+        short_log: !run.full_log,
     };
     output::note("starting the cluster");
-    let up = async {
-        Ok::<Arc<dyn Cluster>, anyhow::Error>(match run.database {
-            Database::Processes => Arc::new(Processes::up(plan).await?),
-            Database::Compose => Arc::new(Compose::up(plan).await?),
-        })
-    };
     tokio::select! {
-        cluster = up => cluster.context("failed to start the cluster"),
+        cluster = LabCluster::up(&plan) => Ok(Arc::new(cluster.context("failed to start the cluster")?)),
         () = stop.cancelled() => bail!("interrupted during cluster startup"),
     }
 }
@@ -190,9 +180,6 @@ async fn run_phases(
     let context =
         |recorder| Context { cluster: cluster.clone(), recorder, seed: run.seed, recovery_timeout };
     let schedule = nemesis::schedule(run.seed, &run.nemesis, run.time, cluster.nodes())?;
-    if let Some(planned) = schedule.iter().find(|planned| !cluster.supports(&planned.fault)) {
-        bail!("{} does not support `{}`", run.database.name(), planned.fault);
-    }
     // Preparation is excluded from the history and from the run's duration.
     let setup_context = context(Recorder::create(&dir.history())?);
     tokio::select! {
@@ -335,17 +322,5 @@ impl Phases<'_> {
             }
             () = self.stop.cancelled() => Ok(()),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn run_id_is_valid_in_resource_names() {
-        let id = generate_id().unwrap();
-        assert!((1..=12).contains(&id.len()), "{id}");
-        assert!(id.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit()), "{id}");
     }
 }

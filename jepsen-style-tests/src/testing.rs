@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use async_trait::async_trait;
 use tokio::net::{TcpStream, UdpSocket};
 
-use crate::cluster::{Alive, Cluster, FaultError, Node, Role};
+use crate::cluster::{Alive, Cluster, Node, Role};
 use crate::nemesis::{FailStop, Fault};
 
 /// A cluster that routes every connection to one address.
@@ -36,15 +36,13 @@ impl Cluster for StubCluster {
         Err(std::io::ErrorKind::Unsupported.into())
     }
 
-    fn supports(&self, _: &Fault) -> bool {
-        false
+
+
+    async fn install(&self, fault: &Fault) -> anyhow::Result<Option<FailStop>> {
+        anyhow::bail!("unsupported fault: {fault}")
     }
 
-    async fn install(&self, fault: &Fault) -> Result<Option<FailStop>, FaultError> {
-        Err(FaultError::Unsupported(format!("{fault:?}")))
-    }
-
-    async fn heal(&self, _: &Fault) -> Result<(), FaultError> {
+    async fn heal(&self, _: &Fault) -> anyhow::Result<()> {
         Ok(())
     }
 

@@ -32,18 +32,28 @@ pub(crate) enum CheckResult {
     },
 }
 
-/// The overall result of a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+impl CheckResult {
+    /// Combines two results, keeping the more severe one, or the first if they are equally severe.
+    pub(crate) fn and(self, other: Self) -> Self {
+        match (&self, &other) {
+            (Self::Held, _) | (Self::Undecided { .. }, Self::Violated { .. }) => other,
+            _ => self,
+        }
+    }
+}
+
+/// The overall result of a run, ordered by severity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RunStatus {
     /// All checks passed.
     Held,
-    /// A property of Higuma was violated.
-    Violated,
+    /// A checker could not decide, and none found a violation.
+    Undecided,
     /// The harness failed to install or heal a fault, start the cluster or write a file. The run is
     /// inconclusive.
     HarnessFailed,
-    /// A checker could not decide, and none found a violation.
-    Undecided,
+    /// A property of Higuma was violated.
+    Violated,
 }
 
 impl RunStatus {

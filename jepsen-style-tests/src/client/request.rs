@@ -4,9 +4,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{ApiResponse, Call, CallError, Connection, build_request, exchange};
@@ -79,15 +76,7 @@ impl Caller {
         let not_sent = |reason: String| CallError::NotSent(format!("{}: {reason}", self.outbound));
         let stream = self.cluster.connect(&self.node, self.outbound).await;
         let stream = stream.map_err(|error| not_sent(error.to_string()))?;
-        let (sender, driver) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| not_sent(error.to_string()))?;
-        let mut tasks = JoinSet::new();
-        tasks.spawn(async move {
-            // The in-flight request reports any connection error.
-            let _ = driver.await;
-        });
-        Ok(Connection { sender, _driver: tasks })
+Connection::new(stream).await.map_err(|error| not_sent(error.to_string()))
     }
 }
 
@@ -95,6 +84,7 @@ impl Caller {
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
+use tokio::task::JoinSet;
 
     use super::*;
     use crate::testing::StubCluster;

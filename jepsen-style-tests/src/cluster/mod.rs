@@ -1,103 +1,114 @@
-//! The system under test, as the harness sees it: nodes with names, places where clients can
-//! stand, and the means to do harm. Two exist: processes in network namespaces, and the compose lab.
+//! The system under test: a [`higuma_lab::Lab`] with fault injection.
+//!
+//! The lab owns the processes, networks and credentials. This module tracks the active faults and
+//! reconciles each node with them, so faults can overlap and heal in any order.
 
-use async_trait::async_trait;
+mod clock;
+mod corruption;
+mod delay;
+mod disk;
+mod fsync;
+mod host;
+mod injector;
+mod lab;
+mod links;
+mod plan;
+
 use std::net::{IpAddr, SocketAddr};
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use async_trait::async_trait;
+pub(crate) use lab::LabCluster;
+pub(crate) use plan::{Plan, REQUIREMENTS, Shape};
 use tokio::net::{TcpStream, UdpSocket};
 
 use crate::nemesis::{FailStop, Fault};
 
-pub(crate) mod command;
-pub(crate) mod compose;
-pub(crate) mod links;
-pub(crate) mod namespace;
-pub(crate) mod processes;
-mod slow;
-
-/// What a node is.
+/// The function of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Role {
     Global,
     Remote,
     Ingress,
-    /// An application with the Envoy beside it.
+    /// An application and its proxy.
     Workload,
 }
 
-/// A node of the cluster.
+/// A host in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Node {
-    /// `global-1`, `east`, `east-ingress`, `web` …
+    /// The name in the lab, such as `global-1`, `remote-east` or `web`.
     pub(crate) name: String,
     pub(crate) role: Role,
-    /// None for globals.
+    /// `None` for a global node.
     pub(crate) zone: Option<String>,
-    /// Where other nodes reach it: KDS, ADS, DNS (port 5653), the ingress and the inbounds. REST
-    /// and diagnostics of control planes, and what a workload offers to itself, are on loopback.
+    /// The address at which other nodes reach this one.
     pub(crate) address: IpAddr,
 }
 
-/// Why a fault did not take hold. It is always a failure of the harness, never a pass.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum FaultError {
-    #[error("this database has no means for it: {0}")]
-    Unsupported(String),
-    #[error("{0:#}")]
-    Failed(anyhow::Error),
-}
-
-/// What `Cluster::alive` found.
+/// The liveness of a node's processes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Alive {
     pub(crate) node: String,
-    /// Each process of the node that should run and does not: its name and what its log ends with.
+    /// The name and log tail of each process that exited unexpectedly.
     pub(crate) dead: Vec<(String, String)>,
 }
 
-/// A system under test.
+/// The operations that workloads and the nemesis perform on the system under test.
 #[async_trait]
 pub(crate) trait Cluster: Send + Sync {
     fn nodes(&self) -> &[Node];
 
-    /// A connection made from the node's own network, as a program on that host would make it:
-    /// `127.0.0.1:5681` is the node's REST.
+    /// Connects from the node's network, in which `127.0.0.1:5681` is the node's REST API.
     async fn connect(&self, node: &str, to: SocketAddr) -> std::io::Result<TcpStream>;
 
-    /// A UDP socket in the node's own network, connected to `to`.
+    /// Returns a connected UDP socket in the node's network.
     async fn udp(&self, node: &str, to: SocketAddr) -> std::io::Result<UdpSocket>;
 
-    /// Whether the harness can do this here.
-    fn supports(&self, fault: &Fault) -> bool;
+    /// Puts a fault into effect. If it should make a node exit, returns the node's reaction.
+    async fn install(&self, fault: &Fault) -> Result<Option<FailStop>>;
 
-    /// Does harm. When it returns, the fault is in effect, and this is what the node said of it, where
-    /// it has to refuse.
-    async fn install(&self, fault: &Fault) -> Result<Option<FailStop>, FaultError>;
+    /// Removes a fault if it is active, without waiting for the system to recover.
+    async fn heal(&self, fault: &Fault) -> Result<()>;
 
-    /// Ends it. When it returns, its cause is gone; the system need not have recovered.
-    async fn heal(&self, fault: &Fault) -> Result<(), FaultError>;
+    /// Saves the state to which a [`Fault::Rollback`] or [`Fault::Restore`] later reverts.
+    async fn keep_copy(&self, fault: &Fault) -> Result<()>;
 
-    /// What a fault goes back to. For [`Fault::Rollback`] a copy of each global's data folder: of one
-    /// moment, in which all are stopped, since copies of different moments would be a state that the
-    /// cluster never had. For [`Fault::Restore`] a backup, as an operator makes it.
-    async fn keep_copy(&self, fault: &Fault) -> anyhow::Result<()>;
+    /// Replaces a global node with an empty one that has ID `id`, and [starts](Self::join) it.
+    async fn enlist(&self, global: &str, id: u64) -> Result<()>;
 
-    /// Starts a global with an empty folder under this number, for a running cluster to add it, and
-    /// waits until it lives (`/healthy`). What ran there is ended. If a fault holds the node down, it
-    /// starts when that is healed.
-    async fn enlist(&self, global: &str, number: u64) -> anyhow::Result<()>;
+    /// Starts a node and waits until it is live, though not necessarily ready. If a fault keeps the
+    /// node down, returns immediately; the node starts when the fault heals.
+    async fn join(&self, node: &str) -> Result<()>;
 
-    /// Starts the processes of a workload node, the application first, and waits until they live
-    /// (`/healthy`), which is before they serve (`/ready`). If a fault holds the node down, it joins
-    /// when that is healed.
-    async fn join(&self, workload: &str) -> anyhow::Result<()>;
+    /// Stops a node with SIGTERM, proxy first, and waits for it to exit.
+    async fn leave(&self, node: &str) -> Result<()>;
 
-    /// Stops the processes of a workload or a global as an operator would, by SIGTERM and the proxy
-    /// first, and waits until they have ended. They need not run from then on.
-    async fn leave(&self, node: &str) -> anyhow::Result<()>;
+    /// Reports the unexpected exits on each node.
+    async fn alive(&self) -> Result<Vec<Alive>>;
 
-    /// What should run and does not.
-    async fn alive(&self) -> anyhow::Result<Vec<Alive>>;
-
-    /// Ends everything and leaves nothing behind; logs are in the run's folder afterwards.
-    async fn down(&self) -> anyhow::Result<()>;
+    /// Kills all processes and saves their logs in the run directory.
+    async fn down(&self) -> Result<()>;
 }
+
+/// Runs a host tool and returns its trimmed output.
+fn run(command: &mut Command) -> Result<String> {
+    let output = command.output().with_context(|| format!("failed to run {command:?}"))?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?} failed ({}): {}", output.status, stderr.trim());
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// Waits for a lab operation on the blocking thread that injects faults.
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    tokio::runtime::Handle::current().block_on(future)
+}
+
+/// Blocks until `check` succeeds.
+fn retry<T>(condition: &str, mut check: impl FnMut() -> Result<T>) -> Result<T> {
+    block_on(higuma_lab::eventually(condition, || std::future::ready(check())))
+}
+
+#[cfg(test)]
+mod tests;

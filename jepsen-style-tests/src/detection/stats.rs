@@ -51,7 +51,7 @@ fn summarize(times: &[Option<Micros>]) -> String {
 /// Names of the observed control planes.
 struct Nodes {
     globals: BTreeSet<String>,
-    /// A zone control plane is named after its zone.
+    /// The zone replicas. The first of each zone is named `remote-ZONE`.
     zones: BTreeSet<String>,
 }
 
@@ -87,7 +87,7 @@ impl Nodes {
             lost.intersection(&self.zones).filter(|_| survivors.len() * 2 > self.globals.len())
         {
             let offline = |op: &Observation, view: &PeerView| {
-                survivors.contains(&op.node) && view.offline.contains(zone)
+                survivors.contains(&op.node) && view.offline.contains(zone.trim_start_matches("remote-"))
             };
             if !window.seen_before_fault(offline) {
                 symptoms.push(("zone reported offline", window.during_fault(offline)));

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{Fault, ScheduledFault};
-use crate::cluster::{Cluster, FaultError};
+use crate::cluster::Cluster;
 use crate::history::Recorder;
 use crate::run::{FaultEvent, RunDir};
 
@@ -90,7 +90,7 @@ impl Nemesis<'_> {
         let result = with_timeout(self.cluster.install(fault)).await;
         let (fail_stop, failure) = match result {
             Ok(fail_stop) => (fail_stop, None),
-            Err(error) => (None, Some(format!("failed to install: {error}"))),
+            Err(error) => (None, Some(format!("failed to install: {error:#}"))),
         };
         if failure.is_none() {
             self.active.push((index, self.events.len()));
@@ -117,16 +117,12 @@ impl Nemesis<'_> {
         event.healing = Some(self.recorder.now());
         match with_timeout(self.cluster.heal(&event.fault)).await {
             Ok(()) => event.healed = Some(self.recorder.now()),
-            Err(error) => event.failure = Some(format!("failed to heal: {error}")),
+            Err(error) => event.failure = Some(format!("failed to heal: {error:#}")),
         }
         self.dir.write_faults(&self.events)
     }
 }
 
-async fn with_timeout<T>(
-    future: impl Future<Output = Result<T, FaultError>>,
-) -> Result<T, FaultError> {
-    timeout(STEP_TIMEOUT, future).await.unwrap_or_else(|_| {
-        Err(FaultError::Failed(anyhow::anyhow!("timed out after {STEP_TIMEOUT:?}")))
-    })
+async fn with_timeout<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    timeout(STEP_TIMEOUT, future).await.with_context(|| format!("timed out after {STEP_TIMEOUT:?}"))?
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use disk_fault::{DiskFault, FailStop, check_fail_stops};
 pub(crate) use drive::drive;
 pub(crate) use schedule::{
-    ScheduledFault, affects_fsync, jumps_clocks, loses_history, names, needs_disks_or_clocks,
+    ScheduledFault, jumps_clocks, loses_history, names, needs_disks_or_clocks,
     schedule,
 };
 

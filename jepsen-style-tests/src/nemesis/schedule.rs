@@ -139,12 +139,6 @@ pub(crate) fn jumps_clocks(nemesis: &str) -> bool {
     NEMESES.iter().any(|entry| entry.name == nemesis && entry.kinds.contains(&Kind::ClockJump))
 }
 
-/// Returns whether a nemesis fails or delays fsync.
-pub(crate) fn affects_fsync(nemesis: &str) -> bool {
-    let is_fsync_fault = |kind: &Kind| matches!(kind, Kind::SyncFails | Kind::SlowSync);
-    NEMESES.iter().any(|entry| entry.name == nemesis && entry.kinds.iter().any(is_fsync_fault))
-}
-
 /// Returns whether a nemesis affects disks or clocks.
 pub(crate) fn needs_disks_or_clocks(nemesis: &str) -> bool {
     use Kind::*;

@@ -61,19 +61,17 @@ pub(crate) fn verdict_with_epochs(
         ops.retain(|op| op.client != HARNESS);
         let gaps = gaps(&ops, &faults, epochs);
         let Some(longest) = gaps.iter().max_by_key(|gap| gap.length()) else {
-            result =
-                CheckResult::Undecided { reason: format!("no {group} while a quorum was healthy") };
+let reason = format!("no {group} while a quorum was healthy");
+result = result.and(CheckResult::Undecided { reason });
             continue;
         };
         stats.push((format!("longest {group} gap"), longest.to_string()));
         if longest.length() > MAX_GAP {
             let reason = format!("no {group} succeeded for {longest} despite a healthy quorum");
-            result = match recovery::overload(dir)? {
+            result = result.and(match recovery::overload(dir)? {
                 None => CheckResult::Violated { reason, operations: ops_during(&ops, longest) },
                 Some(load) => {
-                    CheckResult::Undecided { reason: format!("{reason}, but with {load}") }
-                }
-            };
+                    CheckResult::Undecided { reason: format!("{reason}, but with {load}") }}});
         }
         for cause in gaps.iter().map(|gap| &gap.cause).collect::<BTreeSet<_>>() {
             let matching = gaps.iter().filter(|gap| gap.cause == *cause);

@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::requests::WORKLOADS;
 use crate::client::{self, Client};
 use crate::cluster::{Cluster, Role};
 use crate::history::{Operation, Outcome, Recorder};

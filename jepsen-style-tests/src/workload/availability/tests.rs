@@ -161,3 +161,17 @@ fn long_outage_is_violation_unless_overloaded() {
         check_with_load(23.0)
     );
 }
+
+#[test]
+fn undecided_group_does_not_hide_violation() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = RunDir::open(temp.path());
+    dir.write_faults(&[]).unwrap();
+    let ops = serving(&GLOBALS.map(|node| (node, 2_000_000, 18_000_000)));
+    let lines = ops.iter().map(|op| serde_json::to_string(op).unwrap() + "\n");
+    std::fs::write(dir.history(), lines.collect::<String>()).unwrap();
+    let check = |groups| verdict_with_epochs(&dir, groups, &fixed_membership()).unwrap().result;
+    let groups: [OpGroup<'_>; 2] = [("write", &["write"]), ("read", &["read"])];
+    assert!(matches!(check(&groups[1..]), CheckResult::Undecided { .. }));
+    assert!(matches!(check(&groups), CheckResult::Violated { .. }));
+}

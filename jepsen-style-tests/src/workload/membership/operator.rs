@@ -290,7 +290,7 @@ impl Operator {
                 Outcome::Done { .. } => return Ok(RetryResult::Done),
                 Outcome::Rejected { reason } | Outcome::Unknown { reason } => reason,
             };
-            let permanent = reason.contains("is no member") || reason.contains("never used twice");
+            let permanent = reason.contains("is not a member") || reason.contains("never reused");
             if permanent || stop.is_cancelled() || started.elapsed() > RETRY_TIMEOUT {
                 return Ok(RetryResult::Failed(reason));
             }
@@ -310,7 +310,7 @@ impl Operator {
 }
 
 fn is_not_member_error(reason: &str, id: NodeId) -> bool {
-    reason.contains(&format!("node {id} is no member"))
+    reason.contains(&format!("node {id} is not a member"))
 }
 
 /// Sends an admin request to `node` and records it.

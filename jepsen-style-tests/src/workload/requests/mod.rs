@@ -24,10 +24,11 @@ pub(crate) const MESH: &str = "default";
 /// Time allowed for a proxy to start and receive its first configuration.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// An application instance, identical in both backends.
+/// An application instance.
 pub(crate) struct Workload {
     pub(crate) name: &'static str,
     pub(crate) service: &'static str,
+    pub(crate) zone: &'static str,
     /// Does not run until it joins.
     pub(crate) spare: bool,
     /// The services that it calls, with their outbound ports.
@@ -38,16 +39,20 @@ pub(crate) const WORKLOADS: [Workload; 8] = {
     const FROM_WEB: &[(&str, u16)] = &[("backend", 10001), ("billing", 10002)];
     const FROM_BILLING: &[(&str, u16)] = &[("backend", 10001)];
     [
-        Workload { name: "web", service: "web", spare: false, calls: FROM_WEB },
-        Workload { name: "backend-v1", service: "backend", spare: false, calls: &[] },
-        Workload { name: "backend-v2", service: "backend", spare: false, calls: &[] },
-        Workload { name: "billing", service: "billing", spare: false, calls: FROM_BILLING },
-        Workload { name: "web-2", service: "web", spare: true, calls: FROM_WEB },
-        Workload { name: "backend-v1-2", service: "backend", spare: true, calls: &[] },
-        Workload { name: "backend-v2-2", service: "backend", spare: true, calls: &[] },
-        Workload { name: "billing-2", service: "billing", spare: true, calls: FROM_BILLING },
+        workload("web", "web", "east", false, FROM_WEB),
+        workload("backend-v1", "backend", "east", false, &[]),
+        workload("backend-v2", "backend", "west", false, &[]),
+        workload("billing", "billing", "west", false, FROM_BILLING),
+        workload("web-2", "web", "east", true, FROM_WEB),
+        workload("backend-v1-2", "backend", "east", true, &[]),
+        workload("backend-v2-2", "backend", "west", true, &[]),
+        workload("billing-2", "billing", "west", true, FROM_BILLING),
     ]
 };
+
+const fn workload(name: &'static str, service: &'static str, zone: &'static str, spare: bool, calls: &'static [(&'static str, u16)]) -> Workload {
+    Workload { name, service, zone, spare, calls }
+}
 
 /// A caller and its target service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

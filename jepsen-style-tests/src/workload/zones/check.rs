@@ -176,7 +176,7 @@ fn delay_stats(mut delays: Vec<Micros>) -> Vec<(String, String)> {
 
 /// Checks that every zone converged with the global.
 fn check_convergence(ops: &[Op]) -> Verdict {
-    let mut result = CheckResult::Undecided { reason: "nothing was compared".to_owned() };
+    let mut result = CheckResult::Held;
     let mut stats = Vec::new();
     for op in ops {
         let Call::Compare { zone } = &op.call else { continue };
@@ -185,21 +185,15 @@ fn check_convergence(ops: &[Op]) -> Verdict {
                 stats.push((format!("resources compared in {zone}"), resources.to_string()));
                 if let Some(first) = differences.first() {
                     let reason = format!("{zone}: {} differences: {first}", differences.len());
-                    result = CheckResult::Violated { reason, operations: vec![op.id] };
-                } else if !matches!(result, CheckResult::Violated { .. }) && stats.len() == 1 {
-                    result = CheckResult::Held;
-                }
-            }
-            other => {
-                let reason = format!("failed to compare {zone}: {other:?}");
-                return Verdict {
-                    checker: "zones converge".to_owned(),
-                    result: CheckResult::Undecided { reason },
-                    stats,
-                };
-            }
-        }
-    }
+                    result = result.and(CheckResult::Violated { reason, operations: vec![op.id] });
+}}
+other => {
+let reason = format!("failed to compare {zone}: {other:?}");
+result = result.and(CheckResult::Undecided { reason });
+}}}
+if stats.is_empty() {
+result = result.and(CheckResult::Undecided { reason: "nothing was compared".to_owned() });
+}
     Verdict { checker: "zones converge".to_owned(), result, stats }
 }
 

@@ -89,7 +89,7 @@ fn unknown_change_may_or_may_not_apply() {
     assert_eq!(removed().reports(&all[1..]).verdict(), CheckResult::Held);
     assert!(removed().reports(&all[..3]).violation().contains("reports members"));
     // An internal retry may be rejected because the first attempt succeeded.
-    let reason = "409 node 1 is no member; members are 2, 3, 4".to_owned();
+    let reason = "409 node 1 is not a member; members are 2, 3, 4".to_owned();
     let history = removed().with(Call::Remove { id: 1 }, Outcome::Rejected { reason });
     assert_eq!(history.reports(&all[1..]).verdict(), CheckResult::Held);
 }

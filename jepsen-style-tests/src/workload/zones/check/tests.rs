@@ -160,3 +160,15 @@ fn operation_round_trips() {
     let text = serde_json::to_string(&op).expect("JSON");
     assert_eq!(serde_json::from_str::<Op>(&text).expect("valid operation"), op);
 }
+
+#[test]
+fn failed_comparison_does_not_hide_divergence() {
+    let compare = |zone: &str| Call::Compare { zone: zone.to_owned() };
+    let response = Response::Compared { resources: 1, differences: vec!["a is missing".into()] };
+    let History(mut ops) = History(Vec::new()).with(compare("east"), Outcome::Done { response }).with(compare("west"), rejected());
+    assert!(matches!(check_convergence(&ops[1..]).result, CheckResult::Undecided { .. }));
+    for _ in 0..2 {
+        assert!(matches!(check_convergence(&ops).result, CheckResult::Violated { .. }));
+        ops.reverse();
+    }
+}
