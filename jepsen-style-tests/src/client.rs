@@ -213,7 +213,7 @@ impl Client {
                 not_sent(format!("connect timed out after {} s", self.call_timeout.as_secs_f32()))
             })?
             .map_err(|error| not_sent(error.to_string()))?;
-Connection::new(stream).await.map_err(|error| not_sent(error.to_string()))
+        Connection::new(stream).await.map_err(|error| not_sent(error.to_string()))
     }
 }
 

@@ -76,6 +76,11 @@ fn check_compose_support(args: &RunArgs) -> Result<(), Failure> {
             names.join(", ")
         )));
     }
+    if args.binaries.binary.is_some() {
+        return Err(Failure::Usage(
+            "with --database compose, set HIGUMA instead of --binary".into(),
+        ));
+    }
     match &args.mutant {
         Some(mutant) => {
             Err(Failure::Usage(format!("mutant {mutant} requires --database processes")))

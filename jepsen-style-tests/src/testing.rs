@@ -28,6 +28,10 @@ impl Cluster for StubCluster {
         &self.nodes
     }
 
+    fn dns_server(&self, _: &str) -> anyhow::Result<SocketAddr> {
+        Ok(self.address)
+    }
+
     async fn connect(&self, _: &str, _: SocketAddr) -> std::io::Result<TcpStream> {
         TcpStream::connect(self.address).await
     }
@@ -35,8 +39,6 @@ impl Cluster for StubCluster {
     async fn udp(&self, _: &str, _: SocketAddr) -> std::io::Result<UdpSocket> {
         Err(std::io::ErrorKind::Unsupported.into())
     }
-
-
 
     async fn install(&self, fault: &Fault) -> anyhow::Result<Option<FailStop>> {
         anyhow::bail!("unsupported fault: {fault}")

@@ -30,7 +30,10 @@ impl Lab {
 
     /// Returns the first selected node. For a zone, this is its first replica.
     pub fn node(&self, selector: &str) -> Result<Node> {
-        Ok(self.processes(selector)?.swap_remove(0).node)
+        // Clients look up their node for every connection, so avoid planning the whole lab.
+        let named =
+            crate::lock(&self.state).topology.nodes.iter().find(|n| n.name == selector).cloned();
+        named.map_or_else(|| Ok(self.processes(selector)?.swap_remove(0).node), Ok)
     }
 
     /// Returns the state of a process.

@@ -1,19 +1,19 @@
 //! Client for the server-sent events of `GET /_watch`.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use eventsource_stream::{EventStream, Eventsource as _};
-use futures::stream::{self, BoxStream, StreamExt as _};
+use futures::stream::{BoxStream, StreamExt as _};
 use http_body_util::BodyExt as _;
 use hyper::body::{Bytes, Incoming};
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
-    ApiResponse, CALL_TIMEOUT, Call, CallError, Connection, REST_ADDRESS, build_request, read_response,
+    ApiResponse, CALL_TIMEOUT, Call, CallError, Connection, REST_ADDRESS, build_request,
+    read_response,
 };
 use crate::cluster::Cluster;
 
@@ -40,8 +40,8 @@ pub(crate) enum WatchResponse {
 /// An event stream. Dropping it closes the connection.
 pub(crate) struct Events {
     stream: EventStream<BoxStream<'static, anyhow::Result<Bytes>>>,
-    /// Bytes received since the last event. The parser does not limit its own buffer.
-    pending_bytes: Arc<AtomicUsize>,
+    /// The arrival time of the last chunk, and the bytes received since the last event.
+    activity: watch::Sender<(Instant, usize)>,
     _connection: Connection,
 }
 
@@ -50,9 +50,8 @@ pub(crate) async fn open(
     cluster: &dyn Cluster,
     node: &str,
     path: String,
-    idle_timeout: Duration,
 ) -> Result<WatchResponse, CallError> {
-    let result = timeout(CALL_TIMEOUT, subscribe(cluster, node, path, idle_timeout)).await;
+    let result = timeout(CALL_TIMEOUT, subscribe(cluster, node, path)).await;
     result.unwrap_or_else(|_| {
         Err(CallError::NoResponse(format!(
             "timed out after {} s waiting for {node}",
@@ -65,43 +64,49 @@ async fn subscribe(
     cluster: &dyn Cluster,
     node: &str,
     path: String,
-    idle_timeout: Duration,
 ) -> Result<WatchResponse, CallError> {
     let not_sent = |error: String| CallError::NotSent(format!("{node}: {error}"));
     let stream =
         cluster.connect(node, REST_ADDRESS).await.map_err(|error| not_sent(error.to_string()))?;
-let mut connection = Connection::new(stream).await.map_err(|error| not_sent(error.to_string()))?;
-let result = connection.sender.send_request(build_request(&Call::get(path))?).await;
+    let mut connection =
+        Connection::new(stream).await.map_err(|error| not_sent(error.to_string()))?;
+    let result = connection.sender.send_request(build_request(&Call::get(path))?).await;
     let response = result.map_err(|error| CallError::NoResponse(error.to_string()))?;
     if !response.status().is_success() {
         return Ok(WatchResponse::Rejected(read_response(response).await?));
     }
-let events = Events::new(connection, response.into_body(), idle_timeout);
-Ok(WatchResponse::Events(Box::new(events)))
+    let events = Events::new(connection, response.into_body());
+    Ok(WatchResponse::Events(Box::new(events)))
 }
 
 impl Events {
-    fn new(connection: Connection, body: Incoming, idle_timeout: Duration) -> Self {
-        let pending_bytes = Arc::new(AtomicUsize::new(0));
-        let state = (body.into_data_stream(), pending_bytes.clone());
-        // The timeout applies to chunks, so that keepalive comments reset it.
-        let chunks = stream::try_unfold(state, move |(mut body, pending)| async move {
-            let chunk = timeout(idle_timeout, body.next()).await.context("the stream is idle")?;
-            let Some(chunk) = chunk.transpose()? else { return Ok(None) };
-            let buffered = pending.fetch_add(chunk.len(), Ordering::Relaxed);
+    fn new(connection: Connection, body: Incoming) -> Self {
+        // The parser hides keepalive comments and does not limit its buffer, so observe its input.
+        let activity = watch::Sender::new((Instant::now(), 0));
+        let observer = activity.clone();
+        let chunks = body.into_data_stream().map(move |chunk| {
+            let (chunk, buffered) = (chunk?, observer.borrow().1);
             ensure!(buffered <= MAX_EVENT_BYTES, "event exceeds {MAX_EVENT_BYTES} bytes");
-            Ok(Some((chunk, (body, pending))))
+            observer.send_replace((Instant::now(), buffered + chunk.len()));
+            Ok(chunk)
         });
-        Self { stream: chunks.boxed().eventsource(), pending_bytes, _connection: connection }
+        Self { stream: chunks.boxed().eventsource(), activity, _connection: connection }
     }
 
     /// Returns the next event. Fails if the stream closes, breaks or is idle. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Result<Event, CallError> {
-        let event = match self.stream.next().await {
-            Some(event) => event.map_err(|error| CallError::NoResponse(error.to_string()))?,
-            None => return Err(CallError::NoResponse("the stream ended".to_owned())),
+    pub(crate) async fn next(&mut self, idle_timeout: Duration) -> Result<Event, CallError> {
+        let deadline = || self.activity.borrow().0 + idle_timeout;
+        let event = loop {
+            let reason = match timeout_at(deadline(), self.stream.next()).await {
+                Ok(Some(Ok(event))) => break event,
+                Ok(Some(Err(error))) => error.to_string(),
+                Ok(None) => "the stream ended".to_owned(),
+                Err(_) if Instant::now() < deadline() => continue,
+                Err(_) => format!("stream idle for {idle_timeout:?}"),
+            };
+            return Err(CallError::NoResponse(reason));
         };
-        self.pending_bytes.store(0, Ordering::Relaxed);
+        self.activity.send_modify(|(_, buffered)| *buffered = 0);
         let data = serde_json::from_str(&event.data).unwrap_or_default();
         Ok(Event { id: event.id.parse().ok(), name: event.event, data })
     }
@@ -112,7 +117,7 @@ mod tests {
     use serde_json::json;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
-use tokio::task::JoinSet;
+    use tokio::task::JoinSet;
 
     use super::*;
     use crate::testing::StubCluster;
@@ -140,9 +145,9 @@ use tokio::task::JoinSet;
              event: compacted\ndata: {\"compacted\":3}\n\nid: 13\nevent: cha",
         )
         .await;
-        let result = open(&cluster, "global-1", "/_watch".to_owned(), CALL_TIMEOUT).await.unwrap();
+        let result = open(&cluster, "global-1", "/_watch".to_owned()).await.unwrap();
         let WatchResponse::Events(mut events) = result else { panic!("rejected") };
-        let mut next = async || events.next().await;
+        let mut next = async || events.next(CALL_TIMEOUT).await;
         let change = Event { id: Some(12), name: "change".to_owned(), data: json!({"a": 1}) };
         assert_eq!(next().await.unwrap(), change);
         let compacted = next().await.unwrap();
@@ -155,7 +160,7 @@ use tokio::task::JoinSet;
     async fn returns_error_response_with_body() {
         let text = "HTTP/1.1 410 Gone\r\ncontent-length: 15\r\n\r\n{\"compacted\":7}";
         let (cluster, _tasks) = serve(text).await;
-        let result = open(&cluster, "global-1", "/_watch?from=1".to_owned(), CALL_TIMEOUT).await.unwrap();
+        let result = open(&cluster, "global-1", "/_watch?from=1".to_owned()).await.unwrap();
         let WatchResponse::Rejected(response) = result else { panic!("expected an error") };
         assert_eq!((response.status, &response.body["compacted"]), (410, &json!(7)));
     }

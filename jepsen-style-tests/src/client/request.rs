@@ -76,7 +76,7 @@ impl Caller {
         let not_sent = |reason: String| CallError::NotSent(format!("{}: {reason}", self.outbound));
         let stream = self.cluster.connect(&self.node, self.outbound).await;
         let stream = stream.map_err(|error| not_sent(error.to_string()))?;
-Connection::new(stream).await.map_err(|error| not_sent(error.to_string()))
+        Connection::new(stream).await.map_err(|error| not_sent(error.to_string()))
     }
 }
 
@@ -84,7 +84,7 @@ Connection::new(stream).await.map_err(|error| not_sent(error.to_string()))
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
-use tokio::task::JoinSet;
+    use tokio::task::JoinSet;
 
     use super::*;
     use crate::testing::StubCluster;

@@ -143,7 +143,11 @@ mod tests {
         let corruption = Corruption::flip(&data, 50).unwrap();
         let now = fs::read(&newest).unwrap();
         assert_eq!(before.iter().zip(&now).filter(|(a, b)| a != b).count(), 1);
-        assert!(corruption.expected_message().contains("log/02.wal"), "{}", corruption.expected_message());
+        assert!(
+            corruption.expected_message().contains("log/02.wal"),
+            "{}",
+            corruption.expected_message()
+        );
         corruption.undo().unwrap();
         assert_eq!(fs::read(&newest).unwrap(), before);
         let corruption = Corruption::hide(&data).unwrap();

@@ -120,6 +120,7 @@ impl Host {
         self.stopped |= old.disk_full && !new.disk_full;
         if self.stopped && !new.down && !self.idle {
             block_on(self.lab.spawn(&self.name))?;
+            self.links.reattach(&self.lab, &self.name)?;
             self.stopped = false;
         }
         if new.fsync_delay_ms != old.fsync_delay_ms {
@@ -141,7 +142,10 @@ impl Host {
         if self.effects.down || self.effects.disk_full {
             return Ok(false);
         }
-        block_on(self.lab.spawn(process))?;
+        if !self.lab.status(process)?.is_alive() {
+            block_on(self.lab.spawn(process))?;
+            self.links.reattach(&self.lab, &self.name)?;
+        }
         self.stopped = self.lab.processes(&self.name)?.last().is_some_and(|p| p.name != process);
         if self.effects.paused {
             self.lab.pause(&self.name)?;

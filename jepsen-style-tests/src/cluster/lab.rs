@@ -1,6 +1,5 @@
 //! The [`Cluster`] implementation, which keeps blocking work off the clients' threads.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,7 +7,7 @@ use std::{fs, io};
 
 use anyhow::{Context as _, Result};
 use async_trait::async_trait;
-use higuma_lab::{Lab, Network, NodeKind, Signal, eventually, port};
+use higuma_lab::{Lab, NodeKind, Signal, eventually, port};
 use tempfile::TempDir;
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::task::spawn_blocking;
@@ -21,7 +20,6 @@ use crate::nemesis::{FailStop, Fault};
 pub(crate) struct LabCluster {
     pub(super) lab: Arc<Lab>,
     nodes: Vec<Node>,
-    networks: HashMap<String, Network>,
     injector: Arc<Mutex<Injector>>,
     logs: PathBuf,
     // Declared last so that it is deleted after the disks are unmounted.
@@ -36,7 +34,7 @@ impl LabCluster {
         if plan.clocks {
             super::clock::enable(&lab).await?;
         }
-        let (mut nodes, mut networks) = (Vec::new(), HashMap::new());
+        let mut nodes = Vec::new();
         for higuma_lab::Node { name, zone, kind, .. } in lab.topology().nodes {
             let role = match kind {
                 NodeKind::ControlPlane { .. } if zone.is_none() => Role::Global,
@@ -44,12 +42,11 @@ impl LabCluster {
                 NodeKind::Ingress => Role::Ingress,
                 NodeKind::Workload(_) => Role::Workload,
             };
-            networks.insert(name.clone(), lab.network(&name)?);
             nodes.push(Node { address: lab.address(&name)?.into(), name, role, zone });
         }
         let injector = Arc::new(Mutex::new(Injector::new(&lab, plan)?));
         let logs = plan.dir.join("logs");
-        let cluster = Self { lab, nodes, networks, injector, logs, _dir: dir };
+        let cluster = Self { lab, nodes, injector, logs, _dir: dir };
         if let Err(error) = cluster.lab.up().await {
             // Save the logs if possible, but report the startup error.
             let _ = cluster.down().await;
@@ -70,11 +67,6 @@ impl LabCluster {
         });
         task.await.context("fault injection panicked")?
     }
-
-    fn network(&self, node: &str) -> io::Result<Network> {
-        let network = self.networks.get(node).cloned();
-        network.ok_or_else(|| io::Error::other(format!("node {node} not found")))
-    }
 }
 
 #[async_trait]
@@ -83,13 +75,17 @@ impl Cluster for LabCluster {
         &self.nodes
     }
 
+    fn dns_server(&self, replica: &str) -> Result<SocketAddr> {
+        Ok(self.lab.dns(replica, replica)?.address)
+    }
+
     async fn connect(&self, node: &str, to: SocketAddr) -> io::Result<TcpStream> {
-        let network = self.network(node)?;
+        let network = self.lab.network(node).map_err(io::Error::other)?;
         spawn_blocking(move || network.enter(TcpSocket::new_v4)).await??.connect(to).await
     }
 
     async fn udp(&self, node: &str, to: SocketAddr) -> io::Result<UdpSocket> {
-        let endpoint = self.network(node)?.endpoint(to);
+        let endpoint = self.lab.network(node).map_err(io::Error::other)?.endpoint(to);
         spawn_blocking(move || endpoint.udp()).await?
     }
 

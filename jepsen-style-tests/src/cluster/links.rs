@@ -15,6 +15,7 @@ use crate::nemesis::Fault;
 /// The state of one node's inbound links.
 #[derive(Debug, Default)]
 pub(super) struct Links {
+    faults: Vec<Fault>,
     /// The rules of each half-open fault, which match the connections open at its installation.
     half_open: Vec<(Fault, String)>,
     queue: Option<DelayQueue>,
@@ -23,15 +24,21 @@ pub(super) struct Links {
 }
 
 impl Links {
+    /// Rebinds the delay queue after a restart. A container's new namespace inherits only the rules.
+    pub(super) fn reattach(&mut self, lab: &Lab, node: &str) -> Result<()> {
+        self.queue.take().map_or(Ok(()), |_| self.reconcile(lab, node, &self.faults.clone()))
+    }
+
     /// Replaces the rules of `node` with those for `faults`.
     pub(super) fn reconcile(&mut self, lab: &Lab, node: &str, faults: &[Fault]) -> Result<()> {
+        self.faults = faults.into();
         let network = lab.network(node)?;
         let (mut filter, mut mangle, mut delays) = (String::new(), String::new(), Delays::new());
         self.half_open.retain(|(fault, _)| faults.contains(fault));
         for fault in faults {
-            let sources = senders(fault, node).iter().map(|peer| lab.address(peer));
+            let sources = senders(fault, node).iter().map(|peer| lab.addresses(peer));
             let is_new = !self.half_open.iter().any(|(known, _)| known == fault);
-            for source in sources.collect::<Result<Vec<_>>>()? {
+            for source in sources.collect::<Result<Vec<_>>>()?.concat() {
                 match fault {
                     Fault::HalfOpen { .. } if is_new => {
                         self.half_open.push((fault.clone(), blackhole_rules(&network, source)?));
@@ -56,9 +63,12 @@ impl Links {
             self.queue = Some(DelayQueue::start(&network, self.queue_number)?);
         }
         let target = format!("NFQUEUE --queue-num {} --queue-bypass", self.queue_number);
-        delays.keys().try_for_each(|source| writeln!(mangle, "-A INPUT -s {source} -j {target}"))?;
+        delays
+            .keys()
+            .try_for_each(|source| writeln!(mangle, "-A INPUT -s {source} -j {target}"))?;
         self.queue.as_ref().map(|queue| queue.set(delays)).transpose()?;
-        let rules = format!("*mangle\n-F INPUT\n{mangle}COMMIT\n*filter\n-F INPUT\n{filter}COMMIT\n");
+        let rules =
+            format!("*mangle\n-F INPUT\n{mangle}COMMIT\n*filter\n-F INPUT\n{filter}COMMIT\n");
         network.configure("iptables-restore --noflush --wait 60", &rules)?;
         if mangle.is_empty() {
             self.queue = None;

@@ -60,6 +60,9 @@ pub(crate) struct Alive {
 pub(crate) trait Cluster: Send + Sync {
     fn nodes(&self) -> &[Node];
 
+    /// Returns the address of a zone replica's DNS server.
+    fn dns_server(&self, replica: &str) -> Result<SocketAddr>;
+
     /// Connects from the node's network, in which `127.0.0.1:5681` is the node's REST API.
     async fn connect(&self, node: &str, to: SocketAddr) -> std::io::Result<TcpStream>;
 

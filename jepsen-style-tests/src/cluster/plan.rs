@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use higuma_lab::{Lab, Namespaces, Requirement, Settings, Topology, Workload};
+use higuma_lab::{Compose, Lab, Namespaces, Requirement, Settings, Topology, Workload};
 
 use crate::args::Database;
 use crate::workload::WORKLOADS;
@@ -47,10 +47,14 @@ pub(crate) struct Plan {
 impl Plan {
     /// Creates the lab in `dir` without starting it.
     pub(super) async fn create_lab(&self, dir: &Path) -> Result<Lab> {
-        anyhow::ensure!(self.database == Database::Processes, "COMPOSE");
+        let topology = self.topology()?;
+        if self.database == Database::Compose {
+            let services = topology.clone();
+            let backend = tokio::task::spawn_blocking(move || Compose::new(&services)).await??;
+            return Lab::create(topology, backend, dir).await;
+        }
         let check = REQUIREMENTS.iter().try_for_each(|requirement| requirement.check());
         check.context("run as root, after scripts/setup-chaos")?;
-        let topology = self.topology()?;
         let disks = topology.nodes.iter().filter(|node| node.id().is_some()).count() as u64;
         let stat = rustix::fs::statvfs(dir)?;
         let (free, needed) = ((stat.f_bavail * stat.f_frsize) >> 20, disks * MIB_PER_DISK);
@@ -68,8 +72,12 @@ impl Plan {
         let (mut topology, control_planes) = match self.shape {
             Shape::Globals { spares } => (base.spare_globals(spares), "global"),
             Shape::Zones { west_replicas } => {
+                // The Compose files give zone west three replicas and a second ingress.
+                let is_compose = self.database == Database::Compose;
+                let west_replicas = if is_compose { 3 } else { west_replicas };
                 let zones = base.zone("east", 1).zone("west", west_replicas);
-                (["east", "west"].into_iter().fold(zones, add_proxies), "global,remote")
+                let zones = ["east", "west"].into_iter().fold(zones, add_proxies);
+                (if is_compose { zones.ingress("west") } else { zones }, "global,remote")
             }
         };
         if self.short_log {

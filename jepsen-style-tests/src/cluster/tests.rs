@@ -276,7 +276,8 @@ async fn disk_faults_stop_node_until_healed() -> Result<()> {
                 result = cluster.put_mesh(&mesh) => result?,
             }
         };
-        let reported = |stop: &FailStop| stop.exited && stop.log_tail.contains(&stop.expected_message);
+        let reported =
+            |stop: &FailStop| stop.exited && stop.log_tail.contains(&stop.expected_message);
         assert_eq!(fail_stop.as_ref().map(reported), is_fatal.then_some(true), "{fail_stop:?}");
         assert_eq!(cluster.lab.status(ONE)?, Status::Exited);
         cluster.heal(&fault).await?;

@@ -87,7 +87,8 @@ impl Nodes {
             lost.intersection(&self.zones).filter(|_| survivors.len() * 2 > self.globals.len())
         {
             let offline = |op: &Observation, view: &PeerView| {
-                survivors.contains(&op.node) && view.offline.contains(zone.trim_start_matches("remote-"))
+                survivors.contains(&op.node)
+                    && view.offline.contains(zone.trim_start_matches("remote-"))
             };
             if !window.seen_before_fault(offline) {
                 symptoms.push(("zone reported offline", window.during_fault(offline)));

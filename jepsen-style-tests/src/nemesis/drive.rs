@@ -124,5 +124,7 @@ impl Nemesis<'_> {
 }
 
 async fn with_timeout<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    timeout(STEP_TIMEOUT, future).await.with_context(|| format!("timed out after {STEP_TIMEOUT:?}"))?
+    timeout(STEP_TIMEOUT, future)
+        .await
+        .with_context(|| format!("timed out after {STEP_TIMEOUT:?}"))?
 }

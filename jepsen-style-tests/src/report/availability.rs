@@ -2,10 +2,13 @@
 
 use std::fmt::Write as _;
 
+use maud::{Markup, html};
+
 use super::data::{OutcomeKind, Run};
+use super::format::{count, counted, span, timestamp};
 use super::latency::{MIN_OPERATIONS, classes, omitted_note};
-use super::markup::{Markup, Text, count, counted, moment, span};
 use super::scale::{self, LEFT, RIGHT, TimeScale};
+use super::tables::table;
 use crate::history::{Micros, Operation};
 
 const SECOND: Micros = 1_000_000;
@@ -18,41 +21,41 @@ const GAP_FACTOR: Micros = 10;
 const PANEL_HEIGHT: f64 = 64.0;
 const PANEL_SPACING: f64 = 16.0;
 
-pub(super) fn write(out: &mut Markup, run: &Run) {
+pub(super) fn render(run: &Run) -> Markup {
     let (mut classes, omitted) = classes(run);
     classes.retain(|(_, operations)| operations.len() >= MIN_OPERATIONS);
     if classes.is_empty() {
-        return;
+        return html! {};
     }
-    out.put(format_args!(
-        "<section id=\"availability\"><h2>Availability</h2><p class=\"legend\">\
-         <span><i class=\"done\"></i>done per second</span><span><i class=\"rejected\"></i>rejected\
-         </span><span><i class=\"unknown\"></i>unknown</span>\
-         <span><i class=\"gap\"></i>nothing succeeded</span>\
-         <span><i class=\"shade\"></i>fault active</span></p>"
-    ));
     #[expect(clippy::cast_precision_loss, reason = "few panels")]
     let top = |index: usize| 10.0 + index as f64 * (PANEL_HEIGHT + PANEL_SPACING);
     let bottom = top(classes.len()) - PANEL_SPACING;
-    scale::open(out, bottom + 20.0, "operations per second");
-    scale::time_axis(out, TimeScale::new(run), 10.0, bottom);
-    let mut gaps_by_class = Vec::new();
-    for (index, (class, operations)) in classes.iter().enumerate() {
-        scale::backdrop(out, run, top(index), top(index) + PANEL_HEIGHT);
-        let gaps = gaps(operations);
-        panel(out, run, (class, operations), (top(index), &gaps));
-        gaps_by_class.push((*class, gaps));
+    html! {
+        section #availability {
+            h2 { "Availability" }
+            p.legend {
+                span { i.done {} "done per second" }
+                span { i.rejected {} "rejected" }
+                span { i.unknown {} "unknown" }
+                span { i.gap {} "nothing succeeded" }
+                span { i.shade {} "fault active" }
+            }
+            (scale::chart("operations per second", bottom + 20.0, &html! {
+                (scale::time_axis(TimeScale::new(run), 10.0, bottom))
+                @for (index, (class, operations)) in classes.iter().enumerate() {
+                    (panel(run, class, operations, top(index)))
+                }
+            }))
+            p.note {
+                "Each bar covers " (span(bar_micros(run.end))) ". A gap lasts at least "
+                (span(MIN_GAP)) " and " (GAP_FACTOR)
+                " times the median interval between successes in its class." (omitted_note(omitted))
+            }
+            (table(&["class", "gaps", "total", "longest", "from"], &html! {
+                @for (class, operations) in &classes { (gap_row(class, &gaps(operations))) }
+            }))
+        }
     }
-    scale::close(out);
-    out.put(format_args!(
-        "<p class=\"note\">Each bar covers {}. A gap lasts at least {} and {GAP_FACTOR} \
-         times the median interval between successes in its class.{}</p>",
-        span(bar_micros(run.end)),
-        span(MIN_GAP).replace(".00", ""),
-        omitted_note(omitted),
-    ));
-    gap_table(out, &gaps_by_class);
-    out.put(format_args!("</section>\n"));
 }
 
 fn bar_micros(end: Micros) -> Micros {
@@ -77,47 +80,32 @@ fn gaps(operations: &[&Operation]) -> Vec<(Micros, Micros)> {
     edges.windows(2).filter(|pair| pair[1] - pair[0] >= threshold).map(|p| (p[0], p[1])).collect()
 }
 
-fn panel(
-    out: &mut Markup,
-    run: &Run,
-    (class, operations): (&str, &[&Operation]),
-    (top, gaps): (f64, &[(Micros, Micros)]),
-) {
+fn panel(run: &Run, class: &str, operations: &[&Operation], top: f64) -> Markup {
     let time = TimeScale::new(run);
     let bin_width = bar_micros(run.end);
     let bins = bins(operations, run.end, bin_width);
     let max = bins.iter().map(|bin| bin.iter().sum::<usize>()).max().unwrap_or(1).max(1);
-    scale::lane_name(out, class, top + 11.0);
     #[expect(clippy::cast_precision_loss, reason = "display only")]
     let rate = max as f64 / (bin_width as f64 / 1e6);
-    out.put(format_args!(
-        "<rect class=\"frame\" x=\"{LEFT}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{PANEL_HEIGHT}\"/>\
-         <text class=\"tick\" x=\"{:.0}\" y=\"{:.1}\" text-anchor=\"end\">max {} / s</text>",
-        RIGHT - LEFT,
-        LEFT - 6.0,
-        top + 25.0,
-        rate_text(rate),
-    ));
-    for (from, to) in gaps {
-        let (x, width) = (time.x(*from), time.x(*to) - time.x(*from));
-        out.put(format_args!(
-            "<rect class=\"gap\" x=\"{x:.1}\" y=\"{:.1}\" width=\"{width:.1}\" height=\"{:.1}\">\
-             <title>no {} succeeded for {}, from {}</title></rect>",
-            top - 5.0,
-            PANEL_HEIGHT + 5.0,
-            Text(class),
-            span(to - from),
-            moment(*from),
-        ));
-    }
-    for kind in OutcomeKind::ALL {
+    let bars = |kind| {
         let mut path = String::new();
-        for (bin, counts) in bins.iter().enumerate() {
-            bar(&mut path, time, (bin as Micros * bin_width, bin_width), (counts, kind, max, top));
+        for (bin, counts) in (0..).zip(&bins) {
+            bar(&mut path, time, (bin * bin_width, bin_width), (counts, kind, max, top));
         }
-        if !path.is_empty() {
-            out.put(format_args!("<path class=\"{}\" d=\"{path}\"/>", kind.name()));
+        path
+    };
+    let label = format!("max {} / s", rate_text(rate));
+    html! {
+        (scale::backdrop(run, top, top + PANEL_HEIGHT))
+        (scale::lane_name(class, top + 11.0))
+        (scale::rect("frame", [LEFT, top, RIGHT - LEFT, PANEL_HEIGHT], ""))
+        (scale::text("tick", (LEFT - 6.0, top + 25.0), "end", &label))
+        @for (from, to) in gaps(operations) {
+            @let area = [time.x(from), top - 5.0, time.x(to) - time.x(from), PANEL_HEIGHT + 5.0];
+            @let (length, start) = (span(to - from), timestamp(from));
+            (scale::rect("gap", area, &format!("no {class} succeeded for {length}, from {start}")))
         }
+        @for kind in OutcomeKind::ALL { path class=(kind.name()) d=(bars(kind)) {} }
     }
 }
 
@@ -161,25 +149,15 @@ fn bar(
         .expect("invariant: writing to a String cannot fail");
 }
 
-fn gap_table(out: &mut Markup, gaps_by_class: &[(&str, Vec<(Micros, Micros)>)]) {
-    out.put(format_args!(
-        "<div class=\"wide\"><table><thead><tr><th>class</th><th>gaps</th><th>total</th>\
-         <th>longest</th><th>from</th></tr></thead><tbody>"
-    ));
-    for (class, gaps) in gaps_by_class {
-        let total: Micros = gaps.iter().map(|(from, to)| to - from).sum();
-        let longest = gaps.iter().max_by_key(|(from, to)| to - from);
-        out.put(format_args!(
-            "<tr><td>{}</td><td class=\"n\">{}</td><td class=\"n\">{}</td><td class=\"n\">{}</td>\
-             <td class=\"n\">{}</td></tr>",
-            Text(class),
-            if gaps.is_empty() { "none".to_owned() } else { counted(gaps.len(), "gap") },
-            if gaps.is_empty() { "–".to_owned() } else { span(total) },
-            longest.map_or_else(|| "–".to_owned(), |(from, to)| span(to - from)),
-            longest.map_or_else(|| "–".to_owned(), |(from, _)| moment(*from)),
-        ));
-    }
-    out.put(format_args!("</tbody></table></div>"));
+fn gap_row(class: &str, gaps: &[(Micros, Micros)]) -> Markup {
+    let total = gaps.iter().map(|(from, to)| to - from).sum();
+    let cells = match gaps.iter().max_by_key(|(from, to)| to - from) {
+        Some(&(from, to)) => {
+            [counted(gaps.len(), "gap"), span(total), span(to - from), timestamp(from)]
+        }
+        None => ["none", "–", "–", "–"].map(String::from),
+    };
+    html! { tr { td { (class) } @for cell in cells { td.n { (cell) } } } }
 }
 
 #[cfg(test)]

@@ -186,7 +186,7 @@ fn read_json_lines<T: DeserializeOwned>(path: &Path, warnings: &mut Vec<String>)
 }
 
 fn counted_lines(number: usize) -> String {
-    super::markup::counted(number, "line")
+    super::format::counted(number, "line")
 }
 
 fn read_verdicts(path: &Path, warnings: &mut Vec<String>) -> Vec<Verdict> {

@@ -1,10 +1,11 @@
 //! Latency chart: one panel per operation class, on a shared logarithmic scale.
 
 use std::collections::HashSet;
-use std::fmt::Write as _;
+
+use maud::{Markup, html};
 
 use super::data::{OutcomeKind, Run};
-use super::markup::{Markup, counted, span};
+use super::format::{counted, span};
 use super::scale::{self, LEFT, RIGHT, TimeScale};
 use crate::history::{Micros, Operation};
 
@@ -19,43 +20,44 @@ const PANEL_SPACING: f64 = 12.0;
 const MIN_EXPONENT: u32 = 2;
 const MAX_EXPONENT: u32 = 9;
 
-pub(super) fn write(out: &mut Markup, run: &Run) {
+pub(super) fn render(run: &Run) -> Markup {
     if run.operations.is_empty() {
-        return;
+        return html! {};
     }
-    let (classes, omitted) = classes(run);
-    out.put(format_args!(
-        "<section id=\"latency\"><h2>Latency</h2><p class=\"legend\">\
-         <span><svg viewBox=\"0 0 10 10\"><path class=\"mark done\" d=\"M5 5h.01\"/></svg>done</span>\
-         <span><svg viewBox=\"0 0 10 10\"><path class=\"mark rejected\" d=\"M1 8h8l-4 -7z\"/></svg>\
-         rejected</span>\
-         <span><svg viewBox=\"0 0 10 10\"><path class=\"mark unknown\" d=\"M2 2l6 6m0 -6l-6 6\"/></svg>\
-         unknown</span>\
-         <span><i class=\"shade\"></i>fault active</span></p>"
-    ));
-    let powers = powers(run);
+    let ((classes, omitted), powers, time) = (classes(run), powers(run), TimeScale::new(run));
     #[expect(clippy::cast_precision_loss, reason = "few panels")]
     let top = |index: usize| 6.0 + index as f64 * (PANEL_HEIGHT + PANEL_SPACING);
     let bottom = top(classes.len()) - PANEL_SPACING;
-    scale::open(out, bottom + 20.0, "latency over time");
+    let total = classes.iter().map(|(_, operations)| operations.len()).sum();
     let mut drawn = 0;
-    let time = TimeScale::new(run);
-    scale::time_axis(out, time, 6.0, bottom);
-    for (index, (class, operations)) in classes.iter().enumerate() {
-        scale::backdrop(out, run, top(index), top(index) + PANEL_HEIGHT);
-        let panel = Panel { top: top(index), powers, time };
-        panel.frame(out, class);
-        drawn += panel.marks(out, operations);
+    let panels = html! {
+        (scale::time_axis(time, 6.0, bottom))
+        @for (index, (class, operations)) in classes.iter().enumerate() {
+            @let panel = Panel { top: top(index), powers, time };
+            (scale::backdrop(run, panel.top, panel.top + PANEL_HEIGHT))
+            (panel.frame(class))
+            @for kind in OutcomeKind::ALL {
+                (marks(kind, panel.points(kind, operations).inspect(|_| drawn += 1)))
+            }
+        }
+    };
+    html! {
+        section #latency {
+            h2 { "Latency" }
+            p.legend {
+                @for kind in OutcomeKind::ALL {
+                    span { svg viewBox="0 0 10 10" { (marks(kind, [(5.0, 5.0)])) } (kind.name()) }
+                }
+                span { i.shade {} "fault active" }
+            }
+            (scale::chart("latency over time", bottom + 20.0, &panels))
+            p.note {
+                (counted(drawn, "mark")) " for " (counted(total, "operation"))
+                ", plotted by completion time. Overlapping marks are drawn once."
+                (omitted_note(omitted))
+            }
+        }
     }
-    scale::close(out);
-    let total: usize = classes.iter().map(|(_, operations)| operations.len()).sum();
-    out.put(format_args!(
-        "<p class=\"note\">{} for {}, plotted by completion time. Overlapping marks are \
-         drawn once.{}</p></section>\n",
-        counted(drawn, "mark"),
-        counted(total, "operation"),
-        omitted_note(omitted),
-    ));
 }
 
 /// Returns the classes to plot and the number omitted.
@@ -110,60 +112,38 @@ impl Panel {
         self.top + PANEL_HEIGHT * (1.0 - fraction.clamp(0.0, 1.0))
     }
 
-    fn frame(&self, out: &mut Markup, class: &str) {
-        scale::lane_name(out, class, self.top + 11.0);
-        out.put(format_args!(
-            "<rect class=\"frame\" x=\"{LEFT}\" y=\"{:.1}\" width=\"{:.1}\" height=\"{PANEL_HEIGHT}\"/>",
-            self.top,
-            RIGHT - LEFT
-        ));
-        let step = if self.powers.1 - self.powers.0 > 5 { 2 } else { 1 };
-        for power in (self.powers.0..=self.powers.1).step_by(step) {
-            let micros = 10_u64.pow(power);
-            let y = self.y(micros);
-            let label = span(micros).replace(".00", "");
+    fn frame(&self, class: &str) -> Markup {
+        let (low, high) = self.powers;
+        html! {
+            (scale::lane_name(class, self.top + 11.0))
+            (scale::rect("frame", [LEFT, self.top, RIGHT - LEFT, PANEL_HEIGHT], ""))
             // The class name replaces the top tick label.
-            if power < self.powers.1 {
-                out.put(format_args!(
-                    "<text class=\"tick\" x=\"{:.0}\" y=\"{:.1}\" text-anchor=\"end\">{label}</text>",
-                    LEFT - 6.0,
-                    y + 3.0
-                ));
+            @for power in (low..high).step_by(if high - low > 5 { 2 } else { 1 }) {
+                @let micros = 10_u64.pow(power);
+                @let label = span(micros).replace(".00", "");
+                (scale::text("tick", (LEFT - 6.0, self.y(micros) + 3.0), "end", &label))
+                (scale::grid_line(self.y(micros)))
             }
-            out.put(format_args!("<path class=\"grid\" d=\"M{LEFT} {y:.1}H{RIGHT}\"/>"));
         }
     }
 
-    /// Draws one path per outcome and returns the number of marks.
-    fn marks(&self, out: &mut Markup, operations: &[&Operation]) -> usize {
-        let mut drawn = 0;
-        for kind in OutcomeKind::ALL {
-            let mut seen = HashSet::new();
-            let mut path = String::new();
-            for operation in
-                operations.iter().filter(|o| OutcomeKind::from_outcome(&o.outcome) == kind)
-            {
-                let (x, y) = (self.time.x(operation.end), self.y(latency(operation)));
-                #[expect(clippy::cast_possible_truncation, reason = "chart coordinate")]
-                let cell = ((x / 1.5) as i32, (y / 1.5) as i32);
-                if seen.insert(cell) {
-                    mark(&mut path, kind, (x, y));
-                    drawn += 1;
-                }
-            }
-            if !path.is_empty() {
-                out.put(format_args!("<path class=\"mark {}\" d=\"{path}\"/>", kind.name()));
-            }
-        }
-        drawn
+    /// Returns the positions of the operations with outcome `kind`, omitting overlapping ones.
+    #[expect(clippy::cast_possible_truncation, reason = "chart coordinate")]
+    fn points(&self, kind: OutcomeKind, ops: &[&Operation]) -> impl Iterator<Item = (f64, f64)> {
+        let mut seen = HashSet::new();
+        ops.iter()
+            .filter(move |op| OutcomeKind::from_outcome(&op.outcome) == kind)
+            .map(|op| (self.time.x(op.end), self.y(latency(op))))
+            .filter(move |(x, y)| seen.insert(((x / 1.5) as i32, (y / 1.5) as i32)))
     }
 }
 
-fn mark(path: &mut String, kind: OutcomeKind, (x, y): (f64, f64)) {
-    let result = match kind {
-        OutcomeKind::Done => write!(path, "M{x:.1} {y:.1}h.01"),
-        OutcomeKind::Rejected => write!(path, "M{:.1} {:.1}h6l-3 -5.4z", x - 3.0, y + 2.0),
-        OutcomeKind::Unknown => write!(path, "M{:.1} {:.1}l5 5m0 -5l-5 5", x - 2.5, y - 2.5),
-    };
-    result.expect("invariant: writing to a String cannot fail");
+/// Draws a dot, triangle or cross at each point.
+fn marks(kind: OutcomeKind, points: impl IntoIterator<Item = (f64, f64)>) -> Markup {
+    let shapes = points.into_iter().map(|(x, y)| match kind {
+        OutcomeKind::Done => format!("M{x:.1} {y:.1}h.01"),
+        OutcomeKind::Rejected => format!("M{:.1} {:.1}h6l-3 -5.4z", x - 3.0, y + 2.0),
+        OutcomeKind::Unknown => format!("M{:.1} {:.1}l5 5m0 -5l-5 5", x - 2.5, y - 2.5),
+    });
+    html! { path.mark.(kind.name()) d=(shapes.collect::<String>()) {} }
 }

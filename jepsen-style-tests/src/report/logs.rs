@@ -1,56 +1,42 @@
 //! Collapsible log sections, one per process.
 
+use maud::{Markup, html};
 use serde_json::{Map, Value};
 
 use super::data::{Log, Run};
-use super::markup::{Markup, Text, brief, bytes};
+use super::format::{brief, bytes, counted};
 
-pub(super) fn write(out: &mut Markup, run: &Run) {
-    out.put(format_args!("<section id=\"logs\"><h2>Logs</h2>"));
+pub(super) fn render(run: &Run) -> Markup {
     if run.logs.is_empty() {
-        out.put(format_args!("<p class=\"none\">No logs were recorded.</p></section>\n"));
-        return;
+        return html! { p.none { "No logs were recorded." } };
     }
-    out.put(format_args!(
-        "<p class=\"search\"><label>Filter lines <input type=\"search\" id=\"search\" \
-         placeholder=\"ERROR\"></label> <span id=\"found\"></span></p>"
-    ));
-    for log in &run.logs {
-        write_log(out, log);
+    html! {
+        p.search {
+            label { "Filter lines " input #search type="search" placeholder="ERROR"; }
+            " " span #found {}
+        }
+        @for log in &run.logs { details.log { (render_log(log)) } }
     }
-    out.put(format_args!("</section>\n"));
 }
 
-fn write_log(out: &mut Markup, log: &Log) {
+fn render_log(log: &Log) -> Markup {
     let lines: Vec<String> = log.text.lines().map(format_line).collect();
-    let errors = lines.iter().filter(|line| level(line) == "error").count();
-    out.put(format_args!(
-        "<details class=\"log\"><summary>{} <small>{}{}{}</small></summary>",
-        Text(&log.node),
-        bytes(log.size),
-        if log.skipped > 0 {
-            format!(", first {} omitted", bytes(log.skipped))
-        } else {
-            String::new()
-        },
-        match errors {
-            0 => String::new(),
-            1 => ", 1 error".to_owned(),
-            _ => format!(", {errors} errors"),
-        },
-    ));
-    if log.text.is_empty() {
-        out.put(format_args!("<p class=\"none\">The log is empty.</p></details>\n"));
-        return;
-    }
-    out.put(format_args!("<pre>"));
-    for line in &lines {
-        match level(line) {
-            "" => out.put(format_args!("<span>{}\n</span>", Text(line))),
-            level => out.put(format_args!("<span class=\"{level}\">{}\n</span>", Text(line))),
+    let errors = lines.iter().filter(|line| level(line) == Some("error")).count();
+    html! {
+        summary {
+            (log.node) " "
+            small {
+                (bytes(log.size))
+                @if log.skipped > 0 { ", first " (bytes(log.skipped)) " omitted" }
+                @if errors > 0 { ", " (counted(errors, "error")) }
+            }
+        }
+        @if lines.is_empty() {
+            p.none { "The log is empty." }
+        } @else {
+            pre { @for line in &lines { span class=[level(line)] { (line) "\n" } } }
         }
     }
-    out.put(format_args!("</pre></details>\n"));
 }
 
 /// Converts a JSON log line to the terminal format.
@@ -68,15 +54,15 @@ fn format_line(line: &str) -> String {
 }
 
 /// Returns the CSS class for a line.
-fn level(line: &str) -> &'static str {
+fn level(line: &str) -> Option<&'static str> {
     let start = &line[..line.floor_char_boundary(80)];
     let has_word = |word: &str| start.split(|c: char| !c.is_alphabetic()).any(|part| part == word);
     if has_word("ERROR") || line.contains("panicked at") || has_word("critical") {
-        "error"
+        Some("error")
     } else if has_word("WARN") || has_word("warning") {
-        "warn"
+        Some("warn")
     } else {
-        ""
+        None
     }
 }
 

@@ -6,9 +6,9 @@
 
 mod availability;
 mod data;
+mod format;
 mod latency;
 mod logs;
-mod markup;
 mod scale;
 mod summary;
 mod tables;
@@ -18,9 +18,9 @@ mod verdicts;
 use std::path::Path;
 
 use anyhow::Context as _;
+use maud::{DOCTYPE, PreEscaped, html};
 
 use data::Run;
-use markup::{Markup, Text};
 
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
@@ -41,33 +41,41 @@ pub(crate) fn render(dir: &Path) -> anyhow::Result<()> {
 fn page(run: &Run) -> String {
     let record = &run.record;
     let title = format!("{} under {}, seed {}", record.test, record.nemesis, record.seed);
-    let mut out = Markup::default();
-    out.put(format_args!(
-        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
-         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\
-         <meta name=\"color-scheme\" content=\"light dark\">\
-         <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; \
-         style-src 'unsafe-inline'; script-src 'unsafe-inline'\">\
-         <title>{}: {}</title><style>{STYLE}</style></head><body>{SYMBOLS}<main>\n",
-        Text(summary::status_label(run.status())),
-        Text(&title),
-    ));
-    summary::write(&mut out, run);
-    verdicts::write(&mut out, run);
-    timeline::write(&mut out, run);
-    latency::write(&mut out, run);
-    availability::write(&mut out, run);
-    tables::write(&mut out, run);
-    logs::write(&mut out, run);
-    out.put(format_args!("</main><script>{SCRIPT}</script></body></html>\n"));
-    out.into_string()
+    let policy = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'";
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                meta name="color-scheme" content="light dark";
+                meta http-equiv="Content-Security-Policy" content=(policy);
+                title { (summary::status_label(run.status())) ": " (title) }
+                style { (PreEscaped(STYLE)) }
+            }
+            body {
+                // The fill pattern for faults that are being healed.
+                svg.symbols width="0" height="0" aria-hidden="true" {
+                    pattern #hatch width="6" height="6" patternUnits="userSpaceOnUse"
+                        patternTransform="rotate(45)" { rect.hatch width="2.5" height="6" {} }
+                }
+                main {
+                    (summary::render(run))
+                    section #checkers { h2 { "Checkers" } (verdicts::render(run)) }
+                    section #timeline { h2 { "Timeline" } (timeline::render(run)) }
+                    (latency::render(run))
+                    (availability::render(run))
+                    section #faults { h2 { "Faults" } (tables::faults(run)) }
+                    section #counts { h2 { "Counts and latencies" } (tables::counts(run)) }
+                    section #logs { h2 { "Logs" } (logs::render(run)) }
+                }
+                script { (PreEscaped(SCRIPT)) }
+            }
+        }
+    };
+    // Logs may contain control characters, which HTML does not allow.
+    page.into_string().replace(|c: char| c.is_control() && !c.is_ascii_whitespace(), "\u{fffd}")
 }
-
-/// The hatch pattern for faults being healed, shared by all charts.
-const SYMBOLS: &str = "<svg width=\"0\" height=\"0\" class=\"symbols\" aria-hidden=\"true\"><defs>\
-     <pattern id=\"hatch\" width=\"6\" height=\"6\" patternUnits=\"userSpaceOnUse\" \
-     patternTransform=\"rotate(45)\"><rect width=\"2.5\" height=\"6\" class=\"hatch\"/></pattern>\
-     </defs></svg>";
 
 #[cfg(test)]
 mod tests;

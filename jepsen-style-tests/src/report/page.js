@@ -7,23 +7,23 @@ copy.addEventListener('click', async () => {
     await navigator.clipboard.writeText(command.textContent);
     copy.textContent = 'Copied';
   } catch {
-    // A page from a file may not use the clipboard: select it for the reader.
+    // The clipboard may be unavailable on file: URLs, so select the text instead.
     getSelection().selectAllChildren(command);
   }
 });
 const search = document.getElementById('search');
 search?.addEventListener('input', () => {
-  const wanted = search.value.toLowerCase();
+  const query = search.value.toLowerCase();
   let lines = 0;
   for (const log of document.querySelectorAll('details.log')) {
-    let here = 0;
+    let matches = 0;
     for (const line of log.querySelectorAll('pre > span')) {
-      line.hidden = wanted !== '' && !line.textContent.toLowerCase().includes(wanted);
-      here += line.hidden ? 0 : 1;
+      line.hidden = query !== '' && !line.textContent.toLowerCase().includes(query);
+      matches += line.hidden ? 0 : 1;
     }
-    log.hidden = wanted !== '' && here === 0;
-    log.open = wanted !== '' && here > 0;
-    lines += here;
+    log.hidden = query !== '' && matches === 0;
+    log.open = query !== '' && matches > 0;
+    lines += matches;
   }
-  document.getElementById('found').textContent = wanted === '' ? '' : `${lines} lines`;
+  document.getElementById('found').textContent = query === '' ? '' : `${lines} lines`;
 });

@@ -1,7 +1,11 @@
 //! Scales and layout shared by the time charts.
 
+use std::time::Duration;
+
+use maud::{Markup, html};
+
 use super::data::Run;
-use super::markup::{Markup, Text};
+use super::format::truncate;
 use crate::history::Micros;
 use crate::run::FaultEvent;
 
@@ -65,53 +69,62 @@ pub(super) fn nice_step(at_least: Micros) -> Micros {
     }
 }
 
-/// Opens an SVG chart.
-pub(super) fn open(out: &mut Markup, height: f64, name: &str) {
-    out.put(format_args!(
-        "<svg class=\"plot\" viewBox=\"0 0 {WIDTH} {height:.0}\" role=\"img\" aria-label=\"{}\">",
-        Text(name)
-    ));
+/// Wraps `content` in an SVG chart.
+pub(super) fn chart(name: &str, height: f64, content: &Markup) -> Markup {
+    let view_box = format!("0 0 {WIDTH} {height:.0}");
+    html! { svg.plot viewBox=(view_box) role="img" aria-label=(name) { (content) } }
 }
 
-pub(super) fn close(out: &mut Markup) {
-    out.put(format_args!("</svg>\n"));
+fn px(coordinate: f64) -> String {
+    format!("{coordinate:.1}")
+}
+
+/// Draws a rectangle, with a tooltip unless that is empty.
+pub(super) fn rect(class: &str, [x, y, width, height]: [f64; 4], tooltip: &str) -> Markup {
+    html! {
+        rect class=(class) x=(px(x)) y=(px(y)) width=(px(width)) height=(px(height)) {
+            @if !tooltip.is_empty() { title { (tooltip) } }
+        }
+    }
+}
+
+/// Draws text whose `anchor` (`start`, `middle` or `end`) is at the given point.
+pub(super) fn text(class: &str, (x, y): (f64, f64), anchor: &str, content: &str) -> Markup {
+    html! { text class=(class) x=(px(x)) y=(px(y)) text-anchor=(anchor) { (content) } }
+}
+
+/// Draws a horizontal grid line.
+pub(super) fn grid_line(y: f64) -> Markup {
+    html! { path.grid d=(format!("M{LEFT} {y:.1}H{RIGHT}")) {} }
+}
+
+pub(super) fn vertical_line(class: &str, x: f64, top: f64, bottom: f64) -> Markup {
+    html! { path class=(class) d=(format!("M{x:.1} {top:.1}V{bottom:.1}")) {} }
 }
 
 /// Draws the time axis, with grid lines from `top` to `bottom` and labels below.
-pub(super) fn time_axis(out: &mut Markup, scale: TimeScale, top: f64, bottom: f64) {
+pub(super) fn time_axis(scale: TimeScale, top: f64, bottom: f64) -> Markup {
     let step = scale.step(12);
     let decimals = if step >= 1_000_000 { 0 } else { 2 };
-    let mut at = 0;
-    while at <= scale.end {
-        let x = scale.x(at);
-        #[expect(clippy::cast_precision_loss, reason = "display only")]
-        let seconds = at as f64 / 1e6;
-        out.put(format_args!(
-            "<path class=\"grid\" d=\"M{x:.1} {top:.1}V{bottom:.1}\"/>\
-             <text class=\"tick\" x=\"{x:.1}\" y=\"{:.1}\" text-anchor=\"middle\">\
-             {seconds:.decimals$} s</text>",
-            bottom + 13.0
-        ));
-        at += step;
+    html! {
+        @for at in (0..=scale.end / step).map(|index| index * step) {
+            @let label = format!("{:.decimals$} s", Duration::from_micros(at).as_secs_f64());
+            (vertical_line("grid", scale.x(at), top, bottom))
+            (text("tick", (scale.x(at), bottom + 13.0), "middle", &label))
+        }
     }
 }
 
 /// Draws faults as background bands, and a line at the time all were healed.
-pub(super) fn backdrop(out: &mut Markup, run: &Run, top: f64, bottom: f64) {
+pub(super) fn backdrop(run: &Run, top: f64, bottom: f64) -> Markup {
     let scale = TimeScale::new(run);
-    for event in run.faults.iter().filter(|event| event.installed.is_some()) {
-        let (from, to) = (scale.x(event.installing), scale.x(fault_end(event, run.end)));
-        out.put(format_args!(
-            "<rect class=\"shade\" x=\"{from:.1}\" y=\"{top:.1}\" width=\"{:.1}\" \
-             height=\"{:.1}\"><title>{}</title></rect>",
-            (to - from).max(1.0),
-            bottom - top,
-            Text(&event.fault.to_string()),
-        ));
-    }
-    if let Some(healed) = run.record.healed {
-        let x = scale.x(healed);
-        out.put(format_args!("<path class=\"healed\" d=\"M{x:.1} {top:.1}V{bottom:.1}\"/>"));
+    html! {
+        @for event in run.faults.iter().filter(|event| event.installed.is_some()) {
+            @let x = scale.x(event.installing);
+            @let width = (scale.x(fault_end(event, run.end)) - x).max(1.0);
+            (rect("shade", [x, top, width, bottom - top], &event.fault.to_string()))
+        }
+        @if let Some(at) = run.record.healed { (vertical_line("healed", scale.x(at), top, bottom)) }
     }
 }
 
@@ -121,11 +134,6 @@ pub(super) fn fault_end(event: &FaultEvent, end: Micros) -> Micros {
 }
 
 /// Draws the name of a lane or panel in the left margin.
-pub(super) fn lane_name(out: &mut Markup, name: &str, y: f64) {
-    out.put(format_args!(
-        "<text class=\"lane\" x=\"{:.0}\" y=\"{y:.1}\" text-anchor=\"end\">{}<title>{}</title></text>",
-        LEFT - 8.0,
-        Text(&super::markup::cut(name, 20)),
-        Text(name),
-    ));
+pub(super) fn lane_name(name: &str, y: f64) -> Markup {
+    html! { g { title { (name) } (text("lane", (LEFT - 8.0, y), "end", &truncate(name, 20))) } }
 }

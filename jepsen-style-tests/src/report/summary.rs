@@ -1,7 +1,9 @@
 //! Report header: the verdict, the run parameters and the replay command.
 
+use maud::{Markup, html};
+
 use super::data::{OutcomeKind, Run};
-use super::markup::{Markup, Text, count, moment};
+use super::format::{count, timestamp};
 use crate::run::RunRecord;
 use crate::verdict::{CheckResult, RunStatus};
 
@@ -33,60 +35,61 @@ fn description(status: RunStatus) -> &'static str {
     }
 }
 
-pub(super) fn write(out: &mut Markup, run: &Run) {
+pub(super) fn render(run: &Run) -> Markup {
     let (record, status) = (&run.record, run.status());
-    out.put(format_args!(
-        "<header class=\"{}\"><p class=\"verdict\">{}</p><div><h1>{} <span>under</span> {}</h1>\
-         <p>{}</p></div></header>\n",
-        style(status),
-        status_label(status),
-        Text(&record.test),
-        Text(&record.nemesis),
-        description(status),
-    ));
-    totals(out, run);
-    parameters(out, run);
-    out.put(format_args!(
-        "<div class=\"replay\"><code id=\"replay\">{}</code>\
-         <button type=\"button\" id=\"copy\">Copy</button></div>",
-        Text(&record.replay)
-    ));
-    list(out, "harness", "Harness failures", &run.harness_failures);
-    list(out, "lacks", "Missing data", &run.warnings);
-    navigation(out, run);
+    let sections = ["checkers", "timeline", "latency", "availability", "faults", "counts", "logs"];
+    let is_omitted = |id| run.operations.is_empty() && matches!(id, "latency" | "availability");
+    html! {
+        header class=(style(status)) {
+            p.verdict { (status_label(status)) }
+            div {
+                h1 { (record.test) " " span { "under" } " " (record.nemesis) }
+                p { (description(status)) }
+            }
+        }
+        div.totals { (totals(run)) }
+        dl.stats.parameters { (parameters(run)) }
+        div.replay { code #replay { (record.replay) } button #copy type="button" { "Copy" } }
+        (list("harness", "Harness failures", &run.harness_failures))
+        (list("missing", "Missing data", &run.warnings))
+        nav { @for id in sections { @if !is_omitted(id) { a href={ "#" (id) } { (id) } " " } } }
+    }
 }
 
-/// Writes separate totals for operation outcomes, harness failures and verdicts.
-fn totals(out: &mut Markup, run: &Run) {
+/// Renders separate totals for operation outcomes, harness failures and verdicts.
+fn totals(run: &Run) -> Markup {
     let outcomes = |wanted: OutcomeKind| {
         run.operations.iter().filter(|o| OutcomeKind::from_outcome(&o.outcome) == wanted).count()
     };
     let verdicts = |wanted: fn(&CheckResult) -> bool| {
         run.verdicts.iter().filter(|verdict| wanted(&verdict.result)).count()
     };
-    let failures = run.harness_failures.len();
-    out.put(format_args!("<div class=\"three\"><div><h2>Operation outcomes</h2><p>"));
-    for kind in OutcomeKind::ALL {
-        stat(out, outcomes(kind), kind.name(), kind.name());
+    html! {
+        div {
+            h2 { "Operation outcomes" }
+            p { @for kind in OutcomeKind::ALL { (stat(outcomes(kind), kind.name())) } }
+        }
+        div { h2 { "Harness failures" } p { (stat(run.harness_failures.len(), "failed")) } }
+        div {
+            h2 { "Verdicts" }
+            p {
+                (stat(verdicts(|r| matches!(r, CheckResult::Held)), "held"))
+                (stat(verdicts(|r| matches!(r, CheckResult::Violated { .. })), "violated"))
+                (stat(verdicts(|r| matches!(r, CheckResult::Undecided { .. })), "undecided"))
+            }
+        }
     }
-    out.put(format_args!("</p></div><div><h2>Harness failures</h2><p>"));
-    stat(out, failures, if failures == 0 { "none" } else { "failed" }, "failed");
-    out.put(format_args!("</p></div><div><h2>Verdicts</h2><p>"));
-    stat(out, verdicts(|f| matches!(f, CheckResult::Held)), "held", "held");
-    stat(out, verdicts(|f| matches!(f, CheckResult::Violated { .. })), "violated", "violated");
-    stat(out, verdicts(|f| matches!(f, CheckResult::Undecided { .. })), "undecided", "undecided");
-    out.put(format_args!("</p></div></div>\n"));
 }
 
-fn stat(out: &mut Markup, number: usize, style: &str, name: &str) {
-    let style = if number == 0 { "none" } else { style };
-    out.put(format_args!("<span class=\"figure {style}\"><b>{}</b> {name}</span>", count(number)));
+fn stat(number: usize, name: &str) -> Markup {
+    let style = if number == 0 { "none" } else { name };
+    html! { span.stat.(style) { b { (count(number)) } " " (name) } }
 }
 
-fn parameters(out: &mut Markup, run: &Run) {
+fn parameters(run: &Run) -> Markup {
     let RunRecord { id, database, seed, seconds, mutant, version, started_at, .. } = &run.record;
-    let ended_at = run.record.ended.map_or_else(|| "not recorded".to_owned(), moment);
-    let healed = run.record.healed.map_or_else(|| "never".to_owned(), moment);
+    let ended_at = run.record.ended.map_or_else(|| "not recorded".to_owned(), timestamp);
+    let healed = run.record.healed.map_or_else(|| "never".to_owned(), timestamp);
     let rows: [(&str, String); 9] = [
         ("database", database.clone()),
         ("seed", seed.to_string()),
@@ -98,32 +101,17 @@ fn parameters(out: &mut Markup, run: &Run) {
         ("started", started_at.clone()),
         ("run", id.clone()),
     ];
-    out.put(format_args!("<dl class=\"figures what\">"));
-    for (name, value) in rows {
-        let style = if name == "mutant" && mutant.is_some() { " class=\"mutant\"" } else { "" };
-        out.put(format_args!("<div{style}><dt>{name}</dt><dd>{}</dd></div>", Text(&value)));
-    }
-    out.put(format_args!("</dl>\n"));
-}
-
-fn list(out: &mut Markup, style: &str, title: &str, items: &[String]) {
-    if items.is_empty() {
-        return;
-    }
-    out.put(format_args!("<div class=\"list {style}\"><h2>{title}</h2><ul>"));
-    for item in items {
-        out.put(format_args!("<li>{}</li>", Text(item)));
-    }
-    out.put(format_args!("</ul></div>\n"));
-}
-
-fn navigation(out: &mut Markup, run: &Run) {
-    out.put(format_args!("<nav>"));
-    let operations = ["latency", "availability"];
-    for part in ["checkers", "timeline", "latency", "availability", "faults", "counts", "logs"] {
-        if !(run.operations.is_empty() && operations.contains(&part)) {
-            out.put(format_args!("<a href=\"#{part}\">{part}</a> "));
+    html! {
+        @for (name, value) in rows {
+            div.mutant[name == "mutant" && mutant.is_some()] { dt { (name) } dd { (value) } }
         }
     }
-    out.put(format_args!("</nav>\n"));
+}
+
+fn list(style: &str, title: &str, items: &[String]) -> Markup {
+    html! {
+        @if !items.is_empty() {
+            div.list.(style) { h2 { (title) } ul { @for item in items { li { (item) } } } }
+        }
+    }
 }

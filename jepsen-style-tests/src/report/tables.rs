@@ -1,36 +1,42 @@
 //! Tables of faults, operation counts and latencies.
 
+use maud::{Markup, html};
+
 use super::data::{OutcomeKind, Run};
-use super::markup::{Markup, Text, count, counted, moment, span};
-use crate::history::Micros;
+use super::format::{count, counted, span, timestamp};
+use crate::history::{Micros, Operation};
 use crate::run::FaultEvent;
 
-pub(super) fn write(out: &mut Markup, run: &Run) {
-    faults(out, run);
-    counts(out, run);
+/// Wraps `rows` in a table that scrolls horizontally.
+pub(super) fn table(columns: &[&str], rows: &Markup) -> Markup {
+    let header = html! { tr { @for column in columns { th { (column) } } } };
+    html! { div.wide { table { thead { (header) } tbody { (rows) } } } }
 }
 
-fn faults(out: &mut Markup, run: &Run) {
-    out.put(format_args!("<section id=\"faults\"><h2>Faults</h2>"));
+pub(super) fn faults(run: &Run) -> Markup {
     if run.faults.is_empty() {
-        out.put(format_args!("<p class=\"none\">No faults were injected.</p></section>\n"));
-        return;
+        return html! { p.none { "No faults were injected." } };
     }
     let failed = run.faults.iter().filter(|event| event.failure.is_some()).count();
-    out.put(format_args!(
-        "<p>{}{}.</p><div class=\"wide\"><table><thead><tr><th>fault</th><th>started</th>\
-         <th>time to install</th><th>in effect for</th><th>healing started</th><th>time to heal</th>\
-         <th></th></tr></thead><tbody>",
-        counted(run.faults.len(), "fault"),
-        if failed == 0 { String::new() } else { format!(", of which {} failed", count(failed)) },
-    ));
-    for event in &run.faults {
-        fault(out, run, event);
+    let columns = [
+        "fault",
+        "started",
+        "time to install",
+        "in effect for",
+        "healing started",
+        "time to heal",
+        "",
+    ];
+    html! {
+        p {
+            (counted(run.faults.len(), "fault"))
+            @if failed > 0 { ", of which " (count(failed)) " failed" } "."
+        }
+        (table(&columns, &html! { @for event in &run.faults { (fault_row(run, event)) } }))
     }
-    out.put(format_args!("</tbody></table></div></section>\n"));
 }
 
-fn fault(out: &mut Markup, run: &Run, event: &FaultEvent) {
+fn fault_row(run: &Run, event: &FaultEvent) -> Markup {
     let between = |from: Option<Micros>, to: Option<Micros>| {
         let duration = from.zip(to).map(|(from, to)| to.saturating_sub(from));
         duration.map_or_else(|| "–".to_owned(), span)
@@ -42,58 +48,45 @@ fn fault(out: &mut Markup, run: &Run, event: &FaultEvent) {
         (None, Some(_), Some(_)) => String::new(),
     };
     let in_effect = event.installed.map(|_| event.healing.unwrap_or(run.end));
-    out.put(format_args!(
-        "<tr class=\"{}\"><td>{}</td><td class=\"n\">{}</td><td class=\"n\">{}</td>\
-         <td class=\"n\">{}</td><td class=\"n\">{}</td><td class=\"n\">{}</td><td>{}</td></tr>",
-        if status.is_empty() { "" } else { "failed" },
-        Text(&event.fault.to_string()),
-        moment(event.installing),
-        between(Some(event.installing), event.installed),
-        between(event.installed, in_effect),
-        event.healing.map_or_else(|| "–".to_owned(), moment),
-        between(event.healing, event.healed),
-        Text(&status),
-    ));
-}
-
-fn counts(out: &mut Markup, run: &Run) {
-    out.put(format_args!("<section id=\"counts\"><h2>Counts and latencies</h2>"));
-    if run.operations.is_empty() {
-        out.put(format_args!("<p class=\"none\">No operations were recorded.</p></section>\n"));
-        return;
-    }
-    out.put(format_args!(
-        "<div class=\"wide\"><table><thead><tr><th>class</th><th>outcome</th><th>operations</th>\
-         <th>p50</th><th>p90</th><th>p99</th><th>max</th></tr></thead><tbody>"
-    ));
-    let classes = run.group_by(|operation| &operation.class);
-    for (class, operations) in &classes {
-        for kind in OutcomeKind::ALL {
-            let mut latencies: Vec<Micros> = operations
-                .iter()
-                .filter(|operation| OutcomeKind::from_outcome(&operation.outcome) == kind)
-                .map(|operation| operation.end.saturating_sub(operation.start))
-                .collect();
-            if latencies.is_empty() {
-                continue;
-            }
-            latencies.sort_unstable();
-            out.put(format_args!(
-                "<tr><td>{}</td><td><i class=\"dot {}\"></i>{}</td><td class=\"n\">{}</td>\
-                 <td class=\"n\">{}</td><td class=\"n\">{}</td><td class=\"n\">{}</td>\
-                 <td class=\"n\">{}</td></tr>",
-                Text(class),
-                kind.name(),
-                kind.name(),
-                count(latencies.len()),
-                span(percentile(&latencies, 50)),
-                span(percentile(&latencies, 90)),
-                span(percentile(&latencies, 99)),
-                span(percentile(&latencies, 100)),
-            ));
+    html! {
+        tr.failed[!status.is_empty()] {
+            td { (event.fault) }
+            td.n { (timestamp(event.installing)) }
+            td.n { (between(Some(event.installing), event.installed)) }
+            td.n { (between(event.installed, in_effect)) }
+            td.n { (event.healing.map_or_else(|| "–".to_owned(), timestamp)) }
+            td.n { (between(event.healing, event.healed)) }
+            td { (status) }
         }
     }
-    out.put(format_args!("</tbody></table></div></section>\n"));
+}
+
+pub(super) fn counts(run: &Run) -> Markup {
+    if run.operations.is_empty() {
+        return html! { p.none { "No operations were recorded." } };
+    }
+    let rows = html! {
+        @for (class, operations) in run.group_by(|operation| &operation.class) {
+            @for kind in OutcomeKind::ALL { (count_row(class, kind, &operations)) }
+        }
+    };
+    table(&["class", "outcome", "operations", "p50", "p90", "p99", "max"], &rows)
+}
+
+fn count_row(class: &str, kind: OutcomeKind, operations: &[&Operation]) -> Markup {
+    let matching = operations.iter().filter(|op| OutcomeKind::from_outcome(&op.outcome) == kind);
+    let mut latencies: Vec<_> = matching.map(|op| op.end.saturating_sub(op.start)).collect();
+    latencies.sort_unstable();
+    html! {
+        @if !latencies.is_empty() {
+            tr {
+                td { (class) }
+                td { i.dot.(kind.name()) {} (kind.name()) }
+                td.n { (count(latencies.len())) }
+                @for rank in [50, 90, 99, 100] { td.n { (span(percentile(&latencies, rank))) } }
+            }
+        }
+    }
 }
 
 /// Returns the nearest-rank percentile. `sorted` must not be empty.

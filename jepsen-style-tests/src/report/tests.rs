@@ -95,7 +95,7 @@ fn assert_well_formed(page: &str) {
     let (_, rest) = rest.split_once("</style></head><body>").unwrap();
     let (body, tail) = rest.rsplit_once("<script>").unwrap();
     assert!(!head.contains("<script") && !body.contains("<script"), "injected script");
-    assert_eq!(tail.split_once("</script>").unwrap().1, "</body></html>\n");
+    assert_eq!(tail.split_once("</script>").unwrap().1, "</body></html>");
     let mut open = Vec::new();
     for part in body.split('<').skip(1) {
         let (tag, _) = part.split_once('>').expect("unterminated tag");
@@ -120,15 +120,11 @@ fn renders_violation() {
     }
     assert!(page.contains("<p class=\"verdict\">Violated</p>"));
     assert!(page.contains("make chaos TEST=register SEED=42</code>"));
-    assert!(
-        page.contains(
-            "7 was read after 8 &lt;/pre&gt;&lt;script&gt;alert(&#39;x&#39; &amp; &quot;"
-        )
-    );
+    assert!(page.contains("7 was read after 8 &lt;/pre&gt;&lt;script&gt;alert('x' &amp; &quot;"));
     assert!(page.contains("#3 write key=a value=3 → done"), "drawn");
     assert!(page.contains("<td class=\"n\">5</td><td>client-2</td><td>global-1</td>"), "listed");
     assert!(page.contains("Flagged but missing from the history: #77."));
-    assert_eq!(page.matches("class=\"named\" d=").count(), 2, "marked in the timeline");
+    assert_eq!(page.matches("class=\"flagged\" d=").count(), 2, "marked in the timeline");
     assert!(page.contains("kill global-1, global-2"));
     assert!(page.contains("9 operations drawn as 9 bars"));
 }
@@ -263,6 +259,6 @@ fn formats_calls_and_responses_compactly() {
         (json!("plain"), "plain"),
     ];
     for (value, expected) in cases {
-        assert_eq!(markup::brief(&value), expected);
+        assert_eq!(format::brief(&value), expected);
     }
 }

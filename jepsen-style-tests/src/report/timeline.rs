@@ -1,7 +1,9 @@
 //! Timeline of the run's phases, faults and operations, with one lane per client.
 
+use maud::{Markup, html};
+
 use super::data::{OutcomeKind, Run};
-use super::markup::{Markup, Text, brief, count, counted, cut, moment, span};
+use super::format::{brief, count, counted, span, timestamp, truncate};
 use super::scale::{self, LEFT, RIGHT, TimeScale};
 use crate::history::{Micros, Operation};
 use crate::run::FaultEvent;
@@ -14,11 +16,9 @@ const LANE_HEIGHT: f64 = 15.0;
 const MAX_LABEL_CHARS: usize = 46;
 const CHAR_WIDTH: f64 = 5.6;
 
-pub(super) fn write(out: &mut Markup, run: &Run) {
-    out.put(format_args!("<section id=\"timeline\"><h2>Timeline</h2>"));
+pub(super) fn render(run: &Run) -> Markup {
     if run.operations.is_empty() && run.faults.is_empty() {
-        out.put(format_args!("<p class=\"none\">Nothing was recorded.</p></section>\n"));
-        return;
+        return html! { p.none { "Nothing was recorded." } };
     }
     let flagged = run.flagged();
     let (lanes, omitted) = lanes(run, &flagged);
@@ -27,27 +27,45 @@ pub(super) fn write(out: &mut Markup, run: &Run) {
     let (faults_top, lanes_top) =
         (PHASES_HEIGHT + 4.0, PHASES_HEIGHT + 12.0 + height(row_count, FAULT_HEIGHT));
     let bottom = lanes_top + height(lanes.len(), LANE_HEIGHT) + 2.0;
-    legend(out);
-    scale::open(out, bottom + 20.0, "operations and faults over time");
     let time = TimeScale::new(run);
-    phases(out, run, bottom);
-    scale::time_axis(out, time, PHASES_HEIGHT, bottom);
-    scale::backdrop(out, run, lanes_top - 4.0, bottom);
-    if row_count > 0 {
-        scale::lane_name(out, "faults", faults_top + 12.0);
+    let bars: Vec<_> = lanes.iter().map(|(_, operations)| bars(time, operations)).collect();
+    html! {
+        p.legend {
+            span { i.done {} "done" }
+            span { i.rejected {} "rejected: no effect" }
+            span { i.unknown {} "unknown: may have taken effect" }
+            span { i.band {} "fault in effect" }
+            span { i.healing {} "being healed" }
+            span { i.healed {} "all healed" }
+            span { b.flagged { "▼" } "flagged by a checker" }
+        }
+        (scale::chart("operations and faults over time", bottom + 20.0, &html! {
+            (phases(run, bottom))
+            (scale::time_axis(time, PHASES_HEIGHT, bottom))
+            (scale::backdrop(run, lanes_top - 4.0, bottom))
+            @if row_count > 0 { (scale::lane_name("faults", faults_top + 12.0)) }
+            @for (event, row) in run.faults.iter().zip(rows) {
+                g.fault { (fault(run, event, faults_top + height(row, FAULT_HEIGHT))) }
+            }
+            @for (index, (client, operations)) in lanes.iter().enumerate() {
+                @let y = lanes_top + height(index, LANE_HEIGHT);
+                (scale::lane_name(client, y + LANE_HEIGHT - 4.0))
+                (scale::grid_line(y + LANE_HEIGHT - 0.5))
+                @for bar in &bars[index] { (draw_bar(time, bar, y)) }
+                @for op in operations.iter().filter(|op| flagged.binary_search(&op.id).is_ok()) {
+                    @let arrow = format!("M{:.1} {:.1}h8l-4 6z", time.x(op.start) - 4.0, y - 2.0);
+                    path.flagged d=(arrow) { title { (operation_tooltip(op)) } }
+                }
+            }
+        }))
+        p.note {
+            (counted(lanes.iter().map(|(_, operations)| operations.len()).sum(), "operation"))
+            " drawn as " (counted(bars.iter().map(Vec::len).sum(), "bar"))
+            "; each column covers " (span(time.column_micros())) ". Operations in one column are "
+            "merged and colored by the worst outcome. Hover for details."
+            @if omitted > 0 { " " (count(omitted)) " more clients are omitted." }
+        }
     }
-    for (event, row) in run.faults.iter().zip(rows) {
-        fault(out, run, event, faults_top + height(row, FAULT_HEIGHT));
-    }
-    let mut drawn = 0;
-    for (index, (client, operations)) in lanes.iter().enumerate() {
-        drawn += lane(out, time, (client, operations), lanes_top + height(index, LANE_HEIGHT));
-        marks(out, time, operations, (&flagged, lanes_top + height(index, LANE_HEIGHT)));
-    }
-    scale::close(out);
-    let operations: usize = lanes.iter().map(|(_, operations)| operations.len()).sum();
-    note(out, time, (operations, drawn), omitted);
-    out.put(format_args!("</section>\n"));
 }
 
 #[expect(clippy::cast_precision_loss, reason = "few rows")]
@@ -103,73 +121,60 @@ fn label_micros(event: &FaultEvent, end: Micros) -> Micros {
     (chars as f64 * CHAR_WIDTH / (RIGHT - LEFT) * end as f64) as Micros
 }
 
-fn phases(out: &mut Markup, run: &Run, bottom: f64) {
+fn phases(run: &Run, bottom: f64) -> Markup {
     let time = TimeScale::new(run);
     let parts = match run.record.healed {
         Some(healed) => vec![("run", 0, healed), ("healed: recovery and finish", healed, run.end)],
         None => vec![("run (some faults were not healed)", 0, run.end)],
     };
-    for (index, (name, from, to)) in parts.into_iter().enumerate() {
-        let (x, width) = (time.x(from), time.x(to) - time.x(from));
-        let anchor_left = x + 5.0 < RIGHT - 170.0;
-        let (at, anchor) = if anchor_left { (x + 6.0, "start") } else { (x - 5.0, "end") };
-        out.put(format_args!(
-            "<rect class=\"phase p{index}\" x=\"{x:.1}\" y=\"2\" width=\"{width:.1}\" \
-             height=\"16\"><title>{name}: {} to {}</title></rect>\
-             <text class=\"phase\" x=\"{at:.1}\" y=\"14\" text-anchor=\"{anchor}\">{name}</text>",
-            moment(from),
-            moment(to),
-        ));
+    html! {
+        @for (index, (name, from, to)) in parts.into_iter().enumerate() {
+            @let x = time.x(from);
+            @let tooltip = format!("{name}: {} to {}", timestamp(from), timestamp(to));
+            (scale::rect(&format!("phase p{index}"), [x, 2.0, time.x(to) - x, 16.0], &tooltip))
+            (label("phase", x, 14.0, name))
+            @if index > 0 { (scale::vertical_line("healed", x, 2.0, bottom)) }
+        }
     }
-    if let Some(healed) = run.record.healed {
-        let x = time.x(healed);
-        out.put(format_args!("<path class=\"healed\" d=\"M{x:.1} 2V{bottom:.1}\"/>"));
-    }
+}
+
+/// Draws text to the right of `x`, or to the left if `x` is near the edge.
+fn label(class: &str, x: f64, y: f64, text: &str) -> Markup {
+    let (x, anchor) = if x < RIGHT - 200.0 { (x + 4.0, "start") } else { (x - 4.0, "end") };
+    scale::text(class, (x, y), anchor, text)
 }
 
 /// Draws a fault's band: a ramp while installing, solid while active, hatched while healing.
-fn fault(out: &mut Markup, run: &Run, event: &FaultEvent, y: f64) {
+fn fault(run: &Run, event: &FaultEvent, y: f64) -> Markup {
     let time = TimeScale::new(run);
-    let name = cut(&event.fault.to_string(), MAX_LABEL_CHARS);
-    let start = time.x(event.installing);
-    out.put(format_args!("<g class=\"fault\"><title>{}</title>", Text(&fault_tooltip(event))));
-    let box_height = FAULT_HEIGHT - 3.0;
-    if let Some(installed) = event.installed {
-        let (full, healing) = (time.x(installed), time.x(event.healing.unwrap_or(run.end)));
-        let end = time.x(scale::fault_end(event, run.end)).max(start + 2.0);
-        let low = y + box_height;
-        out.put(format_args!(
-            "<path class=\"band\" d=\"M{start:.1} {low:.1}L{full:.1} {y:.1}H{:.1}V{low:.1}Z\"/>",
-            healing.max(full + 1.0),
-        ));
-        if event.healing.is_some() && end > healing {
-            out.put(format_args!(
-                "<rect class=\"healing\" x=\"{healing:.1}\" y=\"{y:.1}\" width=\"{:.1}\" \
-                 height=\"{box_height}\"/>",
-                end - healing
-            ));
+    let name = truncate(&event.fault.to_string(), MAX_LABEL_CHARS);
+    let (start, healing) = (time.x(event.installing), time.x(event.healing.unwrap_or(run.end)));
+    let end = time.x(scale::fault_end(event, run.end)).max(start + 2.0);
+    let low = y + FAULT_HEIGHT - 3.0;
+    html! {
+        title { (fault_tooltip(event)) }
+        @if let Some(full) = event.installed.map(|at| time.x(at)) {
+            @let right = healing.max(full + 1.0);
+            path.band d=(format!("M{start:.1} {low:.1}L{full:.1} {y:.1}H{right:.1}V{low:.1}Z")) {}
+            @if event.healing.is_some() && end > healing {
+                (scale::rect("healing", [healing, y, end - healing, low - y], ""))
+            }
+            @for x in [full, end] { (scale::vertical_line("edge", x, y, low)) }
         }
-        out.put(format_args!(
-            "<path class=\"edge\" d=\"M{full:.1} {y:.1}V{low:.1}M{end:.1} {y:.1}V{low:.1}\"/>"
-        ));
+        @if event.failure.is_some() {
+            (label("label failed", start, y + 11.0, &format!("✖ {name}")))
+        } @else {
+            (label("label", start, y + 11.0, &name))
+        }
     }
-    let failed = if event.failure.is_some() { "✖ " } else { "" };
-    let anchor_left = start < RIGHT - 200.0;
-    let (at, anchor) = if anchor_left { (start + 4.0, "start") } else { (start - 4.0, "end") };
-    out.put(format_args!(
-        "<text class=\"{}\" x=\"{at:.1}\" y=\"{:.1}\" text-anchor=\"{anchor}\">{failed}{}</text></g>",
-        if event.failure.is_some() { "label failed" } else { "label" },
-        y + 11.0,
-        Text(&name),
-    ));
 }
 
 fn fault_tooltip(event: &FaultEvent) -> String {
-    let at = |time: Option<Micros>| time.map_or_else(|| "never".to_owned(), moment);
+    let at = |time: Option<Micros>| time.map_or_else(|| "never".to_owned(), timestamp);
     let mut text = format!(
         "{}\ninstalling {}, in effect {}, healing {}, healed {}",
         event.fault,
-        moment(event.installing),
+        timestamp(event.installing),
         at(event.installed),
         at(event.healing),
         at(event.healed)
@@ -215,36 +220,13 @@ fn bars<'a>(time: TimeScale, operations: &[&'a Operation]) -> Vec<Bar<'a>> {
     bars
 }
 
-/// Draws a lane and returns the number of bars.
-fn lane(
-    out: &mut Markup,
-    time: TimeScale,
-    (client, operations): (&str, &[&Operation]),
-    y: f64,
-) -> usize {
-    scale::lane_name(out, client, y + LANE_HEIGHT - 4.0);
-    out.put(format_args!(
-        "<path class=\"grid\" d=\"M{LEFT} {:.1}H{RIGHT}\"/>",
-        y + LANE_HEIGHT - 0.5
-    ));
-    let bars = bars(time, operations);
-    for bar in &bars {
-        let (mut x, mut to) =
-            (LEFT + height(bar.columns.0, 1.0), LEFT + height(bar.columns.1 + 1, 1.0));
-        if let [only] = bar.operations[..] {
-            (x, to) = (time.x(only.start).max(x), time.x(only.end).min(to));
-        }
-        out.put(format_args!(
-            "<rect class=\"{}\" x=\"{x:.1}\" y=\"{:.1}\" width=\"{:.1}\" height=\"{:.1}\">\
-             <title>{}</title></rect>",
-            bar.kind.name(),
-            y + 2.0,
-            (to - x).max(1.2),
-            LANE_HEIGHT - 4.0,
-            Text(&bar_tooltip(bar)),
-        ));
+fn draw_bar(time: TimeScale, bar: &Bar<'_>, y: f64) -> Markup {
+    let [mut x, mut to] = [bar.columns.0, bar.columns.1 + 1].map(|at| LEFT + height(at, 1.0));
+    if let [only] = bar.operations[..] {
+        (x, to) = (time.x(only.start).max(x), time.x(only.end).min(to));
     }
-    bars.len()
+    let area = [x, y + 2.0, (to - x).max(1.2), LANE_HEIGHT - 4.0];
+    scale::rect(bar.kind.name(), area, &bar_tooltip(bar))
 }
 
 fn bar_tooltip(bar: &Bar<'_>) -> String {
@@ -256,8 +238,8 @@ fn bar_tooltip(bar: &Bar<'_>) -> String {
             counted(bar.operations.len(), "operation"),
             first.id,
             last.id,
-            moment(first.start),
-            moment(last.end),
+            timestamp(first.start),
+            timestamp(last.end),
             bar.kind.name(),
         ),
     }
@@ -270,54 +252,10 @@ pub(super) fn operation_tooltip(operation: &Operation) -> String {
         operation.id,
         operation.client,
         operation.node,
-        cut(&brief(&operation.call), 200),
-        cut(&super::verdicts::outcome(&operation.outcome), 200),
-        moment(operation.start),
-        moment(operation.end),
+        truncate(&brief(&operation.call), 200),
+        truncate(&super::verdicts::outcome(&operation.outcome), 200),
+        timestamp(operation.start),
+        timestamp(operation.end),
         span(operation.end.saturating_sub(operation.start)),
     )
-}
-
-/// Marks the operations that a checker flagged.
-fn marks(
-    out: &mut Markup,
-    time: TimeScale,
-    operations: &[&Operation],
-    (flagged, y): (&[u64], f64),
-) {
-    for operation in operations.iter().filter(|o| flagged.binary_search(&o.id).is_ok()) {
-        let x = time.x(operation.start);
-        out.put(format_args!(
-            "<path class=\"named\" d=\"M{:.1} {:.1}h8l-4 6z\"><title>{}</title></path>",
-            x - 4.0,
-            y - 2.0,
-            Text(&operation_tooltip(operation)),
-        ));
-    }
-}
-
-fn legend(out: &mut Markup) {
-    out.put(format_args!(
-        "<p class=\"legend\"><span><i class=\"done\"></i>done</span>\
-         <span><i class=\"rejected\"></i>rejected: no effect</span>\
-         <span><i class=\"unknown\"></i>unknown: may have taken effect</span>\
-         <span><i class=\"band\"></i>fault in effect</span>\
-         <span><i class=\"healing\"></i>being healed</span>\
-         <span><i class=\"healed\"></i>all healed</span>\
-         <span><b class=\"named\">▼</b>flagged by a checker</span></p>"
-    ));
-}
-
-fn note(out: &mut Markup, time: TimeScale, (operations, bars): (usize, usize), omitted: usize) {
-    out.put(format_args!(
-        "<p class=\"note\">{} drawn as {}; each column covers {}. Operations in one column \
-         are merged and colored by the worst outcome. Hover for details.",
-        counted(operations, "operation"),
-        counted(bars, "bar"),
-        span(time.column_micros()),
-    ));
-    if omitted > 0 {
-        out.put(format_args!(" {} more clients are omitted.", count(omitted)));
-    }
-    out.put(format_args!("</p>"));
 }

@@ -61,8 +61,8 @@ pub(crate) fn verdict_with_epochs(
         ops.retain(|op| op.client != HARNESS);
         let gaps = gaps(&ops, &faults, epochs);
         let Some(longest) = gaps.iter().max_by_key(|gap| gap.length()) else {
-let reason = format!("no {group} while a quorum was healthy");
-result = result.and(CheckResult::Undecided { reason });
+            let reason = format!("no {group} while a quorum was healthy");
+            result = result.and(CheckResult::Undecided { reason });
             continue;
         };
         stats.push((format!("longest {group} gap"), longest.to_string()));
@@ -71,7 +71,9 @@ result = result.and(CheckResult::Undecided { reason });
             result = result.and(match recovery::overload(dir)? {
                 None => CheckResult::Violated { reason, operations: ops_during(&ops, longest) },
                 Some(load) => {
-                    CheckResult::Undecided { reason: format!("{reason}, but with {load}") }}});
+                    CheckResult::Undecided { reason: format!("{reason}, but with {load}") }
+                }
+            });
         }
         for cause in gaps.iter().map(|gap| &gap.cause).collect::<BTreeSet<_>>() {
             let matching = gaps.iter().filter(|gap| gap.cause == *cause);

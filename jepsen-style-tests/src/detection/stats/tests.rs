@@ -19,7 +19,7 @@ fn healthy() -> Vec<Observation> {
     let globals = ["global-1", "global-2", "global-3"];
     let mut observations: Vec<Observation> =
         globals.iter().map(|node| observation(node, 0, json!({"leader": "global-1"}))).collect();
-    observations.push(observation("east", 0, json!({"syncState": "Synced"})));
+    observations.push(observation("remote-east", 0, json!({"syncState": "Synced"})));
     observations
 }
 
@@ -80,7 +80,7 @@ fn detects_quorum_loss_and_global_outage() {
     assert_eq!(symptoms(&two, extra), expected);
     let all =
         event(Fault::Kill { nodes: names(&["global-1", "global-2", "global-3"]) }, 9 * SECOND);
-    let extra = vec![observation("east", 2 * SECOND, json!({"syncState": "Connecting"}))];
+    let extra = vec![observation("remote-east", 2 * SECOND, json!({"syncState": "Connecting"}))];
     assert_eq!(symptoms(&all, extra), [("zone reports not synced", Some(SECOND))]);
 }
 
@@ -95,7 +95,7 @@ fn full_disk_only_changes_leader() {
 
 #[test]
 fn killed_or_partitioned_zone_is_offline() {
-    let (east, all) = (names(&["east"]), names(&["global-1", "global-2", "global-3"]));
+    let (east, all) = (names(&["remote-east"]), names(&["global-1", "global-2", "global-3"]));
     let partition = Fault::Partition { left: all, right: east.clone() };
     for fault in [Fault::Kill { nodes: east }, partition] {
         let lost = event(fault, 9 * SECOND);
@@ -103,7 +103,8 @@ fn killed_or_partitioned_zone_is_offline() {
         let extra = vec![observation("global-3", 6 * SECOND, offline)];
         assert_eq!(symptoms(&lost, extra), [("zone reported offline", Some(5 * SECOND))]);
     }
-    let one_global = Fault::Partition { left: names(&["global-1"]), right: names(&["east"]) };
+    let one_global =
+        Fault::Partition { left: names(&["global-1"]), right: names(&["remote-east"]) };
     assert_eq!(symptoms(&event(one_global, 9 * SECOND), Vec::new()), []);
 }
 
@@ -111,7 +112,7 @@ fn killed_or_partitioned_zone_is_offline() {
 fn fencing_is_measured_from_global_restart() {
     let all = names(&["global-1", "global-2", "global-3"]);
     let emptied = event(Fault::Empty { nodes: all }, 5 * SECOND);
-    let extra = vec![observation("east", 7 * SECOND, json!({"syncState": "Fenced"}))];
+    let extra = vec![observation("remote-east", 7 * SECOND, json!({"syncState": "Fenced"}))];
     assert_eq!(symptoms(&emptied, extra), [("zone fenced after global restart", Some(2 * SECOND))]);
 }
 

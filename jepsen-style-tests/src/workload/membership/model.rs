@@ -54,7 +54,9 @@ fn successors(before: &BTreeSet<Members>, op: &Op) -> BTreeSet<Members> {
         (Outcome::Done { .. }, _) => applied().collect(),
         (Outcome::Unknown { .. }, _) => applied().chain(before.iter().cloned()).collect(),
         // The server retries after a leader change, so an earlier attempt may have succeeded.
-        (Outcome::Rejected { reason }, Call::Remove { id }) if reason.contains("is not a member") => {
+        (Outcome::Rejected { reason }, Call::Remove { id })
+            if reason.contains("is not a member") =>
+        {
             let without = before.iter().filter(|members| !members.votes.contains_key(id));
             applied().chain(without.cloned()).collect()
         }

@@ -50,7 +50,13 @@ pub(crate) const WORKLOADS: [Workload; 8] = {
     ]
 };
 
-const fn workload(name: &'static str, service: &'static str, zone: &'static str, spare: bool, calls: &'static [(&'static str, u16)]) -> Workload {
+const fn workload(
+    name: &'static str,
+    service: &'static str,
+    zone: &'static str,
+    spare: bool,
+    calls: &'static [(&'static str, u16)],
+) -> Workload {
     Workload { name, service, zone, spare, calls }
 }
 

@@ -1,7 +1,6 @@
 //! DNS checks: in each zone, a service name must always resolve to the same address.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Instant;
 
 use anyhow::bail;
@@ -20,7 +19,6 @@ use crate::workload::requests::sleep_or_stop;
 use crate::workload::{Context, PREPARE_TIMEOUT};
 
 const NAMES: [&str; 2] = ["billing.mesh", "backend.mesh"];
-const PORT: u16 = 5653;
 const QUERY_INTERVAL_MS: (u64, u64) = (400, 800);
 /// Further violations are only counted.
 const MAX_REPORTED: usize = 10;
@@ -42,7 +40,7 @@ pub(super) type QueryOp = Operation<Query, Resolved>;
 pub(super) struct Resolver {
     /// The workload that sends the queries.
     node: String,
-    server: SocketAddr,
+    replica: String,
     rng: Rng,
     next: usize,
 }
@@ -50,7 +48,7 @@ pub(super) struct Resolver {
 impl Resolver {
     pub(super) fn new(context: &Context, node: &str, remote: &Node) -> Self {
         let rng = Rng::new(context.seed, &format!("resolver {node}"));
-        Self { node: node.to_owned(), server: (remote.address, PORT).into(), rng, next: 0 }
+        Self { node: node.to_owned(), replica: remote.name.clone(), rng, next: 0 }
     }
 
     pub(super) async fn run(
@@ -91,7 +89,7 @@ impl Resolver {
         let call = Query { name: name.to_owned(), transport };
         let pending = context.recorder.begin(&client, &self.node, class, call);
         let id = u16::try_from(self.rng.below(1 << 16))?;
-        let (cluster, server) = (&context.cluster, self.server);
+        let (cluster, server) = (&context.cluster, context.cluster.dns_server(&self.replica)?);
         let result = dns::resolve(cluster, &self.node, server, transport, (name, id)).await;
         let outcome = match result {
             Ok(answer) => Outcome::Done { response: answer },

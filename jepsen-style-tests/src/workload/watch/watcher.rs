@@ -101,7 +101,7 @@ impl Watcher {
     async fn connect(&mut self, node: &str) -> Result<Events, Outcome<Response>> {
         let path = format!("/_watch?from={}&type=TrafficPermission&mesh={MESH}", self.last);
         let response = match events::open(&*self.context.cluster, node, path).await {
-            Ok(WatchResponse::Events(events)) => return Ok(events),
+            Ok(WatchResponse::Events(events)) => return Ok(*events),
             Ok(WatchResponse::Rejected(response)) => response,
             Err(reason) => return Err(Outcome::Rejected { reason: reason.to_string() }),
         };

@@ -186,14 +186,17 @@ fn check_convergence(ops: &[Op]) -> Verdict {
                 if let Some(first) = differences.first() {
                     let reason = format!("{zone}: {} differences: {first}", differences.len());
                     result = result.and(CheckResult::Violated { reason, operations: vec![op.id] });
-}}
-other => {
-let reason = format!("failed to compare {zone}: {other:?}");
-result = result.and(CheckResult::Undecided { reason });
-}}}
-if stats.is_empty() {
-result = result.and(CheckResult::Undecided { reason: "nothing was compared".to_owned() });
-}
+                }
+            }
+            other => {
+                let reason = format!("failed to compare {zone}: {other:?}");
+                result = result.and(CheckResult::Undecided { reason });
+            }
+        }
+    }
+    if stats.is_empty() {
+        result = result.and(CheckResult::Undecided { reason: "nothing was compared".to_owned() });
+    }
     Verdict { checker: "zones converge".to_owned(), result, stats }
 }
 

@@ -165,7 +165,9 @@ fn operation_round_trips() {
 fn failed_comparison_does_not_hide_divergence() {
     let compare = |zone: &str| Call::Compare { zone: zone.to_owned() };
     let response = Response::Compared { resources: 1, differences: vec!["a is missing".into()] };
-    let History(mut ops) = History(Vec::new()).with(compare("east"), Outcome::Done { response }).with(compare("west"), rejected());
+    let History(mut ops) = History(Vec::new())
+        .with(compare("east"), Outcome::Done { response })
+        .with(compare("west"), rejected());
     assert!(matches!(check_convergence(&ops[1..]).result, CheckResult::Undecided { .. }));
     for _ in 0..2 {
         assert!(matches!(check_convergence(&ops).result, CheckResult::Violated { .. }));
