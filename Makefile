@@ -7,7 +7,7 @@ STEP := scripts/step
 export HIGUMA_ENVOY ?= $(CURDIR)/.tools/envoy-1.40.0/envoy
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo lab-up lab-demo lab-down package recipes rolling-upgrade bench-lab bench-store bench-operations bench-xds chaos chaos-soak torture mutants chaos-clean simulate test test-long lint fix audit fuzz clean
+.PHONY: help setup build demo lab-up lab-demo lab-down package recipes rolling-upgrade bench-lab bench-store bench-operations bench-xds chaos chaos-soak torture mutants simulate test test-long lint fix audit fuzz clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -64,11 +64,20 @@ chaos: build ## Break it and judge what clients saw: TEST=register NEMESIS=mixed
 
 chaos-soak: build ## Every chaos test under every nemesis, some ninety minutes: TIME=30s SEED=1 (as root)
 	@scripts/setup-chaos
-	scripts/chaos-soak $(or $(TIME),30s) $(or $(SEED),1)
+	$(CHAOS) suite soak --time $(or $(TIME),30s) --seed $(or $(SEED),1)
 
-torture: build ## Power cuts, SIGKILL, full disks, members that come and go, for an hour at most: MINUTES=60 SEED=1 (as root)
+TORTURE = PROPTEST_RNG_SEED=$(SEED) HIGUMA_SEED=$(SEED) cargo nextest run --workspace --all-targets --locked --profile torture --ignore-default-filter -E
+
+torture: SEED := $(shell shuf -i 1-999999 -n 1)
+torture: build ## Run the crash and power-loss tests at length, for about an hour: SEED=1 (as root)
 	@scripts/setup-chaos
-	scripts/torture --minutes $(or $(MINUTES),60) $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only "$(ONLY)")
+	PROPTEST_CASES=20000 $(TORTURE) 'package(higuma-store) & test(survive_crashes)'
+	PROPTEST_CASES=300 $(TORTURE) 'package(higuma-store) & test(/machine::tests|history::tests|snapshot::backup/)'
+	PROPTEST_CASES=60 $(TORTURE) 'test(nothing_acknowledged_is_lost_to_sigkill)'
+	HIGUMA_POWER_CUTS=60 $(TORTURE) 'package(higuma-e2e) & test(power_cut)'
+	$(CHAOS) suite torture --seed $(SEED)
+	$(TORTURE) 'test(mesh_is_transparent_to_applications)'
+	MINUTES=10 $(TORTURE) 'package(higuma-e2e) & test(changes::)'
 
 mutants: build ## Show that the chaos tests find deliberate defects (as root)
 	@scripts/setup-chaos
@@ -79,9 +88,6 @@ simulate: build ## Run a mesh on simulated time, network and disks, once for eac
 
 fuzz: ## Look for bytes that break a parser, with a nightly toolchain: TARGET=dns TIME=60 (seconds)
 	scripts/fuzz "$(TARGET)" $(or $(TIME),60)
-
-chaos-clean: build ## Remove what chaos runs left behind that were killed (as root)
-	$(CHAOS) clean
 
 # One binary as users get it: without the features that tests switch on.
 bench-lab: setup ## Figures of a lab from a release build (RECORD=1: into docs/benchmarks.md)
@@ -114,18 +120,19 @@ test: ## All that must be green before a change goes in (read-only)
 	@$(STEP) power-cut scripts/power-cut --cuts 4 --seed 7 --writer "$(or $(CARGO_TARGET_DIR),target)/debug/examples/log_writer"
 	@$(STEP) changes scripts/changes
 	@$(STEP) mtls scripts/mtls
-	@$(STEP) chaos scripts/chaos-if-possible smoke
+	@$(STEP) chaos $(CHAOS) suite smoke
 
 LONG := simulate replicas recipes compose chaos mutants upgrade
 long-simulate := $(SIMULATE) --seeds 70 --from 31
 long-replicas := scripts/replicas
 long-recipes := deploy/systemd/tests/recipes
 long-compose := sh -c 'scripts/setup-docker; cargo test --workspace --locked --test e2e -- --test-threads 1 compose'
-long-chaos := scripts/chaos-if-possible all
-long-mutants := scripts/chaos-if-possible mutants
+long-chaos := $(CHAOS) suite all
+long-mutants := $(CHAOS) mutants
 long-upgrade := scripts/rolling-upgrade
 
 test-long: build ## Slow suites, for nightly runs and releases: ONLY="replicas chaos" selects some
+	@scripts/setup-chaos
 	$(if $(filter-out $(LONG),$(ONLY)),$(error unknown suite in ONLY; choose from: $(LONG)))
 	@failed=; $(foreach suite,$(or $(ONLY),$(LONG)),$(STEP) $(suite) $(long-$(suite)) || failed="$$failed $(suite)";) \
 	[ -z "$$failed" ] || { echo "test-long: FAILED:$$failed" >&2; exit 1; }
