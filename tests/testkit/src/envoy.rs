@@ -1,34 +1,70 @@
-//! A fake Envoy: a delta ADS client that subscribes to, acknowledges and stores resources.
+//! The fake Envoy: a protocol model ([`AdsClient`]), its gRPC transport ([`AdsStream`]), and a
+//! background task that combines them ([`FakeEnvoy`]). It proxies no traffic.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod client;
+mod references;
+
+use std::collections::BTreeMap;
 
 use anyhow::{Context as _, anyhow};
-use envoy_types::pb::envoy::config::core::v3::Node;
-use envoy_types::pb::envoy::config::listener::v3::Listener;
-use envoy_types::pb::envoy::config::listener::v3::filter::ConfigType;
-use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
-use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::http_connection_manager::RouteSpecifier;
 use envoy_types::pb::envoy::service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
 use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
-use envoy_types::pb::google::protobuf::value::Kind;
-use envoy_types::pb::google::protobuf::{Struct, Value};
-use prost::{Message as _, Name as _};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::AsciiMetadataValue;
+use tokio_stream::StreamExt as _;
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 
-const TYPE_URL_PREFIX: &str = "type.googleapis.com/envoy.config.";
-/// Fits one subscription per type and a few ACKs.
-const REQUEST_BUFFER: usize = 64;
+pub use client::{AdsClient, AppliedResource, XdsType};
 
-/// Received resources by type (`cluster`, `listener`, `route`, …) and name.
+const MAX_MESSAGE_BYTES: usize = 64 << 20;
+
+/// A delta ADS stream. Errors from the server downcast to [`tonic::Status`].
+#[derive(Debug)]
+pub struct AdsStream {
+    requests: mpsc::UnboundedSender<Box<DeltaDiscoveryRequest>>,
+    responses: tonic::Streaming<DeltaDiscoveryResponse>,
+}
+
+impl AdsStream {
+    /// Opens a stream with an optional bearer token and the requests from [`AdsClient::connect`].
+    pub async fn open(
+        channel: Channel,
+        token: Option<&str>,
+        initial: Vec<DeltaDiscoveryRequest>,
+    ) -> anyhow::Result<Self> {
+        // Requests are large and the channel preallocates slots, so they are boxed.
+        let (requests, queue) = mpsc::unbounded_channel();
+        initial.into_iter().try_for_each(|request| requests.send(Box::new(request)))?;
+        let mut call = tonic::Request::new(UnboundedReceiverStream::new(queue).map(|boxed| *boxed));
+        if let Some(token) = token {
+            call.metadata_mut().insert("authorization", format!("Bearer {token}").parse()?);
+        }
+        let client = AggregatedDiscoveryServiceClient::new(channel);
+        let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
+        Ok(Self {
+            requests,
+            responses: client.delta_aggregated_resources(call).await?.into_inner(),
+        })
+    }
+
+    /// Queues requests. If the stream is closed, [`Self::receive`] reports the reason.
+    pub fn send(&self, requests: Vec<DeltaDiscoveryRequest>) {
+        let _ = requests.into_iter().try_for_each(|request| self.requests.send(Box::new(request)));
+    }
+
+    /// Waits for the next response. Fails if the stream closes.
+    pub async fn receive(&mut self) -> anyhow::Result<DeltaDiscoveryResponse> {
+        self.responses.message().await?.context("the control plane closed the stream")
+    }
+}
+
+/// Received resources by type (`cluster`, `listener`, `routeconfiguration`, …) and name.
 pub type Resources = BTreeMap<String, BTreeMap<String, Vec<u8>>>;
 
-/// An ADS stream to a control plane, closed on drop.
+/// A proxy that accepts every valid response on one stream, which is closed on drop.
 #[derive(Debug)]
 pub struct FakeEnvoy {
     /// The acknowledged resources.
@@ -47,12 +83,19 @@ impl FakeEnvoy {
         metadata: &[(&str, String)],
         token: Option<&str>,
     ) -> anyhow::Result<Self> {
-        let token = token.map(|token| format!("Bearer {token}").parse()).transpose()?;
         let channel = Endpoint::from_shared(url.to_owned())?.tls_config(tls)?.connect().await?;
-        let node = node(metadata);
+        let (mut client, token) = (AdsClient::new(metadata), token.map(str::to_owned));
         let (resources_tx, resources) = watch::channel(Resources::new());
         let mut tasks = JoinSet::new();
-        tasks.spawn(run_stream(channel, node, token, resources_tx));
+        tasks.spawn(async move {
+            let mut stream = AdsStream::open(channel, token.as_deref(), client.connect()).await?;
+            loop {
+                let response = stream.receive().await?;
+                let requests = client.accept(&response)?;
+                resources_tx.send_modify(|all| apply(all, &response));
+                stream.send(requests);
+            }
+        });
         Ok(Self { resources, tasks })
     }
 
@@ -66,57 +109,6 @@ impl FakeEnvoy {
     }
 }
 
-fn node(metadata: &[(&str, String)]) -> Node {
-    let value = |text: &str| Value { kind: Some(Kind::StringValue(text.to_owned())) };
-    let fields = metadata.iter().map(|(key, text)| ((*key).to_owned(), value(text)));
-    let metadata = Some(Struct { fields: fields.collect() });
-    Node { id: "fake".to_owned(), metadata, ..Node::default() }
-}
-
-async fn run_stream(
-    channel: Channel,
-    node: Node,
-    token: Option<AsciiMetadataValue>,
-    resources: watch::Sender<Resources>,
-) -> anyhow::Result<()> {
-    let (requests, outbound) = mpsc::channel(REQUEST_BUFFER);
-    for kind in ["cluster.v3.Cluster", "listener.v3.Listener"] {
-        let type_url = format!("{TYPE_URL_PREFIX}{kind}");
-        let node = Some(node.clone());
-        requests.send(DeltaDiscoveryRequest { node, type_url, ..Default::default() }).await?;
-    }
-    let mut client = AggregatedDiscoveryServiceClient::new(channel);
-    let mut stream = tonic::Request::new(ReceiverStream::new(outbound));
-    if let Some(token) = token {
-        stream.metadata_mut().insert("authorization", token);
-    }
-    let stream = client.delta_aggregated_resources(stream).await?;
-    let mut stream = stream.into_inner();
-    let mut subscribed = BTreeSet::new();
-    while let Some(response) = stream.message().await? {
-        let dependencies = dependencies(&response)?;
-        resources.send_modify(|all| apply(all, &response));
-        let ack = DeltaDiscoveryRequest {
-            type_url: response.type_url,
-            response_nonce: response.nonce,
-            ..Default::default()
-        };
-        requests.send(ack).await?;
-        for (type_url, name) in dependencies {
-            if subscribed.insert((type_url.clone(), name.clone())) {
-                let resource_names_subscribe = vec![name];
-                let request = DeltaDiscoveryRequest {
-                    type_url,
-                    resource_names_subscribe,
-                    ..Default::default()
-                };
-                requests.send(request).await?;
-            }
-        }
-    }
-    Err(anyhow!("the control plane closed the stream"))
-}
-
 fn apply(all: &mut Resources, response: &DeltaDiscoveryResponse) {
     let kind = response.type_url.rsplit('.').next().unwrap_or_default().to_lowercase();
     let by_name = all.entry(kind).or_default();
@@ -127,47 +119,4 @@ fn apply(all: &mut Resources, response: &DeltaDiscoveryResponse) {
     for name in &response.removed_resources {
         by_name.remove(name);
     }
-}
-
-/// Returns the resources that Envoy would request next: endpoints for clusters, and routes and
-/// filters for listeners.
-fn dependencies(response: &DeltaDiscoveryResponse) -> anyhow::Result<Vec<(String, String)>> {
-    let mut dependencies = Vec::new();
-    for resource in &response.resources {
-        let body = resource.resource.as_ref().context("resource has no body")?;
-        if response.type_url.ends_with(".Cluster") {
-            let endpoints = format!("{TYPE_URL_PREFIX}endpoint.v3.ClusterLoadAssignment");
-            dependencies.push((endpoints, resource.name.clone()));
-        }
-        if response.type_url.ends_with(".Listener") {
-            let listener = Listener::decode(body.value.as_slice())?;
-            let routes = format!("{TYPE_URL_PREFIX}route.v3.RouteConfiguration");
-            dependencies
-                .extend(route_names(&listener)?.into_iter().map(|name| (routes.clone(), name)));
-            for filter in listener.filter_chains.into_iter().flat_map(|chain| chain.filters) {
-                if matches!(filter.config_type, Some(ConfigType::ConfigDiscovery(_))) {
-                    dependencies.push((
-                        format!("{TYPE_URL_PREFIX}core.v3.TypedExtensionConfig"),
-                        filter.name,
-                    ));
-                }
-            }
-        }
-    }
-    Ok(dependencies)
-}
-
-fn route_names(listener: &Listener) -> anyhow::Result<Vec<String>> {
-    let mut names = Vec::new();
-    for filter in listener.filter_chains.iter().flat_map(|chain| &chain.filters) {
-        let Some(ConfigType::TypedConfig(config)) = &filter.config_type else { continue };
-        if config.type_url != HttpConnectionManager::type_url() {
-            continue;
-        }
-        let manager = HttpConnectionManager::decode(config.value.as_slice())?;
-        if let Some(RouteSpecifier::Rds(rds)) = manager.route_specifier {
-            names.push(rds.route_config_name);
-        }
-    }
-    Ok(names)
 }

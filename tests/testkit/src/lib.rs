@@ -1,4 +1,4 @@
-//! Fakes and wait helpers for tests, used only as a dev-dependency. `tests/tidy/` lints the
+//! Fakes and wait helpers for tests, the simulation and benchmarks. `tests/tidy/` lints the
 //! repository.
 //!
 //! Tests wait for conditions instead of sleeping, and report the last observed state on failure.
@@ -8,5 +8,5 @@ mod envoy;
 mod wait;
 
 pub use address::{free_addr, free_port, loopback};
-pub use envoy::{FakeEnvoy, Resources};
+pub use envoy::{AdsClient, AdsStream, AppliedResource, FakeEnvoy, Resources, XdsType};
 pub use wait::{poll_until, wait_for};

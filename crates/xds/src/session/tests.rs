@@ -5,10 +5,15 @@ mod property;
 
 use envoy_types::pb::envoy::config::cluster::v3::Cluster;
 use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
-use envoy_types::pb::envoy::config::listener::v3::Listener;
-use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
+use envoy_types::pb::envoy::config::listener::v3::{Filter, FilterChain, Listener, filter};
+use envoy_types::pb::envoy::config::route::v3::{
+    Route, RouteAction, RouteConfiguration, VirtualHost, route, route_action,
+};
+use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3 as http;
+use envoy_types::pb::envoy::extensions::filters::network::tcp_proxy::v3::{TcpProxy, tcp_proxy};
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::Secret;
 use envoy_types::pb::google::rpc::Status;
+use envoy_types::util::pack_any;
 
 use super::*;
 use crate::config::{References, Resources};
@@ -21,29 +26,59 @@ use ResourceType::{
 pub(super) fn config(clusters: &str, listeners: &str, routes: &str) -> Config {
     let mut config = Config::default();
     for (name, bytes, _) in parse_specs(clusters) {
-        let cluster =
-            Cluster { name: name.into(), alt_stat_name: bytes.into(), ..Default::default() };
+        let cluster = Cluster {
+            name: name.into(),
+            alt_stat_name: bytes.into(),
+            eds_cluster_config: Some(Default::default()),
+            ..Default::default()
+        };
         config.clusters.insert(name.into(), Encoded::new(cluster, References::default()));
         let endpoints = ClusterLoadAssignment { cluster_name: name.into(), ..Default::default() };
         config.endpoints.insert(name.into(), Encoded::new(endpoints, References::default()));
     }
     for (name, bytes, used) in parse_specs(listeners) {
-        let stat_prefix = format!("{bytes}>{}", used.join(",").trim_matches('!'));
+        let filters = used.iter().filter(|name| **name != "!").copied().map(filter_to).collect();
+        let filter_chains = vec![FilterChain { filters, ..Default::default() }];
         let uses = match used.first().and_then(|name| name.strip_prefix('/')) {
             Some(route) => References::route(route),
             None if used == ["!"] => References { is_placeholder: true, ..References::default() },
             None => References::clusters(used.iter().map(|name| (*name).into()).collect()),
         };
-        let listener = Listener { name: name.into(), stat_prefix, ..Default::default() };
+        let listener = Listener {
+            name: name.into(),
+            stat_prefix: bytes.into(),
+            filter_chains,
+            ..Default::default()
+        };
         config.listeners.insert(name.into(), Encoded::new(listener, uses));
     }
     for (name, bytes, used) in parse_specs(routes) {
-        let vhost_header = format!("{bytes}>{}", used.join(","));
+        let routes = used.iter().copied().map(route_to).collect();
+        let virtual_hosts = vec![VirtualHost { name: bytes.into(), routes, ..Default::default() }];
         let uses = References::clusters(used.iter().map(|name| (*name).into()).collect());
-        let route = RouteConfiguration { name: name.into(), vhost_header, ..Default::default() };
+        let route = RouteConfiguration { name: name.into(), virtual_hosts, ..Default::default() };
         config.routes.insert(name.into(), Encoded::new(route, uses));
     }
     config
+}
+
+/// Builds a network filter that refers to a cluster or a `/route`.
+fn filter_to(target: &str) -> Filter {
+    let config = if let Some(route) = target.strip_prefix('/') {
+        let rds = http::Rds { route_config_name: route.into(), ..Default::default() };
+        let route_specifier = Some(http::http_connection_manager::RouteSpecifier::Rds(rds));
+        pack_any(http::HttpConnectionManager { route_specifier, ..Default::default() })
+    } else {
+        let cluster_specifier = Some(tcp_proxy::ClusterSpecifier::Cluster(target.into()));
+        pack_any(TcpProxy { cluster_specifier, ..Default::default() })
+    };
+    Filter { config_type: Some(filter::ConfigType::TypedConfig(config)), ..Default::default() }
+}
+
+fn route_to(cluster: &str) -> Route {
+    let cluster_specifier = Some(route_action::ClusterSpecifier::Cluster(cluster.into()));
+    let action = RouteAction { cluster_specifier, ..Default::default() };
+    Route { action: Some(route::Action::Route(action)), ..Default::default() }
 }
 
 fn parse_specs(text: &str) -> Vec<(&str, &str, Vec<&str>)> {
@@ -113,7 +148,7 @@ impl Session {
 /// Returns a session whose client has acknowledged `config` at version 1.
 fn synced_session(config: &Config) -> Session {
     let mut session = Session::new();
-    let mut client = client::Client::new();
+    let mut client = client::Client::default();
     session.on_config(config.clone(), at_version(1));
     client.connect();
     client.run_until_idle(&mut session);

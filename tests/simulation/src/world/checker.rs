@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use higuma_model::{ClusterId, Key, Kind, Loopback, Resource, Snapshot};
+use higuma_testkit::XdsType;
 use higuma_xds::{Identity, Proxy, ProxyKind, ResourceType, World, configure};
 
 use crate::identity;
@@ -207,8 +208,8 @@ fn stale_proxy(zone: &str, state: &Snapshot, record: &SimState) -> Option<String
         for kind in ResourceType::ALL {
             for (resource, expected) in config.resources(kind) {
                 let expected = expected.version().to_owned();
-                let actual =
-                    applied.resources.get(&kind).and_then(|actual| actual.get(&**resource));
+                let actual = XdsType::from_url(&kind.url())
+                    .and_then(|kind| applied.client.resources(kind).get(&**resource));
                 let version = actual.map(|actual| actual.version.clone());
                 let rejected = applied.rejected.contains(&(resource.to_string(), expected.clone()));
                 if version.as_ref() != Some(&expected) && !(rejected && version.is_some()) {

@@ -8,7 +8,8 @@ use std::time::Duration;
 use higuma_model::{Kind, Loopback, Owner, Snapshot};
 use higuma_rest::Progress;
 use higuma_store::Store;
-use higuma_xds::{Identity, Proxy, ProxyKind, ResourceType, World, configure};
+use higuma_testkit::XdsType;
+use higuma_xds::{Identity, Proxy, ProxyKind, World, configure};
 
 use crate::operator::MESH;
 use crate::record::{Shared, SimState, ZONES};
@@ -64,17 +65,16 @@ fn stale_route(zone: &str, state: &Snapshot, record: &SimState) -> Option<String
     {
         let name = dataplane.display_name();
         let applied = record.proxies.get(&(zone.to_owned(), name.to_owned()));
-        let routes = applied.and_then(|applied| applied.resources.get(&ResourceType::Route));
+        let routes = applied.map(|applied| applied.client.resources(XdsType::Route));
         let (key, kind) = (dataplane.key.clone(), ProxyKind::Sidecar);
         let proxy = Proxy { key, kind, zone: zone.into(), bind_outbounds: false, metrics: None };
         for (route, expected) in configure(&world, &proxy, &Identity::default()).config.routes {
             // A proxy that is still starting has no route, and so no outdated one.
             let Some(applied) = routes.and_then(|routes| routes.get(&*route)) else { continue };
-            if applied.version != expected.version() && applied.global_version < changed_at {
-                return Some(format!(
-                    "{name} has route {route} of version {}",
-                    applied.global_version
-                ));
+            let version = &applied.system_version;
+            let global = version.split_once('/').and_then(|(global, _)| global.parse().ok());
+            if applied.version != expected.version() && global < Some(changed_at) {
+                return Some(format!("{name} has route {route} of version {version}"));
             }
         }
     }

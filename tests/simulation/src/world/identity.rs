@@ -7,15 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context as _;
-use envoy_types::pb::envoy::config::core::v3::{
-    Node, TypedExtensionConfig, data_source::Specifier,
-};
-use envoy_types::pb::envoy::config::listener::v3::{Listener, filter::ConfigType};
+use envoy_types::pb::envoy::config::core::v3::data_source::Specifier;
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::{Secret, secret};
-use envoy_types::pb::envoy::service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
-use envoy_types::pb::envoy::service::discovery::v3::{DeltaDiscoveryRequest, Resource};
-use envoy_types::pb::google::protobuf::{Struct, Value, value};
+use envoy_types::pb::envoy::service::discovery::v3::Resource;
 use higuma_model::spec::{Dataplane, Mesh, SERVICE_TAG};
 use higuma_model::{
     Audience, Check, Draft, Key, Kind, Labels, Operation, Owner, Role, SecretBytes, Spec,
@@ -23,13 +17,12 @@ use higuma_model::{
 };
 use higuma_serve::pki::{CertInfo, PkiError, write_certificate};
 use higuma_store::Store;
+use higuma_testkit::{AdsClient, AdsStream, XdsType};
 use higuma_tokens::{DataplaneClaims, Validity};
 use higuma_xds::ResourceType;
-use prost::{Message as _, Name as _};
+use prost::Message as _;
 use serde_json::json;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 use crate::envoy::channel;
 use crate::record::{Shared, SimState, Workload, ZONES};
@@ -96,8 +89,8 @@ pub(crate) fn token_key(directory: &Path) -> Result<String, PkiError> {
     Ok(format!("{KEY_NAME}={}", file.display()))
 }
 
-/// Builds a request with a token bound to `service`.
-pub(crate) fn authenticated<T>(body: T, mesh: &str, service: &str) -> anyhow::Result<Request<T>> {
+/// Signs a token bound to `service`.
+pub(crate) fn token(mesh: &str, service: &str) -> anyhow::Result<String> {
     let claims = DataplaneClaims {
         name: String::new(),
         mesh: mesh.to_owned(),
@@ -107,10 +100,7 @@ pub(crate) fn authenticated<T>(body: T, mesh: &str, service: &str) -> anyhow::Re
         workload: String::new(),
         validity: Validity { exp: i32::MAX.into(), nbf: 0, iat: 0, jti: service.to_owned() },
     };
-    let token = higuma_tokens::sign(&claims, KEY_NAME, TOKEN_KEY.as_bytes())?;
-    let mut request = Request::new(body);
-    request.metadata_mut().insert("authorization", token.parse()?);
-    Ok(request)
+    Ok(higuma_tokens::sign(&claims, KEY_NAME, TOKEN_KEY.as_bytes())?)
 }
 
 /// Creates the mesh and the zones' CAs. The global gets no root key, so it generates no CAs itself.
@@ -179,33 +169,22 @@ async fn connect(
     [service, claimed]: [&str; 2],
     shared: &Shared,
 ) -> anyhow::Result<()> {
-    let mut client = AggregatedDiscoveryServiceClient::new(channel(control_plane).await?);
-    let (requests, sent) = mpsc::unbounded_channel();
-    let request = |type_url| DeltaDiscoveryRequest { type_url, ..Default::default() };
-    let secrets = ["identity_cert", "mesh_ca"].map(|name| format!("{name}:secret:{MESH}"));
-    requests.send(DeltaDiscoveryRequest {
-        node: Some(node(claimed)),
-        resource_names_subscribe: secrets.into(),
-        ..request(ResourceType::Secret.url())
-    })?;
-    requests.send(request(ResourceType::Cluster.url()))?;
-    requests.send(request(ResourceType::Listener.url()))?;
-    let stream = authenticated(UnboundedReceiverStream::new(sent), MESH, service)?;
-    let mut responses = client.delta_aggregated_resources(stream).await?.into_inner();
+    let (channel, mut client) = (channel(control_plane).await?, client(claimed));
+    for name in ["identity_cert", "mesh_ca"] {
+        client.subscribe(XdsType::Secret, &format!("{name}:secret:{MESH}"));
+    }
+    let token = token(MESH, service)?;
+    let mut stream = AdsStream::open(channel, Some(&token), client.connect()).await?;
     let covered = [
         format!("spiffe://{MESH}/{service}"),
         format!("kuma://{SERVICE_TAG}/{service}"),
         format!("kuma://kuma.io/zone/{zone}"),
     ];
     loop {
-        let response = responses.message().await?.context("the stream was closed")?;
-        // Without its filters the proxy would never be up to date, and no change would be reported as delivered.
-        for names in response.resources.iter().filter_map(discovered_filters) {
-            requests.send(DeltaDiscoveryRequest {
-                resource_names_subscribe: names,
-                ..request(TypedExtensionConfig::type_url())
-            })?;
-        }
+        let response = stream.receive().await?;
+        stream.send(client.accept(&response).inspect_err(|error| {
+            shared.borrow_mut().violation.get_or_insert_with(|| format!("{zone}/{NAME}: {error}"));
+        })?);
         for uris in response.resources.into_iter().filter_map(certificate_uris) {
             let mut record = shared.borrow_mut();
             let event = format!("{zone}: a token for {service} obtained {uris:?}");
@@ -215,24 +194,7 @@ async fn connect(
                 record.violation.get_or_insert(event);
             }
         }
-        requests.send(DeltaDiscoveryRequest {
-            response_nonce: response.nonce,
-            ..request(response.type_url)
-        })?;
     }
-}
-
-/// Returns the filters that a listener loads over ECDS, if any.
-fn discovered_filters(resource: &Resource) -> Option<Vec<String>> {
-    let any = resource.resource.as_ref().filter(|any| any.type_url == Listener::type_url())?;
-    let chains = Listener::decode(&*any.value).ok()?.filter_chains;
-    let names: Vec<_> = chains
-        .into_iter()
-        .flat_map(|chain| chain.filters)
-        .filter(|filter| matches!(filter.config_type, Some(ConfigType::ConfigDiscovery(_))))
-        .map(|filter| filter.name)
-        .collect();
-    (!names.is_empty()).then_some(names)
 }
 
 /// Returns the URI SANs if the resource is a certificate.
@@ -250,12 +212,11 @@ fn certificate_uris(resource: Resource) -> Option<Vec<String>> {
     Some(CertInfo::from_pem(&pem).ok()?.uris)
 }
 
-fn node(service: &str) -> Node {
+fn client(service: &str) -> AdsClient {
     let document = json!({"type": "Dataplane", "mesh": MESH, "name": NAME, "networking": {
         "address": "10.0.9.1", "inbound": [{"port": 8080, "tags": {SERVICE_TAG: service}}]}});
-    let fields =
-        [("dataplane.resource", document.to_string()), ("higuma.instance", NAME.to_owned())];
-    let fields = fields
-        .map(|(key, text)| (key.to_owned(), Value { kind: Some(value::Kind::StringValue(text)) }));
-    Node { metadata: Some(Struct { fields: fields.into() }), ..Default::default() }
+    AdsClient::new(&[
+        ("dataplane.resource", document.to_string()),
+        ("higuma.instance", NAME.into()),
+    ])
 }

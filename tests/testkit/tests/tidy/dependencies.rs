@@ -28,13 +28,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("lab", &[]),
     ("e2e", &["lab"]),
     ("jepsen-style-tests", &["lab"]),
-    ("bench", &["lab"]),
+    ("bench", &["lab", "testkit"]),
     ("fuzz", &["model", "kds", "xds", "dns", "tokens"]),
     (
         "simulation",
         &[
             "model", "store", "kds", "xds", "dns", "serve", "rest", "global", "remote", "dp",
-            "ingress", "tokens",
+            "ingress", "tokens", "testkit",
         ],
     ),
 ];

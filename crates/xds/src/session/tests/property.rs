@@ -76,7 +76,7 @@ fn endpoints(cluster: &str, factor: u32) -> std::sync::Arc<Encoded> {
 }
 
 fn run_events(events: Vec<Event>, last: &Config) -> (Client, Session) {
-    let (mut client, mut session) = (Client::new(), Session::new());
+    let (mut client, mut session) = (Client::default(), Session::new());
     client.connect();
     let mut current = (Config::default(), at_version(0));
     let mut version = 0;
