@@ -7,10 +7,10 @@ STEP := scripts/step
 export HIGUMA_ENVOY ?= $(CURDIR)/.tools/envoy-1.40.0/envoy
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo lab-up lab-demo lab-down package recipes rolling-upgrade bench-lab bench-store bench-operations bench-xds chaos chaos-soak torture mutants simulate test test-long lint fix audit fuzz clean
+.PHONY: help setup build demo lab-up lab-demo lab-down package recipes rolling-upgrade chaos chaos-soak torture mutants simulate test test-long lint fix audit fuzz clean
 
 help: ## Show this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[%a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 setup: ## Check the tools, install Envoy below .tools/
 	@scripts/setup
@@ -89,26 +89,11 @@ simulate: build ## Run a mesh on simulated time, network and disks, once for eac
 fuzz: ## Look for bytes that break a parser, with a nightly toolchain: TARGET=dns TIME=60 (seconds)
 	scripts/fuzz "$(TARGET)" $(or $(TIME),60)
 
-# One binary as users get it: without the features that tests switch on.
-bench-lab: setup ## Figures of a lab from a release build (RECORD=1: into docs/benchmarks.md)
-	cargo build --release --locked --package higuma-cli --bin higuma
-	scripts/bench-lab
-
-bench-store: setup ## Figures of the store beside etcd's, from a release build (RECORD=1: into docs/benchmarks.md)
-	cargo build --release --locked --package higuma-cli --bin higuma --package higuma-bench --bin bench-store
-	scripts/bench-store
-
-bench-operations: setup ## Figures of restarts, 100,000 resources, the log, and leader changes: TIME=10m (RECORD=1 as above)
-	cargo build --release --locked --package higuma-cli --bin higuma --package higuma-store --example log_append
-	scripts/bench-operations
-
-bench-xds: setup ## What a change costs a zone with up to 10,000 simulated proxies: CASE=1000,100,3 (RECORD=1 as above)
-	cargo build --release --locked --package higuma-cli --bin higuma --package higuma-bench --bin bench-xds
-	scripts/bench-simulated bench-xds "changes and proxies" $(if $(CASE),--case $(CASE))
-
-bench-kds: setup ## What 100 zones cost a global, and when they have a change (RECORD=1 as above)
-	cargo build --release --locked --package higuma-cli --bin higuma --package higuma-bench --bin bench-kds
-	scripts/bench-simulated bench-kds "zones"
+# Selecting packages keeps test-only features out of the measured binary.
+bench-%: setup ## Run a benchmark (store, xds, kds, lab, operations); see docs/benchmarks.md: RECORD=1 ARGS=--help
+	cargo build --release --locked --package higuma-cli --bin higuma --package higuma-bench --bin higuma-bench
+	$(if $(filter operations,$*),cargo build --release --locked --package higuma-store --example log_append)
+	$${CARGO_TARGET_DIR:-target}/release/higuma-bench $* $(if $(filter store,$*),--etcd "$$(scripts/setup-etcd)") $(ARGS)
 
 test: ## All that must be green before a change goes in (read-only)
 	@$(STEP) setup scripts/setup

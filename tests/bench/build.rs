@@ -1,12 +1,9 @@
-//! Protobuf code generation without `protoc`, for Higuma's messages and a subset of etcd's and
-//! Envoy's.
+//! Protobuf code generation without `protoc`, for Higuma's messages and a subset of etcd's.
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     println!("cargo:rerun-if-changed=../../store/proto");
-    let mut files = protox::compile(
-        ["raft.proto", "etcd.proto", "ads.proto", "config.proto", "kds.proto"],
-        ["../../store/proto", "proto"],
-    )?;
+    let mut files =
+        protox::compile(["raft.proto", "etcd.proto", "kds.proto"], ["../../store/proto", "proto"])?;
     // Skip messages that appear only in snapshot and history files.
     let is_storage_only = |name: &str| {
         name.starts_with("Snapshot")

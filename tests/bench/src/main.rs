@@ -1,70 +1,65 @@
-//! Benchmark of a three-node Higuma cluster against a three-node etcd cluster on one machine. It
-//! alternates the same workload between them for several rounds and reports the median.
+//! Black-box benchmarks of the `higuma` binary. See `docs/benchmarks.md` for methods and results.
 
-mod client;
-mod cluster;
-mod etcd;
-mod failover;
-mod follower;
-mod higuma;
-mod load;
-mod output;
-mod run;
-mod tls;
+mod kds;
+mod lab;
+mod operations;
+mod process;
+mod report;
+mod store;
+mod support;
+mod xds;
 
 use std::path::PathBuf;
-use std::process::ExitCode;
-use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use clap::Parser;
 
-/// Command-line arguments.
-#[derive(Debug, Parser)]
-#[command(about = "Benchmark Higuma's store against etcd", after_help = EXAMPLES)]
-pub(crate) struct Args {
-    /// Path to a release build of higuma
-    #[arg(long, value_name = "FILE", default_value = "target/release/higuma")]
-    pub(crate) higuma: PathBuf,
-    /// Path to the etcd binary
-    #[arg(long, value_name = "FILE", default_value = "etcd")]
-    pub(crate) etcd: PathBuf,
-    /// Parent directory for temporary data
-    #[arg(long, value_name = "DIR", default_value = "target")]
-    pub(crate) folder: PathBuf,
-    /// Number of rounds per comparison
-    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=99))]
-    pub(crate) rounds: u16,
-    /// Duration of each measurement in seconds
-    #[arg(long, value_name = "S", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=600))]
-    pub(crate) seconds: u64,
-    /// Number of leader kills; 0 skips the failover test
-    #[arg(long, value_name = "N", default_value_t = 20)]
-    pub(crate) kills: u16,
-    /// Numbers of concurrent closed-loop clients
-    #[arg(long, value_name = "N,N", value_delimiter = ',', default_values_t = [1, 16, 256])]
-    pub(crate) clients: Vec<usize>,
+/// Benchmark the higuma binary in the same directory as this one, or $HIGUMA
+#[derive(Parser)]
+struct Args {
+    #[command(subcommand)]
+    benchmark: Benchmark,
+    /// Parent directory for temporary data; use a real disk, not tmpfs
+    #[arg(long, global = true, env = "CARGO_TARGET_DIR", default_value = "target")]
+    dir: PathBuf,
+    /// Replace this benchmark's results in docs/benchmarks.md
+    #[arg(long, global = true, env, value_parser = clap::builder::FalseyValueParser::new())]
+    record: bool,
 }
 
-const EXAMPLES: &str = "Examples:
-  Full run (about 15 minutes):
-    bench-store
-  Quick run:
-    bench-store --rounds 1 --seconds 2 --kills 3 --clients 16";
-
-impl Args {
-    fn duration(&self) -> Duration {
-        Duration::from_secs(self.seconds)
-    }
+#[derive(clap::Subcommand)]
+enum Benchmark {
+    /// Compare the store with etcd (about 15 minutes)
+    Store(store::Args),
+    /// Measure xDS updates to up to 10,000 fake proxies (about 15 minutes)
+    Xds(xds::Args),
+    /// Measure sync from the global control plane to 100 zones (about 2 minutes)
+    Kds(kds::Args),
+    /// Measure a two-zone mesh with real Envoys (about 2 minutes)
+    Lab(lab::Args),
+    /// Measure log appends, restarts, a large state and leader stability
+    Operations(operations::Args),
 }
 
-fn main() -> ExitCode {
-    let args = Args::parse();
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return output::failed("bench-store", &error.into()),
-    };
-    match runtime.block_on(run::run(&args)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => output::failed("bench-store", &error),
+#[tokio::main]
+async fn main() -> Result<()> {
+    let Args { benchmark, dir, record } = Args::parse();
+    let dir = dir.canonicalize().with_context(|| format!("invalid --dir {}", dir.display()))?;
+    // Both calls fail only if repeated.
+    let _ = tempfile::env::override_temp_dir(&dir);
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let mut report = report::Report::new()?;
+    let name = match benchmark {
+        Benchmark::Store(args) => store::run(&args, &mut report).await.map(|()| "store"),
+        Benchmark::Xds(args) => xds::run(&args, &mut report).await.map(|()| "xds"),
+        Benchmark::Kds(args) => kds::run(&args, &mut report).await.map(|()| "kds"),
+        Benchmark::Lab(args) => lab::run(&args, &mut report).await.map(|()| "lab"),
+        Benchmark::Operations(args) => {
+            operations::run(&args, &mut report).await.map(|()| "operations")
+        }
+    }?;
+    if record {
+        report.record(name)?;
     }
+    report.failure.map_or(Ok(()), Err)
 }

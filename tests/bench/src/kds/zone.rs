@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
 use anyhow::Context as _;
+use higuma_lab::{HANG_TIMEOUT, Lab, port};
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -17,30 +18,17 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Request;
 use tonic::metadata::MetadataMap;
-use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Uri};
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity, Uri};
+
+use crate::support::client_tls;
 
 #[expect(unreachable_pub, unused_qualifications, reason = "generated")]
-pub(crate) mod envoy {
-    pub mod service {
-        pub mod discovery {
-            pub mod v3 {
-                tonic::include_proto!("envoy.service.discovery.v3");
-            }
-        }
-    }
-}
-#[expect(unreachable_pub, unused_qualifications, reason = "generated")]
-mod kuma {
-    pub mod mesh {
-        pub mod v1alpha1 {
-            tonic::include_proto!("kuma.mesh.v1alpha1");
-        }
-    }
+mod proto {
+    tonic::include_proto!("kuma.mesh.v1alpha1");
 }
 
-use envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
-use kuma::mesh::v1alpha1::Commit;
-use kuma::mesh::v1alpha1::kds_sync_service_client::KdsSyncServiceClient;
+use proto::kds_sync_service_client::KdsSyncServiceClient;
+use proto::{Commit, DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 
 const COMMIT: &str = "higuma.Commit";
 const OPENING: u32 = 1;
@@ -56,17 +44,39 @@ pub(crate) struct Position {
 }
 
 pub(crate) struct Zone {
-    pub(crate) name: String,
-    pub(crate) global: SocketAddr,
-    pub(crate) tls: ClientTlsConfig,
+    name: String,
+    global: SocketAddr,
+    tls: ClientTlsConfig,
     pub(crate) position: watch::Sender<Position>,
     /// Bytes received, including TLS overhead.
     pub(crate) received: Arc<AtomicU64>,
 }
 
+pub(crate) fn name(number: u16) -> String {
+    format!("z{number:03}")
+}
+
 impl Zone {
+    /// Creates a zone whose certificate is in the lab directory.
+    pub(crate) fn new(lab: &Lab, number: u16) -> anyhow::Result<Arc<Self>> {
+        let (name, global) = (name(number), (lab.address("global")?, port::KDS).into());
+        let read = |suffix| std::fs::read(lab.dir().join(format!("pki/zone-{name}{suffix}.pem")));
+        let tls = client_tls(lab)?.identity(Identity::from_pem(read("")?, read("-key")?));
+        let (position, received) = Default::default();
+        Ok(Arc::new(Self { name, global, tls, position, received }))
+    }
+
+    /// Waits until the zone has acknowledged a version.
+    pub(crate) async fn wait_for(&self, version: u64) -> anyhow::Result<()> {
+        let mut position = self.position.subscribe();
+        let reached = position.wait_for(|position| position.version >= version);
+        let reached = tokio::time::timeout(HANG_TIMEOUT, reached).await;
+        reached.with_context(|| format!("{} did not reach version {version}", self.name))??;
+        Ok(())
+    }
+
     /// Syncs from the current position until the stream closes.
-    pub(crate) async fn sync(&self) -> anyhow::Result<()> {
+    pub(crate) async fn sync(self: Arc<Self>) -> anyhow::Result<()> {
         let client = KdsSyncServiceClient::new(self.connect().await?);
         let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
         let (sender, requests) = mpsc::unbounded_channel();

@@ -11,11 +11,11 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Request;
 
-use crate::client::Client;
-use crate::higuma::proto::propose_reply::Result as Reply;
-use crate::higuma::proto::{ProposeMany, ProposedMany};
-use crate::higuma::{Rpc, check_applied, command};
-use crate::load::Op;
+use super::client::Client;
+use super::higuma::proto::propose_reply::Result as Reply;
+use super::higuma::proto::{ProposeMany, ProposedMany};
+use super::higuma::{Rpc, check_applied, command};
+use super::load::Op;
 
 /// Maximum in-flight messages per stream, as in a real follower.
 const MAX_IN_FLIGHT: usize = 8;

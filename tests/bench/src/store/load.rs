@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use tokio::task::JoinSet;
 
-use crate::client::Client;
+use super::client::Client;
 
 /// The operation to benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

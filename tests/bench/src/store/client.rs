@@ -1,6 +1,6 @@
 //! The benchmark client interface. Each client has one request in flight.
 
-use crate::load::{KEYS, Op};
+use super::load::{KEYS, Op};
 
 /// Size of each written value.
 pub(crate) const VALUE_BYTES: usize = 256;

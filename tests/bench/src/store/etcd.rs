@@ -1,13 +1,14 @@
 //! A three-member etcd cluster with default timers and no TLS.
 
 use std::path::Path;
-use std::process::Command;
 
+use higuma_lab::{Lab, eventually};
+use tokio::process::Child;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::client::{self, CHANNELS, Client};
-use crate::cluster::{Cluster, NODES, retry};
-use crate::load::Op;
+use super::client::{self, CHANNELS, Client};
+use super::load::Op;
+use crate::support::GLOBALS;
 
 #[expect(unreachable_pub, unused_qualifications, reason = "generated")]
 mod proto {
@@ -16,30 +17,29 @@ mod proto {
 
 use proto::kv_client::KvClient;
 
-fn client_port(node: u16) -> u16 {
-    23790 + node
+const CLIENT_PORT: u16 = 23790;
+const PEER_PORT: u16 = 23800;
+
+fn url(lab: &Lab, node: &str, port: u16) -> anyhow::Result<String> {
+    Ok(format!("http://{}:{port}", lab.address(node)?))
 }
 
-fn peer_url(node: u16) -> String {
-    format!("http://127.0.0.1:{}", 23800 + node)
-}
-
-pub(crate) fn start(binary: &Path, dir: &Path) -> anyhow::Result<Cluster> {
-    let peers: Vec<String> =
-        (1..=NODES).map(|node| format!("n{node}={}", peer_url(node))).collect();
-    let command = |node| {
-        let client = format!("http://127.0.0.1:{}", client_port(node));
-        let mut command = Command::new(binary);
-        command
-            .args(["--name", &format!("n{node}"), "--data-dir"])
-            .arg(dir.join(format!("etcd-{node}")))
+/// Starts a member on each global node. The members are killed on drop.
+pub(crate) fn start(lab: &Lab, binary: &Path) -> anyhow::Result<Vec<Child>> {
+    let peers = GLOBALS.iter().map(|node| Ok(format!("{node}={}", url(lab, node, PEER_PORT)?)));
+    let peers = peers.collect::<anyhow::Result<Vec<_>>>()?.join(",");
+    let spawn = |node| {
+        let (client, peer) = (url(lab, node, CLIENT_PORT)?, url(lab, node, PEER_PORT)?);
+        let log = std::fs::File::create(lab.dir().join(format!("logs/etcd-{node}.log")))?;
+        let member = lab
+            .exec(node, binary)
+            .args(["--name", node, "--data-dir", &format!("data/etcd-{node}")])
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer_url(node)])
-            .args(["--initial-advertise-peer-urls", &peer_url(node)])
-            .args(["--initial-cluster", &peers.join(","), "--initial-cluster-state", "new"]);
-        command
+            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
+            .args(["--initial-cluster", &peers, "--initial-cluster-state", "new"]);
+        Ok(member.into_command()?.stdout(log.try_clone()?).stderr(log).spawn()?)
     };
-    Cluster::start("etcd", dir, (1..=NODES).map(command).collect())
+    GLOBALS.into_iter().map(spawn).collect()
 }
 
 /// An etcd KV client.
@@ -50,11 +50,11 @@ pub(crate) struct Etcd {
 }
 
 /// Creates `count` clients for one member, sharing [`CHANNELS`] connections.
-pub(crate) async fn clients(node: u16, count: usize) -> anyhow::Result<Vec<Etcd>> {
-    let url = format!("http://127.0.0.1:{}", client_port(node));
+pub(crate) async fn clients(lab: &Lab, count: usize) -> anyhow::Result<Vec<Etcd>> {
+    let url = url(lab, GLOBALS[0], CLIENT_PORT)?;
     let mut channels = Vec::new();
     for _ in 0..CHANNELS.min(count) {
-        channels.push(retry("a connection to etcd", || connect(&url)).await?);
+        channels.push(eventually("etcd accepts connections", || connect(&url)).await?);
     }
     let clients = (0..count).map(|index| Etcd {
         kv: KvClient::new(channels[index % channels.len()].clone()),
