@@ -36,7 +36,7 @@ pub(crate) async fn lose_global_leader(lab: &Lab) -> Result<()> {
 
 /// Retries a write until the surviving nodes accept it, and returns its version.
 async fn write_without(lab: &Lab, failed: &str, start: Instant) -> Result<u64> {
-    let survivors = state::running(lab);
+    let survivors: Vec<_> = GLOBALS.into_iter().filter(|node| *node != failed).collect();
     let mesh = json!({"type": "Mesh", "name": "failover", "labels": {"failed": failed}});
     let response = eventually("a write succeeds", || async {
         lab.rest(survivors[0])?.request("PUT", "/meshes/failover", Some(&mesh)).await?.ok()

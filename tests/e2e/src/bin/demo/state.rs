@@ -78,7 +78,7 @@ pub(crate) async fn delete(lab: &Lab, resource: &str) -> Result<()> {
 }
 
 /// Returns the global nodes that are neither killed nor paused.
-pub(crate) fn running(lab: &Lab) -> Vec<&'static str> {
+fn running(lab: &Lab) -> Vec<&'static str> {
     GLOBALS.into_iter().filter(|node| matches!(lab.status(node), Ok(Status::Running))).collect()
 }
 
