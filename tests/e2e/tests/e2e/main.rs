@@ -4,6 +4,7 @@ mod compose;
 mod demo;
 mod dev;
 mod dns;
+mod examples;
 mod getting_started;
 mod harness;
 mod lab_command;

@@ -1,0 +1,12 @@
+# Timeouts for calls from web to backend.
+type: MeshTimeout
+mesh: default
+name: web-to-backend
+spec:
+  targetRef: {kind: MeshService, name: web}
+  to:
+  - targetRef: {kind: MeshService, name: backend}
+    default:
+      connectionTimeout: 2s
+      http:
+        requestTimeout: 5s # Has no effect on a TCP service.

@@ -1,0 +1,33 @@
+//! The manifests in `examples/`.
+
+use higuma_e2e::*;
+
+#[tokio::test]
+async fn every_example_applies() -> Result<()> {
+    let topology = Topology::new().globals(1).zone("east", 1).ingress("east").spare();
+    let lab = Lab::loopback(topology.manifests(&[])).await?;
+    let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples");
+    let readme = std::fs::read_to_string(dir.join("README.md"))?;
+    let entries = dir.read_dir()?.map(|entry| Ok(entry?.file_name().display().to_string()));
+    let mut names = entries.collect::<Result<Vec<_>>>()?;
+    names.retain(|name| name != "README.md");
+    names.sort_by_key(|name| (name != "mesh.yaml", name.clone()));
+    assert_eq!(names[0], "mesh.yaml");
+
+    for name in names {
+        assert!(readme.contains(&format!("]({name})")), "README.md does not link to {name}");
+        let manifest = std::fs::read_to_string(dir.join(&name))?;
+        if name == "zone-ingress.yaml" {
+            // Only its agent can register a ZoneIngress.
+            let address = lab.address("ingress")?.to_string();
+            lab.write("proxies/ingress-east.yaml", &manifest.replace("10.1.0.2", &address))?;
+            lab.start("ingress").await?;
+            wait_for_ok(&lab.rest("east")?, "/zoneingresses/ingress-1").await?;
+        } else {
+            let cluster = if name.starts_with("dataplane") { "east" } else { "global" };
+            lab.cli_at(cluster, "apply -f -").stdin(&manifest).ok().await.context(name)?;
+            wait_for_ok(&lab.rest("east")?, "/meshes/default").await?;
+        }
+    }
+    lab.finish()
+}
