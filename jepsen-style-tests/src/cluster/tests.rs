@@ -131,7 +131,8 @@ async fn overlapping_faults_heal_independently() -> Result<()> {
     let (kill, pause) = (Fault::Kill { nodes: nodes() }, Fault::Pause { nodes: nodes() });
     let (cut, full) = (Fault::PowerCut { nodes: nodes() }, Fault::DiskFull { node: ONE.into() });
     let probe = cluster.lab.data_dir(ONE)?.join("probe");
-    let write_error = || fs::write(&probe, vec![1; 8 << 20]).err().and_then(|e| e.raw_os_error());
+    // The write exceeds the 32 MiB reserve that a node releases when its disk fills up.
+    let write_error = || fs::write(&probe, vec![1; 40 << 20]).err().and_then(|e| e.raw_os_error());
     for fault in [&pause, &kill, &cut, &full] {
         cluster.install(fault).await?;
     }

@@ -152,7 +152,7 @@ async fn records_install_failure() {
         for event in &events {
             assert!(event.installed.is_none() && event.healing.is_none());
             let failure = event.failure.as_deref().unwrap();
-            assert!(failure.starts_with("cannot install: this database has no means"), "{failure}");
+            assert!(failure.starts_with("failed to install: unsupported fault"), "{failure}");
         }
         assert_eq!(dir.faults().unwrap().len(), 2);
     };
