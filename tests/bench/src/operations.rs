@@ -246,7 +246,10 @@ async fn leaders(lab: Lab, args: &Args) -> Result<Vec<Row>> {
         anyhow::Ok(())
     };
     let build = async {
-        while args.build == "1" {
+        if args.build == "0" {
+            return Ok(());
+        }
+        loop {
             builds += 1.0;
             let target = lab.dir().join("build");
             let mut cargo = lab.exec("global", "cargo").into_command()?;
@@ -255,7 +258,6 @@ async fn leaders(lab: Lab, args: &Args) -> Result<Vec<Row>> {
             ensure!(cargo.status().await?.success(), "`cargo build` failed: fix it or set BUILD=0");
             tokio::fs::remove_dir_all(target).await?;
         }
-        Ok(())
     };
     tokio::select! {
         result = write => result?,
