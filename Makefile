@@ -102,7 +102,6 @@ test: ## All that must be green before a change goes in (read-only)
 	@$(STEP) test scripts/run-tests
 	@$(STEP) simulate "$(or $(CARGO_TARGET_DIR),target)/debug/simulate" --seeds 30
 	@$(STEP) doctest cargo test --workspace --doc --locked --quiet
-	@$(STEP) power-cut scripts/power-cut --cuts 4 --seed 7 --writer "$(or $(CARGO_TARGET_DIR),target)/debug/examples/log_writer"
 	@$(STEP) changes scripts/changes
 	@$(STEP) mtls scripts/mtls
 	@$(STEP) chaos $(CHAOS) suite smoke

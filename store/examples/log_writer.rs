@@ -1,4 +1,4 @@
-//! Appends to the Raft log until it is killed. Used by `scripts/power-cut`.
+//! Appends to the Raft log until it is killed. Used by the `power_cut` end-to-end test.
 //!
 //! Usage: `log_writer DIR SEED [verify]`
 //!

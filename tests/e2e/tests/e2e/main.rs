@@ -1,13 +1,24 @@
 //! End-to-end tests, with one module per topic. Slow tests belong in a submodule named `long`.
 
+mod access_control;
+mod agent;
+mod authentication;
+mod cli;
+mod cluster;
 mod compose;
 mod demo;
 mod dev;
 mod dns;
+mod durability;
 mod examples;
 mod getting_started;
 mod harness;
 mod lab_command;
 mod manifests;
 mod multizone;
+mod outages;
+mod recovery;
+mod secrets;
+mod support;
+mod transactions;
 mod unauthenticated;
