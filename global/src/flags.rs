@@ -22,7 +22,7 @@ use crate::authn::{ZoneAuth, ZoneAuthenticator};
 /// automatically once all of them are running. To add a node to an existing cluster, use --join
 /// instead.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_long_help = EXAMPLES)]
 pub struct RunArgs {
     /// ID of this node.
     ///
@@ -36,7 +36,7 @@ pub struct RunArgs {
     #[arg(
         long,
         env = "HIGUMA_MEMBERS",
-        value_name = "1=HOST:PORT,2=HOST:PORT,…",
+        value_name = "ID=HOST:PORT,…",
         value_delimiter = ',',
         required_unless_present = "join"
     )]
@@ -53,23 +53,49 @@ pub struct RunArgs {
     #[arg(long, env = "HIGUMA_BIND", value_name = "IP", default_value = "127.0.0.1")]
     pub bind: IpAddr,
     /// Port of the plaintext REST API (loopback only).
-    #[arg(long, env = "HIGUMA_REST_PORT", value_name = "PORT", default_value_t = 5681)]
+    #[arg(
+        long,
+        env = "HIGUMA_REST_PORT",
+        value_name = "PORT",
+        default_value_t = 5681,
+        hide_short_help = true
+    )]
     pub rest_port: u16,
     /// Listen address for Raft [default: --bind].
-    #[arg(long, env = "HIGUMA_RAFT_BIND", value_name = "IP")]
+    #[arg(long, env = "HIGUMA_RAFT_BIND", value_name = "IP", hide_short_help = true)]
     pub raft_bind: Option<IpAddr>,
-    #[arg(long, env = "HIGUMA_RAFT_PORT", value_name = "PORT", default_value_t = 5684)]
+    /// Port for Raft traffic between nodes.
+    #[arg(
+        long,
+        env = "HIGUMA_RAFT_PORT",
+        value_name = "PORT",
+        default_value_t = 5684,
+        hide_short_help = true
+    )]
     pub raft_port: u16,
     /// Port that zones connect to (KDS).
-    #[arg(long, env = "HIGUMA_KDS_PORT", value_name = "PORT", default_value_t = 5685)]
+    #[arg(
+        long,
+        env = "HIGUMA_KDS_PORT",
+        value_name = "PORT",
+        default_value_t = 5685,
+        hide_short_help = true
+    )]
     pub kds_port: u16,
-    #[arg(long, env = "HIGUMA_DIAGNOSTICS_PORT", value_name = "PORT", default_value_t = 5680)]
+    /// Port for metrics and health checks.
+    #[arg(
+        long,
+        env = "HIGUMA_DIAGNOSTICS_PORT",
+        value_name = "PORT",
+        default_value_t = 5680,
+        hide_short_help = true
+    )]
     pub diagnostics_port: u16,
     /// Listen address for diagnostics [default: loopback].
     ///
     /// Set it to an address that your metrics scraper can reach, or 0.0.0.0. The endpoint is plain
     /// HTTP without authentication and exposes only metrics and status.
-    #[arg(long, env = "HIGUMA_DIAGNOSTICS_BIND", value_name = "IP")]
+    #[arg(long, env = "HIGUMA_DIAGNOSTICS_BIND", value_name = "IP", hide_short_help = true)]
     pub diagnostics_bind: Option<IpAddr>,
     #[command(flatten)]
     pub tls: TlsFlags,
@@ -83,50 +109,78 @@ pub struct RunArgs {
     /// Zone certificate check [default: required].
     ///
     /// Controls whether a zone's certificate must contain its name. Requires --cluster-name.
-    #[arg(long, env = "HIGUMA_ZONE_AUTH", value_name = "MODE", requires = "cluster_name")]
+    #[arg(
+        long,
+        env = "HIGUMA_ZONE_AUTH",
+        value_name = "MODE",
+        requires = "cluster_name",
+        hide_short_help = true
+    )]
     pub zone_auth: Option<ZoneAuth>,
     /// Maximum total size of all resources.
     ///
     /// Resources are kept in memory. Above this limit, API writes are rejected; deletes still work.
-    #[arg(long, env = "HIGUMA_STATE_QUOTA", value_name = "SIZE", default_value = "512MiB", value_parser = byte_size)]
+    #[arg(long, env = "HIGUMA_STATE_QUOTA", value_name = "SIZE", default_value = "512MiB", value_parser = byte_size,
+        hide_short_help = true)]
     pub state_quota: u64,
     #[command(flatten)]
     pub secrets: SecretsFlags,
     #[command(flatten)]
     pub rest: RestFlags,
     /// Leader heartbeat interval in milliseconds.
-    #[arg(long, env = "HIGUMA_HEARTBEAT_MS", value_name = "MS", default_value_t = 100)]
+    #[arg(
+        long,
+        env = "HIGUMA_HEARTBEAT_MS",
+        value_name = "MS",
+        default_value_t = 100,
+        help_heading = "Raft timing",
+        hide_short_help = true
+    )]
     pub heartbeat_ms: u64,
     /// Minimum election timeout in milliseconds.
     ///
     /// Must be at least twice the heartbeat interval.
-    #[arg(long, env = "HIGUMA_ELECTION_MIN_MS", value_name = "MS", default_value_t = 300)]
+    #[arg(
+        long,
+        env = "HIGUMA_ELECTION_MIN_MS",
+        value_name = "MS",
+        default_value_t = 300,
+        help_heading = "Raft timing",
+        hide_short_help = true
+    )]
     pub election_min_ms: u64,
     /// Maximum election timeout in milliseconds.
-    #[arg(long, env = "HIGUMA_ELECTION_MAX_MS", value_name = "MS", default_value_t = 600)]
+    #[arg(
+        long,
+        env = "HIGUMA_ELECTION_MAX_MS",
+        value_name = "MS",
+        default_value_t = 600,
+        help_heading = "Raft timing",
+        hide_short_help = true
+    )]
     pub election_max_ms: u64,
 }
 
 const EXAMPLES: &str = "\
 Examples:
-  Run a single local node for testing:
-    higuma global run --node-id 1 --data-dir ./global-1 --members 1=127.0.0.1:5684
+  # Run a single local node for testing
+  higuma global run --node-id 1 --data-dir ./global-1 --members 1=127.0.0.1:5684
 
-  Run the first node of a three-node cluster:
-    higuma global run --node-id 1 --data-dir /var/lib/higuma --bind 10.0.0.1 \\
-      --members 1=10.0.0.1:5684,2=10.0.0.2:5684,3=10.0.0.3:5684 \\
-      --tls-ca pki/ca.pem --tls-cert pki/node-1.pem --tls-key pki/node-1-key.pem \\
-      --cluster-name prod
+  # Run the first node of a three-node cluster
+  higuma global run --node-id 1 --data-dir /var/lib/higuma --bind 10.0.0.1 \\
+    --members 1=10.0.0.1:5684,2=10.0.0.2:5684,3=10.0.0.3:5684 \\
+    --tls-ca pki/ca.pem --tls-cert pki/node-1.pem --tls-key pki/node-1-key.pem \\
+    --cluster-name prod
 
-  Start a fourth node and add it to the cluster:
-    higuma global run --node-id 4 --data-dir /var/lib/higuma --bind 10.0.0.4 --join \\
-      --tls-ca pki/ca.pem --tls-cert pki/node-4.pem --tls-key pki/node-4-key.pem \\
-      --cluster-name prod
-    higuma cluster add 4 --address 10.0.0.4:5684
+  # Start a fourth node and add it to the cluster
+  higuma global run --node-id 4 --data-dir /var/lib/higuma --bind 10.0.0.4 --join \\
+    --tls-ca pki/ca.pem --tls-cert pki/node-4.pem --tls-key pki/node-4-key.pem \\
+    --cluster-name prod
+  higuma cluster add 4 --address 10.0.0.4:5684
 
-  Generate the cluster's certificates (see `higuma generate cluster-tls --help`):
-    higuma generate cluster-tls --cluster-name prod --out pki \\
-      --nodes 1=10.0.0.1,2=10.0.0.2,3=10.0.0.3";
+  # Generate the cluster's certificates (see `higuma generate cluster-tls --help`)
+  higuma generate cluster-tls --cluster-name prod --out pki \\
+    --nodes 1=10.0.0.1,2=10.0.0.2,3=10.0.0.3";
 
 impl RunArgs {
     /// Returns the zone authenticator, or `None` if the cluster has no name.

@@ -23,7 +23,7 @@ const MAX_KEY_BYTES: u64 = 64 << 10;
 /// The zone syncs from the global control plane, and keeps serving from local data while the global
 /// is unreachable. Without --global, the zone runs standalone.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_long_help = EXAMPLES)]
 pub struct RunArgs {
     /// Zone name: 1 to 63 characters of a-z, 0-9 and '-'.
     #[arg(long, env = "HIGUMA_ZONE", value_name = "NAME")]
@@ -46,44 +46,81 @@ pub struct RunArgs {
     #[arg(long, env = "HIGUMA_BIND", value_name = "IP", default_value = "127.0.0.1")]
     pub bind: IpAddr,
     /// Port for proxy bootstrap and ADS.
-    #[arg(long, env = "HIGUMA_PROXY_PORT", value_name = "PORT", default_value_t = 5678)]
+    #[arg(
+        long,
+        env = "HIGUMA_PROXY_PORT",
+        value_name = "PORT",
+        default_value_t = 5678,
+        hide_short_help = true
+    )]
     pub proxy_port: u16,
     /// DNS port (UDP and TCP) for the `mesh` domain.
     ///
     /// Queries for other domains are forwarded to the name servers in /etc/resolv.conf.
-    #[arg(long, env = "HIGUMA_DNS_PORT", value_name = "PORT", default_value_t = 5653)]
+    #[arg(
+        long,
+        env = "HIGUMA_DNS_PORT",
+        value_name = "PORT",
+        default_value_t = 5653,
+        hide_short_help = true
+    )]
     pub dns_port: u16,
     /// Port of the plaintext REST API, on loopback only.
-    #[arg(long, env = "HIGUMA_REST_PORT", value_name = "PORT", default_value_t = 5681)]
+    #[arg(
+        long,
+        env = "HIGUMA_REST_PORT",
+        value_name = "PORT",
+        default_value_t = 5681,
+        hide_short_help = true
+    )]
     pub rest_port: u16,
-    #[arg(long, env = "HIGUMA_DIAGNOSTICS_PORT", value_name = "PORT", default_value_t = 5680)]
+    /// Port for metrics and health checks.
+    #[arg(
+        long,
+        env = "HIGUMA_DIAGNOSTICS_PORT",
+        value_name = "PORT",
+        default_value_t = 5680,
+        hide_short_help = true
+    )]
     pub diagnostics_port: u16,
     /// Address of the diagnostics listener.
     ///
     /// Overrides --bind and 127.0.0.1. Use an address that the metrics scraper can reach, or
     /// 0.0.0.0. Plain HTTP without authentication; exposes metrics and status only.
-    #[arg(long, env = "HIGUMA_DIAGNOSTICS_BIND", value_name = "IP")]
+    #[arg(long, env = "HIGUMA_DIAGNOSTICS_BIND", value_name = "IP", hide_short_help = true)]
     pub diagnostics_bind: Option<IpAddr>,
     /// Accept proxies and ingresses with loopback addresses.
     ///
     /// Use this only if the entire mesh runs on one host.
-    #[arg(long, env = "HIGUMA_ALLOW_LOOPBACK_ADDRESSES")]
+    #[arg(long, env = "HIGUMA_ALLOW_LOOPBACK_ADDRESSES", hide_short_help = true)]
     pub allow_loopback_addresses: bool,
     /// Whether proxies and ingresses must present a token.
     ///
     /// Proxies use `higuma generate dataplane-token`, ingresses `higuma generate zone-token`.
-    #[arg(long, env = "HIGUMA_DATAPLANE_AUTH", value_name = "MODE", default_value = "required")]
+    #[arg(
+        long,
+        env = "HIGUMA_DATAPLANE_AUTH",
+        value_name = "MODE",
+        default_value = "required",
+        hide_short_help = true
+    )]
     pub dataplane_auth: DataplaneAuth,
     /// Allow `--dataplane-auth none` on a non-loopback --bind.
     ///
     /// Any client that can connect can then impersonate any proxy and obtain its certificate.
-    #[arg(long, env = "HIGUMA_TRUST_THE_NETWORK")]
+    #[arg(long, env = "HIGUMA_TRUST_THE_NETWORK", hide_short_help = true)]
     pub trust_the_network: bool,
     /// Public keys (PEM) for tokens signed offline.
     ///
     /// Applies to proxy and ingress tokens. NAME is the key ID in the tokens and must not be a
     /// number. Create a key with `higuma generate signing-key`.
-    #[arg(long, env = "HIGUMA_TOKEN_KEY", value_name = "NAME=FILE,…", value_delimiter = ',')]
+    #[arg(
+        long,
+        env = "HIGUMA_TOKEN_KEY",
+        value_name = "NAME=FILE,…",
+        value_delimiter = ',',
+        hide_short_help = true
+    )]
     pub token_key: Vec<String>,
     #[command(flatten)]
     pub tls: TlsFlags,
@@ -91,7 +128,8 @@ pub struct RunArgs {
     ///
     /// Resources are kept in memory. Above this limit, operator writes and new proxies are
     /// rejected; deletes still work.
-    #[arg(long, env = "HIGUMA_STATE_QUOTA", value_name = "SIZE", default_value = "512MiB", value_parser = byte_size)]
+    #[arg(long, env = "HIGUMA_STATE_QUOTA", value_name = "SIZE", default_value = "512MiB", value_parser = byte_size,
+        hide_short_help = true)]
     pub state_quota: u64,
     #[command(flatten)]
     pub secrets: SecretsFlags,
@@ -117,20 +155,20 @@ fn kds_address(value: &str) -> Result<String, String> {
 
 const EXAMPLES: &str = "\
 Examples:
-  Zone east with a three-node global control plane:
-    higuma remote run --zone east --data-dir /var/lib/higuma --bind 10.1.0.1 \\
-      --global 10.0.0.1:5685,10.0.0.2:5685,10.0.0.3:5685 \\
-      --tls-ca ca.pem --tls-cert east.pem --tls-key east.key
+  # Run zone east with a three-node global control plane
+  higuma remote run --zone east --data-dir /var/lib/higuma --bind 10.1.0.1 \\
+    --global 10.0.0.1:5685,10.0.0.2:5685,10.0.0.3:5685 \\
+    --tls-ca ca.pem --tls-cert east.pem --tls-key east.key
 
-  The first of three replicas of a zone:
-    higuma remote run --zone east --data-dir /var/lib/higuma --bind 10.1.0.1 \\
-      --node-id 1 --members 1=10.1.0.1:5684,2=10.1.0.2:5684,3=10.1.0.3:5684 \\
-      --global 10.0.0.1:5685,10.0.0.2:5685,10.0.0.3:5685 \\
-      --tls-ca ca.pem --tls-cert zone-east.pem --tls-key zone-east-key.pem
+  # Run the first of three replicas of a zone
+  higuma remote run --zone east --data-dir /var/lib/higuma --bind 10.1.0.1 \\
+    --node-id 1 --members 1=10.1.0.1:5684,2=10.1.0.2:5684,3=10.1.0.3:5684 \\
+    --global 10.0.0.1:5685,10.0.0.2:5685,10.0.0.3:5685 \\
+    --tls-ca ca.pem --tls-cert zone-east.pem --tls-key zone-east-key.pem
 
-  A standalone zone:
-    higuma remote run --zone solo --data-dir /var/lib/higuma --bind 10.1.0.1 \\
-      --tls-ca ca.pem --tls-cert solo.pem --tls-key solo.key";
+  # Run a standalone zone
+  higuma remote run --zone solo --data-dir /var/lib/higuma --bind 10.1.0.1 \\
+    --tls-ca ca.pem --tls-cert solo.pem --tls-key solo.key";
 
 impl RunArgs {
     /// Returns the zone's role: standalone unless `--global` is set.

@@ -33,7 +33,7 @@ pub(crate) use zone::{
 
 /// Higuma: a multi-zone service mesh control plane that needs no external database.
 #[derive(Debug, Parser)]
-#[command(name = "higuma", version, arg_required_else_help = true, after_help = TOP_EXAMPLES)]
+#[command(name = "higuma", version, arg_required_else_help = true, after_long_help = TOP_EXAMPLES)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -129,7 +129,7 @@ pub(crate) enum Command {
 
 #[derive(Debug, Subcommand)]
 #[command(
-    after_help = "Example:\n  higuma global run --node-id 1 --members 1=127.0.0.1:5684 --data-dir data"
+    after_long_help = "Examples:\n  higuma global run --node-id 1 --members 1=127.0.0.1:5684 --data-dir data"
 )]
 pub(crate) enum GlobalCommand {
     /// Run a global control plane node
@@ -138,7 +138,7 @@ pub(crate) enum GlobalCommand {
 
 #[derive(Debug, Subcommand)]
 #[command(
-    after_help = "Example:\n  higuma remote run --zone east --global 127.0.0.1:5685 --data-dir east"
+    after_long_help = "Examples:\n  higuma remote run --zone east --global 127.0.0.1:5685 --data-dir east"
 )]
 pub(crate) enum RemoteCommand {
     /// Run a zone control plane replica
@@ -156,7 +156,7 @@ pub(crate) enum DpCommand {
 }
 
 #[derive(Debug, Subcommand)]
-#[command(after_help = "Example:\n  higuma ingress run --ingress-file ingress.yaml")]
+#[command(after_long_help = "Examples:\n  higuma ingress run --ingress-file ingress.yaml")]
 pub(crate) enum IngressCommand {
     /// Run a zone ingress proxy
     Run(Box<higuma_ingress::RunArgs>),
@@ -178,7 +178,7 @@ pub(crate) struct Connection {
     /// Path to the client configuration file
     ///
     /// [env: HIGUMA_CONFIG] [default: ~/.config/higuma/config.yaml]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", hide_short_help = true)]
     pub(crate) config: Option<PathBuf>,
     /// CA certificate (PEM) for verifying HTTPS servers
     ///
@@ -190,13 +190,14 @@ pub(crate) struct Connection {
     /// Alternatively, set HIGUMA_TOKEN to the token itself. Defaults to the token of the context.
     #[arg(long, value_name = "FILE", env = "HIGUMA_TOKEN_FILE")]
     pub(crate) token_file: Option<PathBuf>,
-    /// Request timeout across all servers (500ms, 10s, 1m)
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
+    /// Request timeout across all servers (90s, 5m, 1h)
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration,
+        hide_short_help = true)]
     pub(crate) api_timeout: Duration,
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma version
   higuma version --client")]
@@ -209,7 +210,7 @@ pub(crate) struct VersionArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma config set-context lab --server 127.77.0.1,127.77.0.2,127.77.0.3
   higuma config use-context lab
@@ -228,11 +229,12 @@ pub(crate) struct ConfigArgs {
 pub(crate) enum ConfigCommand {
     /// Create or replace a context
     #[command(
-        after_help = "Examples:\n  higuma config set-context lab --server 127.77.0.1,127.77.0.2\n  \
+        after_long_help = "Examples:\n  higuma config set-context lab --server 127.77.0.1,127.77.0.2\n  \
         higuma config set-context prod --server https://10.0.0.1,https://10.0.0.2 --ca-file ca.pem \
         --token-file token"
     )]
     SetContext {
+        /// Context name
         name: String,
         /// Control plane addresses, tried in order
         #[arg(long, value_name = "ADDR,ADDR", value_delimiter = ',', required = true)]
@@ -250,43 +252,38 @@ pub(crate) enum ConfigCommand {
         mesh: Option<String>,
     },
     /// Set the current context
-    #[command(after_help = "Example:\n  higuma config use-context lab")]
-    UseContext { name: String },
+    #[command(after_long_help = "Examples:\n  higuma config use-context lab")]
+    UseContext {
+        /// Context name
+        name: String,
+    },
     /// Delete a context
-    #[command(after_help = "Example:\n  higuma config delete-context lab")]
-    DeleteContext { name: String },
+    #[command(after_long_help = "Examples:\n  higuma config delete-context lab")]
+    DeleteContext {
+        /// Context name
+        name: String,
+    },
     /// Print the configuration file and its path
-    #[command(after_help = "Example:\n  higuma config view")]
+    #[command(after_long_help = "Examples:\n  higuma config view")]
     View,
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma completion bash > ~/.local/share/bash-completion/completions/higuma
   higuma completion zsh > \"${fpath[1]}/_higuma\"   # then start a new shell
   higuma completion fish > ~/.config/fish/completions/higuma.fish
   source <(higuma completion bash)                # current shell only")]
 pub(crate) struct CompletionArgs {
+    /// Shell to generate the script for
     #[arg(value_enum)]
     pub(crate) shell: clap_complete::Shell,
 }
 
-/// Parses a duration such as `250ms`, `10s` or `2m`.
+/// Parses a timeout flag.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let invalid = || "expected a duration such as 500ms, 10s or 1m".to_owned();
-    let end = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
-    let number: u64 = text[..end].parse().map_err(|_| invalid())?;
-    let unit = match &text[end..] {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        _ => return Err(invalid()),
-    };
-    match number.checked_mul(unit) {
-        Some(1..=3_600_000) => Ok(Duration::from_millis(number * unit)),
-        _ => Err("must be greater than zero and at most 60m".to_owned()),
-    }
+    higuma_serve::flags::duration(text, "1ms"..="24h")
 }
 
 #[cfg(test)]
@@ -295,34 +292,34 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn every_command_is_valid_and_has_examples() {
-        let command = Arguments::command();
-        command.clone().debug_assert();
-        let mut pending = vec![("higuma".to_owned(), &command)];
-        let mut missing = Vec::new();
-        while let Some((path, subcommand)) = pending.pop() {
-            if !subcommand.get_after_help().is_some_and(|text| text.to_string().contains("Example"))
-            {
-                missing.push(path.clone());
-            }
-            let children =
-                subcommand.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
-            pending.extend(
-                children
-                    .map(|subcommand| (format!("{path} {}", subcommand.get_name()), subcommand)),
-            );
-        }
-        assert!(missing.is_empty(), "commands without examples in --help: {missing:?}");
-    }
+    const SCREEN_LINES: usize = 40;
+    const SCREEN_COLUMNS: usize = 100;
 
     #[test]
-    fn durations_require_unit_and_are_bounded() {
-        for (text, expected) in [("500ms", 500), ("10s", 10_000), ("1m", 60_000)] {
-            assert_eq!(duration(text), Ok(Duration::from_millis(expected)));
+    fn help_is_complete_and_fits_one_screen() {
+        let mut root =
+            crate::config_file::with_flag(Arguments::command()).term_width(SCREEN_COLUMNS);
+        root.build();
+        let (mut pending, mut problems) = (vec![root], Vec::new());
+        while let Some(mut command) = pending.pop() {
+            let short = command.render_help().to_string();
+            let long = command.render_long_help().to_string();
+            let path = command.get_bin_name().unwrap_or("higuma");
+            let mut require = |ok: bool, problem: &str| {
+                problems.extend((!ok).then(|| format!("{path}: {problem}")));
+            };
+            let lines = short.lines().count();
+            require(lines <= SCREEN_LINES, &format!("-h has {lines} lines"));
+            require(command.get_about().is_some(), "no description");
+            let has_example =
+                long.split_once("\nExample").is_some_and(|(_, text)| text.contains(path));
+            require(has_example || command.has_subcommands(), "no example in --help");
+            for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
+                require(arg.get_help().is_some(), &format!("no help for {arg}"));
+            }
+            let children = command.get_subcommands().filter(|child| !child.is_hide_set());
+            pending.extend(children.filter(|child| child.get_name() != "help").cloned());
         }
-        for text in ["10", "s", "0s", "1h", "-1s", "61m", "99999999999999999999s", "1.5s"] {
-            assert!(duration(text).is_err(), "{text}");
-        }
+        assert!(problems.is_empty(), "{problems:#?}");
     }
 }

@@ -30,25 +30,30 @@ const MAX_CONNECTIONS: usize = 512;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, clap::Args)]
-#[command(after_help = "\
-Example:
+#[command(after_long_help = "\
+Examples:
   higuma demo-app --bind 127.77.1.10:8080 --service web --version v1 --zone east --instance web-1 \\
     --upstream backend=http://127.77.1.10:10001
   curl http://127.77.1.10:8080/                 # show this instance's identity
   curl http://127.77.1.10:8080/call/backend     # call backend")]
 pub(crate) struct DemoAppArgs {
+    /// Address to listen on
     #[arg(long, value_name = "ADDR:PORT")]
     bind: SocketAddr,
+    /// Service name to report in responses
     #[arg(long, value_name = "NAME")]
     service: String,
+    /// Version to report in responses
     #[arg(long = "version", value_name = "V", id = "app_version")]
     version: String,
+    /// Zone name to report in responses
     #[arg(long)]
     zone: String,
+    /// Instance name to report in responses
     #[arg(long, value_name = "NAME")]
     instance: String,
     /// Upstream service and its outbound URL (repeatable)
-    #[arg(long, value_name = "NAME=http://ADDR:PORT")]
+    #[arg(long, value_name = "NAME=URL")]
     upstream: Vec<Upstream>,
 }
 

@@ -12,7 +12,7 @@ use crate::commands;
 use crate::failure::Failure;
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma generate cluster-tls --cluster-name prod --out pki --nodes 1=10.0.0.1
   higuma generate secrets-key --out secrets.keys

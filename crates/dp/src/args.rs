@@ -9,9 +9,6 @@ use clap::builder::ArgPredicate;
 
 use crate::{ClientCertificate, ServiceArgs, VariableError, Variables};
 
-/// Upper bound for `--drain-time`.
-const MAX_DRAIN_SECONDS: u64 = 3_600;
-
 const SHORT_EXAMPLES: &str = "\
 Examples (without --cp, the proxy joins `higuma dev`):
   higuma dp run --service api --port 8080
@@ -198,18 +195,9 @@ impl ProxyArgs {
     }
 }
 
-/// Parses `30s` or `2m`. Envoy accepts only whole seconds.
+/// Parses `--drain-time`. Envoy accepts only whole seconds.
 fn parse_drain_time(text: &str) -> Result<Duration, String> {
-    let seconds = match (text.strip_suffix('s'), text.strip_suffix('m')) {
-        (Some(seconds), _) => seconds.parse().ok(),
-        (_, Some(minutes)) => minutes.parse::<u64>().ok().and_then(|m| m.checked_mul(60)),
-        _ => None,
-    };
-    match seconds {
-        Some(seconds) if seconds <= MAX_DRAIN_SECONDS => Ok(Duration::from_secs(seconds)),
-        Some(_) => Err(format!("must be at most {MAX_DRAIN_SECONDS}s")),
-        None => Err("expected whole seconds or minutes, such as 5s or 2m".to_owned()),
-    }
+    higuma_serve::flags::whole_seconds(text, "0s"..="1h")
 }
 
 #[cfg(test)]
@@ -256,12 +244,9 @@ mod tests {
             expected: &'static str,
         }
         let cases = [
-            Case {
-                flag: ["--drain-time", "5"],
-                expected: "whole seconds or minutes, such as 5s or 2m",
-            },
-            Case { flag: ["--drain-time", "0.5s"], expected: "whole seconds or minutes" },
-            Case { flag: ["--drain-time", "90m"], expected: "at most 3600s" },
+            Case { flag: ["--drain-time", "5"], expected: "such as 90s or 1h" },
+            Case { flag: ["--drain-time", "0.5s"], expected: "whole seconds" },
+            Case { flag: ["--drain-time", "90m"], expected: "from 0s to 1h" },
             Case { flag: ["--concurrency", "0"], expected: "0 is not in 1..=256" },
             Case { flag: ["--admin", "localhost"], expected: "invalid socket address" },
             Case { flag: ["--envoy-log-level", "loud"], expected: "possible values: trace" },

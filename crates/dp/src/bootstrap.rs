@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::envoy::Version;
 use crate::{ControlPlane, ProxyDocument};
 pub use response::Rejection;
-pub(crate) use retry::{Backoff, LogRateLimiter};
+pub(crate) use retry::{LogRateLimiter, failure_backoff, rejection_delay};
 pub(crate) use rewrite::{rewrite, zone_uris};
 pub(crate) use select::{SelectError, Selection, select};
 
@@ -124,7 +124,7 @@ pub async fn fetch(
     mut progress: impl FnMut(Progress),
 ) -> Result<Bootstrap, Rejection> {
     let mut log_limiter = LogRateLimiter::default();
-    let mut backoff = Backoff::default();
+    let mut backoff = failure_backoff();
     loop {
         let selected =
             select(control_plane, request, |_| {}, || progress(Progress::Requesting)).await;
@@ -133,8 +133,11 @@ pub async fn fetch(
                 return Ok(Bootstrap { config, replica: connection.address.clone() });
             }
             Err(SelectError::Rejected(rejection)) => return Err(rejection),
-            Err(SelectError::Retryable(reason)) => (reason, backoff.after_rejection(), true),
-            Err(SelectError::Unavailable(reason)) => (reason, backoff.after_failure(), false),
+            Err(SelectError::Retryable(reason)) => {
+                backoff = failure_backoff();
+                (reason, rejection_delay(), true)
+            }
+            Err(SelectError::Unavailable(reason)) => (reason, backoff.next_delay(), false),
         };
         if log_limiter.should_log(&reason, rejected, Instant::now()) {
             tracing::warn!(

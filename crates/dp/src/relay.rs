@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-use crate::bootstrap::{self, Backoff, Request, SelectError};
+use crate::bootstrap::{self, Request, SelectError};
 use crate::control_plane::{Body, Client, Connection};
 use crate::ports::Ports;
 use crate::status::{Link, Status};
@@ -277,7 +277,7 @@ impl Relay<'_> {
     async fn monitor(&self, current: &Arc<Connection>, session: &Session) -> CloseReason {
         let opened = Instant::now();
         loop {
-            sleep(Backoff::default().after_rejection()).await;
+            sleep(bootstrap::rejection_delay()).await;
             let responded = session.responded.load(Relaxed);
             let silent = !responded && opened.elapsed() > FIRST_RESPONSE_TIMEOUT;
             if responded {

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use higuma_model::{ClusterId, Kind, Snapshot};
+use higuma_model::{Backoff, ClusterId, Kind, Snapshot};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding;
@@ -28,7 +28,7 @@ use crate::{Fence, Mutant};
 pub use adopt::{AdoptError, Adoption, PreviewError};
 use adopt::{AdoptRequest, Previewer};
 pub use dial::AddressError;
-use dial::{Backoff, Dialer};
+use dial::{Dialer, reconnect_backoff};
 
 /// Time a fenced zone stays connected before trying another node. A fence requires operator action,
 /// and the node reports it in the meantime.
@@ -142,7 +142,7 @@ struct Session {
 
 impl Session {
     async fn run(mut self, mut dialer: Dialer, mut adopt_requests: mpsc::Receiver<AdoptRequest>) {
-        let mut backoff = Backoff::default();
+        let mut backoff = reconnect_backoff();
         loop {
             let address = dialer.next();
             let disconnect = tokio::select! {
@@ -154,7 +154,7 @@ impl Session {
             };
             // Keep backing off if only the global-to-zone direction works.
             if self.caught_up && matches!(*self.state.borrow(), ClientState::Synced { .. }) {
-                backoff = Backoff::default();
+                backoff = reconnect_backoff();
             }
             let Some(disconnect) = self.retry_adoption(disconnect, dialer.len()) else { continue };
             if self.try_auto_adopt(&disconnect, &mut dialer).await {
@@ -177,7 +177,7 @@ impl Session {
         backoff: &mut Backoff,
     ) -> Duration {
         match disconnect {
-            Disconnect::Fenced(_) => backoff.next(),
+            Disconnect::Fenced(_) => backoff.next_delay(),
             Disconnect::Rejected(reason) => {
                 self.state.send_replace(ClientState::Fenced { reason });
                 FENCED_RETRY_DELAY
@@ -195,7 +195,7 @@ impl Session {
                     }
                     !fenced
                 });
-                backoff.next()
+                backoff.next_delay()
             }
         }
     }

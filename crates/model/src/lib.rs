@@ -9,6 +9,7 @@
 
 mod address;
 mod admission;
+mod backoff;
 mod cluster_name;
 mod cluster_version;
 mod content;
@@ -43,6 +44,7 @@ pub use admission::{
     ca_private_key_key, ca_revocations_key, ca_secret, ca_spares_key, is_internal_secret, owned_by,
     zone_ca_key, zone_ca_prefix,
 };
+pub use backoff::Backoff;
 pub use cluster_name::{ClusterName, InvalidClusterName, PROXY_URI_PREFIX};
 pub use cluster_version::ClusterVersion;
 pub use content::digest;
@@ -51,6 +53,7 @@ pub use document::{
     DEFAULT_MESH, Document, ExpectedKey, parse_rfc3339, render, render_secret, rfc3339,
 };
 pub use fair::fair_order;
+pub use higuma_policy::duration;
 pub use json::UniqueKeys;
 pub use key::Key;
 pub use kind::{Author, Kind, KindInfo, Scope, SyncScope, UnknownKind, WireFormat};

@@ -18,7 +18,7 @@
 
 mod access;
 mod document;
-mod duration;
+pub mod duration;
 pub mod legacy;
 mod order;
 pub mod permission;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+pub use crate::duration_flag::{duration, whole_seconds};
 pub use crate::secrets_file::{SecretsFileError, SecretsFlags};
 use crate::transport::{Transport, TransportError, TransportPaths, plaintext_allowed};
 
@@ -45,18 +46,36 @@ pub struct RestFlags {
     /// HTTPS port of the REST API
     ///
     /// HTTPS is enabled if --https-cert or --tls-cert is set.
-    #[arg(long, env = "HIGUMA_HTTPS_PORT", value_name = "PORT", default_value_t = 5682)]
+    #[arg(
+        long,
+        env = "HIGUMA_HTTPS_PORT",
+        value_name = "PORT",
+        default_value_t = 5682,
+        hide_short_help = true
+    )]
     pub https_port: u16,
     /// HTTPS listen address [default: --bind].
-    #[arg(long, env = "HIGUMA_HTTPS_BIND", value_name = "IP")]
+    #[arg(long, env = "HIGUMA_HTTPS_BIND", value_name = "IP", hide_short_help = true)]
     pub https_bind: Option<IpAddr>,
     /// HTTPS certificate chain (PEM) [default: --tls-cert]
     ///
     /// Set this if API clients trust a different CA than the control planes do.
-    #[arg(long, env = "HIGUMA_HTTPS_CERT", value_name = "FILE", requires = "https_key")]
+    #[arg(
+        long,
+        env = "HIGUMA_HTTPS_CERT",
+        value_name = "FILE",
+        requires = "https_key",
+        hide_short_help = true
+    )]
     pub https_cert: Option<PathBuf>,
     /// HTTPS private key (PEM) [default: --tls-key].
-    #[arg(long, env = "HIGUMA_HTTPS_KEY", value_name = "FILE", requires = "https_cert")]
+    #[arg(
+        long,
+        env = "HIGUMA_HTTPS_KEY",
+        value_name = "FILE",
+        requires = "https_cert",
+        hide_short_help = true
+    )]
     pub https_key: Option<PathBuf>,
     /// Grant admin rights to loopback clients without a token
     ///
@@ -66,7 +85,8 @@ pub struct RestFlags {
         env = "HIGUMA_LOCALHOST_IS_ADMIN",
         value_name = "BOOL",
         default_value_t = true,
-        action = clap::ArgAction::Set
+        action = clap::ArgAction::Set,
+        hide_short_help = true
     )]
     pub localhost_is_admin: bool,
     /// YAML file of role bindings

@@ -8,6 +8,7 @@ mod budget;
 mod connections;
 mod descriptors;
 pub mod diagnostics;
+mod duration_flag;
 pub mod flags;
 pub mod http;
 pub mod listen;

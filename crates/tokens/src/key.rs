@@ -4,7 +4,8 @@
 //! channels (RUSTSEC-2023-0071). `ring` signs and verifies.
 
 use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use pem::{EncodeConfig, LineEnding, Pem};
 use ring::rand::SystemRandom;
 use ring::signature::{
     KeyPair as _, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_SHA256, RsaKeyPair, UnparsedPublicKey,
@@ -86,16 +87,10 @@ pub(super) fn encode_json(part: &impl Serialize) -> String {
 }
 
 fn encode_pem(label: &str, der: &[u8]) -> String {
-    let text = STANDARD.encode(der);
-    let mut lines = vec![format!("-----BEGIN {label}-----")];
-    lines.extend(text.as_bytes().chunks(64).map(|line| String::from_utf8_lossy(line).into_owned()));
-    lines.push(format!("-----END {label}-----\n"));
-    lines.join("\n")
+    pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
 
-fn decode_pem(label: &str, pem: &[u8]) -> Option<Vec<u8>> {
-    let text = std::str::from_utf8(pem).ok()?;
-    let (_, rest) = text.split_once(&format!("-----BEGIN {label}-----"))?;
-    let (body, _) = rest.split_once(&format!("-----END {label}-----"))?;
-    STANDARD.decode(body.split_whitespace().collect::<String>()).ok()
+fn decode_pem(label: &str, text: &[u8]) -> Option<Vec<u8>> {
+    let sections = pem::parse_many(text).ok()?;
+    sections.into_iter().find(|section| section.tag() == label).map(Pem::into_contents)
 }

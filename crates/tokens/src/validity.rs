@@ -1,6 +1,6 @@
 //! The validity period and ID of a token.
 
-use higuma_model::{Timestamp, rfc3339};
+use higuma_model::{Timestamp, duration, rfc3339};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
 
@@ -47,21 +47,9 @@ impl Validity {
 /// Parses a lifetime such as `24h` or `30d` into seconds. Accepts the units `d`, `h`, `m` and `s`,
 /// and at most ten years.
 pub fn parse_lifetime(text: &str) -> Option<i64> {
-    let (mut sum, mut rest) = (0_i64, text);
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit())?;
-        let number: i64 = rest[..end].parse().ok()?;
-        let unit = match rest.as_bytes()[end] {
-            b'd' => 24 * 3600,
-            b'h' => 3600,
-            b'm' => 60,
-            b's' => 1,
-            _ => return None,
-        };
-        rest = &rest[end + 1..];
-        sum = sum.checked_add(number.checked_mul(unit)?)?;
-    }
-    Some(sum).filter(|seconds| (1..=MAX_LIFETIME_SECONDS).contains(seconds))
+    i64::try_from(duration::parse_valid_for(text)?.as_secs())
+        .ok()
+        .filter(|seconds| (1..=MAX_LIFETIME_SECONDS).contains(seconds))
 }
 
 /// Generates a version 4 UUID.
@@ -69,11 +57,7 @@ fn random_uuid() -> Result<String, KeyError> {
     let mut bits = [0; 16];
     let result = SystemRandom::new().fill(&mut bits);
     result.map_err(|error| KeyError::Generation(error.to_string()))?;
-    bits[6] = bits[6] & 0x0f | 0x40;
-    bits[8] = bits[8] & 0x3f | 0x80;
-    let text: String = bits.iter().map(|byte| format!("{byte:02x}")).collect();
-    let parts = [&text[..8], &text[8..12], &text[12..16], &text[16..20], &text[20..]];
-    Ok(parts.join("-"))
+    Ok(uuid::Builder::from_random_bytes(bits).into_uuid().to_string())
 }
 
 pub(crate) fn unix_seconds(at: Timestamp) -> i64 {

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use higuma_model::spec::{CpVersion, KdsSubscription, ZoneInsight, ZoneVersion};
 use higuma_model::{
-    Check, Key, Kind, MAX_OPERATIONS, Operation, Owner, Role, Snapshot, Timestamp, Transaction,
-    WriteOptions, rfc3339,
+    Backoff, Check, Key, Kind, MAX_OPERATIONS, Operation, Owner, Role, Snapshot, Timestamp,
+    Transaction, WriteOptions, rfc3339,
 };
 use higuma_store::{Consistency, Store, WriteError};
 use tokio_util::sync::CancellationToken;
@@ -31,7 +31,7 @@ pub(crate) async fn run(registry: ZoneRegistry, stop: CancellationToken) -> anyh
     let store = &registry.store;
     let node = store.node().to_string();
     let (mut streams, mut snapshots) = (registry.streams.watch(), store.watch());
-    let mut backoff = INITIAL_BACKOFF;
+    let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
     loop {
         let open = streams.borrow_and_update().clone();
         let snapshot = snapshots.borrow_and_update().clone();
@@ -44,12 +44,11 @@ pub(crate) async fn run(registry: ZoneRegistry, stop: CancellationToken) -> anyh
             tracing::debug!(%error, "failed to write zone insights; retrying");
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                () = tokio::time::sleep(backoff) => {}
+                () = tokio::time::sleep(backoff.next_delay()) => {}
             }
-            backoff = (backoff * 2).min(MAX_BACKOFF);
             continue;
         }
-        backoff = INITIAL_BACKOFF;
+        backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             changed = streams.changed() => changed?,

@@ -24,12 +24,7 @@ pub struct ReplicaFlags {
     ///
     /// Without this flag or --join, the zone has a single replica. To add replicas to such a zone,
     /// first restart its replica with a list that contains only itself.
-    #[arg(
-        long,
-        env = "HIGUMA_MEMBERS",
-        value_name = "1=HOST:PORT,2=HOST:PORT,…",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "HIGUMA_MEMBERS", value_name = "ID=HOST:PORT,…", value_delimiter = ',')]
     pub members: Vec<MemberFlag>,
     /// Join an existing zone as a replica.
     ///
@@ -38,10 +33,10 @@ pub struct ReplicaFlags {
     #[arg(long, env = "HIGUMA_JOIN")]
     pub join: bool,
     /// Address to listen on for Raft [default: --bind].
-    #[arg(long, env = "HIGUMA_RAFT_BIND", value_name = "IP")]
+    #[arg(long, env = "HIGUMA_RAFT_BIND", value_name = "IP", hide_short_help = true)]
     pub raft_bind: Option<IpAddr>,
     /// Port to listen on for Raft [default: 5684].
-    #[arg(long, env = "HIGUMA_RAFT_PORT", value_name = "PORT")]
+    #[arg(long, env = "HIGUMA_RAFT_PORT", value_name = "PORT", hide_short_help = true)]
     pub raft_port: Option<u16>,
 }
 

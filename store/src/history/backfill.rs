@@ -3,6 +3,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use higuma_model::Backoff;
 use tokio_util::sync::CancellationToken;
 
 use super::change::{Change, Edit};
@@ -148,15 +149,18 @@ pub(crate) struct Backfiller {
 
 impl Backfiller {
     pub(crate) async fn run(self) {
-        let mut backoff = INITIAL_BACKOFF;
-        while self.stop.run_until_cancelled(tokio::time::sleep(backoff)).await.is_some() {
+        let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
+        while self
+            .stop
+            .run_until_cancelled(tokio::time::sleep(backoff.next_delay()))
+            .await
+            .is_some()
+        {
             let Some(inner) = self.store.upgrade() else { return };
             let progressed = self.stop.run_until_cancelled(backfill_from_peers(&inner)).await;
-            backoff = if progressed == Some(true) {
-                INITIAL_BACKOFF
-            } else {
-                MAX_BACKOFF.min(backoff * 2)
-            };
+            if progressed == Some(true) {
+                backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
+            }
         }
     }
 }

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use higuma_model::Backoff;
+
 use super::backfill::Backfill;
 use super::change::{Change, apply_command};
 use super::db::{Extent, HistoryDb, HistoryDbError};
@@ -98,7 +100,7 @@ impl Drop for HistoryWriter {
 
 impl Writer {
     fn run(self) {
-        let (mut corruptions, mut backoff) = (0, INITIAL_BACKOFF);
+        let (mut corruptions, mut backoff) = (0, Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF));
         loop {
             let result = panic::catch_unwind(AssertUnwindSafe(|| self.write_loop()));
             let error = match result {
@@ -120,10 +122,9 @@ impl Writer {
             }
             if error.is_transient() {
                 tracing::warn!(failure, "failed to write history; retrying");
-                if self.wait_for_stop(backoff) {
+                if self.wait_for_stop(backoff.next_delay()) {
                     return;
                 }
-                backoff = MAX_BACKOFF.min(backoff * 2);
             }
         }
     }

@@ -8,7 +8,7 @@ use super::{Connection, ForceNewArgs, duration};
 use crate::output::Format;
 
 #[derive(Debug, Subcommand)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma cluster status
   higuma cluster replace 3 --with 4 --address 10.0.0.3:5684   # node 3 lost its disk")]
@@ -30,7 +30,7 @@ pub(crate) enum ClusterCommand {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma cluster status
   higuma cluster status -o json
@@ -39,11 +39,12 @@ Examples:
 LAG is measured in log entries. SNAPSHOT is the version and size of the latest snapshot.
 DISK is the space still available to the node.")]
 pub(crate) struct StatusArgs {
-    /// Wait up to TIME for a healthy cluster (500ms, 10s, 1m)
+    /// Wait up to DURATION for a healthy cluster (90s, 5m, 1h)
     ///
     /// The cluster is healthy when it has a leader and every node has all earlier writes.
-    #[arg(long, value_name = "TIME", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub(crate) output: Format,
     #[command(flatten)]
@@ -51,7 +52,7 @@ pub(crate) struct StatusArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma cluster transfer-leader
   higuma cluster transfer-leader --to 2
@@ -67,7 +68,7 @@ pub(crate) struct TransferArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma generate secrets-key --out secrets.keys        # prepend a new key
   higuma cluster rotate-secrets-key                     # after restarting all nodes with it
@@ -87,7 +88,7 @@ fn node_id_parser() -> clap::builder::RangedU64ValueParser {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma global run --node-id 4 --join --data-dir … --bind 10.0.0.4   # on the new host
   higuma cluster add 4 --address 10.0.0.4:5684
@@ -102,15 +103,15 @@ pub(crate) struct AddArgs {
     /// Raft address of the new node
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) address: String,
-    /// Time to wait for the node to catch up (500ms, 10s, 1m)
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration)]
+    /// Time to wait for the node to catch up (90s, 5m, 1h)
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma global run --node-id 4 --join --data-dir … --bind 10.0.0.3   # empty data directory
   higuma cluster replace 3 --with 4 --address 10.0.0.3:5684
@@ -130,16 +131,16 @@ pub(crate) struct ReplaceArgs {
     /// Raft address of the new node
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) address: String,
-    /// Time to wait for the node to catch up (500ms, 10s, 1m)
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration)]
+    /// Time to wait for the node to catch up (90s, 5m, 1h)
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Example:
+#[command(after_long_help = "\
+Examples:
   higuma cluster remove 4
 
 If the node is the leader, it transfers leadership first. The request is rejected if too few

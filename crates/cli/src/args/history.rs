@@ -24,7 +24,7 @@ fn parse_reason(text: &str) -> Result<String, String> {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma history traffic-permission allow-all -m default
   higuma history --mesh default   # a mesh and its resources
@@ -37,6 +37,7 @@ pub(crate) struct HistoryArgs {
     /// Resource type, such as mesh or traffic-permissions
     #[arg(value_name = "TYPE", value_parser = kind_argument::parse)]
     pub(crate) kind: Option<Kind>,
+    /// Resource name
     pub(crate) name: Option<String>,
     /// Mesh name [default: from the context, or "default"]
     #[arg(short, long)]
@@ -44,6 +45,7 @@ pub(crate) struct HistoryArgs {
     /// Show only the N most recent changes
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) limit: u32,
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub(crate) output: Format,
     #[command(flatten)]
@@ -51,7 +53,7 @@ pub(crate) struct HistoryArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma diff 120 135   # all operator-managed resources
   higuma diff 120 135 -m default
@@ -69,10 +71,12 @@ pub(crate) struct DiffArgs {
     /// Resource type, such as mesh or traffic-permissions
     #[arg(value_name = "TYPE", value_parser = kind_argument::parse)]
     pub(crate) kind: Option<Kind>,
+    /// Resource name
     pub(crate) name: Option<String>,
     /// Show only this mesh and its resources
     #[arg(short, long)]
     pub(crate) mesh: Option<String>,
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub(crate) output: Format,
     #[command(flatten)]
@@ -80,7 +84,7 @@ pub(crate) struct DiffArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma rollback traffic-permission allow-all -m default --to 120
   higuma rollback --mesh default --to 120 --dry-run
@@ -97,6 +101,7 @@ pub(crate) struct RollbackArgs {
     /// To roll back an entire mesh, omit the type and set --mesh.
     #[arg(value_name = "TYPE", value_parser = kind_argument::parse, requires = "name")]
     pub(crate) kind: Option<Kind>,
+    /// Resource name
     pub(crate) name: Option<String>,
     /// Mesh name
     ///
@@ -126,6 +131,7 @@ pub(crate) struct RollbackArgs {
     pub(crate) waiting: WaitFlags,
     #[command(flatten)]
     pub(crate) audit: ReasonFlag,
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub(crate) output: Format,
     #[command(flatten)]
@@ -133,7 +139,7 @@ pub(crate) struct RollbackArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma watch
   higuma watch traffic-permissions -m default
@@ -145,6 +151,7 @@ pub(crate) struct WatchArgs {
     /// Resource type, such as mesh or traffic-permissions
     #[arg(value_name = "TYPE", value_parser = kind_argument::parse)]
     pub(crate) kind: Option<Kind>,
+    /// Resource name
     pub(crate) name: Option<String>,
     /// Show only this mesh and its resources
     #[arg(short, long)]
@@ -152,6 +159,7 @@ pub(crate) struct WatchArgs {
     /// Start after this version [default: current version]
     #[arg(long, value_name = "VERSION")]
     pub(crate) from: Option<u64>,
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub(crate) output: Format,
     #[command(flatten)]

@@ -10,7 +10,7 @@ use super::Connection;
 use crate::output::Format;
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma backup higuma-2026-01-31.backup
   higuma backup /backups/latest --force
@@ -20,7 +20,7 @@ Examples:
 A backup contains the state of the global control plane at one version: all resources, CAs and
 other secrets, and the state that zones need to resume syncing. It excludes the change history.
 Secrets stay encrypted with the keys in --secrets-key-file, which are not part of the backup.
-If the nodes have no key, secrets are written IN PLAINTEXT. The file has mode 0600.
+If the nodes have no key, secrets are written in plaintext. The file has mode 0600.
 
 The file is renamed into place after it has been fully written, synced and verified. To verify
 it again later, run `higuma restore FILE --verify`.")]
@@ -41,7 +41,7 @@ pub(crate) struct BackupArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma restore higuma.backup --verify
   higuma restore higuma.backup --data-dir /var/lib/higuma \\
@@ -75,26 +75,27 @@ pub(crate) struct RestoreArgs {
     /// IDs and Raft addresses of the new cluster's nodes
     #[arg(
         long,
-        value_name = "1=HOST:PORT,2=HOST:PORT,…",
+        value_name = "ID=HOST:PORT,…",
         value_delimiter = ',',
         required_unless_present = "verify"
     )]
     pub(crate) members: Vec<MemberFlag>,
     #[command(flatten)]
     pub(crate) secrets: SecretsFlags,
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub(crate) output: Format,
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma cluster force-new --data-dir /var/lib/higuma
   higuma cluster force-new --data-dir /var/lib/higuma --yes \\
     --members 3=10.0.0.3:5684,4=10.0.0.4:5684,5=10.0.0.5:5684
 
 Use this command only if a majority of the nodes and their data are permanently lost. If they
-can be restarted, do that instead to avoid data loss. Run it ON ONE SURVIVING NODE ONLY, while
+can be restarted, do that instead to avoid data loss. Run it on exactly one surviving node, while
 that node is stopped. The command checks that no other member is reachable, reports which data
 may be missing, and prompts for confirmation. It then creates a cluster with a new cluster ID
 from the data directory, and keeps the previous contents in a subdirectory.
@@ -108,7 +109,7 @@ pub(crate) struct ForceNewArgs {
     /// IDs and Raft addresses of the new cluster's nodes
     ///
     /// Defaults to the surviving node only.
-    #[arg(long, value_name = "3=HOST:PORT,4=HOST:PORT,…", value_delimiter = ',')]
+    #[arg(long, value_name = "ID=HOST:PORT,…", value_delimiter = ',')]
     pub(crate) members: Vec<MemberFlag>,
     #[command(flatten)]
     pub(crate) secrets: SecretsFlags,

@@ -10,7 +10,7 @@ use crate::kind_argument;
 use crate::output::{DocumentFormat, Format};
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma apply -f mesh.yaml
   higuma apply -f policies/ -f https://example.com/more.yaml
@@ -32,7 +32,7 @@ pub(crate) struct ApplyArgs {
     #[arg(short, long = "file", value_name = "FILE|DIR|URL|-", required = true)]
     pub(crate) file: Vec<String>,
     /// Apply documents one by one, continuing after errors
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     pub(crate) each: bool,
     /// Split into multiple transactions if needed
     ///
@@ -45,13 +45,14 @@ pub(crate) struct ApplyArgs {
     /// Skip the confirmation prompt
     #[arg(short, long)]
     pub(crate) yes: bool,
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub(crate) output: Format,
     /// Mesh for documents that do not specify one
     #[arg(short, long)]
     pub(crate) mesh: Option<String>,
     /// Ignore unknown fields with a warning
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     pub(crate) lenient: bool,
     /// Allow a change that disables mTLS for a mesh
     ///
@@ -67,7 +68,7 @@ pub(crate) struct ApplyArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma get meshes
   higuma get traffic-permission allow-all -m default -o yaml
@@ -80,9 +81,11 @@ pub(crate) struct GetArgs {
     /// Resource type, such as mesh or traffic-permissions
     #[arg(value_name = "TYPE", value_parser = kind_argument::parse)]
     pub(crate) kind: Kind,
+    /// Resource name
     pub(crate) name: Option<String>,
     #[command(flatten)]
     pub(crate) scope: MeshScope,
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = DocumentFormat::Table)]
     pub(crate) output: DocumentFormat,
     /// Allow a stale read; works without a leader
@@ -100,7 +103,7 @@ pub(crate) struct GetArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma import http://localhost:5681 --server https://global:5682 --dry-run
   kumactl export --profile federation-with-policies --format universal > kuma.yaml
@@ -109,7 +112,7 @@ Examples:
 Imports each mesh with its CA and policies in one transaction, and lists the result for each
 resource. A mesh that would lose a permission or its mTLS is withheld entirely. Proxies,
 insights and Kuma's own defaults are skipped. The exit code is 1 if any other resource was not
-imported, or if no resources were found. See docs/from-kuma.md.")]
+imported, or if no resources were found. See docs/guides/migrate-from-kuma.md.")]
 pub(crate) struct ImportArgs {
     /// Output of `kumactl export`, or a Kuma REST API URL
     ///
@@ -133,6 +136,7 @@ pub(crate) struct ImportArgs {
     /// Skip the confirmation prompt
     #[arg(short, long)]
     pub(crate) yes: bool,
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub(crate) output: Format,
     #[command(flatten)]
@@ -154,7 +158,7 @@ pub(crate) struct MeshScope {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma delete traffic-permission allow-all -m default
   higuma delete mesh default --dry-run
@@ -167,6 +171,7 @@ pub(crate) struct DeleteArgs {
     /// Resource type, such as mesh or traffic-permissions
     #[arg(value_name = "TYPE", value_parser = kind_argument::parse)]
     pub(crate) kind: Kind,
+    /// Resource name
     pub(crate) name: String,
     /// Mesh name [default: from the context, or "default"]
     #[arg(short, long)]
@@ -186,7 +191,7 @@ pub(crate) struct DeleteArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma inspect cluster   # leader and replication status
   higuma inspect zones -o json
@@ -196,6 +201,7 @@ Examples:
 --verify compares the zone's meshes and policies with those on the global control plane. It
 counts the resources that differ, lists the first ones, and resends all of them.")]
 pub(crate) struct InspectArgs {
+    /// Component to inspect
     #[arg(value_enum)]
     pub(crate) target: InspectTarget,
     /// Show only the resource with this name
@@ -205,6 +211,7 @@ pub(crate) struct InspectArgs {
     pub(crate) verify: bool,
     #[command(flatten)]
     pub(crate) scope: InspectScope,
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub(crate) output: Format,
     #[command(flatten)]

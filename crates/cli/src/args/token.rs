@@ -1,6 +1,7 @@
 //! Arguments of the token commands.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
@@ -8,7 +9,7 @@ use super::{Connection, WaitFlags};
 use crate::output::Format;
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   # Create a token on a control plane host, where no authentication is required
   higuma generate user-token --name ann --group team-shop --valid-for 24h > token
@@ -28,15 +29,15 @@ pub(crate) struct UserTokenArgs {
     /// Group that the user belongs to (repeatable)
     #[arg(long, value_name = "GROUP")]
     pub(crate) group: Vec<String>,
-    /// Token lifetime (30m, 24h, 720h)
-    #[arg(long, value_name = "TIME")]
-    pub(crate) valid_for: String,
+    /// Token lifetime (30m, 24h, 30d)
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    pub(crate) valid_for: Duration,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   # Create a token for one proxy name, with any tags
   higuma generate dataplane-token --mesh shop --name web-1 --valid-for 30d > web-1.token
@@ -69,8 +70,8 @@ pub(crate) struct DataplaneTokenArgs {
     #[arg(long)]
     pub(crate) workload: Option<String>,
     /// Token lifetime (30m, 24h, 30d)
-    #[arg(long, value_name = "TIME")]
-    pub(crate) valid_for: String,
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    pub(crate) valid_for: Duration,
     #[command(flatten)]
     pub(crate) offline: OfflineKey,
     #[command(flatten)]
@@ -78,8 +79,8 @@ pub(crate) struct DataplaneTokenArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Example:
+#[command(after_long_help = "\
+Examples:
   higuma generate zone-token --valid-for 30d > ingress.token   # against zone east
   higuma ingress run --ingress-file ingress.yaml --zone-token-file ingress.token \\
     --cp east.internal:5678 --tls-ca ca.pem
@@ -92,8 +93,8 @@ pub(crate) struct ZoneTokenArgs {
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) zone: String,
     /// Token lifetime (30m, 24h, 30d)
-    #[arg(long, value_name = "TIME")]
-    pub(crate) valid_for: String,
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    pub(crate) valid_for: Duration,
     #[command(flatten)]
     pub(crate) offline: OfflineKey,
     #[command(flatten)]
@@ -109,6 +110,10 @@ pub(crate) struct OfflineKey {
     /// Name of the signing key on the zone control planes
     #[arg(long, value_name = "NAME", requires = "signing_key")]
     pub(crate) key_name: Option<String>,
+}
+
+fn lifetime(text: &str) -> Result<Duration, String> {
+    higuma_serve::flags::whole_seconds(text, "1s"..="3650d")
 }
 
 pub(crate) fn parse_tag(text: &str) -> Result<(String, Vec<String>), String> {
@@ -128,7 +133,7 @@ pub(crate) struct TokenKindFlags {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma token revoke 0b7f6c1e-3d52-4c5e-9a51-0f3c6f0f7a11
   higuma token revoke --file leaked-token
@@ -145,11 +150,11 @@ pub(crate) struct TokenArgs {
 pub(crate) enum TokenCommand {
     /// Revoke tokens permanently
     #[command(
-        after_help = "Examples:\n  higuma token revoke 0b7f6c1e-3d52-4c5e-9a51-0f3c6f0f7a11\n  \
+        after_long_help = "Examples:\n  higuma token revoke 0b7f6c1e-3d52-4c5e-9a51-0f3c6f0f7a11\n  \
         higuma token revoke --file leaked-token"
     )]
     Revoke {
-        /// Token IDs, as printed by `generate user-token`
+        /// Token IDs, as printed by `higuma generate`
         #[arg(required_unless_present = "file")]
         id: Vec<String>,
         /// File containing the token to revoke
@@ -163,8 +168,9 @@ pub(crate) enum TokenCommand {
         connection: Connection,
     },
     /// List the token signing keys
-    #[command(after_help = "Examples:\n  higuma token keys\n  higuma token keys -o json")]
+    #[command(after_long_help = "Examples:\n  higuma token keys\n  higuma token keys -o json")]
     Keys {
+        /// Output format
         #[arg(short, long, value_enum, default_value_t = Format::Table)]
         output: Format,
         #[command(flatten)]
@@ -173,7 +179,7 @@ pub(crate) enum TokenCommand {
         connection: Connection,
     },
     /// Create a new signing key and make it active
-    #[command(after_help = "Example:\n  higuma token rotate-key")]
+    #[command(after_long_help = "Examples:\n  higuma token rotate-key")]
     RotateKey {
         #[command(flatten)]
         kind: TokenKindFlags,
@@ -181,8 +187,8 @@ pub(crate) enum TokenCommand {
         connection: Connection,
     },
     /// Delete an old signing key and invalidate its tokens
-    #[command(after_help = "\
-Example:
+    #[command(after_long_help = "\
+Examples:
   higuma token delete-key 1
 
 You cannot delete the active key or the key that signed your own token. Rotate the key and

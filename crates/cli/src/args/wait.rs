@@ -26,15 +26,15 @@ pub(crate) struct WaitFlags {
     #[arg(long, value_name = "zones|proxies", value_enum, num_args = 0..=1, require_equals = true,
         default_missing_value = "proxies", hide_possible_values = true)]
     pub(crate) wait: Option<WaitTarget>,
-    /// Timeout for --wait (500ms, 10s, 1m)
+    /// Timeout for --wait (90s, 5m, 1h)
     ///
     /// On timeout, the exit code is 5 if a proxy or zone is lagging, or 6 if one is not responding.
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(crate) timeout: Duration,
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma wait   # wait for all changes so far
   higuma wait --version 120 --for zones
@@ -50,9 +50,10 @@ pub(crate) struct WaitArgs {
     /// Components to wait for
     #[arg(long = "for", value_enum, default_value = "proxies")]
     pub(crate) target: WaitTarget,
-    /// Maximum time to wait (500ms, 10s, 1m)
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
+    /// Maximum time to wait (90s, 5m, 1h)
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(crate) timeout: Duration,
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub(crate) output: Format,
     #[command(flatten)]

@@ -8,7 +8,7 @@ use super::{Connection, WaitFlags, duration};
 use crate::output::Format;
 
 #[derive(Debug, Subcommand)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma zone adopt east --server 127.0.0.1:5681 --dry-run
   higuma zone drain west --wait
@@ -32,7 +32,7 @@ pub(crate) enum ZoneCommand {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma zone drain west --wait
   higuma zone drain west --wait --timeout 2m
@@ -48,18 +48,18 @@ pub(crate) struct DrainArgs {
     /// Wait until other zones stop routing to this zone
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Timeout for --wait (500ms, 10s, 1m)
+    /// Timeout for --wait (90s, 5m, 1h)
     ///
     /// On timeout, the exit code is 5 if a proxy or zone is lagging, or 6 if one is not responding.
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Example:
+#[command(after_long_help = "\
+Examples:
   higuma zone undrain west")]
 pub(crate) struct UndrainArgs {
     /// Zone name
@@ -71,7 +71,7 @@ pub(crate) struct UndrainArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma zone revoke west
   higuma zone revoke west --certificate west.pem   # not issued by `higuma generate cluster-tls`
@@ -98,8 +98,8 @@ pub(crate) struct RevokeZoneArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Example:
+#[command(after_long_help = "\
+Examples:
   higuma zone rotate-cas west
 
 The zone's proxies receive new certificates. The old ones remain valid until they expire, so no
@@ -114,7 +114,7 @@ pub(crate) struct RotateCasArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma zone replace west
   higuma zone replace west --yes   # non-interactive
@@ -134,7 +134,7 @@ pub(crate) struct ReplaceZoneArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma zone adopt east --server 127.0.0.1:5681
   higuma zone adopt east --server 127.0.0.1:5681 --dry-run -o json
@@ -157,6 +157,7 @@ pub(crate) struct AdoptArgs {
     /// Preview the changes without applying them
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub(crate) output: Format,
     #[command(flatten)]

@@ -61,11 +61,12 @@ pub(crate) enum CallError {
     #[error("{0}")]
     Rejected(Rejection),
     #[error(
-        "{request}: control plane unavailable; nothing was changed:{}\n{}",
+        "{request}: control plane unavailable{}:{}\n{}",
+        if *is_write { "; nothing was changed" } else { "" },
         format_attempts(attempts),
         hint(attempts)
     )]
-    Unavailable { request: String, attempts: Vec<Attempt> },
+    Unavailable { request: String, is_write: bool, attempts: Vec<Attempt> },
     #[error(
         "{request}: outcome unknown:{}\nCheck the result with `higuma get`, or run the \
          command again; it is safe to retry.",
@@ -189,6 +190,15 @@ impl Request {
         url
     }
 
+    pub(super) fn is_write(&self) -> bool {
+        self.method != Method::GET
+    }
+
+    /// Returns the error for attempts that all failed without effect.
+    pub(super) fn unavailable(&self, attempts: Vec<Attempt>) -> CallError {
+        CallError::Unavailable { request: self.summary(), is_write: self.is_write(), attempts }
+    }
+
     /// Returns the method and path, for use in messages.
     pub(crate) fn summary(&self) -> String {
         format!("{} /{}", self.method, self.path.join("/"))
@@ -263,7 +273,7 @@ mod tests {
         let message = |server: &str| {
             let attempts =
                 vec![Attempt { server: server.to_owned(), reason: "refused".to_owned() }];
-            CallError::Unavailable { request: "GET /meshes".to_owned(), attempts }.to_string()
+            Request::get(&["meshes"]).unavailable(attempts).to_string()
         };
         for (server, https) in
             [("10.0.0.1:5681", "https://10.0.0.1,"), ("[fd00::1]:5681", "https://[fd00::1],")]

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, ETAG, RETRY_AFTER};
-use reqwest::{Method, Response, StatusCode, Url};
+use reqwest::{Response, StatusCode, Url};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -54,7 +54,7 @@ enum Outcome {
     Failed(String),
     /// The server is temporarily unavailable. The request had no effect.
     Busy(String, Option<Duration>),
-    /// The request may have taken effect.
+    /// The server may have processed the request. This matters only for writes.
     Unknown(String),
 }
 
@@ -104,6 +104,7 @@ impl Client {
                         return Err(CallError::Rejected(rejection));
                     }
                     Outcome::Failed(reason) => reason,
+                    Outcome::Unknown(reason) if !request.is_write() => reason,
                     Outcome::Busy(reason, delay) => {
                         retry_after = retry_after.max(Some(delay.unwrap_or(RETRY_DELAY)));
                         reason
@@ -126,10 +127,9 @@ impl Client {
             let delay = retry_after.unwrap_or(RETRY_TIMEOUT).min(Duration::from_secs(1));
             let retry_timeout = RETRY_TIMEOUT.min(self.timeout);
             if retry_after.is_none() || started.elapsed() + delay > retry_timeout {
-                let request = request.summary();
                 return Err(match unknown {
-                    true => CallError::OutcomeUnknown { request, attempts },
-                    false => CallError::Unavailable { request, attempts },
+                    true => CallError::OutcomeUnknown { request: request.summary(), attempts },
+                    false => request.unavailable(attempts),
                 });
             }
             tokio::time::sleep(delay).await;
@@ -211,37 +211,39 @@ impl Client {
             };
             attempts.push(Attempt { server: address::display(url), reason });
         }
-        Err(CallError::Unavailable { request: request.summary(), attempts })
+        Err(request.unavailable(attempts))
     }
 
     async fn attempt(&self, server: &Url, request: &Request, timeout: Duration) -> Outcome {
         let builder = self.build_request(server, request);
-        let is_write = request.method != Method::GET;
-        let interrupted = |reason: String| {
-            if is_write { Outcome::Unknown(reason) } else { Outcome::Failed(reason) }
-        };
         let response = match builder.timeout(timeout).send().await {
             Ok(response) => response,
             Err(error) if error.is_connect() => {
                 return Outcome::Failed(describe_connect_error(&error));
             }
             Err(error) if error.is_timeout() => {
-                return interrupted(format!("no response within {timeout:.1?}"));
+                return Outcome::Unknown(format!("no response within {timeout:.1?}"));
             }
             Err(error) => {
                 let reason = call::reason(&error);
                 return match trust::hint(&reason) {
                     Some(_) => Outcome::Failed(describe_connect_error(&error)),
-                    None => interrupted(reason),
+                    None => Outcome::Unknown(reason),
                 };
             }
         };
         let head = ResponseHead::from_response(&response);
         let body = match read_body(response).await {
             Ok(body) => body,
-            Err(reason) => return interrupted(reason),
+            Err(reason) => return Outcome::Unknown(reason),
         };
-        head.outcome(server, body)
+        let is_timeout = head.status == StatusCode::GATEWAY_TIMEOUT;
+        match head.outcome(server, body) {
+            Outcome::Unknown(reason) if is_timeout && !request.is_write() => {
+                Outcome::Busy(reason, None)
+            }
+            outcome => outcome,
+        }
     }
 }
 
@@ -282,7 +284,7 @@ impl ResponseHead {
         if self.status.is_success() {
             let plain = || self.is_text.then(|| Value::from(&*text));
             let Some(body) = json.or_else(plain) else {
-                return Outcome::Failed(
+                return Outcome::Unknown(
                     "response is not JSON; check that the server is a control plane".to_owned(),
                 );
             };

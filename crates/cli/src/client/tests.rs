@@ -4,6 +4,7 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 
 use higuma_model::{Key, Kind};
+use reqwest::Method;
 use serde_json::json;
 
 use super::*;
@@ -129,7 +130,7 @@ async fn rejection_is_not_retried() {
 
 #[tokio::test]
 async fn interrupted_write_is_retried_and_flagged() {
-    for failure in [Action::Hangup, UNKNOWN] {
+    for failure in [Action::Hangup, UNKNOWN, Action::Respond("200 OK", "<html>")] {
         let (first, second) = (FakeServer::serve(vec![failure]), FakeServer::serve(vec![OK]));
         let response = client(&[first.addr, second.addr]).send(&put()).await.unwrap();
         assert!(response.retried);
@@ -194,6 +195,7 @@ async fn detects_server_that_is_not_control_plane() {
     let error = client(&[page.addr]).send(&put()).await.unwrap_err().to_string();
     assert_eq!(error, "server returned 404 Not Found: <html>nginx</html>");
     let page = FakeServer::serve(vec![Action::Respond("200 OK", "<html>")]);
-    let error = client(&[page.addr]).send(&put()).await.unwrap_err().to_string();
+    let error = client(&[page.addr]).send(&Request::get(&[])).await.unwrap_err().to_string();
     assert!(error.contains("response is not JSON"), "{error}");
+    assert!(error.starts_with("GET /: control plane unavailable:"), "{error}");
 }

@@ -1,8 +1,11 @@
 //! Formatting of changes as tables and text diffs.
 
+use std::time::Duration;
+
 use higuma_model::spec::Mesh;
 use serde::Deserialize as _;
 use serde_json::Value;
+use similar::{ChangeTag, TextDiff};
 
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -10,8 +13,8 @@ use crate::output::{self, Format};
 pub(super) const HEADER: [&str; 7] =
     ["VERSION", "TIME", "USER", "FROM", "OPERATION", "RESOURCE", "REASON"];
 
-/// Maximum document length for a line diff. Longer documents are shown as fully replaced.
-const MAX_LINES: usize = 3_000;
+/// Time to search for a minimal diff before settling for a longer one.
+const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns one row for each resource changed in a version.
 pub(super) fn rows(change: &Value) -> Vec<Vec<String>> {
@@ -99,62 +102,17 @@ pub(super) fn without_timestamps(value: &Value) -> Value {
 fn diff_lines(before: &str, after: &str) -> Vec<String> {
     const CONTEXT_LINES: usize = 3;
     let (old, new): (Vec<&str>, Vec<&str>) = (before.lines().collect(), after.lines().collect());
-    let prefixed = |sign: char, lines: &[&str]| -> Vec<String> {
-        lines.iter().map(|line| format!("{sign} {line}")).collect()
+    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_slices(&old, &new);
+    let lines: Vec<_> = diff.iter_all_changes().collect();
+    let format = |index: usize| {
+        let end = lines.len().min(index + CONTEXT_LINES + 1);
+        let nearby = &lines[index.saturating_sub(CONTEXT_LINES)..end];
+        let is_shown = nearby.iter().any(|line| line.tag() != ChangeTag::Equal);
+        is_shown.then(|| format!("{} {}", lines[index].tag(), lines[index].value()))
     };
-    if old.len().max(new.len()) > MAX_LINES {
-        return [prefixed('-', &old), prefixed('+', &new)].concat();
-    }
-    let merged = merge_by_lcs(&old, &new);
-    let changed: Vec<usize> = (0..merged.len()).filter(|index| merged[*index].0 != ' ').collect();
-    let mut output = Vec::new();
-    let mut gap = false;
-    for (index, (sign, line)) in merged.iter().enumerate() {
-        let after = changed.partition_point(|changed| *changed < index);
-        let near = |change: Option<&usize>| {
-            change.is_some_and(|changed| changed.abs_diff(index) <= CONTEXT_LINES)
-        };
-        if near(changed.get(after)) || near(after.checked_sub(1).and_then(|b| changed.get(b))) {
-            output.push(format!("{sign} {line}"));
-            gap = false;
-        } else if !gap {
-            output.push("  …".to_owned());
-            gap = true;
-        }
-    }
-    output
-}
-
-/// Merges both texts along their longest common subsequence.
-fn merge_by_lcs<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<(char, &'a str)> {
-    let width = new.len() + 1;
-    let mut longest = vec![0_u16; (old.len() + 1) * width];
-    for i in (0..old.len()).rev() {
-        for j in (0..new.len()).rev() {
-            longest[i * width + j] = if old[i] == new[j] {
-                longest[(i + 1) * width + j + 1] + 1
-            } else {
-                longest[(i + 1) * width + j].max(longest[i * width + j + 1])
-            };
-        }
-    }
-    let (mut i, mut j) = (0, 0);
-    let mut merged = Vec::with_capacity(old.len() + new.len());
-    while i < old.len() || j < new.len() {
-        if i < old.len() && j < new.len() && old[i] == new[j] {
-            merged.push((' ', old[i]));
-            (i, j) = (i + 1, j + 1);
-        } else if j == new.len()
-            || (i < old.len() && longest[(i + 1) * width + j] >= longest[i * width + j + 1])
-        {
-            merged.push(('-', old[i]));
-            i += 1;
-        } else {
-            merged.push(('+', new[j]));
-            j += 1;
-        }
-    }
-    merged
+    let mut output: Vec<_> = (0..lines.len()).map(format).collect();
+    output.dedup_by(|a, b| a.is_none() && b.is_none());
+    output.into_iter().map(|line| line.unwrap_or_else(|| "  …".to_owned())).collect()
 }
 
 #[cfg(test)]

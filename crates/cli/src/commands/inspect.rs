@@ -23,6 +23,11 @@ pub(crate) async fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     if args.verify {
         return verify(&session.client, args).await;
     }
+    if args.name.is_some() && args.target == InspectTarget::Cluster {
+        return Err(Failure::usage(
+            "`inspect cluster` takes no NAME; select a cluster with --server or --context",
+        ));
+    }
     let notices = credentials::fetch(&session.client, args.scope.mesh.as_deref()).await;
     credentials::warnings(&notices).for_each(output::note);
     if args.target == InspectTarget::Cluster {

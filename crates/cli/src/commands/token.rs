@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::Path;
+use std::time::Duration;
 
 use higuma_model::Timestamp;
 use higuma_model::spec::SERVICE_TAG;
@@ -27,7 +28,7 @@ const MAX_KEY_BYTES: u64 = 64 << 10;
 const KEYS: &str = "signing-keys";
 
 pub(crate) async fn generate_user_token(args: &UserTokenArgs) -> Result<(), Failure> {
-    let body = json!({"name": args.name, "groups": args.group, "validFor": args.valid_for});
+    let body = json!({"name": args.name, "groups": args.group, "validFor": format!("{}s", args.valid_for.as_secs())});
     generate(&args.connection, "user", body).await
 }
 
@@ -42,7 +43,7 @@ pub(crate) async fn generate_dataplane_token(args: &DataplaneTokenArgs) -> Resul
         "name": name.unwrap_or_default(),
         "tags": tags,
         "workload": workload.unwrap_or_default(),
-        "validFor": args.valid_for,
+        "validFor": format!("{}s", args.valid_for.as_secs()),
     });
     if args.strict_tags {
         // Sent only when set, because older control planes reject the field.
@@ -66,7 +67,7 @@ pub(crate) async fn generate_dataplane_token(args: &DataplaneTokenArgs) -> Resul
         strict_tags: args.strict_tags,
         kind: String::new(),
         workload: workload.unwrap_or_default().to_owned(),
-        validity: validity(&args.valid_for)?,
+        validity: validity(args.valid_for)?,
     };
     sign_offline(&claims, &args.offline)
 }
@@ -75,10 +76,10 @@ pub(crate) async fn generate_zone_token(args: &ZoneTokenArgs) -> Result<(), Fail
     let scope = vec![INGRESS_SCOPE.to_owned()];
     if args.offline.signing_key.is_some() {
         let claims =
-            ZoneClaims { zone: args.zone.clone(), scope, validity: validity(&args.valid_for)? };
+            ZoneClaims { zone: args.zone.clone(), scope, validity: validity(args.valid_for)? };
         return sign_offline(&claims, &args.offline);
     }
-    let body = json!({"zone": args.zone, "scope": scope, "validFor": args.valid_for});
+    let body = json!({"zone": args.zone, "scope": scope, "validFor": format!("{}s", args.valid_for.as_secs())});
     generate(&args.connection, "zone", body).await
 }
 
@@ -94,12 +95,8 @@ fn sign_offline(claims: &impl Claims, key: &OfflineKey) -> Result<(), Failure> {
 }
 
 /// Returns the validity of a token that is signed offline.
-pub(crate) fn validity(valid_for: &str) -> Result<Validity, Failure> {
-    let seconds = higuma_tokens::parse_lifetime(valid_for).ok_or_else(|| {
-        Failure::usage(
-            "invalid --valid-for: expected a duration from 1s to 87600h, such as 24h or 30d",
-        )
-    })?;
+pub(crate) fn validity(valid_for: Duration) -> Result<Validity, Failure> {
+    let seconds = valid_for.as_secs().cast_signed();
     let now = OffsetDateTime::now_utc().unix_timestamp() * 1000;
     Validity::new(Timestamp(now), seconds).map_err(|error| Failure::error(error.to_string()))
 }

@@ -67,6 +67,7 @@ fn add_flag(command: Command, path: &[&str], example: &str) -> Command {
                 .env(ENV_VAR)
                 .value_name("FILE")
                 .value_parser(clap::value_parser!(PathBuf))
+                .help_heading(None)
                 .help("YAML file of flag values; flags and env vars override it");
             command.arg(flag).after_long_help(format!(
                 "{help}\n\nExample --config file (keys are long flag names; use a list for \

@@ -125,7 +125,7 @@ impl StateDir {
                 strict_tags: false,
                 kind: String::new(),
                 workload: String::new(),
-                validity: validity("3650d")?,
+                validity: validity(Duration::from_hours(3650 * 24))?,
             };
             let key = self.read("signing-key.pem")?;
             self.write(&name, &higuma_tokens::sign(&claims, NAME, key.as_bytes())?)?;

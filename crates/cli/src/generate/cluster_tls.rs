@@ -23,7 +23,7 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 const MAX_ADDRESSES: usize = 100;
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   # Create a CA and certificates for three nodes and a zone
   higuma generate cluster-tls --cluster-name prod --out pki \\
@@ -39,7 +39,8 @@ Writes node-N.pem and node-N-key.pem for each node, zone-ZONE.pem and zone-ZONE-
 zone, and ca.pem and ca-key.pem if the directory has no CA. Keys have mode 0600. Node certificates
 contain the URI higuma://cluster/NAME/node/N, which `global run --cluster-name NAME` requires of
 Raft peers. Existing certificates are replaced only with --renew. The CA is never replaced: to
-rotate it, create one in a new directory and trust both temporarily (see docs/operating.md).")]
+rotate it, create one in a new directory and trust both temporarily.
+See docs/operations/certificates.md.")]
 pub(super) struct ClusterTlsArgs {
     /// Cluster name, as passed to `global run --cluster-name`
     #[arg(long, value_name = "NAME")]

@@ -15,8 +15,8 @@ use crate::failure::Failure;
 use crate::output::print;
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Example:
+#[command(after_long_help = "\
+Examples:
   higuma generate dataplane-tls --out pki --mesh shop --name web-1 --tag kuma.io/service=web
   higuma dp run --dataplane-file web.yaml --cp east.internal:5678 --tls-ca ca.pem \\
     --tls-cert web-1.shop.pem --tls-key web-1.shop-key.pem

@@ -14,7 +14,7 @@ use crate::output::print;
 const MAX_FILE_BYTES: u64 = 64 << 10;
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
   higuma generate secrets-key --out secrets.keys   # for --secrets-key-file on each node
   higuma generate secrets-key                      # print a key, e.g. for a secret manager

@@ -10,8 +10,8 @@ use crate::failure::Failure;
 use crate::output::print;
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Example:
+#[command(after_long_help = "\
+Examples:
   higuma generate signing-key --out tokens
   higuma remote run --token-key ci=tokens/public-key.pem …
   higuma generate dataplane-token --name web-1 --valid-for 30d \\

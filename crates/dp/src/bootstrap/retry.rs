@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use higuma_model::Backoff;
 use tokio::time::Instant;
 
 /// A restarting control plane is back within a second.
@@ -13,40 +14,19 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between repeated log lines for the same reason.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Exponential backoff with jitter.
-#[derive(Debug, Default)]
-pub(crate) struct Backoff {
-    failures: u32,
+/// Returns the backoff to use while all replicas fail.
+pub(crate) fn failure_backoff() -> Backoff {
+    jittered(INITIAL_BACKOFF, MAX_BACKOFF)
 }
 
-impl Backoff {
-    /// Returns the delay after all replicas failed. It doubles from 200 ms to 5 s, minus up to 50%
-    /// jitter so that proxies do not retry in lockstep.
-    pub(crate) fn after_failure(&mut self) -> Duration {
-        let doubled = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(16));
-        self.failures = self.failures.saturating_add(1);
-        with_jitter(doubled.min(MAX_BACKOFF), random_byte())
-    }
-
-    /// Returns the delay after a temporary rejection, and resets the backoff.
-    pub(crate) fn after_rejection(&mut self) -> Duration {
-        self.failures = 0;
-        with_jitter(POLL_INTERVAL, random_byte())
-    }
+/// Returns the delay after a temporary rejection.
+pub(crate) fn rejection_delay() -> Duration {
+    jittered(POLL_INTERVAL, POLL_INTERVAL).next_delay()
 }
 
-/// Shortens `delay`: a `jitter` of 0 keeps it, and 255 halves it.
-fn with_jitter(delay: Duration, jitter: u8) -> Duration {
-    delay.mul_f64(1.0 - f64::from(jitter) / 510.0)
-}
-
-fn random_byte() -> u8 {
-    let mut byte = [0];
-    // Jitter only spreads load, so it is safe to omit.
-    match getrandom::fill(&mut byte) {
-        Ok(()) => byte[0],
-        Err(_) => 0,
-    }
+fn jittered(initial: Duration, max: Duration) -> Backoff {
+    // Jitter only spreads load, so a fixed seed is a safe fallback.
+    Backoff::with_jitter(initial, max, getrandom::u64().unwrap_or_default())
 }
 
 /// Suppresses repeated log lines for the same reason.
@@ -71,19 +51,6 @@ impl LogRateLimiter {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn backoff_is_bounded_and_jittered() {
-        assert_eq!(with_jitter(MAX_BACKOFF, 0), MAX_BACKOFF);
-        assert_eq!(with_jitter(MAX_BACKOFF, 255), MAX_BACKOFF / 2);
-        let mut backoff = Backoff::default();
-        let delays: Vec<_> = (0..40).map(|_| backoff.after_failure()).collect();
-        assert!(delays[0] <= INITIAL_BACKOFF, "{delays:?}");
-        assert!(delays[39] >= MAX_BACKOFF / 2 && delays[39] <= MAX_BACKOFF, "{delays:?}");
-        assert!(delays[8..].iter().any(|delay| *delay != delays[39]), "{delays:?}");
-        backoff.after_rejection();
-        assert!(backoff.after_failure() <= INITIAL_BACKOFF);
-    }
 
     #[test]
     fn rate_limits_repeated_reasons() {

@@ -38,7 +38,7 @@ pub(super) fn describe(line: &str) -> Option<String> {
     if call.details.contains("rbac_access_denied") {
         let (peer, listener) = (service(call.peer)?, call.listener);
         return Some(format!(
-            "a call by {peer} to {listener} was denied: no TrafficPermission allows it"
+            "a call by {peer} to {listener} was denied: no MeshTrafficPermission or TrafficPermission allows it"
         ));
     }
     let reason = call.reason()?;
@@ -161,7 +161,7 @@ mod tests {
             (
                 "in",
                 ["-", "403", denied, app, "-", "-", WEB, "10.1.0.3:80"],
-                "a call by web of mesh default to 10.1.0.3:80 was denied: no TrafficPermission allows it",
+                "a call by web of mesh default to 10.1.0.3:80 was denied: no MeshTrafficPermission or TrafficPermission allows it",
             ),
             (
                 "in",

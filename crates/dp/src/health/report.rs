@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Statuses;
 use crate::ControlPlane;
-use crate::bootstrap::{Backoff, LogRateLimiter};
+use crate::bootstrap::{LogRateLimiter, failure_backoff};
 
 /// Interval for resending an unchanged report. Until then, a restarted replica uses its stored
 /// state.
@@ -47,7 +47,7 @@ pub(super) async fn report_loop(
     [mesh, name, instance]: &[String; 3],
     mut statuses: watch::Receiver<Statuses>,
 ) -> Infallible {
-    let (mut backoff, mut log_limiter) = (Backoff::default(), LogRateLimiter::default());
+    let (mut backoff, mut log_limiter) = (failure_backoff(), LogRateLimiter::default());
     // An empty report would mark every inbound as healthy.
     drop(statuses.wait_for(|all| all.iter().any(Option::is_some)).await);
     loop {
@@ -56,7 +56,7 @@ pub(super) async fn report_loop(
         let report = Report { mesh, name, instance, inbounds: &inbounds };
         let delay = match control_plane.post(&address, "/health", &report).await {
             Ok(response) if response.status == StatusCode::OK => {
-                (backoff, log_limiter) = (Backoff::default(), LogRateLimiter::default());
+                (backoff, log_limiter) = (failure_backoff(), LogRateLimiter::default());
                 REPORT_INTERVAL
             }
             failed => {
@@ -69,7 +69,7 @@ pub(super) async fn report_loop(
                         "failed to report application health; retrying"
                     );
                 }
-                backoff.after_failure()
+                backoff.next_delay()
             }
         };
         // The sender outlives this task.

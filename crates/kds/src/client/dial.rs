@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use higuma_model::Backoff;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -151,24 +152,8 @@ fn endpoint(address: &str, tls: bool) -> Result<Endpoint, String> {
         .keep_alive_while_idle(true))
 }
 
-/// Exponential backoff with jitter.
-#[derive(Debug, Default)]
-pub(super) struct Backoff {
-    attempts: u32,
-}
-
-impl Backoff {
-    pub(super) fn next(&mut self) -> Duration {
-        let delay = backoff_delay(self.attempts, random());
-        self.attempts = self.attempts.saturating_add(1);
-        delay
-    }
-}
-
-/// Returns 50% to 100% of the exponential delay, so that zones do not reconnect in lockstep.
-fn backoff_delay(attempts: u32, random: u32) -> Duration {
-    let ceiling = INITIAL_BACKOFF.saturating_mul(1 << attempts.min(16)).min(MAX_BACKOFF);
-    ceiling.mul_f64(0.5 + 0.5 * f64::from(random) / f64::from(u32::MAX))
+pub(super) fn reconnect_backoff() -> Backoff {
+    Backoff::with_jitter(INITIAL_BACKOFF, MAX_BACKOFF, random().into())
 }
 
 /// Falls back to 0 if the RNG fails. Losing jitter only affects performance.
@@ -179,14 +164,6 @@ fn random() -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn backoff_doubles_within_bounds() {
-        assert_eq!(backoff_delay(0, 0), INITIAL_BACKOFF / 2);
-        assert_eq!(backoff_delay(0, u32::MAX), INITIAL_BACKOFF);
-        assert_eq!(backoff_delay(2, u32::MAX), INITIAL_BACKOFF * 4);
-        assert_eq!(backoff_delay(u32::MAX, u32::MAX), MAX_BACKOFF);
-    }
 
     #[test]
     fn scheme_must_match_tls_config() {

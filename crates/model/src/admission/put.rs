@@ -179,8 +179,8 @@ fn reject_mtls_removal(stored: Option<&Arc<Resource>>) -> Result<(), Rejection> 
         return Ok(());
     }
     let reason = "this would turn off the mesh's mTLS, so traffic would be unencrypted and \
-         permissions would not be enforced. To confirm, pass --disable-mtls (REST: \
-         ?disable-mtls=true)";
+         permissions would not be enforced. To confirm, use `higuma apply` or `higuma rollback` \
+         with --disable-mtls (REST: ?disable-mtls=true)";
     Err(Rejection::invalid("mtls", reason))
 }
 

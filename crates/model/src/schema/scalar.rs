@@ -1,4 +1,7 @@
 //! Parsing and canonicalization of proto3 JSON scalars.
+//!
+//! `prost-reflect` is not a substitute: it accepts `"+1"`, `"NaN"` and inexact integers, and it
+//! pads fractional timestamps, which would change stored specs.
 
 use serde_json::Value;
 use time::OffsetDateTime;
@@ -117,29 +120,14 @@ pub(super) fn enumeration(names: &[&str], value: &Value) -> Result<Value, String
 
 /// Parses seconds with up to nine decimals and an `s` suffix. Emits 0, 3, 6 or 9 decimals.
 pub(super) fn duration(value: &Value) -> Result<Value, String> {
-    let parse = || {
-        let text = value.as_str()?.strip_suffix('s')?;
-        let (sign, text) = text.strip_prefix('-').map_or(("", text), |text| ("-", text));
-        let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
-        let digits = |part: &str| part.bytes().all(|c| c.is_ascii_digit());
-        let secs: u64 = seconds.parse().ok().filter(|_| digits(seconds))?;
-        // `google.protobuf.Duration` is limited to 10,000 years.
-        if secs > 315_576_000_000 || fraction.len() > 9 || !digits(fraction) {
-            return None;
-        }
-        let fraction = fraction.trim_end_matches('0');
-        let width = fraction.len().div_ceil(3) * 3;
-        let sign = if secs == 0 && width == 0 { "" } else { sign };
-        let point = if width == 0 { "" } else { "." };
-        Some(format!("{sign}{secs}{point}{fraction:0<width$}s"))
-    };
+    let parsed = value.as_str().and_then(crate::duration::parse_proto);
     let reason = || {
         format!(
             "must be a duration in seconds such as \"10s\" or \"0.250s\", not {}",
             display_value(value)
         )
     };
-    parse().map(Value::from).ok_or_else(reason)
+    parsed.map(|duration| duration.to_string().into()).ok_or_else(reason)
 }
 
 /// Parses an RFC 3339 time and normalizes it to UTC.
@@ -148,6 +136,6 @@ pub(super) fn timestamp(value: &Value) -> Result<Value, String> {
         || format!("must be a time such as \"2026-01-31T12:00:00Z\", not {}", display_value(value));
     let text = value.as_str().ok_or_else(reason)?;
     let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|_| reason())?;
-    let time = time.to_offset(time::UtcOffset::UTC);
+    let time = time.checked_to_offset(time::UtcOffset::UTC).ok_or_else(reason)?;
     Ok(Value::from(time.format(&Rfc3339).map_err(|_| reason())?))
 }

@@ -322,6 +322,11 @@ fn enforces_size_and_depth_limits() {
 }
 
 #[test]
+fn rejects_timestamp_beyond_year_9999() {
+    assert!(scalar::timestamp(&json!("9999-12-31T23:59:59-01:00")).is_err());
+}
+
+#[test]
 fn canonicalizes_durations() {
     for (text, canonical) in [
         ("10s", Some("10s")),

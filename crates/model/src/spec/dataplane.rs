@@ -136,8 +136,7 @@ impl ServiceProbe {
 
 /// Parses a canonical duration such as `1.500s`. A negative one becomes 0, which fails validation.
 fn parse_duration(text: &str) -> Option<Duration> {
-    let seconds = text.strip_suffix('s')?.parse().ok()?;
-    Some(Duration::try_from_secs_f64(seconds).unwrap_or_default())
+    Some(crate::duration::parse_proto(text)?.try_into().unwrap_or_default())
 }
 
 impl Inbound {

@@ -169,20 +169,7 @@ fn parse_lifetime(text: &str, default: Duration) -> Option<Duration> {
     if text.is_empty() || text == "0" {
         return Some(default);
     }
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let unit_ms: u64 = match unit {
-        "y" => 365 * 24 * 3_600_000,
-        "w" => 7 * 24 * 3_600_000,
-        "d" => 24 * 3_600_000,
-        "h" => 3_600_000,
-        "m" => 60_000,
-        "s" => 1000,
-        "ms" => 1,
-        _ => return None,
-    };
-    let number: u64 = number.parse().ok()?;
-    Some(Duration::from_millis(number.saturating_mul(unit_ms)))
+    crate::duration::parse_expiration(text)
 }
 
 fn is_zero(number: &u32) -> bool {

@@ -270,11 +270,7 @@ fn normalize_id(id: &str) -> String {
 
 /// Returns whether `text` is a UUID, the form of token IDs in Higuma and Kuma.
 fn is_uuid(text: &str) -> bool {
-    text.len() == 36
-        && text.bytes().enumerate().all(|(index, c)| match index {
-            8 | 13 | 18 | 23 => c == b'-',
-            _ => matches!(c, b'0'..=b'9' | b'a'..=b'f'),
-        })
+    uuid::Uuid::try_parse(text).is_ok_and(|id| id.to_string() == text)
 }
 
 /// Returns whether `text` is a serial number from `higuma generate dataplane-tls`: 20 bytes without
