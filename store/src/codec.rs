@@ -185,7 +185,7 @@ impl From<&Transaction> for proto::Transaction {
             id: Some((&transaction.id).into()),
             at_ms: transaction.at.0,
             writer: Some((&transaction.writer).into()),
-            demands: transaction.preconditions.iter().map(Into::into).collect(),
+            preconditions: transaction.preconditions.iter().map(Into::into).collect(),
             checks: transaction.checks.iter().map(Into::into).collect(),
             operations: transaction.operations.iter().map(Into::into).collect(),
             idempotency: transaction.options.idempotency.as_ref().map(Into::into),
@@ -202,7 +202,7 @@ impl TryFrom<proto::Transaction> for Transaction {
             id: request_id(wire.id)?,
             at: Timestamp(wire.at_ms),
             writer: wire.writer.ok_or(DecodeError::Unknown("writer"))?.into(),
-            preconditions: decode_all(wire.demands)?,
+            preconditions: decode_all(wire.preconditions)?,
             checks: decode_all(wire.checks)?,
             operations: decode_all(wire.operations)?,
             options: WriteOptions {
@@ -345,30 +345,36 @@ impl TryFrom<proto::Operation> for Operation {
 
 impl From<&Outcome> for proto::Outcome {
     fn from(outcome: &Outcome) -> Self {
-        use proto::outcome::refused::Why;
-        use proto::outcome::{Demand, Foreign, Full, Kind as Wire, OtherStore, Refused};
-        let rejected = |reason| Wire::Refused(Refused { why: Some(reason) });
+        use proto::outcome::rejected::Reason;
+        use proto::outcome::{Foreign, Full, Kind as Wire, OtherStore, Precondition, Rejected};
+        let rejected = |reason| Wire::Rejected(Rejected { reason: Some(reason) });
         let kind = match outcome {
             Outcome::Applied { version } => Wire::Done(*version),
             Outcome::Rejected(ApplyRejection::Precondition { key, current }) => {
-                rejected(Why::Demand(Demand { key: Some(key.into()), have: *current }))
+                rejected(Reason::Precondition(Precondition {
+                    key: Some(key.into()),
+                    current: *current,
+                }))
             }
             Outcome::Rejected(ApplyRejection::Stale { detail }) => {
-                rejected(Why::Stale(detail.clone()))
+                rejected(Reason::Stale(detail.clone()))
             }
             Outcome::Rejected(ApplyRejection::NotOwner { key, owner }) => {
-                rejected(Why::Foreign(Foreign { key: Some(key.into()), owner: Some(owner.into()) }))
+                rejected(Reason::Foreign(Foreign {
+                    key: Some(key.into()),
+                    owner: Some(owner.into()),
+                }))
             }
             Outcome::Rejected(ApplyRejection::StoreMismatch { sender, bound }) => {
-                rejected(Why::OtherStore(OtherStore {
+                rejected(Reason::OtherStore(OtherStore {
                     sent: cluster_bytes(*sender),
                     bound: cluster_bytes(*bound),
                 }))
             }
-            Outcome::Rejected(ApplyRejection::Expired) => rejected(Why::Expired(true)),
-            Outcome::Rejected(ApplyRejection::KeyReused) => rejected(Why::KeyReused(true)),
+            Outcome::Rejected(ApplyRejection::Expired) => rejected(Reason::Expired(true)),
+            Outcome::Rejected(ApplyRejection::KeyReused) => rejected(Reason::KeyReused(true)),
             Outcome::Rejected(ApplyRejection::QuotaExceeded { bytes, quota }) => {
-                rejected(Why::Full(Full { bytes: *bytes, quota: *quota }))
+                rejected(Reason::Full(Full { bytes: *bytes, quota: *quota }))
             }
         };
         Self { kind: Some(kind) }
@@ -380,28 +386,28 @@ impl TryFrom<proto::Outcome> for Outcome {
 
     fn try_from(wire: proto::Outcome) -> Result<Self, DecodeError> {
         use proto::outcome::Kind as Wire;
-        use proto::outcome::refused::Why;
+        use proto::outcome::rejected::Reason;
         let rejected = match wire.kind.ok_or(DecodeError::Unknown("outcome"))? {
             Wire::Done(version) => return Ok(Self::Applied { version }),
-            Wire::Refused(rejected) => rejected.why.ok_or(DecodeError::Unknown("refusal"))?,
+            Wire::Rejected(rejected) => rejected.reason.ok_or(DecodeError::Unknown("rejection"))?,
         };
         Ok(Self::Rejected(match rejected {
-            Why::Demand(demand) => ApplyRejection::Precondition {
-                key: required_key(demand.key)?,
-                current: demand.have,
+            Reason::Precondition(precondition) => ApplyRejection::Precondition {
+                key: required_key(precondition.key)?,
+                current: precondition.current,
             },
-            Why::Stale(detail) => ApplyRejection::Stale { detail },
-            Why::Foreign(foreign) => ApplyRejection::NotOwner {
+            Reason::Stale(detail) => ApplyRejection::Stale { detail },
+            Reason::Foreign(foreign) => ApplyRejection::NotOwner {
                 key: required_key(foreign.key)?,
                 owner: foreign.owner.ok_or(DecodeError::Unknown("owner"))?.into(),
             },
-            Why::OtherStore(other) => ApplyRejection::StoreMismatch {
+            Reason::OtherStore(other) => ApplyRejection::StoreMismatch {
                 sender: cluster_id(&other.sent)?,
                 bound: cluster_id(&other.bound)?,
             },
-            Why::Expired(_) => ApplyRejection::Expired,
-            Why::KeyReused(_) => ApplyRejection::KeyReused,
-            Why::Full(full) => {
+            Reason::Expired(_) => ApplyRejection::Expired,
+            Reason::KeyReused(_) => ApplyRejection::KeyReused,
+            Reason::Full(full) => {
                 ApplyRejection::QuotaExceeded { bytes: full.bytes, quota: full.quota }
             }
         }))

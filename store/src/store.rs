@@ -282,7 +282,10 @@ impl Store {
     /// Queries all peers and returns their responses, omitting unreachable or older ones.
     pub async fn query_peers(&self, query: Bytes) -> BTreeMap<NodeId, Bytes> {
         let response = self.raft_node().membership.query_peers(query).await;
-        response.into_iter().filter_map(|(id, response)| Some((id, response.ok()?.known))).collect()
+        response
+            .into_iter()
+            .filter_map(|(id, response)| Some((id, response.ok()?.response)))
+            .collect()
     }
 
     /// Transfers leadership if this node is the leader, then stops the store.

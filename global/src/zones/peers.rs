@@ -91,7 +91,7 @@ impl LocalZones {
 
     /// Returns the state of all local zones to a peer. The query may also start a verification.
     pub(super) fn handle_query(&self, query: &[u8]) -> Bytes {
-        if let Ok(Verify { zone, asked: request_id }) = Verify::decode(query)
+        if let Ok(Verify { zone, request_id }) = Verify::decode(query)
             && request_id > 0
         {
             self.streams.compare(&zone, request_id);

@@ -55,7 +55,7 @@ fn describe(verdicts: &[Verdict]) -> Option<String> {
 
 impl Stream {
     fn start_verification(&mut self, request_id: u64) {
-        if self.verified.as_ref().is_some_and(|last| last.asked == request_id) {
+        if self.verified.as_ref().is_some_and(|last| last.request_id == request_id) {
             return;
         }
         let mut error = String::new();
@@ -65,8 +65,7 @@ impl Stream {
             (None, Some(compare)) => compare.request(),
         }
         let done = !error.is_empty();
-        self.verified =
-            Some(Verified { asked: request_id, done, undone: error, ..Verified::default() });
+        self.verified = Some(Verified { request_id, done, error, ..Verified::default() });
     }
 
     fn finish_verification(&mut self, result: ComparisonResult) {

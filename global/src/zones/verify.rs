@@ -32,14 +32,15 @@ pub(super) async fn verify(
     }
     let conflict =
         |reason: String| ApiError::new(StatusCode::CONFLICT, "Could not verify the zone", reason);
-    let query: Bytes = Verify { zone: zone.clone(), asked: random().max(1) }.encode_to_vec().into();
+    let query: Bytes =
+        Verify { zone: zone.clone(), request_id: random().max(1) }.encode_to_vec().into();
     let deadline = Instant::now() + VERIFY_TIMEOUT;
     loop {
         let verified = query_nodes(&registry, &zone, &query).await;
         let verified = verified
             .ok_or_else(|| conflict("the zone control plane is not connected".to_owned()))?;
-        if !verified.undone.is_empty() {
-            return Err(conflict(verified.undone));
+        if !verified.error.is_empty() {
+            return Err(conflict(verified.error));
         }
         if verified.done {
             let replicas = wait_for_replicas(&registry, &zone, snapshot.version(), deadline).await;

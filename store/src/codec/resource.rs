@@ -11,7 +11,7 @@ use higuma_model::{
 use super::{DecodeError, cluster_bytes, cluster_id, decode_all, required_key};
 use crate::proto;
 
-impl From<&SyncBatch> for proto::Received {
+impl From<&SyncBatch> for proto::SyncBatch {
     fn from(received: &SyncBatch) -> Self {
         Self {
             zone: received.zone.as_ref().map_or_else(String::new, |zone| zone.to_string()),
@@ -23,10 +23,10 @@ impl From<&SyncBatch> for proto::Received {
     }
 }
 
-impl TryFrom<proto::Received> for SyncBatch {
+impl TryFrom<proto::SyncBatch> for SyncBatch {
     type Error = DecodeError;
 
-    fn try_from(wire: proto::Received) -> Result<Self, DecodeError> {
+    fn try_from(wire: proto::SyncBatch) -> Result<Self, DecodeError> {
         Ok(Self {
             zone: Some(wire.zone).filter(|zone| !zone.is_empty()).map(Into::into),
             position: required_position(wire.position)?,
@@ -37,16 +37,16 @@ impl TryFrom<proto::Received> for SyncBatch {
     }
 }
 
-impl From<&Adoption> for proto::Adopted {
+impl From<&Adoption> for proto::Adoption {
     fn from(adopted: &Adoption) -> Self {
         Self { replaces: Some(adopted.replaces.into()), received: Some((&adopted.batch).into()) }
     }
 }
 
-impl TryFrom<proto::Adopted> for Adoption {
+impl TryFrom<proto::Adoption> for Adoption {
     type Error = DecodeError;
 
-    fn try_from(wire: proto::Adopted) -> Result<Self, DecodeError> {
+    fn try_from(wire: proto::Adoption) -> Result<Self, DecodeError> {
         let received = wire.received.ok_or(DecodeError::Unknown("received"))?;
         Ok(Self { replaces: required_position(wire.replaces)?, batch: received.try_into()? })
     }
@@ -167,7 +167,7 @@ fn decode_utf8(bytes: &Bytes) -> Result<Arc<str>, DecodeError> {
 impl From<&Audience> for proto::Audience {
     fn from(audience: &Audience) -> Self {
         use proto::audience::Kind as Wire;
-        let (kind, but) = match audience {
+        let (kind, except) = match audience {
             Audience::AllZones => (Wire::AllZones, None),
             Audience::AllExcept(owner) => (Wire::AllBut, Some(owner.into())),
             Audience::Only(_) => (Wire::Only, None),
@@ -177,7 +177,7 @@ impl From<&Audience> for proto::Audience {
             Audience::Only(zones) => zones.iter().map(ToString::to_string).collect(),
             _ => Vec::new(),
         };
-        Self { kind: kind.into(), but, zones }
+        Self { kind: kind.into(), except, zones }
     }
 }
 
@@ -186,7 +186,7 @@ impl TryFrom<proto::Audience> for Audience {
 
     fn try_from(wire: proto::Audience) -> Result<Self, DecodeError> {
         use proto::audience::Kind as Wire;
-        match (wire.kind(), wire.but) {
+        match (wire.kind(), wire.except) {
             (Wire::AllZones, None) => Ok(Self::AllZones),
             (Wire::AllBut, Some(owner)) => Ok(Self::AllExcept(owner.into())),
             (Wire::None, None) => Ok(Self::None),

@@ -102,11 +102,11 @@ impl super::State {
     }
 }
 
-impl From<&Backfill> for proto::HistoryPast {
+impl From<&Backfill> for proto::BackfillReply {
     fn from(backfill: &Backfill) -> Self {
         let to_proto = |change: &Change| {
             let before = change.edits.iter().filter_map(|edit| edit.before.as_deref());
-            proto::history_past::Told {
+            proto::backfill_reply::Change {
                 change: Some(change.into()),
                 before: before.map(Into::into).collect(),
                 after: record::new_values(change),
@@ -117,7 +117,10 @@ impl From<&Backfill> for proto::HistoryPast {
 }
 
 impl Backfill {
-    pub(super) fn from_proto(until: u64, wire: proto::HistoryPast) -> Result<Self, CorruptRecord> {
+    pub(super) fn from_proto(
+        until: u64,
+        wire: proto::BackfillReply,
+    ) -> Result<Self, CorruptRecord> {
         let changes = wire.changes.into_iter().map(decode_change).collect::<Result<Vec<_>, _>>()?;
         let is_descending = changes.windows(2).all(|pair| pair[0].version > pair[1].version);
         let in_range = |change: &Change| wire.above < change.version && change.version <= until;
@@ -128,7 +131,7 @@ impl Backfill {
     }
 }
 
-fn decode_change(wire: proto::history_past::Told) -> Result<Change, CorruptRecord> {
+fn decode_change(wire: proto::backfill_reply::Change) -> Result<Change, CorruptRecord> {
     let stored =
         StoredChange::new(wire.change.ok_or(CorruptRecord("missing change"))?, wire.after)?;
     let mut before = wire.before.into_iter();
@@ -192,7 +195,7 @@ async fn backfill_from_peers(inner: &Inner) -> bool {
 }
 
 async fn fetch(mut client: Client, until: u64) -> Result<Backfill, String> {
-    let request = client.tell_past(proto::PastRequest { until });
+    let request = client.tell_past(proto::BackfillRequest { until });
     let response = tokio::time::timeout(RPC_TIMEOUT, request)
         .await
         .map_err(|_| "request timed out".to_owned())?;

@@ -105,7 +105,7 @@ impl StoredChange {
     }
 
     pub(super) fn decode(framed: &[u8]) -> Result<Self, CorruptRecord> {
-        let stored: proto::HistoryStored = unframe(framed)?;
+        let stored: proto::HistoryRecord = unframe(framed)?;
         Self::new(stored.change.ok_or(CorruptRecord("missing change"))?, stored.after)
     }
 }
@@ -124,7 +124,7 @@ fn decode_resource(wire: proto::Resource) -> Result<Arc<Resource>, CorruptRecord
 /// Encodes a change as a group entry.
 pub(super) fn encode_entry(change: &Change) -> Vec<u8> {
     let framed =
-        frame(&proto::HistoryStored { change: Some(change.into()), after: new_values(change) });
+        frame(&proto::HistoryRecord { change: Some(change.into()), after: new_values(change) });
     // A log entry is at most 2 MiB.
     let length = u32::try_from(framed.len()).unwrap_or(u32::MAX);
     let mut entry = Vec::with_capacity(ENTRY_HEADER_BYTES + framed.len());

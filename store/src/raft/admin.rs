@@ -8,7 +8,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use super::node::RaftNode;
 use super::types::NodeId;
 use crate::proto;
-use crate::proto::administer_request::Order;
+use crate::proto::administer_request::Operation;
 
 /// Time for the transfer target to win its election, which takes one round of synced votes. After
 /// that, a normal election takes place.
@@ -31,12 +31,12 @@ pub(crate) enum AdminOutcome {
 }
 
 impl RaftNode {
-    pub(crate) async fn execute_admin(&self, request: Order) -> AdminOutcome {
+    pub(crate) async fn execute_admin(&self, request: Operation) -> AdminOutcome {
         match request {
-            Order::TransferLeader(to) => self.transfer(Some(to).filter(|to| *to != 0)).await,
-            Order::AddLearner(request) => self.add_learner(request).await,
-            Order::Promote(request) => self.promote(request).await,
-            Order::Remove(id) => self.remove(id).await,
+            Operation::TransferLeader(to) => self.transfer(Some(to).filter(|to| *to != 0)).await,
+            Operation::AddLearner(request) => self.add_learner(request).await,
+            Operation::Promote(request) => self.promote(request).await,
+            Operation::Remove(id) => self.remove(id).await,
         }
     }
 
@@ -159,7 +159,7 @@ impl From<AdminOutcome> for proto::AdministerReply {
         let result = match outcome {
             AdminOutcome::Done(node) => Wire::Done(node),
             AdminOutcome::NotLeader(leader) => Wire::Leader(leader.unwrap_or_default()),
-            AdminOutcome::Rejected(reason) => Wire::Refused(reason),
+            AdminOutcome::Rejected(reason) => Wire::Rejected(reason),
             AdminOutcome::Unknown(reason) => Wire::Unknown(reason),
         };
         Self { result: Some(result) }

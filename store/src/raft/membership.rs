@@ -69,7 +69,7 @@ impl Membership {
     pub(crate) async fn query_peers(&self, query: Bytes) -> PeerResponses<proto::AskReply> {
         let call = |mut client: Client| {
             let query = query.clone();
-            async move { client.ask(proto::AskRequest { question: query }).await }
+            async move { client.ask(proto::AskRequest { query }).await }
         };
         self.call_peers(call).await
     }

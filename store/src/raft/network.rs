@@ -373,7 +373,7 @@ impl RaftNetworkV2<Types> for PeerConnection {
         if reply.accepted {
             return Ok(Ok(()));
         }
-        Err(NetworkError::from_string(reply.why_not).into())
+        Err(NetworkError::from_string(reply.error).into())
     }
 
     fn backoff(&self) -> Option<Backoff> {

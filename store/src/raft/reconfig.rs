@@ -126,7 +126,7 @@ impl RaftNode {
             let other = hex::encode(&hello.cluster);
             return Err(format!("node {id} at {address} belongs to cluster {other}: {hint}"));
         }
-        if hello.formed || (hello.cluster.is_empty() && !hello.joins) {
+        if hello.formed || (hello.cluster.is_empty() && !hello.joining) {
             return Err(format!("node {id} at {address} is not waiting to be added: {hint}"));
         }
         let supported =

@@ -115,7 +115,7 @@ impl raft_server::Raft for Service {
             node: self.node,
             cluster: cluster.map_or_else(Bytes::new, cluster_bytes),
             formed,
-            joins: self.joining && cluster.is_none(),
+            joining: self.joining && cluster.is_none(),
             newest_supported: self.supported_versions.newest_wire(),
             oldest_supported: self.supported_versions.oldest_wire(),
         }))
@@ -198,10 +198,8 @@ impl raft_server::Raft for Service {
         let reply = raft_node.raft.handle_transfer_leader(rpc).await;
         let reply = reply.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(match reply {
-            Ok(()) => proto::TransferLeaderReply { accepted: true, why_not: String::new() },
-            Err(error) => {
-                proto::TransferLeaderReply { accepted: false, why_not: error.to_string() }
-            }
+            Ok(()) => proto::TransferLeaderReply { accepted: true, error: String::new() },
+            Err(error) => proto::TransferLeaderReply { accepted: false, error: error.to_string() },
         }))
     }
 
@@ -274,14 +272,15 @@ impl raft_server::Raft for Service {
         request: Request<proto::AdministerRequest>,
     ) -> Result<Response<proto::AdministerReply>, Status> {
         let raft_node = self.validate_request(&request)?;
-        let operation = request.into_inner().order.ok_or_else(|| malformed("admin operation"))?;
+        let operation =
+            request.into_inner().operation.ok_or_else(|| malformed("admin operation"))?;
         Ok(Response::new(raft_node.execute_admin(operation).await.into()))
     }
 
     async fn tell_past(
         &self,
-        request: Request<proto::PastRequest>,
-    ) -> Result<Response<proto::HistoryPast>, Status> {
+        request: Request<proto::BackfillRequest>,
+    ) -> Result<Response<proto::BackfillReply>, Status> {
         let raft_node = self.validate_request(&request)?;
         let backfill =
             raft_node.history.read_backfill(request.into_inner().until, MAX_BACKFILL_CHANGES).await;
@@ -301,8 +300,7 @@ impl raft_server::Raft for Service {
         request: Request<proto::AskRequest>,
     ) -> Result<Response<proto::AskReply>, Status> {
         let handler = self.validate_request(&request)?.query_handler.get();
-        let response =
-            handler.map(|handler| handler(&request.get_ref().question)).unwrap_or_default();
-        Ok(Response::new(proto::AskReply { known: response }))
+        let response = handler.map(|handler| handler(&request.get_ref().query)).unwrap_or_default();
+        Ok(Response::new(proto::AskReply { response }))
     }
 }

@@ -87,9 +87,9 @@ pub fn write_backup<'a>(
     let header = SnapshotBackup {
         cluster: cluster_bytes(state.cluster()),
         version: state.version(),
-        made_ms: metadata.created_at.0,
+        created_ms: metadata.created_at.0,
         node: metadata.node,
-        program: metadata.binary_version.clone(),
+        binary_version: metadata.binary_version.clone(),
         content: digest_bytes(state.content_hash()),
         sections: state::sections(state),
     };
@@ -136,7 +136,7 @@ impl Backup {
             let reason = format!("cluster version {}", state.cluster_version());
             return Err(BackupError::Unsupported { path: path.to_owned(), reason });
         }
-        let (created_at, binary_version) = (Timestamp(header.made_ms), header.program);
+        let (created_at, binary_version) = (Timestamp(header.created_ms), header.binary_version);
         let metadata = BackupMetadata { created_at, node: header.node, binary_version };
         Ok(Self { metadata, bytes: length, secrets_keys, decrypt_error, state })
     }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::{AdminError, LEADER_TIMEOUT, Store};
 use crate::options::NodeId;
 use crate::proto;
-use crate::proto::administer_request::{Learner, Order, Promotion};
+use crate::proto::administer_request::{Learner, Operation, Promotion};
 use crate::raft::admin::AdminOutcome;
 use crate::raft::forwarding::is_connect_error;
 
@@ -20,7 +20,7 @@ impl Store {
     /// # Errors
     /// Fails if the node cannot become leader or the outcome is unknown.
     pub async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, AdminError> {
-        self.administer(Order::TransferLeader(to.unwrap_or_default())).await
+        self.administer(Operation::TransferLeader(to.unwrap_or_default())).await
     }
 
     /// Adds the node waiting at `address` as a non-voting learner. It may reuse the address of the
@@ -35,7 +35,7 @@ impl Store {
         replaces: Option<NodeId>,
     ) -> Result<(), AdminError> {
         let (address, replaces) = (address.to_owned(), replaces.unwrap_or_default());
-        self.administer(Order::AddLearner(Learner { id, address, replaces })).await.map(drop)
+        self.administer(Operation::AddLearner(Learner { id, address, replaces })).await.map(drop)
     }
 
     /// Promotes a learner that has caught up to voter, and removes `replaces` in the same
@@ -45,7 +45,7 @@ impl Store {
     /// Fails if the learner has not caught up or the cluster would lose quorum.
     pub async fn promote(&self, id: NodeId, replaces: Option<NodeId>) -> Result<(), AdminError> {
         let replaces = replaces.unwrap_or_default();
-        self.administer(Order::Promote(Promotion { id, replaces })).await.map(drop)
+        self.administer(Operation::Promote(Promotion { id, replaces })).await.map(drop)
     }
 
     /// Permanently removes a member; its ID is never reused. A leader transfers leadership first.
@@ -53,7 +53,7 @@ impl Store {
     /// # Errors
     /// Fails if the node is not a member or the cluster would lose quorum.
     pub async fn remove(&self, id: NodeId) -> Result<(), AdminError> {
-        self.administer(Order::Remove(id)).await.map(drop)
+        self.administer(Operation::Remove(id)).await.map(drop)
     }
 
     /// Transfers leadership, if this node has it, in preparation for shutdown. The node keeps
@@ -68,7 +68,7 @@ impl Store {
         }
     }
 
-    async fn administer(&self, operation: Order) -> Result<NodeId, AdminError> {
+    async fn administer(&self, operation: Operation) -> Result<NodeId, AdminError> {
         let started = Instant::now();
         loop {
             match self.administer_once(operation.clone()).await {
@@ -86,7 +86,7 @@ impl Store {
         }
     }
 
-    async fn administer_once(&self, operation: Order) -> AdminOutcome {
+    async fn administer_once(&self, operation: Operation) -> AdminOutcome {
         use proto::administer_reply::Result as Wire;
         let leader = match self.raft_node().leader() {
             None => return AdminOutcome::NotLeader(None),
@@ -98,7 +98,7 @@ impl Store {
         let Some(mut client) = self.raft_node().membership.client(leader) else {
             return AdminOutcome::NotLeader(None);
         };
-        let request = client.administer(proto::AdministerRequest { order: Some(operation) });
+        let request = client.administer(proto::AdministerRequest { operation: Some(operation) });
         let reply = match tokio::time::timeout(ADMIN_TIMEOUT, request).await {
             Ok(Ok(reply)) => reply.into_inner().result,
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
@@ -116,7 +116,7 @@ impl Store {
             Some(Wire::Leader(leader)) => {
                 AdminOutcome::NotLeader(Some(leader).filter(|leader| *leader != 0))
             }
-            Some(Wire::Refused(reason)) => AdminOutcome::Rejected(reason),
+            Some(Wire::Rejected(reason)) => AdminOutcome::Rejected(reason),
             Some(Wire::Unknown(reason)) => AdminOutcome::Unknown(reason),
             None => AdminOutcome::Unknown(format!("unrecognized response from node {leader}")),
         }

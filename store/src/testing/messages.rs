@@ -193,7 +193,7 @@ fn raft() -> Vec<(&'static str, Vec<u8>)> {
         ),
         message(
             "TransferLeaderReply",
-            &proto::TransferLeaderReply { accepted: false, why_not: "behind".to_owned() },
+            &proto::TransferLeaderReply { accepted: false, error: "behind".to_owned() },
         ),
         message("SnapshotOffer", &offer),
         message("SnapshotWanted", &proto::SnapshotWanted { offset: 256 << 10 }),
@@ -204,14 +204,14 @@ fn raft() -> Vec<(&'static str, Vec<u8>)> {
 
 fn store() -> Vec<(&'static str, Vec<u8>)> {
     use proto::administer_reply::Result as Done;
-    use proto::administer_request::{Learner, Order, Promotion};
+    use proto::administer_request::{Learner, Operation as Admin, Promotion};
     use proto::propose_reply::{Applied, Result as Proposed};
     let cluster = cluster_bytes(CLUSTER);
     let hello = proto::HelloReply {
         node: 2,
         cluster: cluster.clone(),
         formed: true,
-        joins: true,
+        joining: true,
         ..Default::default()
     };
     let propose_reply = |result| proto::ProposeReply { result: Some(result) };
@@ -220,7 +220,7 @@ fn store() -> Vec<(&'static str, Vec<u8>)> {
     };
     let key = Key::mesh_resource("default");
     let rejected = |rejection| outcome(Outcome::Rejected(rejection));
-    let admin = |admin| proto::AdministerRequest { order: Some(admin) };
+    let admin = |admin| proto::AdministerRequest { operation: Some(admin) };
     let admin_reply = |result| proto::AdministerReply { result: Some(result) };
     let address = "10.0.0.4:5684".to_owned();
     let index = proto::read_index_reply::Result::Index(43);
@@ -241,18 +241,18 @@ fn store() -> Vec<(&'static str, Vec<u8>)> {
         message("ProposeReply busy", &propose_reply(Proposed::Busy("full".to_owned()))),
         message("ReadIndexReply", &proto::ReadIndexReply { result: Some(index) }),
         message("StatusReply", &status()),
-        message("AdministerRequest transfer", &admin(Order::TransferLeader(3))),
+        message("AdministerRequest transfer", &admin(Admin::TransferLeader(3))),
         message(
             "AdministerRequest add",
-            &admin(Order::AddLearner(Learner { id: 4, address, replaces: 3 })),
+            &admin(Admin::AddLearner(Learner { id: 4, address, replaces: 3 })),
         ),
         message(
             "AdministerRequest promote",
-            &admin(Order::Promote(Promotion { id: 4, replaces: 3 })),
+            &admin(Admin::Promote(Promotion { id: 4, replaces: 3 })),
         ),
-        message("AdministerRequest remove", &admin(Order::Remove(3))),
+        message("AdministerRequest remove", &admin(Admin::Remove(3))),
         message("AdministerReply done", &admin_reply(Done::Done(3))),
-        message("AdministerReply refused", &admin_reply(Done::Refused("no".to_owned()))),
+        message("AdministerReply refused", &admin_reply(Done::Rejected("no".to_owned()))),
     ]
 }
 

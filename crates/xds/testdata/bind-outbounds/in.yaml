@@ -1,6 +1,6 @@
-# web-1 listens on the addresses of the names of its mesh: api and db of this zone, far of another
-# one. `Api` shares api's name and comes first; b:d has none; explicit outbounds go on, and keep
-# their place. Another mesh's api has the same address and is another service.
+# web-1 binds the VIPs of its mesh's services: api and db in this zone, and far in another. `Api`
+# has the same DNS name as api and takes precedence; b:d has no DNS name. Explicit outbounds are
+# preserved. The api service of another mesh has the same VIP but is a separate service.
 type: Mesh
 name: default
 mtls: {enabledBackend: ca-1, backends: [{name: ca-1, type: builtin}]}

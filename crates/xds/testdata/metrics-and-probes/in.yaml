@@ -1,5 +1,5 @@
-# A mesh whose metrics Prometheus reads by mTLS; a proxy behind another address, one that only calls, and one whose
-# metrics are open.
+# Prometheus scrapes this mesh over mTLS. Covers a proxy with an advertised address, an
+# outbound-only proxy, and a proxy with plaintext metrics.
 type: Mesh
 name: default
 mtls: {enabledBackend: ca-1, backends: [{name: ca-1, type: builtin}]}

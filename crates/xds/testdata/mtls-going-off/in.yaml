@@ -1,4 +1,4 @@
-# The mesh has no mTLS any more. Its proxies send plain text already, and still take mTLS from who has not followed.
+# mTLS is being disabled. Proxies send plaintext, but still accept mTLS from lagging peers.
 type: Mesh
 name: default
 ---

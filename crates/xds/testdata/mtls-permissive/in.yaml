@@ -1,4 +1,4 @@
-# Inbounds take mTLS, which the proxies of the mesh send, and what comes without a certificate.
+# Inbounds accept both mTLS from mesh proxies and traffic without a client certificate.
 type: Mesh
 name: default
 mtls: {enabledBackend: ca-1, backends: [{name: ca-1, type: builtin, mode: PERMISSIVE}]}

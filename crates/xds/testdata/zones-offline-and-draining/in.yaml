@@ -1,4 +1,5 @@
-# api is here, in west, which is offline, and in north, which drains. db is in those two alone, log in north.
+# api runs locally, in west (offline) and in north (draining). db runs only in west and north, and
+# log only in north.
 type: Mesh
 name: default
 mtls: {enabledBackend: ca-1, backends: [{name: ca-1, type: builtin}]}
