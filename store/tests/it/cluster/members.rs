@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use higuma_store::{AdminError, Filter, Member, Retention};
+use higuma_store::{AdminError, Filter, Member};
 use higuma_testkit::poll_until;
 use tokio::task::JoinSet;
 
@@ -73,7 +73,7 @@ async fn wait_for_leadership(store: &Store) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_restart_fails_no_writes() {
-    let env = TestCluster::new(3).await;
+    let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
     leader(&stores).await;
     for id in 1..=3 {
@@ -91,7 +91,7 @@ async fn rolling_restart_fails_no_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transfers_leadership_only_to_requested_node() {
-    let env = TestCluster::new(3).await;
+    let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
     let first = leader(&stores).await;
     let load = Load::start(stores.values().cloned());
@@ -120,10 +120,6 @@ async fn transfers_leadership_only_to_requested_node() {
     assert_eq!(stores[&first].leader(), Some(second), "the leader is unchanged");
 }
 
-/// Retention so short that a hundred writes trigger several snapshots and purges.
-const SHORT_RETENTION: Retention =
-    Retention { entries: 40, bytes: 128 << 20, keep: 5, min_free_bytes: 0, ..Retention::SMALL };
-
 impl TestCluster {
     /// Starts a node that waits on a free address to be added.
     async fn start_joining(&self, id: u64) -> (String, Joining) {
@@ -133,16 +129,7 @@ impl TestCluster {
     }
 
     fn start_joining_on(&self, id: u64, listener: TcpListener) -> Joining {
-        let options = Options {
-            data_dir: self.path(id),
-            node: id,
-            members: BTreeMap::new(),
-            listener: Some(listener),
-            tls: None,
-            timers: Timers::default(),
-            secrets_keys: SecretsKeys::default(),
-            mutant: None,
-        };
+        let options = self.join_options(id, listener);
         let mut task = JoinSet::new();
         task.spawn(Store::open_with(options, SHORT_RETENTION));
         Joining(task)
@@ -185,7 +172,7 @@ async fn expect_removed(store: &Store, id: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replaces_all_nodes_under_writes() {
-    let env = TestCluster::new(3).await;
+    let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
     for (old, new) in [(1, 4), (2, 5), (3, 6)] {
         let others = stores.iter().filter(|(id, _)| **id != old).map(|(_, store)| store.clone());
@@ -225,7 +212,7 @@ async fn replaces_all_nodes_under_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_invalid_membership_changes() {
-    let env = TestCluster::new(3).await;
+    let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
     write(&stores[&1], &put(1, "kept", "{}")).await;
     let admin = stores[&2].clone();
@@ -286,7 +273,7 @@ async fn rejects_invalid_membership_changes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removes_leader_but_not_last_voter() {
-    let env = TestCluster::new(2).await;
+    let env = TestCluster::new(2);
     let mut stores = env.open_all().await;
     let first = leader(&stores).await;
     let second = 3 - first;
@@ -322,19 +309,8 @@ async fn assert_same_history(old: &Store, new: &Store) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn joins_from_snapshot_and_never_reuses_node_id() {
-    let env = TestCluster::new(1).await;
-    let listener = bind(env.members[&1].parse().unwrap()).await;
-    let options = |listener| Options {
-        data_dir: env.path(1),
-        node: 1,
-        members: env.members.clone(),
-        listener: Some(listener),
-        tls: None,
-        timers: Timers::default(),
-        secrets_keys: SecretsKeys::default(),
-        mutant: None,
-    };
-    let store = Store::open_with(options(listener), SHORT_RETENTION).await.unwrap();
+    let env = TestCluster::new(1).with_retention(SHORT_RETENTION);
+    let store = env.open(1).await.unwrap();
     let fill = async |from: u64, store: &Store| {
         for number in from..from + 200 {
             write(store, &put(number, &format!("m{number}"), "{}")).await;
@@ -363,8 +339,7 @@ async fn joins_from_snapshot_and_never_reuses_node_id() {
     }
     store.shutdown().await;
     drop(store);
-    let listener = bind(env.members[&1].parse().unwrap()).await;
-    let store = Store::open_with(options(listener), SHORT_RETENTION).await.unwrap();
+    let store = env.open(1).await.unwrap();
     wait_for_leadership(&store).await;
     let reason = expect_rejection(store.add_learner(2, "127.0.0.1:9", None).await);
     assert!(reason.contains("node IDs are never reused, and 2 has been used"), "{reason}");
@@ -372,7 +347,7 @@ async fn joins_from_snapshot_and_never_reuses_node_id() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replaces_lost_node_at_same_address() {
-    let env = TestCluster::new(3).await;
+    let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
     write(&stores[&1], &put(1, "kept", "{}")).await;
     stores.remove(&3).unwrap().shutdown().await;

@@ -7,8 +7,8 @@ use std::process::{Child, Command, Stdio};
 use higuma_store::testing::TestLog;
 
 /// The environment variable that passes the log directory to the child process.
-const DIR_ENV: &str = "HIGUMA_SIGKILL_FOLDER";
-const TEST: &str = "nothing_acknowledged_is_lost_to_sigkill";
+const DIR_ENV: &str = "HIGUMA_SIGKILL_DIR";
+const TEST: &str = "sigkill::nothing_acknowledged_is_lost_to_sigkill";
 /// The default number of kills. `PROPTEST_CASES` overrides it.
 const KILLS: u64 = 10;
 const SEGMENT_BYTES: u32 = 256 << 10;

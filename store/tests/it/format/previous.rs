@@ -49,7 +49,7 @@ async fn opens_data_dir_of_previous_release() {
     let upgraded =
         states.wait_for(|state| state.cluster_version() == SupportedVersions::CURRENT.newest);
     tokio::time::timeout(TIMEOUT, upgraded).await.unwrap().unwrap();
-    let version = store.write(&put("after")).await.unwrap();
+    let version = store.write(&put_mesh("after")).await.unwrap();
     assert!(version > state.version());
     store.shutdown().await;
     drop(store);
@@ -60,7 +60,7 @@ async fn opens_data_dir_of_previous_release() {
 
 #[test]
 fn messages_match_previous_release_before_upgrade() {
-    let golden = include_str!("../golden/messages-2.txt");
+    let golden = include_str!("../../golden/messages-2.txt");
     let golden: Vec<(&str, Vec<u8>)> = golden
         .lines()
         .map(|line| {

@@ -1,26 +1,23 @@
 //! Tests for the encryption of secrets at rest and for key rotation under writes.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use higuma_model::{
-    Audience, ClusterVersion, Draft, Key, Kind, Labels, Operation, Owner, RequestId, SecretBytes,
-    Spec, Timestamp, Transaction, WriteOptions,
-};
+use higuma_model::{Audience, Key, Kind, SecretBytes, Spec, Transaction};
 use higuma_store::{
-    AdminError, Backup, BackupMetadata, Consistency, OpenError, Options, RestoreError, Retention,
-    SecretsKeys, Store, SupportedVersions, Timers, WriteError, restore, write_backup,
+    AdminError, Backup, Consistency, OpenError, Options, RestoreError, Retention, SecretsKeys,
+    Store, WriteError, restore,
 };
 use higuma_testkit::poll_until;
-use tokio::net::TcpListener;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::support::{
+    PREVIOUS, TIMEOUT, TestCluster, backup_bytes, put_resource, shutdown, single_node, write,
+};
+
 /// The prefix of every test secret.
 const PATTERN: &str = "-----BEGIN PRIVATE KEY of";
 
@@ -35,74 +32,18 @@ fn secret(number: u64) -> Vec<u8> {
     format!("{PATTERN} {number}").into_bytes()
 }
 
-fn put(number: u64) -> Transaction {
-    Transaction {
-        id: RequestId { at: Timestamp(1_000), random: number },
-        at: Timestamp(1_000),
-        writer: Owner::Global,
-        preconditions: vec![],
-        checks: vec![],
-        operations: vec![Operation::Put(Draft {
-            key: key(number),
-            audience: Audience::None,
-            labels: Labels::new(),
-            spec: Spec::Secret(SecretBytes::plain(&secret(number))),
-            status: None,
-        })],
-        options: WriteOptions::default(),
-    }
-}
-
-async fn write(store: &Store, number: u64) {
-    let transaction = put(number);
-    let attempt = async || match store.write(&transaction).await {
-        Err(WriteError::Rejected(rejection)) => panic!("rejected: {rejection}"),
-        attempt => attempt.is_ok(),
-    };
-    poll_until("a write", TIMEOUT, attempt, |done| *done).await.unwrap();
-}
-
-struct TestCluster {
-    dir: tempfile::TempDir,
-    members: BTreeMap<u64, String>,
+fn put_secret(number: u64) -> Transaction {
+    let spec = Spec::Secret(SecretBytes::plain(&secret(number)));
+    put_resource(number, key(number), Audience::None, spec)
 }
 
 impl TestCluster {
-    async fn new(size: u64) -> Self {
-        let mut members = BTreeMap::new();
-        let mut listeners = Vec::new();
-        for id in 1..=size {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            members.insert(id, listener.local_addr().unwrap().to_string());
-            listeners.push(listener);
-        }
-        Self { dir: tempfile::tempdir().unwrap(), members }
+    async fn open_keyed(&self, id: u64, lines: &[&str]) -> Result<Store, OpenError> {
+        Store::open(Options { secrets_keys: keyring(lines), ..self.options(id).await }).await
     }
 
-    fn path(&self, id: u64) -> PathBuf {
-        self.dir.path().join(id.to_string())
-    }
-
-    async fn open(&self, id: u64, lines: &[&str]) -> Result<Store, OpenError> {
-        let address: SocketAddr = self.members[&id].parse().unwrap();
-        let bind = async || TcpListener::bind(address).await;
-        let listener = poll_until("the address to be free", TIMEOUT, bind, Result::is_ok).await;
-        Store::open(Options {
-            data_dir: self.path(id),
-            node: id,
-            members: self.members.clone(),
-            listener: Some(listener.unwrap().unwrap()),
-            tls: None,
-            timers: Timers::default(),
-            secrets_keys: keyring(lines),
-            mutant: None,
-        })
-        .await
-    }
-
-    async fn open_all(&self, lines: &[&str]) -> Vec<Store> {
-        let opened = self.members.keys().map(|id| self.open(*id, lines));
-        futures::future::join_all(opened).await.into_iter().map(Result::unwrap).collect()
+    async fn open_all_keyed(&self, lines: &[&str]) -> Vec<Store> {
+        self.open_each(async |id| self.open_keyed(id, lines).await).await.into_values().collect()
     }
 
     /// Returns, for each node, the files that contain a plaintext secret.
@@ -145,26 +86,9 @@ fn contains_plaintext(bytes: &[u8]) -> bool {
     String::from_utf8_lossy(bytes).contains(PATTERN)
 }
 
-async fn shutdown(stores: Vec<Store>) {
-    for store in stores {
-        store.shutdown().await;
-    }
-}
-
 async fn backup(store: &Store) -> Vec<u8> {
     let state = store.read(Consistency::Linearizable).await.unwrap();
-    let stamp = BackupMetadata {
-        created_at: Timestamp(1),
-        node: store.node(),
-        binary_version: "test".to_owned(),
-    };
-    let mut bytes = Vec::new();
-    let mut sink = |chunk: &[u8]| {
-        bytes.extend_from_slice(chunk);
-        Ok(())
-    };
-    write_backup(&state, &stamp, &mut sink).unwrap();
-    bytes
+    backup_bytes(&state, store.node())
 }
 
 async fn assert_secrets(store: &Store, numbers: std::ops::Range<u64>) {
@@ -177,10 +101,10 @@ async fn assert_secrets(store: &Store, numbers: std::ops::Range<u64>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn enabling_encryption_removes_all_plaintext() {
-    let env = TestCluster::new(3).await;
-    let stores = env.open_all(&[]).await;
+    let env = TestCluster::new(3);
+    let stores = env.open_all_keyed(&[]).await;
     for number in 0..6 {
-        write(&stores[usize::try_from(number % 3).unwrap()], number).await;
+        write(&stores[usize::try_from(number % 3).unwrap()], &put_secret(number)).await;
     }
     let error = stores[0].rotate_secrets_key().await.unwrap_err();
     assert!(error.to_string().contains("has no secrets key"), "{error}");
@@ -192,13 +116,13 @@ async fn enabling_encryption_removes_all_plaintext() {
     );
 
     let (_, line) = SecretsKeys::generate();
-    let stores = env.open_all(&[&line]).await;
-    write(&stores[1], 6).await;
+    let stores = env.open_all_keyed(&[&line]).await;
+    write(&stores[1], &put_secret(6)).await;
     assert!(stores[1].snapshot().encryption().is_none(), "encryption must be enabled explicitly");
     let rotation = stores[2].rotate_secrets_key().await.unwrap();
     assert_eq!((rotation.previous_key, rotation.secrets), (None, 7));
     assert_eq!((rotation.pending, rotation.unreachable), (vec![], vec![]));
-    write(&stores[0], 7).await;
+    write(&stores[0], &put_secret(7)).await;
     assert_secrets(&stores[1], 0..8).await;
     assert!(!contains_plaintext(&backup(&stores[1]).await));
     shutdown(stores).await;
@@ -207,11 +131,11 @@ async fn enabling_encryption_removes_all_plaintext() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_cluster_with_key_never_stores_plaintext() {
-    let env = TestCluster::new(3).await;
+    let env = TestCluster::new(3);
     let (id, line) = SecretsKeys::generate();
-    let stores = env.open_all(&[&line]).await;
+    let stores = env.open_all_keyed(&[&line]).await;
     for number in 0..6 {
-        write(&stores[usize::try_from(number % 3).unwrap()], number).await;
+        write(&stores[usize::try_from(number % 3).unwrap()], &put_secret(number)).await;
     }
     let state = stores[0].read(Consistency::Linearizable).await.unwrap();
     assert_eq!(
@@ -238,16 +162,7 @@ async fn new_cluster_with_key_never_stores_plaintext() {
     let with_key = Backup::read(&file, &keyring(&[&line])).unwrap();
     assert_eq!(with_key.decrypt_error, None);
     restore(&with_key, &dir, 1, &members).unwrap();
-    let options = |keys| Options {
-        data_dir: dir.clone(),
-        node: 1,
-        members: members.clone(),
-        listener: None,
-        tls: None,
-        timers: Timers::default(),
-        secrets_keys: keys,
-        mutant: None,
-    };
+    let options = |secrets_keys| Options { secrets_keys, ..single_node(&dir) };
     let error = Store::open(options(SecretsKeys::default())).await.err().unwrap().to_string();
     assert!(error.contains(&id.to_string()), "{error}");
     let store = Store::open(options(keyring(&[&line]))).await.unwrap();
@@ -257,11 +172,11 @@ async fn new_cluster_with_key_never_stores_plaintext() {
 
 #[tokio::test]
 async fn data_files_are_private_in_world_readable_dir() {
-    let env = TestCluster::new(1).await;
+    let env = TestCluster::new(1);
     fs::create_dir(env.path(1)).unwrap();
     fs::set_permissions(env.path(1), fs::Permissions::from_mode(0o755)).unwrap();
-    let store = env.open(1, &[]).await.unwrap();
-    write(&store, 0).await;
+    let store = env.open_keyed(1, &[]).await.unwrap();
+    write(&store, &put_secret(0)).await;
     store.shutdown().await;
     assert!(!env.plaintext_files()[0].is_empty(), "the directory contains a secret");
     assert_eq!(world_accessible(&env.path(1)), Vec::<PathBuf>::new());
@@ -269,16 +184,19 @@ async fn data_files_are_private_in_world_readable_dir() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn secret_write_reports_node_without_key() {
-    let env = TestCluster::new(3).await;
+    let env = TestCluster::new(3);
     let (id, line) = SecretsKeys::generate();
     let (with_key, without_key) = ([&*line], []);
-    let opened =
-        tokio::join!(env.open(1, &with_key), env.open(2, &without_key), env.open(3, &with_key));
+    let opened = tokio::join!(
+        env.open_keyed(1, &with_key),
+        env.open_keyed(2, &without_key),
+        env.open_keyed(3, &with_key)
+    );
     let stores = [opened.0, opened.1, opened.2].map(Result::unwrap);
     let leader = async || stores[0].leader();
     poll_until("a leader", TIMEOUT, leader, Option::is_some).await.unwrap();
     let reason = loop {
-        match stores[0].write(&put(0)).await.unwrap_err() {
+        match stores[0].write(&put_secret(0)).await.unwrap_err() {
             WriteError::NoSecretsKey(reason) => break reason,
             WriteError::NoLeader(_) => {}
             other => panic!("{other}"),
@@ -286,31 +204,31 @@ async fn secret_write_reports_node_without_key() {
     };
     assert!(reason.starts_with(&format!("node 2 lacks secrets key {id}. Add it")), "{reason}");
     assert!(stores[2].read(Consistency::Linearizable).await.unwrap().secrets().next().is_none());
-    shutdown(stores.into()).await;
+    shutdown(stores).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rotates_key_under_writes() {
-    let env = TestCluster::new(3).await;
+    let env = TestCluster::new(3);
     let ((old, old_line), (new, new_line)) = (SecretsKeys::generate(), SecretsKeys::generate());
-    let stores = env.open_all(&[&old_line]).await;
-    write(&stores[0], 0).await;
+    let stores = env.open_all_keyed(&[&old_line]).await;
+    write(&stores[0], &put_secret(0)).await;
     shutdown(stores).await;
 
     // Roll out the new key one node at a time. The old key stays active.
     let (both, old_only) = ([&*new_line, &*old_line], [&*old_line]);
-    let opened = tokio::join!(env.open(1, &both), env.open(3, &both));
+    let opened = tokio::join!(env.open_keyed(1, &both), env.open_keyed(3, &both));
     let mut stores = vec![opened.0.unwrap(), opened.1.unwrap()];
-    write(&stores[0], 1).await;
+    write(&stores[0], &put_secret(1)).await;
     // Rotation must account for a node that is still starting, because it would stop without the
     // key.
-    let (error, late) = tokio::join!(stores[0].rotate_secrets_key(), env.open(2, &old_only));
+    let (error, late) = tokio::join!(stores[0].rotate_secrets_key(), env.open_keyed(2, &old_only));
     stores.insert(1, late.unwrap());
     let error = error.unwrap_err();
     assert!(matches!(error, AdminError::NoSecretsKey(_)), "{error}");
     assert!(error.to_string().contains(&format!("node 2 lacks secrets key {new}")), "{error}");
     stores.remove(1).shutdown().await;
-    stores.insert(1, env.open(2, &both).await.unwrap());
+    stores.insert(1, env.open_keyed(2, &both).await.unwrap());
 
     let (next, stop) = (AtomicU64::new(2), AtomicU64::new(0));
     let writes = async |store: &Store| {
@@ -318,7 +236,7 @@ async fn rotates_key_under_writes() {
         let mut interval = tokio::time::interval(Duration::from_millis(50));
         while stop.load(Ordering::Relaxed) == 0 {
             interval.tick().await;
-            write(store, next.fetch_add(1, Ordering::Relaxed)).await;
+            write(store, &put_secret(next.fetch_add(1, Ordering::Relaxed))).await;
         }
     };
     let rotated = async {
@@ -337,10 +255,10 @@ async fn rotates_key_under_writes() {
     for (lines, expected) in
         [(vec![], "no secrets key is configured"), (vec![&*old_line], "only has")]
     {
-        let reason = env.open(1, &lines).await.err().unwrap().to_string();
+        let reason = env.open_keyed(1, &lines).await.err().unwrap().to_string();
         assert!(reason.contains(&new.to_string()) && reason.contains(expected), "{reason}");
     }
-    let stores = env.open_all(&[&new_line]).await;
+    let stores = env.open_all_keyed(&[&new_line]).await;
     assert_secrets(&stores[0], 0..written).await;
     shutdown(stores).await;
 }
@@ -349,26 +267,15 @@ async fn rotates_key_under_writes() {
 async fn encryption_requires_cluster_version() {
     let dir = tempfile::tempdir().unwrap();
     let (_, line) = SecretsKeys::generate();
-    let options = || Options {
-        data_dir: dir.path().to_owned(),
-        node: 1,
-        members: BTreeMap::from([(1, "127.0.0.1:1".to_owned())]),
-        listener: None,
-        tls: None,
-        timers: Timers::default(),
-        secrets_keys: keyring(&[&line]),
-        mutant: None,
-    };
-    let previous =
-        SupportedVersions { oldest: ClusterVersion::FIRST, newest: ClusterVersion::FIRST };
-    let store = Store::open_supporting(options(), Retention::default(), previous).await.unwrap();
-    let error = store.write(&put(0)).await.unwrap_err();
+    let options = || Options { secrets_keys: keyring(&[&line]), ..single_node(dir.path()) };
+    let store = Store::open_supporting(options(), Retention::default(), PREVIOUS).await.unwrap();
+    let error = store.write(&put_secret(0)).await.unwrap_err();
     assert!(matches!(error, WriteError::UpgradeRequired { .. }), "{error}");
     let error = store.rotate_secrets_key().await.unwrap_err();
     assert!(error.to_string().contains("cluster version"), "{error}");
     store.shutdown().await;
     let store = Store::open(options()).await.unwrap();
-    write(&store, 0).await;
+    write(&store, &put_secret(0)).await;
     assert!(store.snapshot().encryption().is_some());
     store.shutdown().await;
 }

@@ -1,9 +1,6 @@
 //! Tests for multi-node clusters in one process, with real sockets and files.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "cluster/members.rs"]
 mod members;
-#[path = "cluster/upgrade.rs"]
 mod upgrade;
 
 use std::collections::BTreeMap;
@@ -12,99 +9,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use higuma_model::{
-    ApplyRejection, Audience, Check, Draft, Key, Kind, Operation, Owner, RequestId, Spec,
-    Timestamp, Transaction, WriteOptions,
+    ApplyRejection, Audience, Check, Draft, Key, Kind, Operation, Owner, Spec, Transaction,
 };
-use higuma_store::{
-    BootstrapError, Consistency, Mutant, OpenError, Options, SecretsKeys, Store, Timers, WriteError,
-};
+use higuma_store::{BootstrapError, Consistency, Mutant, OpenError, Store, Timers, WriteError};
 use higuma_testkit::poll_until;
 use tokio::net::TcpListener;
 
-/// Long enough for many elections with the default timers on a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-fn put(random: u64, name: &str, spec: &str) -> Transaction {
-    Transaction {
-        id: RequestId { at: Timestamp(1_000), random },
-        at: Timestamp(1_000),
-        writer: Owner::Global,
-        preconditions: vec![],
-        checks: vec![],
-        operations: vec![Operation::Put(Draft {
-            key: Key::mesh_resource(name),
-            audience: Audience::AllZones,
-            labels: BTreeMap::new(),
-            spec: Spec::Json(spec.into()),
-            status: None,
-        })],
-        options: WriteOptions::default(),
-    }
-}
-
-struct TestCluster {
-    dir: tempfile::TempDir,
-    members: BTreeMap<u64, String>,
-    mutant: Option<Mutant>,
-    timers: Timers,
-}
-
-impl TestCluster {
-    /// Picks free addresses for `size` members, which bind them again when they start.
-    async fn new(size: u64) -> Self {
-        let mut members = BTreeMap::new();
-        for id in 1..=size {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            members.insert(id, listener.local_addr().unwrap().to_string());
-        }
-        let dir = tempfile::tempdir().unwrap();
-        Self { dir, members, mutant: None, timers: Timers::default() }
-    }
-
-    fn path(&self, id: u64) -> std::path::PathBuf {
-        self.dir.path().join(id.to_string())
-    }
-
-    async fn open(&self, id: u64) -> Result<Store, OpenError> {
-        self.open_in(id, &self.path(id)).await
-    }
-
-    async fn open_in(&self, id: u64, dir: &Path) -> Result<Store, OpenError> {
-        let address: SocketAddr = self.members[&id].parse().unwrap();
-        let listener = bind(address).await;
-        Store::open(Options {
-            data_dir: dir.to_owned(),
-            node: id,
-            members: self.members.clone(),
-            listener: Some(listener),
-            tls: None,
-            timers: self.timers,
-            secrets_keys: SecretsKeys::default(),
-            mutant: self.mutant,
-        })
-        .await
-    }
-
-    async fn open_all(&self) -> BTreeMap<u64, Store> {
-        let opened = futures::future::join_all(self.members.keys().map(|id| self.open(*id))).await;
-        let stores: Vec<Store> = opened.into_iter().map(Result::unwrap).collect();
-        let ids: Vec<_> = stores.iter().map(Store::cluster_id).collect();
-        assert!(ids.windows(2).all(|pair| pair[0] == pair[1]), "cluster IDs differ: {ids:?}");
-        self.members.keys().copied().zip(stores).collect()
-    }
-}
-
-/// Binds `address`, retrying until a store that failed to open has released it.
-async fn bind(address: SocketAddr) -> TcpListener {
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    loop {
-        match TcpListener::bind(address).await {
-            Ok(listener) => return listener,
-            Err(error) => assert!(tokio::time::Instant::now() < deadline, "{error}"),
-        }
-        tokio::task::yield_now().await;
-    }
-}
+use crate::support::{PREVIOUS, SHORT_RETENTION, TIMEOUT, TestCluster, bind, put, write};
 
 async fn leader(stores: &BTreeMap<u64, Store>) -> u64 {
     let deadline = tokio::time::Instant::now() + TIMEOUT;
@@ -121,18 +32,6 @@ async fn leader(stores: &BTreeMap<u64, Store>) -> u64 {
     }
 }
 
-/// Retries a write until it is acknowledged.
-async fn write(store: &Store, transaction: &Transaction) -> u64 {
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    loop {
-        match store.write(transaction).await {
-            Ok(version) => return version,
-            Err(WriteError::Rejected(rejection)) => panic!("rejected: {rejection}"),
-            Err(error) => assert!(tokio::time::Instant::now() < deadline, "{error}"),
-        }
-    }
-}
-
 /// Members would miss heartbeats if Raft ran on the caller's thread.
 #[tokio::test]
 async fn blocked_caller_thread_does_not_trigger_election() {
@@ -143,7 +42,7 @@ async fn blocked_caller_thread_does_not_trigger_election() {
         election_max: timers.election_max * 2,
         ..timers
     };
-    let env = TestCluster { timers, ..TestCluster::new(3).await };
+    let env = TestCluster { timers, ..TestCluster::new(3) };
     let stores = env.open_all().await;
     write(&stores[&1], &put(1, "before", "{}")).await;
     let terms = || stores.values().map(|store| store.local_state().term).collect::<Vec<_>>();
@@ -164,7 +63,7 @@ async fn blocked_caller_thread_does_not_trigger_election() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_member_serves_writes_and_reads() {
-    let env = TestCluster::new(3).await;
+    let env = TestCluster::new(3);
     let stores = env.open_all().await;
     leader(&stores).await;
     let mut last = 0;
@@ -198,7 +97,7 @@ async fn every_member_serves_writes_and_reads() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn write_survives_full_restart_and_leader_loss() {
-    let env = TestCluster::new(3).await;
+    let env = TestCluster::new(3);
     let stores = env.open_all().await;
     let version = write(&stores[&1], &put(1, "before", r#"{"a":1}"#)).await;
     let before = stores[&1].read(Consistency::Linearizable).await.unwrap();
@@ -227,7 +126,7 @@ async fn write_survives_full_restart_and_leader_loss() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_leader_needs_new_election() {
-    let env = TestCluster::new(3).await;
+    let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
     write(&stores[&1], &put(1, "kept", "{}")).await;
     let last = leader(&stores).await;
@@ -245,7 +144,7 @@ async fn restarted_leader_needs_new_election() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn quorum_loss_rejects_writes_and_allows_stale_reads() {
-    let env = TestCluster::new(3).await;
+    let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
     let version = write(&stores[&1], &put(1, "kept", "{}")).await;
     let last = leader(&stores).await;
@@ -273,7 +172,7 @@ async fn quorum_loss_rejects_writes_and_allows_stale_reads() {
 /// Shows that the previous test would catch the `StaleRead` mutant.
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_read_mutant_serves_reads_without_quorum() {
-    let env = TestCluster { mutant: Some(Mutant::StaleRead), ..TestCluster::new(3).await };
+    let env = TestCluster { mutant: Some(Mutant::StaleRead), ..TestCluster::new(3) };
     let mut stores = env.open_all().await;
     let version = write(&stores[&1], &put(1, "kept", "{}")).await;
     for id in [2, 3] {
@@ -285,7 +184,7 @@ async fn stale_read_mutant_serves_reads_without_quorum() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deduplicates_requests_and_enforces_preconditions() {
-    let env = TestCluster::new(1).await;
+    let env = TestCluster::new(1);
     let store = env.open(1).await.unwrap();
     let first = put(7, "once", "{}");
     let version = write(&store, &first).await;
@@ -313,7 +212,7 @@ async fn deduplicates_requests_and_enforces_preconditions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_wiped_node_and_wrong_data_dir() {
-    let env = TestCluster::new(3).await;
+    let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
     write(&stores[&1], &put(1, "kept", "{}")).await;
     stores.remove(&3).unwrap().shutdown().await;
@@ -348,7 +247,7 @@ async fn rejects_wiped_node_and_wrong_data_dir() {
 /// Simulates a disk that acknowledges fsync too early, or an operator who restores an old copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn rolled_back_follower_catches_up_without_election() {
-    let env = TestCluster::new(3).await;
+    let env = TestCluster::new(3);
     let mut stores = env.open_all().await;
     let leader = leader(&stores).await;
     let follower = if leader == 1 { 2 } else { 1 };
@@ -388,7 +287,7 @@ fn copy_dir(from: &Path, to: &Path) {
 
 #[tokio::test]
 async fn leader_watch_reports_leader_and_shutdown() {
-    let env = TestCluster::new(1).await;
+    let env = TestCluster::new(1);
     let store = env.open(1).await.unwrap();
     let leader = tokio::time::timeout(TIMEOUT, store.leader_changed(None)).await.unwrap();
     assert_eq!(leader, Ok(Some(1)));

@@ -1,16 +1,14 @@
 //! Tests for a node that stops responding while its connections stay open, because it is paused or
 //! partitioned.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use higuma_model::{
-    Audience, Draft, Key, Operation, Owner, RequestId, Spec, Timestamp, Transaction, WriteOptions,
-};
-use higuma_store::{Consistency, Options, SecretsKeys, Store, Timers};
+use higuma_model::{Operation, Transaction};
+use higuma_store::{Consistency, Store};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -19,7 +17,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::support::{TIMEOUT, TestCluster, put};
+
 /// Maximum delay after an election. A request that waited for the old leader would take longer: the
 /// 4 s forwarding timeout minus an election of at most 1.2 s.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -27,52 +26,29 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Three members connected through relays that can stall traffic.
 struct Cluster {
     stores: BTreeMap<u64, Store>,
-    /// The members' real listen addresses.
-    addresses: Vec<SocketAddr>,
     /// The ID of the partitioned member, or 0 for none.
     partitioned: Arc<watch::Sender<u64>>,
     _relays: JoinSet<()>,
-    _dir: tempfile::TempDir,
+    env: TestCluster,
 }
 
 impl Cluster {
     async fn new() -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let env = TestCluster::new(3);
         let partitioned = Arc::new(watch::channel(0).0);
-        let mut relays = JoinSet::new();
-        let mut listeners = BTreeMap::new();
-        for id in 1..=3_u64 {
-            listeners.insert(id, TcpListener::bind("127.0.0.1:0").await.unwrap());
-        }
-        let real: BTreeMap<u64, SocketAddr> =
-            listeners.iter().map(|(id, l)| (*id, l.local_addr().unwrap())).collect();
-        let mut opening = Vec::new();
-        for (id, listener) in listeners {
-            let mut members = BTreeMap::new();
-            for (peer, address) in &real {
-                let advertised = match *peer == id {
-                    true => *address,
-                    false => {
-                        relay(&mut relays, [id, *peer], *address, partitioned.subscribe()).await
-                    }
-                };
-                members.insert(*peer, advertised.to_string());
+        let (mut relays, mut opening) = (JoinSet::new(), Vec::new());
+        for id in 1..=3 {
+            let mut options = env.options(id).await;
+            for (peer, address) in options.members.iter_mut().filter(|(peer, _)| **peer != id) {
+                let to = address.parse().unwrap();
+                *address =
+                    relay(&mut relays, [id, *peer], to, partitioned.subscribe()).await.to_string();
             }
-            opening.push(Store::open(Options {
-                data_dir: dir.path().join(id.to_string()),
-                node: id,
-                members,
-                listener: Some(listener),
-                tls: None,
-                timers: Timers::default(),
-                secrets_keys: SecretsKeys::default(),
-                mutant: None,
-            }));
+            opening.push(Store::open(options));
         }
         let opened = futures::future::join_all(opening).await;
         let stores = (1..).zip(opened.into_iter().map(Result::unwrap)).collect();
-        let addresses = real.into_values().collect();
-        Self { stores, addresses, partitioned, _relays: relays, _dir: dir }
+        Self { stores, partitioned, _relays: relays, env }
     }
 
     /// Waits until all members agree on a leader.
@@ -131,22 +107,8 @@ async fn forward(
     }
 }
 
-fn put(random: u64) -> Transaction {
-    Transaction {
-        id: RequestId { at: Timestamp(1_000), random },
-        at: Timestamp(1_000),
-        writer: Owner::Global,
-        preconditions: vec![],
-        checks: vec![],
-        operations: vec![Operation::Put(Draft {
-            key: Key::mesh_resource(&format!("m{random}")),
-            audience: Audience::AllZones,
-            labels: BTreeMap::new(),
-            spec: Spec::Json("{}".into()),
-            status: None,
-        })],
-        options: WriteOptions::default(),
-    }
+fn put_numbered(number: u64) -> Transaction {
+    put(number, &format!("m{number}"), "{}")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -154,11 +116,11 @@ async fn requests_to_partitioned_leader_are_retried_on_new_leader() {
     let cluster = Cluster::new().await;
     let leader = cluster.leader().await;
     let followers: Vec<_> = cluster.stores.iter().filter(|(id, _)| **id != leader).collect();
-    let written = followers[0].1.write(&put(1)).await;
+    let written = followers[0].1.write(&put_numbered(1)).await;
     let before = written.expect("a follower forwards to the leader");
 
     cluster.partitioned.send_replace(leader);
-    let second = put(2);
+    let second = put_numbered(2);
     let elected = async {
         let next = followers[0].1.leader_changed(Some(leader)).await;
         let next = match next.unwrap() {
@@ -199,7 +161,7 @@ async fn in_flight_writes_are_applied_once_across_failover() {
     let cluster = Cluster::new().await;
     let leader = cluster.leader().await;
     let follower = cluster.stores.iter().find(|(id, _)| **id != leader).unwrap().1;
-    let transactions: Vec<_> = (0..CONCURRENT_WRITES).map(put).collect();
+    let transactions: Vec<_> = (0..CONCURRENT_WRITES).map(put_numbered).collect();
     let writes = transactions.iter().map(|put| follower.write(put));
     let partition = async {
         // Partition after the first write commits, while the rest are in flight.
@@ -226,9 +188,9 @@ async fn partitioned_follower_does_not_block_writes_and_catches_up() {
     let leader = cluster.leader().await;
     let follower = *cluster.stores.keys().find(|id| **id != leader).unwrap();
     let store = &cluster.stores[&leader];
-    store.write(&put(CONCURRENT_WRITES)).await.expect("the cluster is healthy");
+    store.write(&put_numbered(CONCURRENT_WRITES)).await.expect("the cluster is healthy");
     cluster.partitioned.send_replace(follower);
-    let transactions: Vec<_> = (0..CONCURRENT_WRITES).map(put).collect();
+    let transactions: Vec<_> = (0..CONCURRENT_WRITES).map(put_numbered).collect();
     let written = futures::future::join_all(transactions.iter().map(|put| store.write(put))).await;
     let last = written.into_iter().map(|version| version.expect("two nodes form a quorum")).max();
 
@@ -247,6 +209,13 @@ const IDLE_CLIENTS: usize = 600;
 /// blocked peers.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_connections_do_not_block_election() {
+    // The open file limit is process-wide, so rerun this test alone.
+    let args = ["partition::idle_connections_do_not_block_election", "--exact"];
+    if !args.iter().all(|arg| std::env::args().any(|actual| actual == *arg)) {
+        let output = Command::new(std::env::current_exe().unwrap()).args(args).output().unwrap();
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        return assert!(stdout.contains("ok. 1 passed"), "{stdout}");
+    }
     let limit =
         Rlimit { current: Some(8 * IDLE_CLIENTS as u64 - 800), ..getrlimit(Resource::Nofile) };
     setrlimit(Resource::Nofile, limit).unwrap();
@@ -254,13 +223,13 @@ async fn idle_connections_do_not_block_election() {
     let leader = cluster.leader().await;
     let mut clients = VecDeque::new();
     for _ in 0..IDLE_CLIENTS {
-        for address in &cluster.addresses {
+        for address in cluster.env.members.values() {
             clients.push_back(TcpStream::connect(address).await.unwrap());
         }
     }
     let churn = async {
         let mut next = tokio::time::interval(Duration::from_millis(12));
-        for address in cluster.addresses.iter().cycle() {
+        for address in cluster.env.members.values().cycle() {
             next.tick().await;
             clients.pop_front();
             clients.push_back(TcpStream::connect(address).await.unwrap());
@@ -268,7 +237,7 @@ async fn idle_connections_do_not_block_election() {
     };
     let follower = cluster.stores.iter().find(|(id, _)| **id != leader).unwrap().1;
     cluster.partitioned.send_replace(leader);
-    let write = async { while follower.write(&put(1)).await.is_err() {} };
+    let write = async { while follower.write(&put_numbered(1)).await.is_err() {} };
     tokio::select! {
         written = timeout(Duration::from_secs(10), write) => written.expect("a new leader"),
         () = churn => {}

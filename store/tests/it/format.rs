@@ -1,23 +1,18 @@
 //! Tests that a data directory from a newer version is rejected with a clear error and left
 //! unmodified.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "format/previous.rs"]
 mod previous;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use higuma_model::{
-    Audience, Draft, Key, Labels, Operation, Owner, RequestId, Spec, Timestamp, Transaction,
-    WriteOptions,
-};
-use higuma_store::{OpenError, Options, Retention, SecretsKeys, Store, Timers, testing};
+use higuma_model::{Key, RequestId, Spec, Timestamp, Transaction};
+use higuma_store::{OpenError, Retention, SecretsKeys, Store, testing};
 use higuma_testkit::poll_until;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::support::{TIMEOUT, put, single_node, write};
+
 /// Segment header offsets; see `store/src/log/frame.rs`.
 const FORMAT_OFFSET: usize = 8;
 const SEQ: std::ops::Range<usize> = 16..24;
@@ -28,34 +23,18 @@ const FIRST_FRAME_OFFSET: usize = 64;
 const SPEC: &str = r#"{"routing":{"localityAwareLoadBalancing":true}}"#;
 
 /// Retention so short that one write triggers a snapshot.
-const SHORT_RETENTION: Retention =
+const MINIMAL_RETENTION: Retention =
     Retention { entries: 1, bytes: 1, keep: 0, min_free_bytes: 0, ..Retention::SMALL };
 
 async fn open(dir: &Path) -> Result<Store, OpenError> {
-    open_with(dir, Retention::default()).await
-}
-
-async fn open_with(dir: &Path, retention: Retention) -> Result<Store, OpenError> {
-    let options = Options {
-        data_dir: dir.to_owned(),
-        node: 1,
-        members: BTreeMap::from([(1, "127.0.0.1:1".to_owned())]),
-        listener: None,
-        tls: None,
-        timers: Timers::default(),
-        secrets_keys: SecretsKeys::default(),
-        mutant: None,
-    };
-    Store::open_with(options, retention).await
+    Store::open(single_node(dir)).await
 }
 
 /// Creates a data directory with one write in its log and, depending on `retention`, in a snapshot.
 async fn populated_dir(retention: Retention) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let store = open_with(dir.path(), retention).await.unwrap();
-    let transaction = put("default");
-    let attempt = async || store.write(&transaction).await;
-    poll_until("a write", TIMEOUT, attempt, Result::is_ok).await.unwrap().unwrap();
+    let store = Store::open_with(single_node(dir.path()), retention).await.unwrap();
+    write(&store, &put_mesh("default")).await;
     let counts = async || store.snapshot_counts();
     let applied = store.local_state().applied_index;
     let built = |index| index >= applied || retention.entries > applied;
@@ -64,23 +43,10 @@ async fn populated_dir(retention: Retention) -> tempfile::TempDir {
     dir
 }
 
-fn put(mesh: &str) -> Transaction {
-    let draft = Draft {
-        key: Key::mesh_resource(mesh),
-        audience: Audience::AllZones,
-        labels: Labels::new(),
-        spec: Spec::Json(SPEC.into()),
-        status: None,
-    };
-    Transaction {
-        id: RequestId { at: Timestamp(2_000), random: 1 },
-        at: Timestamp(2_000),
-        writer: Owner::Global,
-        preconditions: vec![],
-        checks: vec![],
-        operations: vec![Operation::Put(draft)],
-        options: WriteOptions::default(),
-    }
+/// Returns a write that is newer than those in the golden files.
+fn put_mesh(name: &str) -> Transaction {
+    let at = Timestamp(2_000);
+    Transaction { id: RequestId { at, random: 1 }, at, ..put(1, name, SPEC) }
 }
 
 /// Reads all files under `dir` recursively.
@@ -163,7 +129,7 @@ async fn rejects_newer_data_dir_without_modifying_it() {
         (segment, &|bytes: &mut Vec<u8>| bump_segment_format(bytes)),
         ("snapshots", &|bytes: &mut Vec<u8>| bump_snapshot_format(bytes)),
     ] {
-        let dir = populated_dir(SHORT_RETENTION).await;
+        let dir = populated_dir(MINIMAL_RETENTION).await;
         let path = match file {
             "snapshots" => newest_snapshot(dir.path()),
             _ => dir.path().join(file),
@@ -198,7 +164,7 @@ async fn newer_command_format_stops_store() {
 /// nodes must be able to read that version's data.
 #[test]
 fn reads_format_1_snapshot() {
-    let golden = include_bytes!("golden/snapshot-1.snap");
+    let golden = include_bytes!("../golden/snapshot-1.snap");
     assert_eq!(testing::matches_snapshot_file(golden), Ok(true));
     let current = testing::snapshot_file().unwrap();
     assert!(

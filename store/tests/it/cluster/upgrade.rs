@@ -2,59 +2,19 @@
 //!
 //! The previous release is simulated by limiting this binary to the first cluster version. It then
 //! advertises that version, rejects newer commands and sends the old messages.
-//! `store/tests/format/previous.rs` compares those with the bytes of the real release.
+//! `store/tests/it/format/previous.rs` compares those with the bytes of the real release.
 
 use std::collections::BTreeSet;
 
 use higuma_model::{ClusterVersion, SecretBytes};
-use higuma_store::{
-    AdminError, DataDirError, Retention, SupportedVersions, UnsupportedVersion, WRITE_TIMEOUT,
-};
+use higuma_store::{AdminError, Retention, SupportedVersions, UnsupportedVersion, WRITE_TIMEOUT};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
 
-const PREVIOUS: SupportedVersions =
-    SupportedVersions { oldest: ClusterVersion::FIRST, newest: ClusterVersion::FIRST };
-
 /// The delay between writes, which probe availability and should not load the machine.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
-
-impl TestCluster {
-    /// Opens a node, retrying while threads of the previous store still hold the directory lock.
-    async fn open_as(&self, id: u64, supports: SupportedVersions) -> Result<Store, OpenError> {
-        let deadline = tokio::time::Instant::now() + TIMEOUT;
-        loop {
-            match self.open_once(id, supports).await {
-                Err(OpenError::DataDir(DataDirError::Locked { .. }))
-                    if tokio::time::Instant::now() < deadline => {}
-                opened => return opened,
-            }
-        }
-    }
-
-    async fn open_once(&self, id: u64, supports: SupportedVersions) -> Result<Store, OpenError> {
-        let listener = bind(self.members[&id].parse().unwrap()).await;
-        let options = Options {
-            data_dir: self.path(id),
-            node: id,
-            members: self.members.clone(),
-            listener: Some(listener),
-            tls: None,
-            timers: Timers::default(),
-            secrets_keys: SecretsKeys::default(),
-            mutant: None,
-        };
-        Store::open_supporting(options, Retention::default(), supports).await
-    }
-
-    async fn open_all_as(&self, supports: SupportedVersions) -> BTreeMap<u64, Store> {
-        let opened = self.members.keys().map(|id| self.open_as(*id, supports));
-        let opened = futures::future::join_all(opened).await.into_iter().map(Result::unwrap);
-        self.members.keys().copied().zip(opened).collect()
-    }
-}
 
 /// Writes distinct resources through one member and asserts that each is acknowledged in time.
 async fn write_until_stopped(store: Store, stop: CancellationToken) -> BTreeSet<Key> {
@@ -94,8 +54,8 @@ async fn wait_for_cluster_version(store: &Store, version: ClusterVersion) {
 
 /// Upgrades one member at a time, with the leader first or last.
 async fn rolling_upgrade(leader_first: bool) {
-    let env = TestCluster::new(3).await;
-    let mut stores = env.open_all_as(PREVIOUS).await;
+    let env = TestCluster::new(3);
+    let mut stores = env.open_each(async |id| env.open_as(id, PREVIOUS).await).await;
     let first = leader(&stores).await;
     let mut order: Vec<u64> = (1..=3).filter(|id| *id != first).collect();
     order.insert(if leader_first { 0 } else { 2 }, first);
@@ -148,22 +108,13 @@ async fn rolling_upgrade_with_leader_last() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn previous_release_cannot_start_or_join_after_upgrade() {
-    let env = TestCluster::new(1).await;
+    let env = TestCluster::new(1);
     let store = env.open(1).await.unwrap();
     wait_for_cluster_version(&store, SupportedVersions::CURRENT.newest).await;
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let options = Options {
-        data_dir: env.path(2),
-        node: 2,
-        members: BTreeMap::new(),
-        listener: Some(listener),
-        tls: None,
-        timers: Timers::default(),
-        secrets_keys: SecretsKeys::default(),
-        mutant: None,
-    };
+    let options = env.join_options(2, listener);
     let mut joining = JoinSet::new();
     joining.spawn(Store::open_supporting(options, Retention::default(), PREVIOUS));
     let rejection = loop {
@@ -192,7 +143,7 @@ async fn previous_release_cannot_start_or_join_after_upgrade() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_skipping_a_release() {
-    let env = TestCluster::new(1).await;
+    let env = TestCluster::new(1);
     let store = env.open_as(1, PREVIOUS).await.unwrap();
     write(&store, &put(1, "kept", "{}")).await;
     store.shutdown().await;
