@@ -166,8 +166,8 @@ async fn in_flight_writes_are_applied_once_across_failover() {
     let partition = async {
         // Partition after the first write commits, while the rest are in flight.
         let mut snapshots = follower.watch();
-        let started = snapshots.wait_for(|snapshot| !snapshot.is_empty()).await.is_ok();
-        assert!(started);
+        let started = snapshots.wait_for(|snapshot| !snapshot.is_empty());
+        assert!(timeout(TIMEOUT, started).await.expect("a first write").is_ok());
         cluster.partitioned.send_replace(leader);
     };
     let (written, ()) = tokio::join!(futures::future::join_all(writes), partition);
