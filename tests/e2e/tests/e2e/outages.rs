@@ -53,7 +53,8 @@ async fn dead_application_receives_no_requests() -> Result<()> {
     eventually("traffic returns to east", || served_only_by(&lab, "backend-east")).await?;
 
     apply(&lab, &allow("allow-all", "other"), "").ok().await?;
-    wait_logged("backend-east-dp", "no TrafficPermission allows it").await?;
+    wait_logged("backend-east-dp", "no MeshTrafficPermission or TrafficPermission allows it")
+        .await?;
     assert_contains(&lab.log("backend-east-dp")?, "a call by web of mesh default to");
     lab.finish()
 }
