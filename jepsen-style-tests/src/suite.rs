@@ -116,7 +116,7 @@ async fn run_case(
         let run = command::plan_run(RunArgs {
             test: test.into(),
             nemesis: nemesis.into(),
-            time: args.time.unwrap_or(Duration::from_secs(seconds)),
+            time: args.time.unwrap_or_else(|| Duration::from_secs(seconds)),
             seed: Some(seed),
             database: Database::Processes,
             mutant: None,

@@ -24,7 +24,8 @@ const SILENCE: Duration = Duration::from_millis(900);
 
 async fn start(shape: Shape, clocks: bool) -> Result<(TempDir, LabCluster)> {
     let dir = TempDir::with_prefix("higuma-chaos-")?;
-    let envoy = std::env::var("HIGUMA_ENVOY").unwrap_or("../.tools/envoy-1.40.0/envoy".into());
+    let envoy =
+        std::env::var("HIGUMA_ENVOY").unwrap_or_else(|_| "../.tools/envoy-1.40.0/envoy".into());
     let plan = Plan {
         dir: dir.path().into(),
         database: Database::Processes,
