@@ -4,6 +4,7 @@
 mod dependencies;
 mod documents;
 mod sources;
+mod vocabulary;
 
 use std::path::{Path, PathBuf};
 

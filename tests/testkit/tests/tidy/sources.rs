@@ -135,12 +135,14 @@ fn libraries_return_typed_errors() {
 
 /// Returns whether the file contains only tests.
 fn is_test(path: &Path) -> bool {
-    path.ends_with("tests.rs") || path.components().any(|part| part.as_os_str() == "tests")
+    // The top-level `tests` directory holds whole crates, which have sources and tests of their own.
+    let path = path.strip_prefix(root()).unwrap_or(path);
+    path.ends_with("tests.rs") || path.iter().skip(1).any(|part| part == "tests")
 }
 
 /// Splits a file into its code and its inline test module, which may be empty.
 fn code_and_tests(text: &str) -> (&str, &str) {
-    match text.find("\n#[cfg(test)]\nmod ") {
+    match text.find("\n#[cfg(test)]\nmod tests {") {
         Some(at) => text.split_at(at),
         None => (text, ""),
     }
