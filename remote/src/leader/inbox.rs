@@ -51,7 +51,7 @@ impl Inbox for ZoneInbox {
             from = builds_on,
             upserts,
             removed,
-            "followed the global"
+            "synced from the global"
         );
         Ok(())
     }

@@ -62,7 +62,7 @@ fn errors_name_file_and_location() {
         case("name: web-1", "name: Web 1", "web.yaml: name: "),
         case("  address: 127.0.0.1\n", "", "web.yaml: networking.address: address can't be empty"),
         case("port: 8080", "port: eighty", "web.yaml: networking.inbound[0].port: "),
-        case("port: 8080", "prot: 8080", "networking.inbound[0].prot: is no field of Dataplane"),
+        case("port: 8080", "prot: 8080", "networking.inbound[0].prot: is not a field of Dataplane"),
         case(
             "kuma.io/service: web, ",
             "",
@@ -81,7 +81,7 @@ fn errors_name_file_and_location() {
             text: String::new(),
             expected: "web.yaml: expected one Dataplane, found 0 documents",
         },
-        Case { text: "- a\n".to_owned(), expected: "web.yaml: a resource is a JSON object" },
+        Case { text: "- a\n".to_owned(), expected: "web.yaml: a resource must be a JSON object" },
         Case {
             text: " ".repeat(MAX_RESOURCE_BYTES + 1),
             expected: "exceeds the maximum resource size",

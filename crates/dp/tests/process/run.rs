@@ -272,7 +272,7 @@ async fn second_signal_exits_immediately() {
     let (status, stderr) = run.wait_for_exit(Some(envoy)).await;
     assert!(started.elapsed() < Duration::from_secs(4), "waited for the leave response");
     assert_eq!(status.code(), Some(1));
-    assert!(stderr.contains("stopped by a second SIGTERM"), "{stderr}");
+    assert!(stderr.contains("interrupted by a second SIGTERM"), "{stderr}");
 }
 
 #[tokio::test]
