@@ -1,2 +1,2 @@
 problems:
-- "Dataplane meshless of mesh nowhere: its mesh \"nowhere\" is not known here: nothing to configure"
+- "Dataplane meshless of mesh nowhere: mesh \"nowhere\" not found: nothing to configure"

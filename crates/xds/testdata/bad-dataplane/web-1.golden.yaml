@@ -1,11 +1,11 @@
 problems:
-- "Dataplane web-1 of mesh default: inbound 0: other proxies do not get it: its address \"web.example\" is not resolved: no name server answers for it"
-- "Dataplane web-1 of mesh default: inbound on port 8080: \"web.example\" is no IP address to listen on or connect to; left out"
-- "Dataplane web-1 of mesh default: inbound on port 8081: another listener has its address already; left out"
-- "Dataplane web-1 of mesh default: inbound on port 8084: the application has the listener's own address; left out"
-- "Dataplane web-1 of mesh default: outbound on port 8081: another listener has its address already; left out"
-- "Dataplane web-1 of mesh default: outbound on port 9002: it names no service (tag kuma.io/service); left out"
-- "Dataplane web-1 of mesh default: outbound on port 9003: \"localhost\" is no IP address to listen on; left out"
+- "Dataplane web-1 of mesh default: inbound 0 is excluded from endpoints: address \"web.example\" is not resolved: no response from any name server"
+- "Dataplane web-1 of mesh default: inbound on port 8080: invalid address \"web.example\": expected an IP address; skipped"
+- "Dataplane web-1 of mesh default: inbound on port 8081: address already in use by another listener; skipped"
+- "Dataplane web-1 of mesh default: inbound on port 8084: the application and the listener have the same address; skipped"
+- "Dataplane web-1 of mesh default: outbound on port 8081: address already in use by another listener; skipped"
+- "Dataplane web-1 of mesh default: outbound on port 9002: missing tag kuma.io/service; skipped"
+- "Dataplane web-1 of mesh default: outbound on port 9003: invalid bind address \"localhost\": expected an IP address; skipped"
 clusters:
   "application|10.0.0.1:8081|tcp":
     altStatName: localhost_8081

@@ -1,5 +1,5 @@
 problems:
-- "ZoneIngress east-1: not used to reach zone east: it has no advertisedAddress and advertisedPort"
+- "ZoneIngress east-1: not used to reach zone east: advertisedAddress and advertisedPort are required"
 listeners:
   "inbound:10.9.0.1:10001":
     address:

@@ -1,5 +1,5 @@
 problems:
-- "Dataplane api-2 of mesh default: its address 10.0.0.2:8080 for service \"api\" is that of Dataplane api-1 of mesh default too; one of them gets no traffic"
+- "Dataplane api-2 of mesh default: address 10.0.0.2:8080 of service \"api\" is also used by Dataplane api-1 of mesh default; one of them receives no traffic"
 clusters:
   "api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}":
     altStatName: default_api_f2f65c898dfa49a97d55ea50f9950b71

@@ -1,6 +1,6 @@
 problems:
-- "Dataplane api-2 of mesh default: its address 10.0.0.2:8080 for service \"api\" is that of Dataplane api-1 of mesh default too; one of them gets no traffic"
-- "ZoneIngress west-1: its address 192.168.1.1:10001 is one of zone north too"
+- "Dataplane api-2 of mesh default: address 10.0.0.2:8080 of service \"api\" is also used by Dataplane api-1 of mesh default; one of them receives no traffic"
+- "ZoneIngress west-1: address 192.168.1.1:10001 is also used by zone north"
 clusters:
   api:
     circuitBreakers:

@@ -1,9 +1,9 @@
 problems:
-- "Mesh default: tags of service \"api\" that differ only in case lead to the same instances from other zones (api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1})"
-- "Mesh default: default:api|f4c4383285eb46ad6021403ac29e6862 is not offered to other zones: its SNI is that of default:API|f4c4383285eb46ad6021403ac29e6862 but for the case"
-- "Mesh default: default:api|ee4984f4b622f78e0fd9b32028eef272 is not offered to other zones: its SNI is that of default:API|ee4984f4b622f78e0fd9b32028eef272 but for the case"
-- "Mesh default: tags of service \"api\" that differ only in case lead to the same instances from other zones (api{mesh=default,version=v1})"
-- "Mesh default: default:api is not offered to other zones: its SNI is that of default:API but for the case"
+- "Mesh default: service \"api\" has tags that differ only in case, which other zones cannot distinguish (api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1})"
+- "Mesh default: default:api|f4c4383285eb46ad6021403ac29e6862 is not exposed to other zones: its SNI differs only in case from the SNI of default:API|f4c4383285eb46ad6021403ac29e6862"
+- "Mesh default: default:api|ee4984f4b622f78e0fd9b32028eef272 is not exposed to other zones: its SNI differs only in case from the SNI of default:API|ee4984f4b622f78e0fd9b32028eef272"
+- "Mesh default: service \"api\" has tags that differ only in case, which other zones cannot distinguish (api{mesh=default,version=v1})"
+- "Mesh default: default:api is not exposed to other zones: its SNI differs only in case from the SNI of default:API"
 clusters:
   "api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v1}":
     altStatName: default_api_5e2487c235f0a12305d09e06ad19e9dc

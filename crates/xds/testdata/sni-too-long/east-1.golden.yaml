@@ -1,5 +1,5 @@
 problems:
-- "Mesh default: service \"api\" is not offered to other zones with 6 of its tags: the SNI would be over 255 bytes; use shorter or fewer tags"
+- "Mesh default: service \"api\" is not exposed to other zones with 6 of its tags: the SNI would exceed 255 bytes; use shorter or fewer tags"
 clusters:
   "api{kuma.io/protocol=http,mesh=default}":
     altStatName: default_api_f4c4383285eb46ad6021403ac29e6862

@@ -1,5 +1,5 @@
 problems:
-- "Mesh default: service \"api\" is not reached in other zones: its SNI with 4 tags would be over 255 bytes; use shorter or fewer tags in routes"
+- "Mesh default: service \"api\" is unreachable in other zones: its SNI with 4 tags would exceed 255 bytes; use shorter or fewer tags in routes"
 clusters:
   api:
     circuitBreakers:
