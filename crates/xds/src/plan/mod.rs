@@ -213,7 +213,7 @@ enum SkipReason {
     InvalidBindAddress(String),
     #[error("missing tag {}; skipped", higuma_policy::SERVICE_TAG)]
     NoService,
-    #[error("metrics require a newer `higuma dp`")]
+    #[error("a newer `higuma dp` is required; skipped")]
     MetricsUnsupported,
     #[error("address already in use by another listener; skipped")]
     AddressInUse,

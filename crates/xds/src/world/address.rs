@@ -131,7 +131,7 @@ impl World {
         let port =
             port.ok_or_else(|| problem("advertisedAddress and advertisedPort are required"))?;
         let ips = self.resolve_address(text);
-        let ips = ips.map_err(|reason| problem(&format!("its advertisedAddress {reason}")))?;
+        let ips = ips.map_err(|reason| problem(&format!("advertisedAddress {reason}")))?;
         Ok((ips, port))
     }
 }

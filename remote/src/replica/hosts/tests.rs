@@ -148,7 +148,7 @@ async fn resolves_remote_ingress_name() {
     let has_problem = |view: &View| {
         view.world.problems().any(|problem| {
             problem.to_string()
-                == "ZoneIngress west-1: not used to reach zone west: its advertisedAddress \
+                == "ZoneIngress west-1: not used to reach zone west: advertisedAddress \
                     \"in-west.mesh\" has no address in DNS"
         })
     };
