@@ -477,7 +477,7 @@ bindings:
         mode(0o666);
         reloader.poll();
         let reason = reloader.last_error.clone().unwrap().reason.to_string();
-        assert!(reason.contains("everybody on this host can write it"), "{reason}");
+        assert!(reason.contains("path is world-writable"), "{reason}");
         mode(0o644);
         reloader.poll();
         assert_eq!((**roles.borrow()).clone(), Roles::default());

@@ -433,10 +433,10 @@ async fn rejects_invalid_history_requests() {
         (
             "/meshes/default/dataplanes/web/_history".to_owned(),
             StatusCode::BAD_REQUEST,
-            "versions of Dataplane are not kept; those of Mesh,",
+            "history is not recorded for Dataplane, only for Mesh,",
         ),
         ("/_watch?from=yesterday".to_owned(), StatusCode::BAD_REQUEST, "must be a version"),
-        ("/_watch?type=Secret".to_owned(), StatusCode::BAD_REQUEST, "of Secret are not kept"),
+        ("/_watch?type=Secret".to_owned(), StatusCode::BAD_REQUEST, "not recorded for Secret"),
         ("/_diff?to=99999".to_owned(), StatusCode::NOT_FOUND, "the current version is"),
     ] {
         let rejected = server.get(&path).await;

@@ -40,7 +40,7 @@ async fn rejects_unauthenticated_proxy() {
     for (field, value, expected) in [
         ("mesh", json!("other"), "signing key"),
         ("name", json!("web-2"), "for proxy"),
-        ("tags", json!({"kuma.io/service": ["api"]}), "and this proxy has"),
+        ("tags", json!({"kuma.io/service": ["api"]}), "but the proxy has"),
         ("workload", json!("pay"), "for workload"),
     ] {
         let before = std::mem::replace(&mut other[field], value);

@@ -108,10 +108,7 @@ fn rejects_world_writable_directory() {
     let mode = |mode| fs::set_permissions(temp.path(), fs::Permissions::from_mode(mode)).unwrap();
     mode(0o777);
     let error = DataDir::lock(temp.path()).unwrap_err().to_string();
-    assert!(
-        error.contains("everybody on this host can write it (mode 777): `chmod o= "),
-        "{error}"
-    );
+    assert!(error.contains("path is world-writable (mode 777); run `chmod o= "), "{error}");
     mode(0o755);
     DataDir::lock(temp.path()).unwrap();
 }
