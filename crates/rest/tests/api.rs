@@ -217,7 +217,7 @@ async fn rejects_bad_input_in_kuma_format() {
             "/meshes/default",
             r#"{"type": "Mesh", "name": "default", "labels": {"a": "1", "a": "2"}}"#,
             400,
-            "key \\\"a\\\" stands twice",
+            "duplicate key \\\"a\\\"",
         ),
         (
             "duplicate key in a token request",
@@ -225,7 +225,7 @@ async fn rejects_bad_input_in_kuma_format() {
             "/tokens/user",
             r#"{"name": "ann", "validFor": "1h", "name": "root"}"#,
             400,
-            "key \\\"name\\\" stands twice",
+            "duplicate key \\\"name\\\"",
         ),
         (
             "duplicate key in an admin request",
@@ -233,7 +233,7 @@ async fn rejects_bad_input_in_kuma_format() {
             "/_cluster/leader",
             r#"{"to": 1, "to": 2}"#,
             400,
-            "key \\\"to\\\" stands twice",
+            "duplicate key \\\"to\\\"",
         ),
         (
             "duplicate key in a transaction",
@@ -241,7 +241,7 @@ async fn rejects_bad_input_in_kuma_format() {
             "/_transactions",
             r#"{"operations": [{"put": {"type": "Mesh", "name": "a", "name": "b"}}]}"#,
             400,
-            "key \\\"name\\\" stands twice",
+            "duplicate key \\\"name\\\"",
         ),
         ("large", "PUT", "/meshes/default", &large, 413, "larger than 1572864 bytes"),
         ("name", "PUT", PERMISSION, &wrong_name, 400, "from the URL has to be the same"),

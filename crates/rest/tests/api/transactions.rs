@@ -272,7 +272,7 @@ async fn enforces_size_limits_and_quota() {
     assert!(response.body.to_string().contains("larger than 1572864 bytes"), "{}", response.body);
     let response = server.transact("", json!([{"put": large("a", 1_100_000)}])).await;
     assert_eq!(response.status, 400);
-    assert!(response.body.to_string().contains("at most 1048576 are taken"), "{}", response.body);
+    assert!(response.body.to_string().contains("at most 1048576 are allowed"), "{}", response.body);
     // Resources close to the size limit are accepted, alone or with others.
     let response = server.transact("", json!([{"put": large("a", 1_000_000)}])).await;
     assert_eq!(response.status, 200, "{}", response.body);
