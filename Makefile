@@ -1,36 +1,33 @@
-# Every command of the project. Each cargo call uses exactly `--workspace --all-targets --locked`:
-# a narrower selection resolves other features and builds the dependencies again.
-
+# Development builds all use this selection. A narrower one would resolve different features and
+# rebuild the dependencies.
 SELECT := --workspace --all-targets --locked
+TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
+BIN := $(TARGET_DIR)/debug
 STEP := scripts/step
+# Builds only the product, without test features.
+PRODUCT := --locked --package higuma-cli --bin higuma
+BUILD_DEMO := cargo build $(PRODUCT) --package higuma-e2e --bin demo
+E2E := cargo test --workspace --locked --test e2e --
 
 export HIGUMA_ENVOY ?= $(CURDIR)/.tools/envoy-1.40.0/envoy
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo lab-up lab-demo lab-down package recipes rolling-upgrade chaos chaos-soak torture mutants simulate test test-long lint fix audit fuzz clean
+.PHONY: $(shell sed -n 's/^\([a-z0-9-]*\):.*/\1/p' Makefile)
 
-help: ## Show this list
-	@awk -F ':.*## ' '/^[%a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+help:
+	@awk -F ':.*## ' '/^##@ / { print "\n" substr($$0, 5) } /^[a-z0-9%-]+:.*## / { printf "  %-16s %s\n", $$1, $$2 }' Makefile
 
-setup: ## Check the tools, install Envoy below .tools/
-	@scripts/setup
+##@ Try it
 
-build: setup ## Build everything (debug)
-	cargo build $(SELECT)
+demo: setup ## Run a two-zone mesh through a series of failures (KEEP=1 leaves it running)
+	$(BUILD_DEMO)
+	@$(BIN)/demo $(if $(filter-out 0,$(KEEP)),--keep)
 
-.PHONY: install uninstall
-install: ## Install higuma and Envoy: PREFIX=~/.local (/usr/local for root), DESTDIR, HIGUMA=BINARY
+install: ## Install higuma and Envoy (PREFIX, DESTDIR)
 	@scripts/install
 
-uninstall: ## Remove the files that `make install` installed
+uninstall: ## Remove the installed files
 	@scripts/install --uninstall
-
-BUILD_DEMO := cargo build --locked -p higuma-cli -p higuma-e2e --bin higuma --bin demo
-DEMO := $${CARGO_TARGET_DIR:-target}/debug/demo
-
-demo: setup ## Tour a two-zone mesh with real Envoys and failures (KEEP=1 leaves it running)
-	$(BUILD_DEMO)
-	@$(DEMO) $(if $(filter-out 0,$(KEEP)),--keep)
 
 lab-up: setup ## Start a two-zone mesh in Docker Compose
 	$(BUILD_DEMO)
@@ -39,100 +36,116 @@ lab-up: setup ## Start a two-zone mesh in Docker Compose
 lab-demo: setup ## Run the demo in a temporary Compose project (as root)
 	$(BUILD_DEMO)
 	@scripts/setup-docker
-	@$(DEMO) --compose
+	@$(BIN)/demo --compose
 
 lab-down: ## Remove the Compose lab's containers, networks and volumes
 	@scripts/lab down
 
-package: setup ## Debian packages of a release build, with systemd units, in target/package
-	cargo build --release --locked --package higuma-cli --bin higuma
-	@scripts/package
+##@ Develop
 
-recipes: build ## Test the commands in docs/operations on systemd containers (as root)
-	deploy/systemd/tests/recipes
+setup: ## Check the required tools and download Envoy
+	@scripts/setup
 
-rolling-upgrade: build ## Upgrade a whole mesh from an older commit to this one, and no request fails: OLD=COMMIT
-	scripts/rolling-upgrade $(OLD)
+build: setup ## Build all binaries and tests
+	cargo build $(SELECT)
 
-CHAOS := $${CARGO_TARGET_DIR:-target}/debug/higuma-chaos
+check: build ## Run the Rust tests whose name contains TEST
+	@scripts/list-skipped scripts/run-tests $(TEST)
 
-SIMULATE := $${CARGO_TARGET_DIR:-target}/debug/simulate
-
-chaos: build ## Break it and judge what clients saw: TEST=register NEMESIS=mixed TIME=30s SEED=7 (as root)
+e2e: build ## Run end-to-end tests (TEST=name)
 	@scripts/setup-chaos
-	$(CHAOS) run --test $(or $(TEST),register) --nemesis $(or $(NEMESIS),mixed) --time $(or $(TIME),30s) $(if $(SEED),--seed $(SEED)) --database $(or $(DATABASE),processes)
+	@scripts/list-skipped $(E2E) $(TEST) $(if $(findstring long,$(TEST)),,--skip long::)
 
-chaos-soak: build ## Every chaos test under every nemesis, some ninety minutes: TIME=30s SEED=1 (as root)
-	@scripts/setup-chaos
-	$(CHAOS) suite soak --time $(or $(TIME),30s) --seed $(or $(SEED),1)
-
-TORTURE = PROPTEST_RNG_SEED=$(SEED) HIGUMA_SEED=$(SEED) cargo nextest run --workspace --all-targets --locked --profile torture --ignore-default-filter -E
-
-torture: SEED := $(shell shuf -i 1-999999 -n 1)
-torture: build ## Run the crash and power-loss tests at length, for about an hour: SEED=1 (as root)
-	@scripts/setup-chaos
-	PROPTEST_CASES=20000 $(TORTURE) 'package(higuma-store) & test(survive_crashes)'
-	PROPTEST_CASES=300 $(TORTURE) 'package(higuma-store) & test(/machine::tests|history::tests|snapshot::backup/)'
-	PROPTEST_CASES=60 $(TORTURE) 'test(nothing_acknowledged_is_lost_to_sigkill)'
-	HIGUMA_POWER_CUTS=60 $(TORTURE) 'package(higuma-e2e) & test(power_cut)'
-	$(CHAOS) suite torture --seed $(SEED)
-	$(TORTURE) 'test(mesh_is_transparent_to_applications)'
-	MINUTES=10 $(TORTURE) 'package(higuma-e2e) & test(changes::)'
-
-mutants: build ## Show that the chaos tests find deliberate defects (as root)
-	@scripts/setup-chaos
-	$(CHAOS) mutants
-
-simulate: build ## Run a mesh on simulated time, network and disks, once for each seed: SEEDS=100 FROM=1
-	$(SIMULATE) --seeds $(or $(SEEDS),100) --from $(or $(FROM),1)
-
-fuzz: ## Look for bytes that break a parser, with a nightly toolchain: TARGET=dns TIME=60 (seconds)
-	scripts/fuzz "$(TARGET)" $(or $(TIME),60)
-
-# Selecting packages keeps test-only features out of the measured binary.
-bench-%: setup ## Run a benchmark (store, xds, kds, lab, operations); see docs/benchmarks.md: RECORD=1 ARGS=--help
-	cargo build --release --locked --package higuma-cli --bin higuma --package higuma-bench --bin higuma-bench
-	$(if $(filter operations,$*),cargo build --release --locked --package higuma-store --example log_append)
-	$${CARGO_TARGET_DIR:-target}/release/higuma-bench $* $(if $(filter store,$*),--etcd "$$(scripts/setup-etcd)") $(ARGS)
-
-test: ## All that must be green before a change goes in (read-only)
-	@$(STEP) setup scripts/setup
-	@$(MAKE) --no-print-directory lint
-	@$(STEP) build cargo build $(SELECT)
-	@$(STEP) test scripts/run-tests
-	@$(STEP) simulate "$(or $(CARGO_TARGET_DIR),target)/debug/simulate" --seeds 30
-	@$(STEP) doctest cargo test --workspace --doc --locked --quiet
-	@$(STEP) changes scripts/changes
-	@$(STEP) mtls scripts/mtls
-	@$(STEP) chaos $(CHAOS) suite smoke
-
-LONG := simulate replicas recipes compose chaos mutants upgrade
-long-simulate := $(SIMULATE) --seeds 70 --from 31
-long-replicas := scripts/replicas
-long-recipes := deploy/systemd/tests/recipes
-long-compose := sh -c 'scripts/setup-docker; cargo test --workspace --locked --test e2e -- --test-threads 1 compose'
-long-chaos := $(CHAOS) suite all
-long-mutants := $(CHAOS) mutants
-long-upgrade := scripts/rolling-upgrade
-
-test-long: build ## Slow suites, for nightly runs and releases: ONLY="replicas chaos" selects some
-	@scripts/setup-chaos
-	$(if $(filter-out $(LONG),$(ONLY)),$(error unknown suite in ONLY; choose from: $(LONG)))
-	@failed=; $(foreach suite,$(or $(ONLY),$(LONG)),$(STEP) $(suite) $(long-$(suite)) || failed="$$failed $(suite)";) \
-	[ -z "$$failed" ] || { echo "test-long: FAILED:$$failed" >&2; exit 1; }
-
-lint: ## Format, clippy and rustdoc, warnings are errors
+lint: ## Check formatting, Clippy and rustdoc
 	@$(STEP) fmt cargo fmt --all --check
 	@$(STEP) clippy cargo clippy $(SELECT) -- -D warnings
 	@$(STEP) doc env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked
 
-fix: ## Format, and apply what clippy can repair by itself
-	cargo fmt --all
+fix: ## Format the code and apply Clippy's fixes
 	cargo clippy $(SELECT) --fix --allow-dirty --allow-staged
+	cargo fmt --all
 
-audit: ## Licences and known vulnerabilities of the dependencies
-	scripts/audit
+test: ## Run everything that CI runs
+	@scripts/list-skipped $(MAKE) --no-print-directory -j1 test-steps
 
-clean: ## Remove build output and installed tools (a lab's data stays: `higuma lab down`)
+test-steps: setup lint
+	@$(STEP) build cargo build $(SELECT)
+	@$(STEP) test scripts/run-tests
+	@$(STEP) doctest cargo test --workspace --doc --locked --quiet
+	@$(STEP) simulate $(BIN)/simulate --seeds 30
+	@$(STEP) chaos $(BIN)/higuma-chaos suite smoke
+
+clean: ## Remove build output and downloaded tools
 	cargo clean
 	rm -rf .tools
+
+##@ Slow tests (most need root)
+
+LONG := lint-workflows simulate e2e-long recipes chaos-all mutants rolling-upgrade
+
+test-long: ## Run the nightly suites (ONLY="chaos-all mutants" selects some)
+	$(if $(filter-out $(LONG),$(ONLY)),$(error unknown suite in ONLY; choose from: $(LONG)))
+	@scripts/list-skipped $(MAKE) --no-print-directory -j1 --keep-going $(or $(ONLY),$(LONG))
+
+e2e-long: build ## Run the slow end-to-end tests, including the Compose lab
+	-@scripts/setup-docker
+	@$(STEP) $@ $(E2E) --test-threads 1 long:: --skip upgrade::
+
+rolling-upgrade: build ## Upgrade a mesh under load from an earlier commit (OLD=commit)
+	@old=$$(scripts/build-commit $(OLD)) && HIGUMA_OLD=$$old $(STEP) $@ $(E2E) --test-threads 1 upgrade::
+
+recipes: build ## Run the commands in docs/operations on systemd machines
+	@$(STEP) $@ deploy/systemd/tests/recipes
+
+simulate: build ## Run the deterministic simulation (SEEDS=70 FROM=31; `make test` runs 1 to 30)
+	@$(STEP) $@ $(BIN)/simulate --seeds $(or $(SEEDS),70) --from $(or $(FROM),31)
+
+chaos-tools: build
+	@scripts/setup-chaos
+
+chaos: chaos-tools ## Run one chaos test (TEST=register NEMESIS=mixed TIME=30s SEED=7)
+	$(BIN)/higuma-chaos run --test $(or $(TEST),register) --nemesis $(or $(NEMESIS),mixed) \
+		--time $(or $(TIME),30s) $(if $(SEED),--seed $(SEED)) --database $(or $(DATABASE),processes)
+
+chaos-all: chaos-tools ## Run every chaos test once
+	@$(STEP) $@ $(BIN)/higuma-chaos suite all
+
+chaos-soak: chaos-tools ## Run every chaos test under every nemesis, for about 90 minutes (TIME, SEED)
+	$(BIN)/higuma-chaos suite soak --time $(or $(TIME),30s) --seed $(or $(SEED),1)
+
+mutants: chaos-tools ## Check that the simulation and the chaos tests catch deliberate defects
+	@$(STEP) simulation-mutants $(BIN)/simulate --mutants
+	@$(STEP) chaos-mutants $(BIN)/higuma-chaos mutants
+
+TORTURE = PROPTEST_RNG_SEED=$(SEED) HIGUMA_SEED=$(SEED) cargo test $(SELECT) --quiet --
+
+torture: SEED := $(shell shuf -i 1-999999 -n 1)
+torture: chaos-tools ## Run the crash and power-loss tests for about an hour (SEED)
+	PROPTEST_CASES=20000 $(TORTURE) survive_crashes
+	PROPTEST_CASES=300 $(TORTURE) machine::tests history::tests snapshot::backup
+	PROPTEST_CASES=60 $(TORTURE) sigkill
+	HIGUMA_POWER_CUTS=60 $(TORTURE) power_cut
+	$(BIN)/higuma-chaos suite torture --seed $(SEED)
+	HIGUMA_TORTURE=1 $(TORTURE) mesh_is_transparent_to_applications
+	MINUTES=10 $(E2E) changes::
+
+fuzz: ## Fuzz the network-facing parsers with nightly Rust (TARGET=dns TIME=60)
+	scripts/fuzz "$(TARGET)" $(or $(TIME),60)
+
+##@ Release
+
+bench-%: setup ## Run a benchmark: store, xds, kds, lab or operations (RECORD=1 ARGS=--help)
+	cargo build --release $(PRODUCT) --package higuma-bench --bin higuma-bench
+	$(if $(filter operations,$*),cargo build --release --locked --package higuma-store --example log_append)
+	$(TARGET_DIR)/release/higuma-bench $* $(if $(filter store,$*),--etcd "$$(scripts/setup-etcd)") $(ARGS)
+
+package: setup ## Build Debian packages in target/package
+	cargo build --release $(PRODUCT)
+	@scripts/package
+
+audit: ## Check the dependencies' licenses and security advisories
+	scripts/audit
+
+lint-workflows: ## Check the GitHub workflows with actionlint
+	@scripts/setup-actionlint
+	@PATH="$$PATH:$(CURDIR)/.tools/actionlint/bin" $(STEP) $@ actionlint

@@ -161,12 +161,17 @@ pub(crate) async fn join(
     Err(BootstrapError::Stopped)
 }
 
-/// Lets a wiped node adopt its previous cluster ID again. This violates Raft safety and exists only
-/// for the mutant.
+/// Like [`join`], but lets a wiped node adopt its previous cluster ID. This violates Raft safety
+/// and exists only for the mutant.
 pub(crate) async fn rejoin(
     state: &BootstrapState,
-    cluster: &str,
+    links: &Transport,
+    stop: &CancellationToken,
 ) -> Result<ClusterId, BootstrapError> {
+    let cluster = match join(state, links, stop).await {
+        Err(BootstrapError::Wiped { cluster, .. }) => cluster,
+        result => return result,
+    };
     let id = hex::decode(cluster).ok().and_then(|bytes| cluster_id(&bytes.into()).ok());
     let id = id.ok_or(BootstrapError::Stopped)?;
     match state.adopt(id, false).await {

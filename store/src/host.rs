@@ -1,7 +1,7 @@
 //! Host facilities used by the store: threads, a directory and the network.
 //!
 //! A simulated process replaces all three, so execution depends only on its seed
-//! (`docs/adr/0086-a-process-is-simulated-as-a-whole.md`). Release binaries exclude simulation.
+//! (`docs/adr/0086-test-with-deterministic-simulation.md`). Release binaries exclude simulation.
 
 #[cfg(feature = "simulation")]
 pub mod simulated;

@@ -103,8 +103,7 @@ impl Store {
         let node = options.node;
         let (joining, mutant) = (options.members.is_empty(), options.mutant);
         if !joining && !options.members.contains_key(&node) {
-            let member_ids = options.members.keys().copied().collect();
-            return Err(OpenError::NotAMember(node, member_ids));
+            return Err(OpenError::NotAMember(node, options.members.into_keys().collect()));
         }
         if options.secrets_keys.first().is_none() {
             tracing::warn!(
@@ -151,14 +150,10 @@ impl Store {
                 cluster
             }
             None if joining => bootstrap::wait_until_added(&bootstrap_state, &stop).await?,
-            None => match bootstrap::join(&bootstrap_state, &links, &stop).await {
-                Err(BootstrapError::Wiped { cluster, .. })
-                    if Mutant::active(mutant) == Some(Mutant::RejoinWiped) =>
-                {
-                    bootstrap::rejoin(&bootstrap_state, &cluster).await?
-                }
-                result => result?,
-            },
+            None if Mutant::active(mutant) == Some(Mutant::RejoinWiped) => {
+                bootstrap::rejoin(&bootstrap_state, &links, &stop).await?
+            }
+            None => bootstrap::join(&bootstrap_state, &links, &stop).await?,
         };
         let (timers, keys) = (options.timers, options.secrets_keys);
         let member = StartingNode {

@@ -173,7 +173,7 @@ pub(crate) fn read_position(metadata: &MetadataMap) -> Result<Option<Position>, 
     if !has_feature(metadata, COMMIT) {
         return Err(Status::failed_precondition(format!(
             "the peer does not support {COMMIT}: Kuma and Higuma control planes cannot be \
-             connected. To migrate, see \"Moving a running mesh\" in docs/from-kuma.md"
+             connected. To migrate, see docs/guides/migrate-from-kuma.md"
         )));
     }
     let position = match text(metadata, RESUME) {

@@ -313,7 +313,7 @@ async fn rejects_kuma_zone_before_sending() {
     let up = sync.zone_to_global_sync(kuma_call(futures::stream::empty())).await.unwrap_err();
     for status in [down, up] {
         assert_eq!(status.code(), tonic::Code::FailedPrecondition);
-        assert!(status.message().contains("docs/from-kuma.md"), "{status}");
+        assert!(status.message().contains("docs/guides/migrate-from-kuma.md"), "{status}");
     }
     assert!(events.try_recv().is_err(), "no stream was opened");
 }

@@ -1,4 +1,4 @@
-//! Network hook for simulation (`docs/adr/0086-a-process-is-simulated-as-a-whole.md`).
+//! Network hook for simulation (`docs/adr/0086-test-with-deterministic-simulation.md`).
 
 use std::io;
 use std::sync::OnceLock;

@@ -11,7 +11,7 @@ use crate::run::{FaultEvent, RunDir};
 use crate::verdict::{CheckResult, Verdict};
 use crate::workload::recovery;
 
-/// Longer gaps are violations. The target is 2 s (docs/failure-modes.md), but this allows for
+/// Longer gaps are violations. The target is 2 s (docs/operations/failure-modes.md), but this allows for
 /// consecutive faults and elections on a busy machine. The measured gap is always reported.
 const MAX_GAP: Micros = 10_000_000;
 

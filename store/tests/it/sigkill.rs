@@ -8,13 +8,13 @@ use higuma_store::testing::TestLog;
 
 /// The environment variable that passes the log directory to the child process.
 const DIR_ENV: &str = "HIGUMA_SIGKILL_DIR";
-const TEST: &str = "sigkill::nothing_acknowledged_is_lost_to_sigkill";
+const TEST: &str = "sigkill::acknowledged_records_survive_sigkill";
 /// The default number of kills. `PROPTEST_CASES` overrides it.
 const KILLS: u64 = 10;
 const SEGMENT_BYTES: u32 = 256 << 10;
 
 #[tokio::test]
-async fn nothing_acknowledged_is_lost_to_sigkill() {
+async fn acknowledged_records_survive_sigkill() {
     if let Some(dir) = std::env::var_os(DIR_ENV) {
         write_until_killed(&PathBuf::from(dir)).await.unwrap();
     }

@@ -2,7 +2,7 @@
 //!
 //! The file's values are inserted into the command line before the final parse, so clap performs
 //! all validation. Explicit flags and environment variables override the file
-//! (`docs/adr/0021-a-run-commands-file.md`).
+//! (`docs/adr/0021-expand-configuration-files-into-flags.md`).
 
 mod read;
 

@@ -263,7 +263,7 @@ pub(super) fn check_ca_lifetime(authority: &Authority, days: u32) -> Result<(), 
         return Err(Failure::error(format!(
             "the CA expires in {days_left} days, so it cannot issue certificates for {days} \
              days; reduce --days or create a new CA in another directory (see \
-             docs/operating.md)"
+             docs/operations/certificates.md)"
         )));
     }
     Ok(())

@@ -84,7 +84,12 @@ mod tests {
         assert!(secrets_key(&args).unwrap_err().to_string().contains("more than 16 keys"));
         assert_eq!(read_to_string(&path).unwrap(), before);
         std::fs::write(&path, "no keys").unwrap();
-        assert!(secrets_key(&args).unwrap_err().to_string().contains("not changed: invalid secrets key on line 1"));
+        assert!(
+            secrets_key(&args)
+                .unwrap_err()
+                .to_string()
+                .contains("not changed: invalid secrets key on line 1")
+        );
         assert_eq!(read_to_string(&path).unwrap(), "no keys");
     }
 }

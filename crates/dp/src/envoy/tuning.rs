@@ -1,4 +1,4 @@
-//! Bootstrap settings that depend on this host, or that xDS cannot carry (`docs/envoy-defaults.md`).
+//! Bootstrap settings that depend on this host, or that xDS cannot carry (`docs/reference/envoy-defaults.md`).
 
 use std::path::Path;
 

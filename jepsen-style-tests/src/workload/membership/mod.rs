@@ -2,7 +2,7 @@
 //! leadership, while clients run the `register` workload.
 //!
 //! There are more hosts than members. A removed node's host is wiped and reused with a new node ID,
-//! as described in `docs/operating.md`. The operator occasionally tries the old ID, which must be
+//! as described in `docs/operations/membership.md`. The operator occasionally tries the old ID, which must be
 //! rejected.
 
 mod check;

@@ -329,7 +329,7 @@ pub(super) async fn submit(
     Ok(context.recorder.end(pending, outcome)?.outcome)
 }
 
-/// Builds the request as documented in `docs/operating.md`.
+/// Builds the request as documented in `docs/operations/membership.md`.
 fn to_request(context: &Context, call: &Call) -> anyhow::Result<client::Call> {
     const RAFT_PORT: u16 = 5684;
     Ok(match call {

@@ -1,5 +1,5 @@
 //! Compatibility with the disk and wire formats of the previous release. Its binary wrote the files
-//! in `golden/`, which must never be regenerated. `folder-2` and `messages-2.txt` come from a
+//! in `golden/`, which must never be regenerated. `data-dir-2` and `messages-2.txt` come from a
 //! cluster that was never upgraded.
 
 use higuma_model::{ClusterVersion, Kind, SecretBytes};
@@ -33,7 +33,7 @@ fn golden(name: &str) -> PathBuf {
 #[tokio::test]
 async fn opens_data_dir_of_previous_release() {
     let dir = tempfile::tempdir().unwrap();
-    unpack(&golden("folder-2"), dir.path());
+    unpack(&golden("data-dir-2"), dir.path());
     let store = open(dir.path()).await.unwrap();
     let states = async || store.read(Consistency::Linearizable).await;
     let state = poll_until("a read", TIMEOUT, states, Result::is_ok).await.unwrap().unwrap();

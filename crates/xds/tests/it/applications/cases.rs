@@ -16,7 +16,7 @@ pub(super) struct Case {
 /// Returns a delay that exceeds common proxy timeouts: 15 s for a response and, under `make
 /// torture`, 5 minutes for an idle stream.
 fn long_delay() -> Duration {
-    let torture = std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "torture");
+    let torture = std::env::var_os("HIGUMA_TORTURE").is_some();
     Duration::from_secs(if torture { 330 } else { 20 })
 }
 
