@@ -16,3 +16,10 @@ pub use http::{DEMO_ROUTES, curl, wait_for_ok, wait_for_routes};
 pub use load::{Load, LoadReport};
 pub use serde_json::{Value, json};
 pub use streams::Streams;
+
+/// Returns [`Topology::demo`] with one global node, which keeps its quorum on a busy machine.
+pub fn single_global_demo(west_replicas: u8) -> Topology {
+    let mut topology = Topology::demo(west_replicas);
+    topology.nodes.retain(|node| node.zone.is_some() || node.id() == Some(1));
+    topology
+}
