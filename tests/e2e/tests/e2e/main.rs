@@ -15,6 +15,7 @@ mod getting_started;
 mod harness;
 mod lab_command;
 mod manifests;
+mod mtls;
 mod multizone;
 mod outages;
 mod recovery;

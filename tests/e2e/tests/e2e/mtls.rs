@@ -1,0 +1,99 @@
+//! mTLS mode changes and CA rotation under load, within and across zones.
+
+use std::time::Duration;
+
+use higuma_e2e::*;
+
+const ROUTES: [(&str, &str); 2] = [("web", "backend"), ("billing", "backend")];
+const DISRUPTION_WARNING: &str = "closes open connections";
+const OFF: Mtls = Mtls { mode: "OFF", signer: "", trusted: &[] };
+const PERMISSIVE: Mtls = Mtls { mode: "PERMISSIVE", signer: "ca-1", trusted: &["ca-1"] };
+const STRICT: Mtls = Mtls { mode: "STRICT", ..PERMISSIVE };
+
+#[tokio::test]
+async fn transitions_preserve_traffic() -> Result<()> {
+    let lab = Lab::loopback(single_global_demo(1).manifests(&[&OFF.manifest(), ALLOW_ALL])).await?;
+    wait_for_routes(&lab, &ROUTES).await?;
+    let load = Load::start(&lab, &ROUTES.repeat(2))?;
+    PERMISSIVE.apply(&lab).await?.assert_stderr(DISRUPTION_WARNING);
+
+    // Long-lived connections must survive every change that `apply` does not warn about.
+    let streams = Streams::start(&lab, "west", &["east", "west"]).await?;
+    let both = Mtls { trusted: &["ca-1", "ca-2"], ..STRICT };
+    let rotated = Mtls { signer: "ca-2", trusted: &["ca-2"], ..STRICT };
+    STRICT.apply_without_warning(&lab).await?;
+    both.apply_without_warning(&lab).await?;
+    Mtls { signer: "ca-2", ..both }.apply_with_global_outage(&lab).await?;
+    rotated.apply_without_warning(&lab).await?;
+    Mtls { mode: "PERMISSIVE", ..rotated }.apply_without_warning(&lab).await?;
+    streams.finish().await?;
+
+    for mtls in [OFF, STRICT, OFF] {
+        mtls.apply(&lab).await?.assert_stderr(DISRUPTION_WARNING);
+    }
+    load.wait_for("web", "backend-v2", 100).await?;
+    load.finish().await?;
+    lab.finish()
+}
+
+/// The mTLS settings of mesh `default`.
+#[derive(Debug, Clone, Copy)]
+struct Mtls {
+    mode: &'static str,
+    signer: &'static str,
+    trusted: &'static [&'static str],
+}
+
+impl Mtls {
+    fn manifest(self) -> String {
+        let mut mesh = json!({"type": "Mesh", "name": "default"});
+        if self.mode != OFF.mode {
+            let backend = |name| json!({"name": name, "type": "builtin", "mode": self.mode});
+            let backends: Value = self.trusted.iter().map(backend).collect();
+            mesh["mtls"] = json!({"enabledBackend": self.signer, "backends": backends});
+        }
+        mesh.to_string()
+    }
+
+    /// Applies the settings and checks that they are in effect as soon as `--wait` returns.
+    async fn apply(self, lab: &Lab) -> Result<Output> {
+        let apply = lab
+            .cli("apply --yes -f - --wait --timeout 100s --api-timeout 100s")
+            .stdin(&self.manifest());
+        let output = apply.args((self.mode == OFF.mode).then_some("--disable-mtls")).ok().await?;
+        consistently(Duration::from_secs(1), &format!("{self:?}"), || self.check(lab)).await?;
+        Ok(output)
+    }
+
+    async fn apply_without_warning(self, lab: &Lab) -> Result<()> {
+        let output = self.apply(lab).await?;
+        ensure!(!output.stderr.contains(DISRUPTION_WARNING), "{self:?}: {output}");
+        Ok(())
+    }
+
+    async fn apply_with_global_outage(self, lab: &Lab) -> Result<()> {
+        lab.cli("apply --yes -f - --api-timeout 100s").stdin(&self.manifest()).ok().await?;
+        lab.kill("global").await?;
+        let request = || async { lab.upstream("web", "billing")?.get("/").await?.ok() };
+        consistently(Duration::from_secs(5), "web reaches billing", request).await?;
+        lab.start("global").await?;
+        eventually(&format!("{self:?} is in effect"), || self.check(lab)).await
+    }
+
+    /// Checks each zone's rollout state, and whether a client without a proxy is accepted.
+    async fn check(self, lab: &Lab) -> Result<()> {
+        let (plaintext, tls) = (self.mode != STRICT.mode, self.mode != OFF.mode);
+        for zone in ["east", "west"] {
+            let response = lab.rest(zone)?.get("/meshes/default/mtls-progress/default").await?;
+            let state = response.json()?;
+            let flags = ["takesPlain", "takesTls", "sendsTls"].map(|flag| state[flag] == true);
+            let has_cas =
+                state["signedBy"] == self.signer && state["trusts"] == json!(self.trusted);
+            ensure!(flags == [plaintext, tls, tls] && (has_cas || !tls), "{zone}: {state}");
+        }
+        let direct = lab.endpoint("web", "backend-v1", port::INBOUND)?.get("/").await;
+        let direct = direct.and_then(Response::ok);
+        ensure!(direct.is_ok() == plaintext, "plaintext request: {direct:?}");
+        Ok(())
+    }
+}
