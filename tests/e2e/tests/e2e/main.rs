@@ -23,3 +23,4 @@ mod secrets;
 mod support;
 mod transactions;
 mod unauthenticated;
+mod upgrade;
