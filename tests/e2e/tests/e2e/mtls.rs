@@ -14,6 +14,12 @@ const STRICT: Mtls = Mtls { mode: "STRICT", ..PERMISSIVE };
 async fn transitions_preserve_traffic() -> Result<()> {
     let lab = Lab::loopback(single_global_demo(1).manifests(&[&OFF.manifest(), ALLOW_ALL])).await?;
     wait_for_routes(&lab, &ROUTES).await?;
+    // The disruption warning is computed from the Dataplanes that have synced so far.
+    eventually("the global control plane has every Dataplane", || async {
+        ensure!(lab.inspect("dataplanes").await?.len() == 4);
+        Ok(())
+    })
+    .await?;
     let load = Load::start(&lab, &ROUTES.repeat(2))?;
     PERMISSIVE.apply(&lab).await?.assert_stderr(DISRUPTION_WARNING);
 
