@@ -107,7 +107,7 @@ pub(crate) fn command(key: u32, unique: u64) -> anyhow::Result<Bytes> {
         }),
         audience: Some(proto::Audience {
             kind: proto::audience::Kind::AllZones.into(),
-            but: None,
+            except: None,
             zones: Vec::new(),
         }),
         spec: Some(proto::draft::Spec::Json(client::value(unique).into())),
