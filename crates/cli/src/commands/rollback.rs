@@ -21,18 +21,17 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
         }
         _ => (Key::new(Kind::Mesh, "", mesh), format!("mesh {mesh}")),
     };
+    let report = |result: &Value, summary: String| match args.output {
+        Format::Table => print(summary),
+        format => print(output::value(result, format)?),
+    };
     let mut result = fetch_diff(&session, args, &key).await?;
     let edits = result["changes"].as_array().cloned().unwrap_or_default();
     let to = result["to"].clone();
     if edits.is_empty() {
         let when = format!("at the current version or version {to}");
         history::check_existed(&session, &key, &to, &when).await?;
-        match args.output {
-            Format::Table => {
-                print(format!("{target} already matches version {to}: nothing to do"))?
-            }
-            format => print(output::value(&result, format)?)?,
-        }
+        report(&result, format!("{target} already matches version {to}: nothing to do"))?;
         // An earlier attempt may be stored but not delivered yet.
         return if args.dry_run {
             Ok(())
@@ -58,10 +57,7 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
         confirm(&format!("Roll {target} back to version {to}?"), hint)
     };
     if args.dry_run || !(args.yes || confirmed()?) {
-        return match args.output {
-            Format::Table => print("nothing was changed"),
-            format => print(output::value(&result, format)?),
-        };
+        return report(&result, "nothing was changed".to_owned());
     }
     let reason = args.audit.reason.clone().unwrap_or_else(|| format!("rollback to version {to}"));
     // Without --yes, the user has seen the mTLS warning and confirmed.
@@ -75,12 +71,7 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
         _ => write(&session, &batches, prepare).await?,
     };
     result["version"] = json!(version);
-    match args.output {
-        Format::Table => {
-            print(format!("rolled back {target} to version {to}{}", at_version(version)))?
-        }
-        format => print(output::value(&result, format)?)?,
-    }
+    report(&result, format!("rolled back {target} to version {to}{}", at_version(version)))?;
     args.waiting.until_propagated(&session, version, edits.iter().any(is_zone)).await
 }
 

@@ -71,6 +71,8 @@ fn non_default_value(flag: &Arg) -> String {
         "bind" | "admin" | "diagnostics" | "dns" => "127.9.9.9:1234",
         "members" => "1=127.0.0.1:1",
         "drain-time" => "7s",
+        "tag" => "a=b",
+        "upstream" if value_names[0] == "SERVICE:PORT" => "a:1",
         "upstream" => "a=http://127.0.0.1:1",
         _ => "17",
     }
@@ -94,6 +96,12 @@ fn every_run_flag_can_be_set_in_file() {
             }
             let switch = matches!(flag.get_action(), ArgAction::SetTrue);
             let flag_value = if switch { "true".to_owned() } else { non_default_value(flag) };
+            // The service flags replace the Dataplane file.
+            let example = if long.starts_with("dataplane") {
+                example.clone()
+            } else {
+                example.replace("dataplane-file: /etc/higuma/web.yaml", "service: web\nport: 80")
+            };
             let rest: String = {
                 let sets_flag = |line: &&str| line.starts_with(&format!("{long}:"));
                 let mut keep = Vec::new();
@@ -216,6 +224,9 @@ fn systemd_units_use_valid_commands() {
     let mut started = Vec::new();
     for unit in std::fs::read_dir(&units).expect("units") {
         let unit = unit.expect("directory entry").path();
+        if unit.is_dir() {
+            continue;
+        }
         let text = std::fs::read_to_string(&unit).expect("read unit");
         let Some(line) = text.lines().find_map(|line| line.strip_prefix("ExecStart=")) else {
             continue;

@@ -441,6 +441,15 @@ fn dataplane_inbounds() {
                     ),
                 ],
             ),
+        ],
+    );
+}
+
+#[test]
+fn dataplane_inbound_lists() {
+    run(
+        Kind::Dataplane,
+        [
             // A client-only proxy.
             case(json!({"networking": {"address": "10.0.0.1"}}), &[]),
             case(

@@ -228,13 +228,12 @@ fn ignores_invalid_files_until_fixed() {
         uris: uris.iter().map(|uri| (*uri).to_owned()).collect(),
         ..Subject::default()
     };
-    let node_1 = subject(&["higuma://cluster/a/node/1"]);
+    let [node_1, node_2] = [1, 2].map(|id| subject(&[&format!("higuma://cluster/a/node/{id}")]));
     let (identity, renewed) = (ca.issue(&node_1, DAY), ca.issue(&node_1, DAY));
     let (identity, renewed) = (identity.expect("issue"), renewed.expect("issue"));
     let files = Files::new(&ca, &identity);
     let transport = Transport::load(&files.paths()).expect("valid");
-    let transport =
-        transport.require_uri("higuma://cluster/a/node/1").expect("certificate has the URI");
+    let transport = transport.require_uri("higuma://cluster/a/node/1").expect("URI matches");
     let mut watcher = Watcher::new(transport.current.clone());
     let mut registry = Registry::default();
     registry.register_collector(collector(std::slice::from_ref(&transport)));
@@ -269,11 +268,7 @@ fn ignores_invalid_files_until_fixed() {
         ),
         (
             "certificate for another node",
-            &|| {
-                files.write_identity(
-                    &ca.issue(&subject(&["higuma://cluster/a/node/2"]), DAY).expect("issue"),
-                )
-            },
+            &|| files.write_identity(&ca.issue(&node_2, DAY).expect("issue")),
             "expected URI higuma://cluster/a/node/1, found higuma://cluster/a/node/2",
         ),
     ];

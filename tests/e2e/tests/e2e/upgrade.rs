@@ -66,15 +66,9 @@ async fn run(steps: impl AsyncFnOnce(&mut Upgrade<'_>) -> Result<()>) -> Result<
 async fn start_old_lab(old: &Path) -> Result<Lab> {
     let replicas = std::env::var("REPLICAS").map_or(Ok(1), |value| value.parse())?;
     let no_tokens = Settings::new().without("--token-key --dataplane-token-file --zone-token-file");
-    // With the default timing, a busy machine causes spurious elections.
-    let timing = Settings::new()
-        .flag("--heartbeat-ms", 500)
-        .flag("--election-min-ms", 1500)
-        .flag("--election-max-ms", 3000);
     let topology = Topology::demo(replicas)
         .ingress("east")
         .ingress("west")
-        .configure("global", timing)
         .configure("*", no_tokens.binary(old).env("HIGUMA_DATAPLANE_AUTH", "optional"));
     let lab = Lab::temporary(topology, Loopback::unique()?).await?;
 
