@@ -220,3 +220,49 @@ fn list(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reused_process_id_is_not_signaled() {
+        // The command name imitates the fields that follow it in `/proc/PID/stat`.
+        let dir = tempfile::tempdir().unwrap();
+        let program = dir.path().join("a) T (b");
+        std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
+        let mut child = Command::new(program).arg0("sh").stdin(Stdio::piped()).spawn().unwrap();
+        let (real, _) = Handle::inspect(child.id()).unwrap();
+        for stale in [
+            Handle { start_ticks: real.start_ticks - 1, ..real.clone() },
+            Handle { boot_id: "another".into(), ..real.clone() },
+        ] {
+            assert_eq!(stale.status(), Status::Exited);
+            stale.signal(Signal::KILL).unwrap();
+        }
+        assert_eq!(real.status(), Status::Running);
+        // Waiting closes stdin, so the shell succeeds unless it was killed.
+        assert!(child.wait().unwrap().success());
+        assert_eq!(real.status(), Status::Exited);
+        real.signal(Signal::KILL).unwrap();
+    }
+
+    #[test]
+    fn kills_only_its_own_untracked_orphans() {
+        let dir = tempfile::tempdir().unwrap();
+        let [own, other] = ["lab", "lab-2"].map(|name| {
+            let supervisor = Supervisor::new(&format!("{:?}{name}", dir.path()), dir.path());
+            let mut command = Command::new("sh");
+            // The orphan never calls exec, during which its environment would be unreadable.
+            command.args(["-c", "exec 3<&0; read -r _ <&3 &"]).stdin(Stdio::piped());
+            supervisor.mark(&mut command, "web");
+            let mut parent = command.spawn().unwrap();
+            let stdin = parent.stdin.take();
+            parent.wait().unwrap();
+            assert_eq!(supervisor.tree(None).len(), 1);
+            (supervisor, stdin)
+        });
+        own.0.kill_all().unwrap();
+        assert_eq!((own.0.tree(None).len(), other.0.tree(None).len()), (0, 1));
+    }
+}

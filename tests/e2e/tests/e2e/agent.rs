@@ -106,7 +106,8 @@ async fn token_rotation_fails_no_request() -> Result<()> {
     issue_token(&lab, "web").await?;
     eventually("the agent reconnects with the new token", || async {
         ensure!(lab.log("proxy")?.matches("connected to the control plane").count() >= 2);
-        ensure!(expiry(&lab, "token").await? != before);
+        // The new token is valid for 2 days instead of 365.
+        ensure!(((before - expiry(&lab, "token").await?) / 86_400.0).round() == 363.0);
         Ok(())
     })
     .await?;

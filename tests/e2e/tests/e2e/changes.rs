@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use higuma_e2e::*;
 
+use crate::support::*;
+
 const ROUTES: [(&str, &str); 3] = [("edge", "billing"), ("web", "billing"), ("web", "backend")];
 const MIN_ROUNDS: usize = 3;
 const POLICY_INTERVAL: Duration = Duration::from_millis(300);
@@ -17,7 +19,7 @@ async fn traffic_survives_churn() -> Result<()> {
     let lab = Lab::loopback(topology).await?;
     let streams = Streams::start(&lab, "west", &["east", "west"]).await?;
     wait_for_routes(&lab, &ROUTES).await?;
-    let table = lab.cli("inspect dataplanes --api-timeout 100s").ok().await?.stdout;
+    let table = wait_output(&lab, "inspect dataplanes", "edge").await?.stdout;
     assert!(table.lines().any(|row| row.contains("edge") && row.contains("gateway")), "{table}");
 
     let load = Load::start(&lab, &ROUTES.repeat(4))?;

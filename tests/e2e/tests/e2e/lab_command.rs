@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 use higuma_e2e::*;
 
+use crate::support::*;
+
 /// A directory and a `--base` that no other lab uses.
 struct Fixture {
     dir: PathBuf,
@@ -57,7 +59,13 @@ async fn up_ends_with_working_mesh() -> Result<()> {
     assert_eq!(fs::read_dir(&fixture.dir)?.count(), 1, "only the user's file remains");
     fixture.up("").exits(1).await?.assert_stderr("is not empty");
     fixture.lab("down").exits(1).await?.assert_stderr("start one with `higuma lab up`");
-    assert!(fixture.dir.join("notes").exists());
+    assert_eq!(fs::read_dir(&fixture.dir)?.count(), 1, "a rejected directory is unchanged");
+
+    // Another program's state file does not make the directory a lab.
+    fs::write(fixture.dir.join("state.json"), "{}")?;
+    fs::create_dir(fixture.dir.join("data"))?;
+    fixture.lab("down").fails(1, "state.json").await?;
+    assert!(["notes", "state.json", "data"].iter().all(|name| fixture.dir.join(name).exists()));
     Ok(())
 }
 
@@ -90,7 +98,10 @@ async fn survives_leader_kill_and_restart() -> Result<()> {
     fixture.lab("kill global-1 --signal stop").ok().await?;
     fixture.lab("down --keep-data").ok().await?;
     lab.cli("get meshes").exits(3).await?;
+    let certificate = read(&lab, "pki/node-3.pem")?;
     up().ok().await?;
+    assert_eq!(read(&lab, "pki/node-3.pem")?, certificate);
+    assert_eq!(mode(&lab, "pki/node-3-key.pem")?, 0o600);
     lab.cli("get meshes").ok().await?.assert_stdout("after");
     fixture.lab("down").ok().await?;
     assert!(!fixture.dir.exists());

@@ -95,6 +95,7 @@ async fn traffic_avoids_drained_or_crashed_zone() -> Result<()> {
     lab.cli("zone undrain west --wait").prints("no longer draining").await?;
     assert_ne!(endpoint().await?, "");
     wait_both_zones().await?;
+    load.wait_for("web", "backend-west", 6).await?;
     load.finish().await?;
 
     let crash = async {

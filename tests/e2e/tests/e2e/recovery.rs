@@ -95,6 +95,7 @@ async fn zones_fence_rolled_back_global_until_adopted() -> Result<()> {
     apply(&lab, &allow("third", "*"), "").ok().await?;
     wait_policies(&lab, &["allow-all", "third"]).await?;
     adopt("east", "east").prints("already in sync").await?;
+    load.wait_for("web", "billing", 6).await?;
     load.finish().await?;
     lab.finish()
 }
@@ -239,6 +240,7 @@ async fn lost_zone_is_replaced_or_deleted() -> Result<()> {
     }
     apply(&lab, &allow("second", "*"), "").ok().await?;
     wait_policies(&lab, &["allow-all", "second"]).await?;
+    load.wait_for("web", "billing", 6).await?;
     load.finish().await?;
 
     lab.cli("delete zone west --yes").fails(1, "still connected").await?;
