@@ -12,7 +12,7 @@ use crate::replica::acks::Acks;
 use crate::replica::fanout::Fanout;
 use crate::replica::proxy_index::ProxyIndex;
 
-/// A snapshot and its world.
+/// A snapshot and the `World` built from it.
 #[derive(Debug)]
 pub(crate) struct View {
     pub(crate) snapshot: Arc<Snapshot>,

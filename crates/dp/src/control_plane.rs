@@ -27,7 +27,7 @@ use trust::Trust;
 
 /// A zone typically has three replicas. This leaves headroom for membership changes.
 const MAX_ADDRESSES: usize = 16;
-/// After this long, the previous addresses of a DNS name are used.
+/// DNS lookup timeout, after which the previously resolved addresses are used.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The zone's control plane: one or more replicas, any of which serves any proxy.

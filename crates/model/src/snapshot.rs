@@ -77,7 +77,7 @@ pub struct Changes {
 
 /// An error from `changes_since` for a version whose later tombstones have been dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("changes before version {horizon} are no longer kept")]
+#[error("changes before version {horizon} have been compacted")]
 pub struct BelowHorizon {
     pub horizon: u64,
 }

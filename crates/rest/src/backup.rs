@@ -87,7 +87,7 @@ fn parse_query(uri: &Uri) -> Result<Query, ApiError> {
     Err(invalid(vec![Violation { field: String::new(), reason }]))
 }
 
-/// The writing end of a body.
+/// The sending half of a response body.
 struct Sender {
     chunks: mpsc::Sender<io::Result<Bytes>>,
     runtime: Handle,

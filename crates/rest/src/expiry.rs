@@ -95,7 +95,7 @@ impl CredentialKind {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Expiry {
     pub kind: CredentialKind,
-    /// Identifies it among those of its kind. Never secret.
+    /// A non-secret name that is unique within the kind.
     pub name: Arc<str>,
     /// Unix seconds.
     pub at: i64,

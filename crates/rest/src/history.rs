@@ -147,7 +147,7 @@ fn edit(edit: &Edit) -> Value {
     body
 }
 
-/// A version, or the newest one at a time.
+/// A version, specified directly or by timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PointInTime {
     Version(u64),

@@ -1,4 +1,4 @@
-//! Deliberate defects, for the tests that must find them.
+//! Deliberate defects for mutation testing.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mutant {

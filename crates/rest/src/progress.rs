@@ -91,11 +91,11 @@ pub struct ZoneProgress {
 #[serde(rename_all = "camelCase")]
 pub struct ReplicaProgress {
     pub id: u64,
-    /// It does not respond to the replica that reports.
+    /// Whether the reporting replica cannot reach this one.
     pub silent: bool,
-    /// It has every change up to this version.
+    /// The version up to which this replica has received every change.
     pub received: u64,
-    /// It has the same resources from the global as the replica that reports.
+    /// Whether its resources from the global match the reporting replica's.
     pub in_sync: bool,
 }
 

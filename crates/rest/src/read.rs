@@ -1,4 +1,4 @@
-//! GET of one resource and of lists.
+//! GET handlers for resources and resource lists.
 
 use std::sync::Arc;
 

@@ -12,7 +12,7 @@ use crate::{Affected, Identity, Proxy, ProxyKind, World, envoy};
 
 /// Listeners compared per change, which takes about a second.
 const MAX_LISTENERS: usize = 50_000;
-/// Services named in one warning.
+/// Maximum number of services listed in a warning.
 const MAX_SERVICES: usize = 50;
 /// Placeholder address (RFC 5737) for DNS names, which only the zone can resolve.
 const UNRESOLVED: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));

@@ -49,11 +49,11 @@ mod tests {
         assert!(
             revoked.covers("0a", backdated(10_000)) && !revoked.covers("0a", backdated(10_001))
         );
-        assert!(!revoked.covers("0b", 9_999), "without backdating it looks new");
+        assert!(!revoked.covers("0b", 9_999), "a certificate that is not backdated appears new");
         let revoked = extended(revoked, 10_100, Some("0b".to_owned())).unwrap();
         assert!(revoked.covers("0b", 9_999) && revoked.times == 2);
         let revoked = extended(revoked, 10_020, None).unwrap();
-        assert!(revoked.covers("0a", backdated(10_050)), "a slower clock undoes nothing");
+        assert!(revoked.covers("0a", backdated(10_050)), "clock skew must not undo a revocation");
         // A serial number is kept until the date covers it.
         let add = |revoked, n: usize| extended(revoked, 10_200, Some(format!("{n:x}")));
         let full = (1..ZoneRevocations::MAX_SERIALS).try_fold(revoked, add).unwrap();

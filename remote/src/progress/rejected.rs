@@ -6,7 +6,7 @@ use higuma_kds::batch::Batch;
 use higuma_kds::inbox::ZoneReport;
 use higuma_model::{ClusterId, Kind};
 
-/// One rejection is enough to hold the report back; more only name the next cause.
+/// One rejection blocks the reported version. The others identify the next cause.
 const MAX_REJECTED: usize = 4096;
 
 /// Rejected resources, kept in the leader's memory. A new leader receives them again.

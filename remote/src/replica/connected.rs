@@ -23,7 +23,7 @@ pub(crate) struct ConnectedProxy {
     pub(crate) stream: u64,
     /// Random ID of the agent process, which distinguishes proxies with the same name.
     pub(crate) instance: Arc<str>,
-    /// Its credential and document.
+    /// The proxy's credential and document.
     pub(crate) verified: Arc<VerifiedProxy>,
     /// The agent's last health report to this replica, if any.
     pub(crate) report: Option<Report>,

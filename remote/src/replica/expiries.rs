@@ -23,7 +23,7 @@ use crate::zone::{Zone, now};
 const MAX_REJECTED: usize = 16_384;
 const REJECTION_TTL: Duration = Duration::from_secs(600);
 
-/// Notices of one replica. Those of three replicas fit into a zone's report.
+/// Maximum notices per replica, chosen so that three replicas fit in a zone's report.
 const MAX_NOTICES: usize = 80;
 
 /// Time series for proxies' credentials. Those that expire first are exported.

@@ -80,7 +80,7 @@ pub(crate) async fn record_certificates(
             if matches!(zone.role, Role::Zone(_)) && zone.start.is_open() {
                 match record(&zone, &pending).await {
                     Ok(()) => pending.clear(),
-                    Err(error) => tracing::debug!(%error, "cannot record the certificate yet"),
+                    Err(error) => tracing::debug!(%error, "failed to record the certificate"),
                 }
             }
             tokio::time::sleep(RECORD_INTERVAL).await;

@@ -41,7 +41,7 @@ const CREDENTIAL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Registration state of a stream's proxy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Registration {
-    /// The registrar is about to write it.
+    /// The registrar's write is pending.
     Pending,
     Registered,
     /// The proxy is leaving or was deleted.

@@ -1,4 +1,4 @@
-//! A valid credential in hostile hands yields only the identities that it covers.
+//! An attacker with a valid credential obtains only the identities that it covers.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -27,7 +27,7 @@ const FLUSH_INTERVAL_MS: u64 = 1_000;
 /// Target size of a group of changes. Grouping amortizes sled's per-record cost, but reading one
 /// change requires scanning its group.
 const GROUP_BYTES: usize = 16 << 10;
-/// Groups deleted in one batch.
+/// Maximum number of groups deleted per batch.
 const SWEEP_BATCH_GROUPS: usize = 16;
 /// Values written per batch when the history is reset to a snapshot.
 const RESET_BATCH_VALUES: usize = 256;

@@ -42,7 +42,7 @@ pub(crate) struct Rejection {
     pub(crate) status: StatusCode,
     pub(crate) title: String,
     pub(crate) detail: String,
-    /// Field and reason.
+    /// Validation errors, as (field, reason) pairs.
     pub(crate) fields: Vec<(String, String)>,
     pub(crate) server: String,
     pub(crate) retried: bool,

@@ -101,7 +101,7 @@ fn unverified_replicas(report: &Value) -> Vec<String> {
         ];
     };
     let describe = |replica: &Value| match replica["silent"] == true {
-        true => format!("replica {} does not respond", replica["id"]),
+        true => format!("replica {} is not responding", replica["id"]),
         false => format!("replica {} has not confirmed the same resources", replica["id"]),
     };
     replicas.iter().filter(|replica| replica["inSync"] != true).map(describe).collect()

@@ -167,7 +167,7 @@ fn to_args(flag: &Arg, entry: &Entry) -> Result<Vec<OsString>, String> {
         }
         _ => match entry.values.as_slice() {
             [value] => Ok(vec![format!("--{key}={value}").into()]),
-            _ => Err(format!("{location}: {key} takes one value, not a list")),
+            _ => Err(format!("{location}: {key} must be a single value, not a list")),
         },
     }
 }

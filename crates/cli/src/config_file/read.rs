@@ -113,7 +113,7 @@ impl<'a> Reader<'a> {
     }
 
     fn values(&mut self, key: &str) -> Result<Vec<String>, String> {
-        let type_error = format!("{key} takes a value or a list of values");
+        let type_error = format!("{key} must be a value or a list of values");
         match self.next()? {
             (Event::Scalar(text, style, ..), span) => {
                 Ok(vec![self.value(key, &text, style, span)?])

@@ -29,9 +29,9 @@ use crate::call::CallError;
 use crate::expiry::{self, Expiry};
 use crate::lock;
 
-/// For the TCP and TLS handshakes together.
+/// Combined timeout for the TCP and TLS handshakes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
-/// For a whole request; the control plane may write to its store before it responds.
+/// Request timeout. The control plane may write to its store before it responds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A hung or unreachable replica is detected within the sum of these two.
 const PING_INTERVAL: Duration = Duration::from_secs(5);

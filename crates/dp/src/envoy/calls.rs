@@ -38,19 +38,19 @@ pub(super) fn describe(line: &str) -> Option<String> {
     if call.details.contains("rbac_access_denied") {
         let (peer, listener) = (service(call.peer)?, call.listener);
         return Some(format!(
-            "a call by {peer} to {listener} was denied: no MeshTrafficPermission or TrafficPermission allows it"
+            "call from {peer} to {listener} was denied: no MeshTrafficPermission or TrafficPermission allows it"
         ));
     }
     let reason = call.reason()?;
     let outcome =
         if call.flags.contains("UF") { "did not reach the application" } else { "failed" };
     Some(match (call.is_outbound, service(call.peer)) {
-        (true, _) => format!("a call to {} failed: {reason}", call.service()),
+        (true, _) => format!("call to {} failed: {reason}", call.service()),
         (false, Some(peer)) => {
-            format!("a call by {peer} to {} {outcome}: {reason}", call.listener)
+            format!("call from {peer} to {} {outcome}: {reason}", call.listener)
         }
         (false, None) => {
-            format!("a call to {} {outcome}: {reason}", call.listener)
+            format!("call to {} {outcome}: {reason}", call.listener)
         }
     })
 }
@@ -79,10 +79,10 @@ impl<'a> Call<'a> {
         let Self { flags, host, transport, details, .. } = self;
         let has = |flag: &str| flags.split(',').any(|set| set == flag);
         let reason = if has("UH") {
-            "it has no healthy endpoint".to_owned()
+            "no healthy endpoints".to_owned()
         } else if let Some((_, sans)) = transport.split_once("certificate_SANs_are_") {
             let other = service(sans.trim_start_matches('[')).unwrap_or_else(|| sans.to_owned());
-            format!("{host} has the certificate of another service, {other}")
+            format!("{host} presented the certificate of another service: {other}")
         } else if transport.contains("Connection_refused") {
             format!("connection refused by {host}")
         } else if has("UF") {
@@ -116,7 +116,7 @@ fn service(sans: &str) -> Option<String> {
     let (_, identity) = sans.split_once("spiffe://")?;
     let identity = identity.split([',', ']']).next()?;
     let (mesh, service) = identity.split_once('/')?;
-    Some(format!("{service} of mesh {mesh}"))
+    Some(format!("{service} (mesh {mesh})"))
 }
 
 /// Rate limiter for repeated messages.
@@ -161,7 +161,7 @@ mod tests {
             (
                 "in",
                 ["-", "403", denied, app, "-", "-", WEB, "10.1.0.3:80"],
-                "a call by web of mesh default to 10.1.0.3:80 was denied: no MeshTrafficPermission or TrafficPermission allows it",
+                "call from web (mesh default) to 10.1.0.3:80 was denied: no MeshTrafficPermission or TrafficPermission allows it",
             ),
             (
                 "in",
@@ -171,22 +171,22 @@ mod tests {
             (
                 "in",
                 ["UF", "503", "x", app, "10.1.0.3:8080", REFUSED, WEB, "10.1.0.3:80"],
-                "a call by web of mesh default to 10.1.0.3:80 did not reach the application: connection refused by 10.1.0.3:8080",
+                "call from web (mesh default) to 10.1.0.3:80 did not reach the application: connection refused by 10.1.0.3:8080",
             ),
             (
                 "in",
                 ["UF,URX", "0", "--", app, "10.1.0.3:8080", REFUSED, "-", "10.1.0.3:80"],
-                "a call to 10.1.0.3:80 did not reach the application: connection refused by 10.1.0.3:8080",
+                "call to 10.1.0.3:80 did not reach the application: connection refused by 10.1.0.3:8080",
             ),
             (
                 "out",
                 ["UH", "503", "no_healthy_upstream-", "api", "-", "-", "-", "127.0.0.1:9000"],
-                "a call to api failed: it has no healthy endpoint",
+                "call to api failed: no healthy endpoints",
             ),
             (
                 "out",
                 ["URX,UF", "503", "x", "api", "10.1.0.4:80", OTHER, "-", "127.0.0.1:9000"],
-                "a call to api failed: 10.1.0.4:80 has the certificate of another service, backend of mesh default",
+                "call to api failed: 10.1.0.4:80 presented the certificate of another service: backend (mesh default)",
             ),
             (
                 "out",
@@ -200,7 +200,7 @@ mod tests {
                     "-",
                     "127.0.0.1:9000",
                 ],
-                "a call to api failed: retries exhausted, last attempt to 10.1.0.4:80",
+                "call to api failed: retries exhausted, last attempt to 10.1.0.4:80",
             ),
             (
                 "out",
@@ -214,7 +214,7 @@ mod tests {
                     "-",
                     "127.0.0.1:9000",
                 ],
-                "a call to api failed: failed to connect to 10.1.0.4:80: connection timeout",
+                "call to api failed: failed to connect to 10.1.0.4:80: connection timeout",
             ),
         ] {
             let line = format!("[call][{direction}] {}", fields.join("\t"));

@@ -73,7 +73,7 @@ impl Agent {
         tokio::select! {
             never = self.status.report(&self.control_plane, readiness, metrics) => match never {},
             panic = reload::watch_files(&self.control_plane, request, &self.status) => {
-                anyhow::Error::from(panic).context("reloading the credentials failed")
+                anyhow::Error::from(panic).context("failed to reload credentials")
             }
         }
     }

@@ -26,7 +26,7 @@ const MAX_PARENT_BYTES: usize = 107 - 31;
 /// The zone's pings stop at the agent, so the agent must detect a hung Envoy and close its stream.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// After a failed `accept`, for example when the process is out of file descriptors.
+/// Delay after a failed `accept`, for example when the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 const ADS: &str = "ads.sock";
 

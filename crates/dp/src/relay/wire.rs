@@ -21,7 +21,7 @@ pub(super) const GRPC: &str = "application/grpc";
 
 /// A compression flag and a 32-bit length.
 const PREFIX_BYTES: usize = 5;
-/// This much of a message is copied to share a frame with its prefix.
+/// Number of message bytes copied into the same frame as the prefix.
 const COPIED_BYTES: usize = 4 << 10;
 /// The zone splits responses at 1 MiB, but sends a larger resource whole.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;

@@ -47,7 +47,7 @@ async fn fetch_and_store(
     let mut call = tonic::Request::new(OwnedRequest {});
     Hello::write(zone, Some(store), None, call.metadata_mut());
     let response = match client.list(call).await {
-        // Older globals do not support replacing a zone's store.
+        // Older global nodes do not support replacing a zone's store.
         Err(status) if status.code() == Code::Unimplemented => return Ok(()),
         response => response?,
     };

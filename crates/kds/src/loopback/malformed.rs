@@ -139,12 +139,12 @@ async fn global_survives_malformed_input() {
     let incomplete = Commit { entries: incomplete.entries, ..Commit::at(at, Step::Batch) };
     let incomplete = messages::commit_response(&up(), &incomplete, "2".to_owned());
     for (case, path, messages, expected) in [
-        ("noise up", UP, vec![noise(1000)], ""),
-        ("noise down", DOWN, vec![noise(1000)], ""),
-        ("a huge message up", UP, vec![noise(MAX_MESSAGE_BYTES + 1)], "too large"),
-        ("a huge message down", DOWN, vec![noise(MAX_MESSAGE_BYTES + 1)], "too large"),
-        ("a batch before its opening", UP, vec![encoded(&commit(Step::Batch, 3))], "protocol"),
-        ("a mark before its opening", UP, vec![encoded(&commit(Step::Mark, 3))], "protocol"),
+        ("garbage response", UP, vec![noise(1000)], ""),
+        ("garbage request", DOWN, vec![noise(1000)], ""),
+        ("oversized response", UP, vec![noise(MAX_MESSAGE_BYTES + 1)], "too large"),
+        ("oversized request", DOWN, vec![noise(MAX_MESSAGE_BYTES + 1)], "too large"),
+        ("batch before the handshake", UP, vec![encoded(&commit(Step::Batch, 3))], "protocol"),
+        ("mark before the handshake", UP, vec![encoded(&commit(Step::Mark, 3))], "protocol"),
         ("a commit without a step", UP, vec![encoded(&commit(Step::Unspecified, 3))], "protocol"),
         (
             "a batch with missing entries",
@@ -152,7 +152,7 @@ async fn global_survives_malformed_input() {
             [commit(Step::Opening, 2), unknown, incomplete].iter().map(encoded).collect(),
             "entry count does not match",
         ),
-        ("a batch that never ends", UP, vec![encoded(&large); 50], "batch exceeded"),
+        ("unterminated batch", UP, vec![encoded(&large); 50], "batch exceeded"),
     ] {
         let status = send_raw(&node, path, messages).await;
         assert_ne!(status.code(), tonic::Code::Ok, "{case}: {status}");
@@ -252,9 +252,9 @@ async fn zone_survives_malformed_input() {
     let broken = Response { type_url: Commit::TYPE.to_owned(), ..Default::default() };
     for (case, responses, expected) in [
         ("an empty commit", vec![broken], "malformed commit"),
-        ("a batch before its opening", vec![commit(Step::Batch, 9)], "protocol"),
+        ("batch before the handshake", vec![commit(Step::Batch, 9)], "protocol"),
         ("endless removals", vec![removal("Mesh", &"x".repeat(200_000))], "batch exceeded"),
-        ("a huge message", vec![removal("Mesh", &"x".repeat(MAX_MESSAGE_BYTES))], "too large"),
+        ("oversized message", vec![removal("Mesh", &"x".repeat(MAX_MESSAGE_BYTES))], "too large"),
     ] {
         let west = synced_zone().await;
         let before = west.state.borrow().clone();

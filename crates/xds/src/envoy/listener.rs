@@ -24,7 +24,7 @@ use crate::plan::Address;
 pub(super) const TCP_PROXY: &str = "envoy.filters.network.tcp_proxy";
 pub(super) const RBAC: &str = "envoy.filters.network.rbac";
 
-/// Endpoints tried for one connection, as in Kuma.
+/// Maximum number of connection attempts, as in Kuma.
 const MAX_CONNECT_ATTEMPTS: u32 = 5;
 
 /// A client that sends nothing for this long is treated as plaintext. Proxies start the handshake

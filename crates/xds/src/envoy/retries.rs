@@ -22,7 +22,7 @@ const RETRY_BASE_MS: i32 = 50;
 const RETRY_MAX_MS: i32 = 1_000;
 /// Attempts to select a host that this request has not failed on.
 const MAX_HOST_SELECTIONS: i64 = 5;
-/// Failures in one priority before the next is tried.
+/// Number of failed attempts before a retry moves to the next priority.
 const ATTEMPTS_PER_PRIORITY: i32 = 2;
 
 /// An application may close an idle connection just as the inbound reuses it.

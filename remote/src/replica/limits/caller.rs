@@ -21,7 +21,7 @@ const MAX_NAME_CHARS: usize = 320;
 
 /// A credential whose signature is verified. It may be expired or revoked.
 pub(crate) struct SignedCredential {
-    /// Its name is the client's name.
+    /// The credential's expiry, whose `name` identifies the client.
     pub(crate) expiry: Expiry,
     verified: VerifiedCredential,
     /// `None` for a zone token.

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::{Disk, DiskFile};
 
-/// A torn write ends at a multiple of this.
+/// Granularity of torn writes, in bytes.
 const SECTOR_BYTES: usize = 512;
 
 /// A SplitMix64 generator, deterministic across platforms.

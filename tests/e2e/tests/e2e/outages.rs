@@ -48,14 +48,14 @@ async fn dead_application_receives_no_requests() -> Result<()> {
     eventually("traffic moves to west", || served_only_by(&lab, "backend-west")).await?;
     wait_output(&lab, "inspect dataplanes", "not ready: inbound 8000 (backend)").await?;
     lab.kill("backend-west-app").await?;
-    wait_logged("web-dp", "a call to backend failed: it has no healthy endpoint").await?;
+    wait_logged("web-dp", "call to backend failed: no healthy endpoints").await?;
     lab.start("backend-east-app").await?;
     eventually("traffic returns to east", || served_only_by(&lab, "backend-east")).await?;
 
     apply(&lab, &allow("allow-all", "other"), "").ok().await?;
     wait_logged("backend-east-dp", "no MeshTrafficPermission or TrafficPermission allows it")
         .await?;
-    assert_contains(&lab.log("backend-east-dp")?, "a call by web of mesh default to");
+    assert_contains(&lab.log("backend-east-dp")?, "call from web (mesh default) to");
     lab.finish()
 }
 

@@ -211,7 +211,7 @@ impl Faults {
             return (first, proxies);
         }
         let others: Vec<&str> = GLOBALS.into_iter().filter(|global| *global != first).collect();
-        let other = *others.choose(&mut self.rng).expect("invariant: there are globals");
+        let other = *others.choose(&mut self.rng).expect("invariant: global nodes exist");
         let (from, to) = (first, other.to_owned());
         if self.rng.random_bool(0.5) { (from, to) } else { (to, from) }
     }

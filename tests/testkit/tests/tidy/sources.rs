@@ -11,8 +11,8 @@ const MAX_LINES: usize = 400;
 
 /// Banned patterns and the reason for each. They are split so that this file passes.
 const BANNED: &[(&str, &str)] = &[
-    (concat!("#[ig", "nore"), "a test that does not run proves nothing"),
-    (concat!("```ig", "nore"), "a doctest that does not run proves nothing"),
+    (concat!("#[ig", "nore"), "ignored tests are not allowed"),
+    (concat!("```ig", "nore"), "doctests must run"),
     (concat!("to", "do!("), "implement it, or remove it and document the gap"),
     (concat!("unimple", "mented!("), "implement it, or remove it and document the gap"),
     (concat!("#[al", "low("), "use #[expect(.., reason = \"..\")]"),

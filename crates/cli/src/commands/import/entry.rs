@@ -16,7 +16,7 @@ pub(super) enum Outcome {
     /// Valid, but its mesh cannot be imported safely.
     Withheld,
     Rejected,
-    /// Not needed here, so nothing is lost.
+    /// Not needed by Higuma, so it is safe to skip.
     Skipped,
 }
 

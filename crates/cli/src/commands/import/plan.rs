@@ -130,7 +130,7 @@ fn plan_mesh(entries: &mut [Entry], standalone: bool) {
             entry_labels.retain(|key, _| !computed.contains(&key.as_str()));
         }
         if !seen.insert(entry.to_string()) {
-            entry.mark(Outcome::Rejected, "the name occurs twice in this mesh: rename one");
+            entry.mark(Outcome::Rejected, "duplicate name in this mesh: rename one");
         }
     }
     let mut rejected =

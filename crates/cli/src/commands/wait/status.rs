@@ -161,7 +161,7 @@ impl Zone {
     fn check_replicas(&self, status: &mut ZoneStatus, version: u64) {
         for Replica { id, silent, received } in &self.replicas {
             if *silent {
-                status.add(State::Unknown, format!("replica {id} does not respond"));
+                status.add(State::Unknown, format!("replica {id} is not responding"));
             } else if *received < version {
                 status.add(State::Late, format!("replica {id} has version {received}"));
             }
@@ -192,7 +192,7 @@ impl Zone {
         let silent = self.replicas.iter().filter(|replica| replica.silent);
         status
             .reasons
-            .extend(silent.map(|replica| format!("replica {} does not respond", replica.id)));
+            .extend(silent.map(|replica| format!("replica {} is not responding", replica.id)));
     }
 }
 
