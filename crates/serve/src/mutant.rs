@@ -8,7 +8,7 @@ pub const MUTANT_ENV: &str = "HIGUMA_MUTANT";
 
 /// The environment variable that shrinks log retention, so that fault-injection tests trigger
 /// snapshots, purges and log file rollover within seconds.
-pub const SMALL_LOG_ENV: &str = "HIGUMA_LITTLE_LOG";
+pub const SMALL_LOG_ENV: &str = "HIGUMA_SMALL_LOG";
 
 /// Whether this build includes mutants.
 const ENABLED: bool = cfg!(all(feature = "mutants", debug_assertions));

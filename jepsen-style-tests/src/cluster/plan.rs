@@ -81,7 +81,7 @@ impl Plan {
             }
         };
         if self.short_log {
-            let settings = Settings::new().env("HIGUMA_LITTLE_LOG", 1);
+            let settings = Settings::new().env("HIGUMA_SMALL_LOG", 1);
             topology = topology.configure(control_planes, settings);
         }
         if let Some(mutant) = &self.mutant {

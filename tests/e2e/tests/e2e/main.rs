@@ -3,6 +3,7 @@
 mod access_control;
 mod agent;
 mod authentication;
+mod changes;
 mod cli;
 mod cluster;
 mod compose;
@@ -19,6 +20,7 @@ mod mtls;
 mod multizone;
 mod outages;
 mod recovery;
+mod replicas;
 mod secrets;
 mod support;
 mod transactions;
