@@ -13,9 +13,9 @@ use crate::suite::Suite;
     version,
     about = "Inject faults into a Higuma deployment and check the history that its clients \
          observed",
-    after_help = "Exit codes: 0 all checks passed; 1 a property was violated; 2 usage error;\n3 the \
-         harness failed (no conclusion about Higuma); 4 undecided.\n\nTests and nemeses are \
-         described in jepsen-style-tests/README.md"
+    after_help = "Exit codes: 0 all checks passed; 1 a property was violated; 2 usage error;\n\
+        3 the harness failed (no conclusion about Higuma); 4 undecided.\n\n\
+        Tests and nemeses are described in jepsen-style-tests/README.md"
 )]
 pub(crate) struct Arguments {
     #[command(subcommand)]
@@ -41,12 +41,13 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, Clone, Args)]
-#[command(after_long_help = "Examples:\n  \
-    higuma-chaos run --test register --nemesis mixed --time 30s --seed 7\n  \
-    higuma-chaos run --test set --nemesis power --time 2m\n  \
-    higuma-chaos run --test append --nemesis flip --time 1m --seed 3\n  \
-    higuma-chaos run --test traffic --nemesis kill --replicas 3 --seed 7\n  \
-    higuma-chaos run --test register --nemesis pause --mutant stale-read --seed 1")]
+#[command(
+    after_long_help = "Examples:\n  higuma-chaos run --test register --nemesis mixed --time 30s \
+        --seed 7\n  higuma-chaos run --test set --nemesis power --time 2m\n  higuma-chaos run \
+        --test append --nemesis flip --time 1m --seed 3\n  higuma-chaos run --test traffic \
+        --nemesis kill --replicas 3 --seed 7\n  higuma-chaos run --test register --nemesis pause \
+        --mutant stale-read --seed 1"
+)]
 pub(crate) struct RunArgs {
     /// Workload to run; see `higuma-chaos tests`
     #[arg(long, value_name = "NAME")]

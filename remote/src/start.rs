@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use crate::zone::{PARTITIONED, Zone};
 
 /// Message for requests that arrive before the first sync.
-pub(crate) const NOT_SYNCED: &str = "this zone control plane is empty and waiting for its first sync from the global; \
-     running proxies keep their configuration";
+pub(crate) const NOT_SYNCED: &str = "this zone control plane is empty and waiting for its first \
+    sync from the global; running proxies keep their configuration";
 
 /// A latch that opens once the zone can serve.
 #[derive(Clone)]

@@ -129,7 +129,8 @@ pub(crate) enum Command {
 
 #[derive(Debug, Subcommand)]
 #[command(
-    after_long_help = "Examples:\n  higuma global run --node-id 1 --members 1=127.0.0.1:5684 --data-dir data"
+    after_long_help = "Examples:\n  higuma global run --node-id 1 --members 1=127.0.0.1:5684 \
+        --data-dir data"
 )]
 pub(crate) enum GlobalCommand {
     /// Run a global control plane node
@@ -137,9 +138,8 @@ pub(crate) enum GlobalCommand {
 }
 
 #[derive(Debug, Subcommand)]
-#[command(
-    after_long_help = "Examples:\n  higuma remote run --zone east --global 127.0.0.1:5685 --data-dir east"
-)]
+#[command(after_long_help = "Examples:\n  higuma remote run --zone east --global 127.0.0.1:5685 \
+        --data-dir east")]
 pub(crate) enum RemoteCommand {
     /// Run a zone control plane replica
     Run(Box<higuma_remote::RunArgs>),
@@ -228,11 +228,9 @@ pub(crate) struct ConfigArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
     /// Create or replace a context
-    #[command(
-        after_long_help = "Examples:\n  higuma config set-context lab --server 127.77.0.1,127.77.0.2\n  \
-        higuma config set-context prod --server https://10.0.0.1,https://10.0.0.2 --ca-file ca.pem \
-        --token-file token"
-    )]
+    #[command(after_long_help = "Examples:\n  higuma config set-context lab --server \
+        127.77.0.1,127.77.0.2\n  higuma config set-context prod --server \
+        https://10.0.0.1,https://10.0.0.2 --ca-file ca.pem --token-file token")]
     SetContext {
         /// Context name
         name: String,

@@ -149,8 +149,8 @@ async fn up(dir: &Path, base: u8, topology: Topology) -> Result<()> {
         }
         let (billing, backend) = (billing.address, lab.upstream("web", "backend")?.address);
         mesh_steps = format!(
-            "  higuma inspect dataplanes\n  curl {backend}   # web calls backend\n  \
-             curl {billing}   # web calls billing\n"
+            "  higuma inspect dataplanes\n  curl {backend}   # web calls backend\n  curl \
+             {billing}   # web calls billing\n"
         );
     }
     let servers = [1, 2, 3].map(|id| format!("127.{base}.0.{id}:{}", port::REST)).join(",");

@@ -168,7 +168,8 @@ impl StateDir {
         let path = self.0.join(name);
         let result = tokio::task::spawn_blocking(move || change(&path)).await;
         let Err(error) = result.unwrap_or_else(|panic| Err(panic.into())) else { return true };
-        tracing::warn!(file = %self.0.join(name).display(), %error, "failed to update a state file");
+        tracing::warn!(file = %self.0.join(name).display(), %error, "failed to update a state \
+            file");
         false
     }
 }

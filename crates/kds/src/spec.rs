@@ -78,7 +78,8 @@ pub fn from_bytes(kind: Kind, bytes: &[u8]) -> Result<Spec, SpecError> {
     let message = DynamicMessage::decode(descriptor(kind), bytes)
         .map_err(|error| invalid(error.to_string()))?;
     if has_unknown_fields(&message) {
-        tracing::warn!(%kind, "ignoring unknown fields sent by a newer peer; upgrade this control plane");
+        tracing::warn!(%kind, "ignoring unknown fields sent by a newer peer; upgrade this control \
+            plane");
     }
     let json = serde_json::to_value(&message).map_err(|error| invalid(error.to_string()))?;
     canonical(kind, json)

@@ -65,7 +65,8 @@ proptest! {
             }
             for upsert in &delta.upserts {
                 let before = rebuilt.insert(upsert.key.clone(), upsert.clone());
-                prop_assert_ne!(before.as_ref(), Some(upsert), "an upsert must change the resource");
+                prop_assert_ne!(before.as_ref(), Some(upsert), "an upsert must change the \
+                    resource");
             }
             prop_assert_eq!(rebuilt, contents(new));
             let upsert_keys: Vec<_> = delta.upserts.iter().map(|upsert| &upsert.key).collect();

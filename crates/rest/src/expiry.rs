@@ -48,7 +48,8 @@ impl CredentialKind {
             Self::MeshCa => [
                 "mesh_ca",
                 "mesh CA",
-                "replace the CA: add a new backend to mtls.backends of the Mesh, enable it, then remove the old one",
+                "replace the CA: add a new backend to mtls.backends of the Mesh, enable it, then \
+                 remove the old one",
             ],
             Self::ZoneCa => [
                 "zone_ca",
@@ -58,7 +59,8 @@ impl CredentialKind {
             Self::ControlPlaneCa => [
                 "control_plane_ca",
                 "control plane CA",
-                "add a new CA to the file everywhere, reissue the certificates, then remove the old CA",
+                "add a new CA to the file everywhere, reissue the certificates, then remove the \
+                 old CA",
             ],
             Self::ControlPlaneCertificate => {
                 ["control_plane_certificate", "control plane certificate", FILE]

@@ -92,10 +92,14 @@ fn open(api: Arc<Api>, request: &Parts) -> Result<WatchStream, ApiError> {
         Some(last) => last,
         None => query.start_version()?.unwrap_or_else(|| api.store.snapshot().version()),
     };
-    let permit = api.slots.watches.try_acquire(&Caller::from_request(request).name, 1).ok_or_else(|| {
-        let detail = format!("this user's share of the node's {MAX_WATCHES} watches is in use; close some, or use another node");
-        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, Action::History.title(), detail)
-    })?;
+    let permit =
+        api.slots.watches.try_acquire(&Caller::from_request(request).name, 1).ok_or_else(|| {
+            let detail = format!(
+                "this user's share of the node's {MAX_WATCHES} watches is in use; \
+            close some, or use another node"
+            );
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, Action::History.title(), detail)
+        })?;
     let watcher = api.store.history().watch(from, query.filter)?;
     let skips = Mutant::active(api.mutant) == Some(Mutant::SkipVersions);
     let auth = StreamAuth::from_request(request);

@@ -56,7 +56,8 @@ impl Connections {
                 Ok((stream, peer)) => {
                     let Some(slot) = slots.acquire(peer.ip()) else {
                         rejections.log(|suppressed| {
-                            tracing::warn!(%peer, suppressed, "connection rejected: too many active connections");
+                            tracing::warn!(%peer, suppressed, "connection rejected: too many \
+                                active connections");
                         });
                         continue;
                     };

@@ -46,8 +46,8 @@ pub fn configure(world: &World, proxy: &Proxy, identity: &Identity) -> ProxyConf
     let (plan, mut problems) = plan::plan(world, proxy);
     let needs_identity = matches!(&plan, ProxyPlan::Sidecar(plan) if plan.needs_identity());
     if needs_identity && identity.is_empty() {
-        let message = "mTLS is enabled but the proxy has no certificate yet: traffic is blocked until \
-             one is issued";
+        let message = "mTLS is enabled but the proxy has no certificate yet: traffic is blocked \
+            until one is issued";
         problems.push(Problem::new(&proxy.key, message));
     }
     let dependencies = Dependencies::new(proxy, &plan, &problems);

@@ -22,8 +22,8 @@ const SPARE_CAS: usize = 4;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IssueError {
     #[error(
-        "the zone already has {MAX_CAS} unexpired CAs in mesh {mesh}: wait until one expires, or revoke \
-         them all with `higuma zone revoke`"
+        "the zone already has {MAX_CAS} unexpired CAs in mesh {mesh}: wait until one expires, or \
+         revoke them all with `higuma zone revoke`"
     )]
     TooMany { mesh: String },
     #[error("the record of issued zone CAs is malformed: {0}")]

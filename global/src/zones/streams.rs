@@ -49,7 +49,8 @@ fn describe(verdicts: &[Verdict]) -> Option<String> {
     let more =
         if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
     Some(format!(
-        "the zone rejected {kind} {name}{mesh} ({reason}){more}: fix or delete the resource, or upgrade the zone"
+        "the zone rejected {kind} {name}{mesh} ({reason}){more}: fix or delete the resource, or \
+         upgrade the zone"
     ))
 }
 

@@ -16,8 +16,8 @@ enum Behavior {
     Stall,
 }
 
-const FOUND: &str = "HTTP/1.1 200 OK\r\nx-higuma-version: 9\r\netag: \"7\"\r\ncontent-length: \
-                     12\r\n\r\n{\"name\":\"a\"}";
+const FOUND: &str = "HTTP/1.1 200 OK\r\nx-higuma-version: 9\r\netag: \"7\"\r\n\
+    content-length: 12\r\n\r\n{\"name\":\"a\"}";
 
 async fn serve(behavior: Vec<Behavior>) -> (Client, JoinSet<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -205,8 +205,8 @@ fn formats_json_log_lines() {
     let logs = RunDir::open(fixture.dir.path()).logs();
     std::fs::write(logs.join("east.log"), format!("{line}\n{{\"a\": 1}}\n")).unwrap();
     let page = fixture.render();
-    let expected = "<span class=\"warn\">2026-11-25T13:00:00.5Z  WARN higuma_store: no &lt;leader&gt; \
-                 term=3 span=(node=1)\n</span>";
+    let expected = "<span class=\"warn\">2026-11-25T13:00:00.5Z  WARN higuma_store: no \
+        &lt;leader&gt; term=3 span=(node=1)\n</span>";
     assert!(page.contains(expected));
     assert!(page.contains("<span>{&quot;a&quot;: 1}\n</span>"));
 }

@@ -56,8 +56,8 @@ impl ProxyClock {
         let direction = if proxy_now > now { "ahead of" } else { "behind" };
         (minutes >= REPORTED_SKEW_MINUTES).then(|| {
             format!(
-                "clock skew: the proxy's clock is {minutes} minutes {direction} the control plane's; \
-                 synchronize both clocks"
+                "clock skew: the proxy's clock is {minutes} minutes {direction} the control \
+                 plane's; synchronize both clocks"
             )
         })
     }

@@ -166,8 +166,8 @@ pub(crate) enum RegisterError {
     #[error("{0} is held by another running proxy; stop that proxy first, or use a different name")]
     NameInUse(Key),
     #[error(
-        "{0} is registered with tags or labels that this credential does not cover; use another name, or \
-         stop that proxy and delete its Dataplane first"
+        "{0} is registered with tags or labels that this credential does not cover; use another \
+         name, or stop that proxy and delete its Dataplane first"
     )]
     NotCovered(Key),
     #[error("{DEGRADED}")]

@@ -73,7 +73,8 @@ pub(crate) enum CaError {
     )]
     ZoneCaExpired,
     #[error(
-        "it has expired; replace the CA: add a new backend to mtls.backends of the Mesh, enable it, then remove the old one"
+        "it has expired; replace the CA: add a new backend to mtls.backends of the Mesh, enable \
+         it, then remove the old one"
     )]
     RootExpired,
     #[error("invalid UTF-8: {0}")]

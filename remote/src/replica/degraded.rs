@@ -15,8 +15,8 @@ use crate::zone::Zone;
 /// Response header that tells an agent to prefer another replica.
 const HEADER: &str = "higuma-degraded";
 
-pub(crate) const DEGRADED: &str = "this replica is degraded: it has no quorum, and serves only proxies that are \
-                                   already registered; restore its connection to the other replicas";
+pub(crate) const DEGRADED: &str = "this replica is degraded: it has no quorum, and serves only \
+    proxies that are already registered; restore its connection to the other replicas";
 
 /// Middleware that marks the responses of a degraded replica.
 pub(super) async fn mark(State(zone): State<Arc<Zone>>, mut response: Response) -> Response {

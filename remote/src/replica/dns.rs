@@ -46,7 +46,10 @@ pub(crate) fn serve(
 
 fn forwarder(local_addr: SocketAddr) -> Option<Forwarder> {
     let forwarder = Forwarder::system(local_addr);
-    let warn = |error| tracing::warn!(%error, "DNS forwarding disabled; queries outside .mesh are refused");
+    let warn = |error| {
+        tracing::warn!(%error, "DNS forwarding disabled; queries outside .mesh are \
+        refused")
+    };
     forwarder.map_err(warn).ok()
 }
 

@@ -178,7 +178,8 @@ impl HostCache {
                 if !std::mem::replace(&mut entry.is_failing, true) {
                     let error = error.to_string();
                     let error = printable(&error);
-                    tracing::warn!(host, %error, "failed to resolve proxy DNS name; keeping the last answer");
+                    tracing::warn!(host, %error, "failed to resolve proxy DNS name; keeping the \
+                        last answer");
                 }
                 bounds.min
             }

@@ -178,7 +178,8 @@ async fn write(
             }
             Err(WriteError::TooLarge(error)) => {
                 let key = batch.first().map(|operation| format!("{operation:.120?}"));
-                tracing::error!(operation = key, %error, "skipped oversized registration; reduce the size of its document");
+                tracing::error!(operation = key, %error, "skipped oversized registration; reduce \
+                    the size of its document");
             }
             Err(error) => return Err(error),
         }

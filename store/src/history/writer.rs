@@ -134,8 +134,8 @@ impl Writer {
         match quarantine(&self.shared.path) {
             Ok(new_path) => {
                 let new_path = new_path.display();
-                tracing::warn!(%error, "history in {path} is unusable; quarantined as {new_path}, rebuilding \
-                     from the log");
+                tracing::warn!(%error, "history in {path} is unusable; quarantined as {new_path}, \
+                    rebuilding from the log");
                 format!("rebuilding from the log: {error}")
             }
             Err(rename_error) => format!("{error}; failed to rename {path}: {rename_error}"),

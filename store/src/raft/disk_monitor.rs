@@ -59,7 +59,8 @@ impl DiskMonitor {
                 () = stop.cancelled() => return,
                 // A panic stops only Raft. Without this, the node would keep serving stale data.
                 () = &mut raft_stopped => {
-                    return self.fatal.raise("Raft has stopped; see the preceding log lines, then restart this node");
+                    return self.fatal.raise("Raft has stopped; see the preceding log lines, then \
+                        restart this node");
                 }
                 () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }

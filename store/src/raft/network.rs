@@ -226,7 +226,8 @@ impl PeerConnection {
             Some(error) => {
                 self.missed_heartbeats = self.missed_heartbeats.saturating_add(1);
                 if self.missed_heartbeats == MISSED_HEARTBEAT_THRESHOLD {
-                    tracing::warn!(node = self.to, %error, "member is not responding to heartbeats");
+                    tracing::warn!(node = self.to, %error, "member is not responding to \
+                        heartbeats");
                 }
             }
             None => {

@@ -111,7 +111,8 @@ impl PeerAuthn {
 fn fix_hint(names: &MemberNames, node: NodeId) -> String {
     match names {
         MemberNames::Nodes(name) => format!(
-            "Give node {node} a certificate from `higuma generate cluster-tls --cluster-name {name}`"
+            "Give node {node} a certificate from `higuma generate cluster-tls --cluster-name \
+             {name}`"
         ),
         MemberNames::Shared(_) => format!("Give node {node} the same certificate as its peers"),
     }

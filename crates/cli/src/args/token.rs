@@ -149,10 +149,8 @@ pub(crate) struct TokenArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
     /// Revoke tokens permanently
-    #[command(
-        after_long_help = "Examples:\n  higuma token revoke 0b7f6c1e-3d52-4c5e-9a51-0f3c6f0f7a11\n  \
-        higuma token revoke --file leaked-token"
-    )]
+    #[command(after_long_help = "Examples:\n  higuma token revoke \
+        0b7f6c1e-3d52-4c5e-9a51-0f3c6f0f7a11\n  higuma token revoke --file leaked-token")]
     Revoke {
         /// Token IDs, as printed by `higuma generate`
         #[arg(required_unless_present = "file")]

@@ -130,8 +130,8 @@ pub(crate) fn certificates(file: &Path) -> Result<Vec<Certificate>, String> {
 /// Returns a hint if the error message indicates a TLS failure or an HTTP/HTTPS mismatch. Such a
 /// request had no effect on the server.
 pub(crate) fn hint(reason: &str) -> Option<&'static str> {
-    let untrusted_ca = "server certificate is signed by an untrusted CA; specify the CA with --ca-file, \
-         HIGUMA_CA_FILE or `higuma config set-context … --ca-file`";
+    let untrusted_ca = "server certificate is signed by an untrusted CA; specify the CA with \
+        --ca-file, HIGUMA_CA_FILE or `higuma config set-context … --ca-file`";
     let hints = [
         ("unknownissuer", untrusted_ca),
         // Signed by a different CA with the same name.

@@ -138,15 +138,15 @@ fn status(cluster: &Value) -> String {
             let (version, members) =
                 (field_text(divergence, "version"), field_text(divergence, "members"));
             format!(
-                "\n\nALARM: nodes {members} have diverged at version {version}. Stop the \
-                 node whose hash differs from\nthe majority, preserve its data directory, \
-                 and report a bug."
+                "\n\nALARM: nodes {members} have diverged at version {version}. Stop the node \
+                 whose hash differs from\n\
+                 the majority, preserve its data directory, and report a bug."
             )
         })
         .collect();
     format!(
-        "Cluster: {}   Leader: {leader}   Term: {}   Version: {}   Epoch: {}   \
-         Cluster version: {}{}\n{}\n{}{alarms}",
+        "Cluster: {}   Leader: {leader}   Term: {}   Version: {}   Epoch: {}   Cluster version: \
+         {}{}\n{}\n{}{alarms}",
         field_text(cluster, "clusterId"),
         field_text(cluster, "term"),
         field_text(cluster, "version"),
@@ -256,14 +256,12 @@ mod tests {
         });
         assert_eq!(
             status(&cluster),
-            "Cluster: ab   Leader: node 2   Term: 5   Version: 12   Epoch: cd   \
-             Cluster version: 2\n\n\
-             NODE   ADDRESS   ROLE          TERM   VERSION   LAG   RESOURCES   HASH           \
-             SNAPSHOT    DISK     ERROR\n\
-             1      a:1       unreachable   -      -         -     -           -              \
-             -           -        connection refused\n\
-             2      b:1       leader        5      12        0     3           0123456789ab   \
-             9 (812 B)   31 GiB"
+            "Cluster: ab   Leader: node 2   Term: 5   Version: 12   Epoch: cd   Cluster version: \
+             2\n\nNODE   ADDRESS   ROLE          TERM   VERSION   LAG   RESOURCES   \
+             HASH           SNAPSHOT    DISK     ERROR\n1      a:1       unreachable   -      \
+             -         -     -           -              -           -        connection refused\n\
+             2      b:1       leader        5      12        0     3           0123456789ab   9 \
+             (812 B)   31 GiB"
         );
         let text = status(&json!({"leader": null}));
         assert!(text.contains("Leader: none (writes are unavailable"), "{text}");

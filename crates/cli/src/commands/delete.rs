@@ -155,8 +155,8 @@ mod tests {
         assert_eq!(format_preview(&mesh, &[], 0), "to be deleted: Mesh shop");
         assert_eq!(
             format_preview(&mesh, &[policy(0)], 3),
-            "to be deleted: Mesh shop\n  TrafficRoute r0\n  and 2 more, including CA keys \
-             if mTLS is enabled"
+            "to be deleted: Mesh shop\n  TrafficRoute r0\n  and 2 more, including CA keys if mTLS \
+             is enabled"
         );
         let many: Vec<_> = (0..30).map(policy).collect();
         let text = format_preview(&mesh, &many, 30);

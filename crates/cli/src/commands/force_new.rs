@@ -42,11 +42,11 @@ pub(crate) async fn force_new(args: &ForceNewArgs) -> Result<(), Failure> {
     let (node, version) = (state.node, state.version);
     let peers: Vec<NodeId> = members.keys().copied().filter(|id| *id != node).collect();
     print(format!(
-        "\ncreated new cluster {cluster} from node {node} at version {version}; the \
-         previous contents of {} were moved to its subdirectory {}.\n\n{}Never start the \
-         lost nodes with their old data directories.\nZones at or below version {version} \
-         resume syncing automatically. Zones that are ahead are\nfenced until you run \
-         `higuma zone adopt`.",
+        "\ncreated new cluster {cluster} from node {node} at version {version}; the previous \
+         contents of {} were moved to its subdirectory {}.\n\n\
+         {}Never start the lost nodes with their old data directories.\nZones at or below version \
+         {version} resume syncing automatically. Zones that are ahead are\n\
+         fenced until you run `higuma zone adopt`.",
         args.data_dir.display(),
         survivor.archive_name(),
         start_instructions(node, peers),

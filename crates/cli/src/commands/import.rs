@@ -110,8 +110,8 @@ async fn send(
     }
     if count > MAX_BULK_OPERATIONS || body.to_string().len() > MAX_TRANSACTION_BYTES {
         let cause = format!(
-            "the mesh exceeds one transaction ({MAX_BULK_OPERATIONS} resources, {MAX_TRANSACTION_BYTES} bytes): \
-             import it in parts, before any proxy joins"
+            "the mesh exceeds one transaction ({MAX_BULK_OPERATIONS} resources, \
+             {MAX_TRANSACTION_BYTES} bytes): import it in parts, before any proxy joins"
         );
         withhold(entries, &cause);
         return Ok(None);

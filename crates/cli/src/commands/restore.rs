@@ -65,9 +65,8 @@ pub(super) fn start_instructions(node: u64, peers: Vec<u64>) -> String {
     let peers: Vec<String> = peers.iter().map(u64::to_string).collect();
     let peers = peers.join(", ");
     format!(
-        "Start node {node} with this data directory and nodes {peers} with empty ones, all \
-         with the same\n--members. They replicate from node {node} once all nodes are \
-         running.\n"
+        "Start node {node} with this data directory and nodes {peers} with empty ones, all with \
+         the same\n--members. They replicate from node {node} once all nodes are running.\n"
     )
 }
 

@@ -73,8 +73,9 @@ pub(crate) async fn revoke(args: &RevokeZoneArgs) -> Result<(), Failure> {
         ))?;
     }
     print(format!(
-        "next: install a new certificate on every replica (`higuma generate cluster-tls --renew --zones \
-         {name}=ADDRESS …`). The zone's own replicas and proxies accept the old ones until then"
+        "next: install a new certificate on every replica (`higuma generate cluster-tls --renew \
+         --zones {name}=ADDRESS …`). The zone's own replicas and proxies accept the old ones \
+         until then"
     ))?;
     args.waiting.confirm(&client, Some(name)).await
 }

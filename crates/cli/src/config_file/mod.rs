@@ -23,30 +23,30 @@ const ENV_VAR: &str = "HIGUMA_CONFIG_FILE";
 const COMMANDS: [(&[&str], &str); 5] = [
     (
         &["global", "run"],
-        "node-id: 1\ndata-dir: /var/lib/higuma\nbind: 10.0.0.1\nmembers:\n- 1=10.0.0.1:5684\n- \
-         2=10.0.0.2:5684\n- 3=10.0.0.3:5684\ntls-ca: /etc/higuma/ca.pem\ntls-cert: \
-         /etc/higuma/node-1.pem\ntls-key: /etc/higuma/node-1.key\n",
+        "node-id: 1\ndata-dir: /var/lib/higuma\nbind: 10.0.0.1\nmembers:\n- 1=10.0.0.1:5684\n\
+         - 2=10.0.0.2:5684\n- 3=10.0.0.3:5684\ntls-ca: /etc/higuma/ca.pem\n\
+         tls-cert: /etc/higuma/node-1.pem\ntls-key: /etc/higuma/node-1.key\n",
     ),
     (
         &["remote", "run"],
-        "zone: east\ndata-dir: /var/lib/higuma\nbind: 10.1.0.1\nglobal:\n- 10.0.0.1:5685\n- \
-         10.0.0.2:5685\n- 10.0.0.3:5685\ntls-ca: /etc/higuma/ca.pem\ntls-cert: \
-         /etc/higuma/east.pem\ntls-key: /etc/higuma/east.key\n",
+        "zone: east\ndata-dir: /var/lib/higuma\nbind: 10.1.0.1\nglobal:\n- 10.0.0.1:5685\n\
+         - 10.0.0.2:5685\n- 10.0.0.3:5685\ntls-ca: /etc/higuma/ca.pem\n\
+         tls-cert: /etc/higuma/east.pem\ntls-key: /etc/higuma/east.key\n",
     ),
     (
         &["dp", "run"],
-        "dataplane-file: /etc/higuma/web.yaml\ncp: east.internal:5678\ntls-ca: \
-         /etc/higuma/ca.pem\ndrain-time: 30s\n",
+        "dataplane-file: /etc/higuma/web.yaml\ncp: east.internal:5678\n\
+         tls-ca: /etc/higuma/ca.pem\ndrain-time: 30s\n",
     ),
     (
         &["ingress", "run"],
-        "ingress-file: /etc/higuma/ingress.yaml\ncp: east.internal:5678\ntls-ca: \
-         /etc/higuma/ca.pem\nconcurrency: 4\n",
+        "ingress-file: /etc/higuma/ingress.yaml\ncp: east.internal:5678\n\
+         tls-ca: /etc/higuma/ca.pem\nconcurrency: 4\n",
     ),
     (
         &["demo-app"],
-        "bind: 127.0.0.1:8080\nservice: web\nversion: v1\nzone: east\ninstance: web-1\nupstream:\n- \
-         backend=http://127.0.0.1:10001\n",
+        "bind: 127.0.0.1:8080\nservice: web\nversion: v1\nzone: east\ninstance: web-1\nupstream:\n\
+         - backend=http://127.0.0.1:10001\n",
     ),
 ];
 

@@ -80,8 +80,8 @@ pub(super) fn dataplane_tls(args: &DataplaneTlsArgs) -> Result<(), Failure> {
     certificates::write(&args.out, &subjects, &issued)?;
     let (certificate, key) = paths(&args.out, &name);
     print(format!(
-        "created {} and {}, valid for {} days\nnext: start the proxy with\n  higuma dp run \
-         … --tls-cert {} --tls-key {}",
+        "created {} and {}, valid for {} days\n\
+         next: start the proxy with\n  higuma dp run … --tls-cert {} --tls-key {}",
         certificate.display(),
         key.display(),
         args.days,

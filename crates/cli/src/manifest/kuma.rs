@@ -105,8 +105,8 @@ impl KumaClient {
         match response.status() {
             StatusCode::NOT_FOUND => return Ok(None),
             StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => {
-                let cause = "access denied. Pass an administrator's token with --kuma-token-file, or connect from \
-                           Kuma's own host";
+                let cause = "access denied. Pass an administrator's token with --kuma-token-file, \
+                    or connect from Kuma's own host";
                 return Err(read_error(cause.to_owned()));
             }
             status if !status.is_success() => {

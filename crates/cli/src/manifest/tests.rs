@@ -18,9 +18,9 @@ fn load_errors(text: &str) -> Vec<String> {
 
 #[test]
 fn loads_documents_in_order() {
-    let text = "type: Mesh\nname: default\n---\n# nothing\n---\n\
-                {type: TrafficPermission, name: no, sources: [{match: {kuma.io/service: web}}], \
-                destinations: [{match: {kuma.io/service: '*'}}]}\n";
+    let text = "type: Mesh\nname: default\n---\n# nothing\n---\n{type: TrafficPermission, name: \
+        no, sources: [{match: {kuma.io/service: web}}], destinations: [{match: {kuma.io/service: \
+        '*'}}]}\n";
     let loaded = load_text(text, OPTIONS);
     let keys: Vec<_> = loaded.iter().map(|d| (d.key.mesh(), d.key.name())).collect();
     // `no` is a name, not a boolean.
@@ -167,8 +167,9 @@ fn dataplane_validation_is_left_to_server() {
 
 #[test]
 fn mesh_flag_sets_default_and_must_match() {
-    let text = "type: TrafficPermission\nname: a\nmesh: shop\nsources: [{match: {kuma.io/service: '*'}}]\n\
-                destinations: [{match: {kuma.io/service: '*'}}]\n";
+    let text = "type: TrafficPermission\nname: a\nmesh: shop\n\
+        sources: [{match: {kuma.io/service: '*'}}]\n\
+        destinations: [{match: {kuma.io/service: '*'}}]\n";
     let load_with = |flag, text: &str| {
         let options = LoadOptions { mesh_flag: flag, ..OPTIONS };
         load_sources(vec![source("m.yaml", text)], options).map(|manifests| manifests.documents)

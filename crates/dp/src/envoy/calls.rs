@@ -38,7 +38,8 @@ pub(super) fn describe(line: &str) -> Option<String> {
     if call.details.contains("rbac_access_denied") {
         let (peer, listener) = (service(call.peer)?, call.listener);
         return Some(format!(
-            "call from {peer} to {listener} was denied: no MeshTrafficPermission or TrafficPermission allows it"
+            "call from {peer} to {listener} was denied: no MeshTrafficPermission or \
+             TrafficPermission allows it"
         ));
     }
     let reason = call.reason()?;
@@ -161,7 +162,8 @@ mod tests {
             (
                 "in",
                 ["-", "403", denied, app, "-", "-", WEB, "10.1.0.3:80"],
-                "call from web (mesh default) to 10.1.0.3:80 was denied: no MeshTrafficPermission or TrafficPermission allows it",
+                "call from web (mesh default) to 10.1.0.3:80 was denied: no MeshTrafficPermission \
+                 or TrafficPermission allows it",
             ),
             (
                 "in",
@@ -171,12 +173,14 @@ mod tests {
             (
                 "in",
                 ["UF", "503", "x", app, "10.1.0.3:8080", REFUSED, WEB, "10.1.0.3:80"],
-                "call from web (mesh default) to 10.1.0.3:80 did not reach the application: connection refused by 10.1.0.3:8080",
+                "call from web (mesh default) to 10.1.0.3:80 did not reach the application: \
+                 connection refused by 10.1.0.3:8080",
             ),
             (
                 "in",
                 ["UF,URX", "0", "--", app, "10.1.0.3:8080", REFUSED, "-", "10.1.0.3:80"],
-                "call to 10.1.0.3:80 did not reach the application: connection refused by 10.1.0.3:8080",
+                "call to 10.1.0.3:80 did not reach the application: connection refused by \
+                 10.1.0.3:8080",
             ),
             (
                 "out",
@@ -186,7 +190,8 @@ mod tests {
             (
                 "out",
                 ["URX,UF", "503", "x", "api", "10.1.0.4:80", OTHER, "-", "127.0.0.1:9000"],
-                "call to api failed: 10.1.0.4:80 presented the certificate of another service: backend (mesh default)",
+                "call to api failed: 10.1.0.4:80 presented the certificate of another service: \
+                 backend (mesh default)",
             ),
             (
                 "out",

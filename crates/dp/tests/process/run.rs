@@ -341,8 +341,8 @@ async fn exits_on_name_conflict() {
     run.fake.bootstrap.send_replace((StatusCode::CONFLICT, conflict));
     let (status, stderr) = run.wait_for_exit(None).await;
     assert_eq!(status.code(), Some(1));
-    let expected = "error: the control plane rejected this proxy (409 Conflict): Name in use: web-1 is \
-         already running";
+    let expected = "error: the control plane rejected this proxy (409 Conflict): Name in use: \
+        web-1 is already running";
     assert!(stderr.contains(expected), "{stderr}");
 }
 

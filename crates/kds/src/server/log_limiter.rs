@@ -32,7 +32,8 @@ impl LogRateLimiter {
         if suppressed == 0 {
             tracing::warn!(%zone, %status, "{message}");
         } else {
-            tracing::warn!(%zone, %status, suppressed, "{message}; earlier messages were suppressed");
+            tracing::warn!(%zone, %status, suppressed, "{message}; earlier messages were \
+                suppressed");
         }
     }
 

@@ -135,8 +135,8 @@ fn check_provided(backend: &CaBackend, at: &str, report: &mut Report) {
             continue;
         };
         for other in source.unknown.keys() {
-            let reason = "is not supported: store the data in a Secret in the mesh and reference it \
-                 with secret: NAME";
+            let reason = "is not supported: store the data in a Secret in the mesh and reference \
+                it with secret: NAME";
             report.reject(path::field(&at, other), reason);
         }
         if source.secret.is_empty() && source.unknown.is_empty() {

@@ -23,8 +23,8 @@ pub(super) fn check(document: &Document, violations: &mut Violations) {
     for (key, value) in &document.labels {
         let field = path::key("labels", key);
         if !is_label_key(key) {
-            let reason = "invalid label key: expected an optional DNS prefix and a slash, then up to \
-                 63 letters, digits, '-', '_' or '.', with a letter or digit at both ends";
+            let reason = "invalid label key: expected an optional DNS prefix and a slash, then up \
+                to 63 letters, digits, '-', '_' or '.', with a letter or digit at both ends";
             violations.add(&field, reason);
         }
         if !value.is_empty() && !is_label_name(value) {

@@ -32,10 +32,10 @@ fn violations_explain_problem_and_fix() {
     let ca = |backend: Value| json!({"type": "Mesh", "name": "n", "mtls": {"backends": [backend]}});
     let by_reference = json!({"port": 1, "backendRef": {"kind": "MeshService", "name": "shop"}});
     let other_type = |name: &str| json!({"type": name, "name": "n"});
-    let outbound = "networking.outbound[0].backendRef: Higuma does not support this field yet: select \
-         the service with the kuma.io/service tag";
-    let kuma_0 = "is not a field of Mesh, and unknown mtls fields are never ignored. To enable mTLS, \
-         add a CA to backends (name: ca-1, type: builtin) and set enabledBackend: ca-1";
+    let outbound = "networking.outbound[0].backendRef: Higuma does not support this field yet: \
+        select the service with the kuma.io/service tag";
+    let kuma_0 = "is not a field of Mesh, and unknown mtls fields are never ignored. To enable \
+        mTLS, add a CA to backends (name: ca-1, type: builtin) and set enabledBackend: ca-1";
     for (document, expected) in [
         (
             json!({"apiVersion": "kuma.io/v1alpha1", "kind": "Mesh", "metadata": {"name": "n"}}),
@@ -380,10 +380,10 @@ fn dataplane_probes() {
 fn dataplane_inbounds() {
     let with_inbound =
         |inbound: Value| json!({"networking": {"address": "10.0.0.1", "inbound": [inbound]}});
-    let same_address = "the application and the proxy cannot both listen on 10.0.0.1:80; set a different \
-         servicePort or serviceAddress";
-    let wildcard = "the application and the proxy cannot both listen on 0.0.0.0:80; set a different \
-         servicePort or serviceAddress";
+    let same_address = "the application and the proxy cannot both listen on 10.0.0.1:80; set a \
+        different servicePort or serviceAddress";
+    let wildcard = "the application and the proxy cannot both listen on 0.0.0.0:80; set a \
+        different servicePort or serviceAddress";
     run(
         Kind::Dataplane,
         [

@@ -107,14 +107,18 @@ fn overlaps([before, after]: &[InboundAccess; 2], mesh: &str, service: &str) -> 
     let mut lines = Vec::new();
     if let Some((from, rules)) = access.mixed_forms() {
         lines.push(format!(
-            "MeshTrafficPermissions {} (from) and {} (rules) both select {service} in mesh {mesh}: {}",
-            from.name, rules.name, super::effect::BOTH_FORMS
+            "MeshTrafficPermissions {} (from) and {} (rules) both select {service} in mesh \
+             {mesh}: {}",
+            from.name,
+            rules.name,
+            super::effect::BOTH_FORMS
         ));
     }
     let is_new = before.as_ref().is_none_or(|(old, access)| old != legacy || access.is_empty());
     if let Some(policy) = legacy.policy().filter(|_| is_new && !access.is_empty()) {
         lines.push(format!(
-            "TrafficPermission {} is ignored for {service} in mesh {mesh}, which a MeshTrafficPermission selects",
+            "TrafficPermission {} is ignored for {service} in mesh {mesh}, which a \
+             MeshTrafficPermission selects",
             policy.name
         ));
     }

@@ -25,7 +25,8 @@ fn shadow(_: &Snapshot, policy: &Resource) -> Option<String> {
             "has the label kuma.io/effect: shadow, so it is stored but does not affect traffic"
         }
         None => {
-            "takes effect despite the label kuma.io/effect: shadow, which only targetRef policies support"
+            "takes effect despite the label kuma.io/effect: shadow, which only targetRef policies \
+             support"
         }
     };
     policy.has_shadow_label().then(|| text.to_owned())
@@ -56,8 +57,8 @@ fn trusts_zone_tag(_: &Snapshot, policy: &Resource) -> Option<String> {
     let mut callers = items("sources").map(|source| &source["match"]).chain(from);
     callers.any(|tags| tags.get(ZONE_TAG).is_some_and(|zone| zone != "*")).then(|| {
         format!(
-            "selects callers by {ZONE_TAG}, but every zone's CA can sign any zone tag, so this does not keep out a \
-             compromised zone. To isolate a zone, limit `meshes` in its Zone"
+            "selects callers by {ZONE_TAG}, but every zone's CA can sign any zone tag, so this \
+             does not keep out a compromised zone. To isolate a zone, limit `meshes` in its Zone"
         )
     })
 }
@@ -91,8 +92,8 @@ pub(super) fn mixed_forms(state: &Snapshot, mesh: &str) -> Option<String> {
     };
     let (from, rules) = (with("from")?, with("rules")?);
     Some(format!(
-        "mesh {mesh} has MeshTrafficPermissions with `from` ({from}) and with `rules` ({rules}). Where they select \
-         the same inbound, {BOTH_FORMS}"
+        "mesh {mesh} has MeshTrafficPermissions with `from` ({from}) and with `rules` ({rules}). \
+         Where they select the same inbound, {BOTH_FORMS}"
     ))
 }
 

@@ -88,7 +88,10 @@ impl Inventory {
                 let mut inbounds =
                     named.filter(|proxy| proxy.has_labels(labels)).flat_map(|proxy| proxy.inbounds);
                 (!inbounds.any(|inbound| inbound.matches_section(section))).then(|| {
-                    format!("sectionName {section} selects no inbound yet; a port number only selects an unnamed one")
+                    format!(
+                        "sectionName {section} selects no inbound yet; a port number only \
+                        selects an unnamed one"
+                    )
                 })
             }
             Reference::Identity { id, is_prefix } => {

@@ -72,7 +72,8 @@ impl ProvidedCa {
             return Err(invalid("each certificate of a chain must be signed by the next one"));
         }
         let key = parse_key(key).ok_or(InvalidCa::Key(
-            "the Secret must contain an unencrypted PEM private key: ECDSA P-256, P-384, or RSA of 2048 to 4096 bits",
+            "the Secret must contain an unencrypted PEM private key: ECDSA P-256, P-384, or RSA \
+             of 2048 to 4096 bits",
         ))?;
         // Trust bundles are concatenated, which needs the final newline.
         let (pem, key) = (format!("{}\n", pem.trim_end()), key.serialize_pem());

@@ -250,9 +250,9 @@ fn mark_undelivered() -> hcm::LocalReplyConfig {
 /// this.
 fn drain_after_undelivered() -> hcm::HttpFilter {
     let code = format!(
-        "function envoy_on_response(response)\n  \
-           if response:headers():get(\"{UNDELIVERED_HEADER}\") then\n    \
-             response:streamInfo():drainConnectionUponCompletion()\n  end\nend\n"
+        "function envoy_on_response(response)\n  if \
+         response:headers():get(\"{UNDELIVERED_HEADER}\") then\n    \
+         response:streamInfo():drainConnectionUponCompletion()\n  end\nend\n"
     );
     let code = core::DataSource {
         specifier: Some(core::data_source::Specifier::InlineString(code)),

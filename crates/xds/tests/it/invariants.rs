@@ -56,10 +56,10 @@ fn incremental_update_matches_rebuild() {
 fn unchanged_resources_are_shared() {
     let dataplane = |name: &str, octet: u8, service: &str| {
         format!(
-            "type: Dataplane\nname: {name}\nmesh: default\nnetworking:\n  address: 10.0.0.{octet}\n  \
-             inbound: [{{port: 80, servicePort: 81, tags: {{kuma.io/service: {service}}}}}]\n  \
-             outbound:\n  - {{port: 1, tags: {{kuma.io/service: a}}}}\n  \
-             - {{port: 2, tags: {{kuma.io/service: b}}}}\n"
+            "type: Dataplane\nname: {name}\nmesh: default\nnetworking:\n  address: \
+             10.0.0.{octet}\n  inbound: [{{port: 80, servicePort: 81, tags: {{kuma.io/service: \
+             {service}}}}}]\n  outbound:\n  - {{port: 1, tags: {{kuma.io/service: a}}}}\n  - \
+             {{port: 2, tags: {{kuma.io/service: b}}}}\n"
         )
     };
     let mesh = "type: Mesh\nname: default\n".to_owned();
@@ -107,8 +107,9 @@ fn new_service_cannot_take_over_sni() {
         port: 10001, advertisedAddress: 10.0.0.9, advertisedPort: 10001}\n";
     let dataplane = |name: &str, octet: u8, service: &str| {
         format!(
-            "type: Dataplane\nname: {name}\nmesh: default\nnetworking:\n  address: 10.0.0.{octet}\n  \
-             inbound: [{{port: 80, servicePort: 81, tags: {{kuma.io/service: {service}}}}}]\n"
+            "type: Dataplane\nname: {name}\nmesh: default\nnetworking:\n  address: \
+             10.0.0.{octet}\n  inbound: [{{port: 80, servicePort: 81, tags: {{kuma.io/service: \
+             {service}}}}}]\n"
         )
     };
     let (lower, upper) = (dataplane("a-1", 1, "api"), dataplane("a-2", 2, "API"));
@@ -139,8 +140,9 @@ fn new_service_cannot_take_over_sni() {
 /// A 30 s timeout for `api` and access for `web` only, in Kuma 2 and Kuma 3 syntax.
 #[test]
 fn from_and_rules_syntax_are_equivalent() {
-    let dataplane = "type: Dataplane\nname: api-1\nmesh: default\nlabels: {app: api}\nnetworking:\n  address: 10.0.0.1\n  inbound:\n  \
-        - {port: 80, servicePort: 81, tags: {kuma.io/service: api, kuma.io/protocol: http}}\n";
+    let dataplane = "type: Dataplane\nname: api-1\nmesh: default\nlabels: {app: api}\n\
+        networking:\n  address: 10.0.0.1\n  inbound:\n  - {port: 80, servicePort: 81, tags: \
+        {kuma.io/service: api, kuma.io/protocol: http}}\n";
     let mesh = "type: Mesh\nname: default\n\
         mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}\n";
     let policy =

@@ -100,21 +100,24 @@ const TO_WEST: &str = "type: TrafficRoute\nname: to-west\nmesh: default\n\
     sources: [{match: {kuma.io/service: web}}]\ndestinations: [{match: {kuma.io/service: api}}]\n\
     conf: {destination: {kuma.io/service: api, kuma.io/zone: west}}\n";
 /// Timeouts that affect routes, clusters and listeners.
-const TIMEOUTS: &str = "type: MeshTimeout\nname: all\nmesh: default\nspec: {to: [{targetRef: {kind: Mesh}, \
-    default: {connectionTimeout: 2s, idleTimeout: 1m, http: {requestTimeout: 30s}}}]}\n";
+const TIMEOUTS: &str = "type: MeshTimeout\nname: all\nmesh: default\nspec: {to: [{targetRef: \
+    {kind: Mesh}, default: {connectionTimeout: 2s, idleTimeout: 1m, http: {requestTimeout: \
+    30s}}}]}\n";
 
 pub(crate) fn web(host: &str) -> String {
     format!(
-        "type: Dataplane\nname: web-1\nmesh: default\nnetworking:\n  address: {host}\n  \
-         inbound: [{{port: 80, servicePort: 18080, tags: {{kuma.io/service: web, team: web, lead/of: web}}}}]\n  \
-         outbound: [{{port: 9001, address: {host}, tags: {{kuma.io/service: api}}}}]\n"
+        "type: Dataplane\nname: web-1\nmesh: default\nnetworking:\n  address: {host}\n  inbound: \
+         [{{port: 80, servicePort: 18080, tags: {{kuma.io/service: web, team: web, lead/of: \
+         web}}}}]\n  outbound: [{{port: 9001, address: {host}, tags: {{kuma.io/service: \
+         api}}}}]\n"
     )
 }
 
 pub(crate) fn api(name: &str, host: &str) -> String {
     format!(
         "type: Dataplane\nname: {name}\nmesh: default\nnetworking:\n  address: {host}\n  inbound: \
-         [{{port: 8080, servicePort: 18080, tags: {{kuma.io/service: api, kuma.io/protocol: http}}}}]\n"
+         [{{port: 8080, servicePort: 18080, tags: {{kuma.io/service: api, kuma.io/protocol: \
+         http}}}}]\n"
     )
 }
 
@@ -122,7 +125,8 @@ fn ingress(host: &str) -> String {
     format!(
         "type: ZoneIngress\nname: west-1\nzone: west\nnetworking: {{address: {host}, port: 10001, \
          advertisedAddress: {host}, advertisedPort: 10001}}\navailableServices: [{{mesh: default, \
-         instances: 1, tags: {{kuma.io/service: api, kuma.io/protocol: http, kuma.io/zone: west}}}}]\n"
+         instances: 1, tags: {{kuma.io/service: api, kuma.io/protocol: http, kuma.io/zone: \
+         west}}}}]\n"
     )
 }
 

@@ -156,7 +156,8 @@ impl Requests {
             return Ok(());
         }
         Err(Status::resource_exhausted(format!(
-            "{client} has used its share of the zone's storage; make its Dataplanes smaller, or raise --state-quota"
+            "{client} has used its share of the zone's storage; make its Dataplanes smaller, or \
+             raise --state-quota"
         )))
     }
 

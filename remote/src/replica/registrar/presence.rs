@@ -26,7 +26,8 @@ impl Planner<'_> {
         let has_conflict = replicas.holder(&presence, self.context.now) == Holder::Running
             && !process::owns(&proxy.instance, &presence);
         if has_conflict {
-            tracing::warn!(proxy = %key, "proxy name is in use by another process on another replica");
+            tracing::warn!(proxy = %key, "proxy name is in use by another process on another \
+                replica");
         }
         !has_conflict && self.state.claimed.get(key) != Some(&proxy.stream)
     }

@@ -29,7 +29,8 @@ pub(super) fn preserve(entries: &mut [Entry]) {
                 json!({"cert": {"secret": cert.name()}, "key": {"secret": key.name()}});
         } else if backend["type"] == "builtin" {
             let reason = format!(
-                "the source lacks the Secrets of {ca}, so the mesh gets a new CA that Kuma's proxies do not trust"
+                "the source lacks the Secrets of {ca}, so the mesh gets a new CA that Kuma's \
+                 proxies do not trust"
             );
             notes.push((Outcome::Changed, reason));
         }
@@ -40,7 +41,8 @@ pub(super) fn preserve(entries: &mut [Entry]) {
             }
             if !exists(secret) {
                 let reason = format!(
-                    "the source lacks Secret {secret}: export with --profile federation-with-policies"
+                    "the source lacks Secret {secret}: export with --profile \
+                     federation-with-policies"
                 );
                 notes.push((Outcome::Rejected, reason));
                 break;

@@ -26,14 +26,14 @@ impl Plan {
     pub(super) fn new(documents: Vec<Value>, check_export: bool) -> Self {
         let mut plan = Self { meshes: BTreeMap::new(), warnings: Vec::new(), truncated: false };
         if check_export && documents.iter().any(|document| document.get("apiVersion").is_some()) {
-            let warning = "kumactl's Kubernetes format drops labels, so shadow policies will be enforced: import \
-                           Kuma's URL, or export with --format universal";
+            let warning = "kumactl's Kubernetes format drops labels, so shadow policies will be \
+                enforced: import Kuma's URL, or export with --format universal";
             plan.warnings.push(warning.to_owned());
         }
         let mut entries: Vec<_> = documents.into_iter().map(Entry::new).collect();
         if entries.iter().any(Entry::is_from_global) {
-            let warning = "the source is a federated zone, which lacks the policies of other zones: import from \
-                           Kuma's global control plane instead";
+            let warning = "the source is a federated zone, which lacks the policies of other \
+                zones: import from Kuma's global control plane instead";
             plan.warnings.push(warning.to_owned());
         }
         let standalone = policies::is_standalone(&entries);
@@ -83,8 +83,8 @@ impl Plan {
     fn check_export(&mut self) {
         const REASON: &str = "the export probably lacks permissions";
         if !self.entries().any(Entry::has_target_ref) {
-            let warning = "the export has no targetRef policies, which kumactl omits by default: export with \
-                           --profile federation-with-policies, or pass --assume-complete";
+            let warning = "the export has no targetRef policies, which kumactl omits by default: \
+                export with --profile federation-with-policies, or pass --assume-complete";
             self.warnings.push(warning.to_owned());
             self.truncated = true;
             // Without a TrafficPermission the mesh denies every call, so no denial is lost.
@@ -103,8 +103,8 @@ impl Plan {
             self.truncated |= !kinds.is_empty();
             self.warnings.extend(kinds.keys().map(|kind| {
                 format!(
-                    "mesh {mesh} has exactly {EXPORT_PAGE_SIZE} resources of kind {kind}, where kumactl stops exporting: \
-                     import Kuma's URL, or pass --assume-complete"
+                    "mesh {mesh} has exactly {EXPORT_PAGE_SIZE} resources of kind {kind}, where \
+                     kumactl stops exporting: import Kuma's URL, or pass --assume-complete"
                 )
             }));
             if kinds.keys().any(|kind| restricts_access(kind, entries)) {

@@ -105,8 +105,8 @@ fn check_namespace_scope(policy: &Entry) -> Option<String> {
         policy.label(ROLE).map_or(namespace == SYSTEM_NAMESPACE, |role| role == "system");
     (!is_system).then(|| {
         format!(
-            "it belongs to namespace {namespace}, and would apply to the whole mesh here: narrow its targetRef, and \
-             label it {ROLE}: system"
+            "it belongs to namespace {namespace}, and would apply to the whole mesh here: narrow \
+             its targetRef, and label it {ROLE}: system"
         )
     })
 }
@@ -121,8 +121,8 @@ fn check_zone_scope<'a>(
         .map_or_else(|| "one zone".to_owned(), |zone| format!("zone {zone}"));
     if !standalone && !policy.only_denies() {
         let reason = format!(
-            "it applies only in {zone}, and would apply everywhere here: rewrite it as a global policy whose \
-             targetRef selects kuma.io/zone"
+            "it applies only in {zone}, and would apply everywhere here: rewrite it as a global \
+             policy whose targetRef selects kuma.io/zone"
         );
         return Some((Outcome::Rejected, reason));
     }
@@ -169,7 +169,8 @@ fn ties(entries: &[Entry]) -> Vec<(usize, Outcome, String)> {
             });
             if let Some((_, newer, _)) = displaced {
                 let reason = format!(
-                    "in Kuma the newer {newer} overrides it: delete it, or rename it to sort after that"
+                    "in Kuma the newer {newer} overrides it: delete it, or rename it to sort \
+                     after that"
                 );
                 marks.push((*index, Outcome::Rejected, reason));
             }

@@ -26,12 +26,10 @@ fn lists_lagging_zones_with_reasons() {
     assert_eq!(late.exit, Exit::Lagging);
     assert_eq!(
         late.message,
-        "version 12 is applied, but not confirmed everywhere after 0.4 s:\n  \
-         zone gone is unconfirmed: not connected\n  \
-         zone lost: fenced: cluster ID changed\n  \
-         zone new is unconfirmed: no report yet\n  \
-         zone slow, 0 of 40 proxies: control plane is at version 9\n  \
-         zone some, 3 of 5 proxies: web-1 in mesh shop is at version 11: cluster rejected\n\
+        "version 12 is applied, but not confirmed everywhere after 0.4 s:\n  zone gone is \
+         unconfirmed: not connected\n  zone lost: fenced: cluster ID changed\n  zone new is \
+         unconfirmed: no report yet\n  zone slow, 0 of 40 proxies: control plane is at version \
+         9\n  zone some, 3 of 5 proxies: web-1 in mesh shop is at version 11: cluster rejected\n\
          Run `higuma wait --version 12` to keep waiting."
     );
     let late = wait_result(&progress(), WaitTarget::Zones, 12).summary().unwrap_err().message;

@@ -60,7 +60,8 @@ fn rejects_invalid_cas_without_leaking_pem() {
     let other = Authority::generate("other", DAY).unwrap();
     let expired = Authority::generate("expired", Duration::ZERO).unwrap();
     let leaf = ca.issue(&Subject::default(), DAY).unwrap();
-    let repeated = "req -x509 -key /dev/stdin -subj /OU=a/OU=b -config /dev/null -addext basicConstraints=CA:TRUE";
+    let repeated = "req -x509 -key /dev/stdin -subj /OU=a/OU=b -config /dev/null -addext \
+        basicConstraints=CA:TRUE";
     for (cert, key, expected) in [
         (&*format!("{cert}{key}"), key, "and nothing else"),
         (&format!("{cert}{}", other.certificate_pem()), key, "signed by the next"),

@@ -18,7 +18,8 @@ use crate::process::Envoy;
 const MESH: &str = "type: Mesh\nname: default\n\
     mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}\n";
 const ALLOW: &str = "type: TrafficPermission\nname: all\nmesh: default\n\
-    sources: [{match: {kuma.io/service: client}}]\ndestinations: [{match: {kuma.io/service: '*'}}]\n";
+    sources: [{match: {kuma.io/service: client}}]\n\
+    destinations: [{match: {kuma.io/service: '*'}}]\n";
 
 /// The application's location relative to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -170,14 +171,14 @@ fn server_dataplane(
         for (inbound, application) in route.inbounds.iter().zip(&route.applications) {
             let (ip, port, service_port) = (inbound.ip(), inbound.port(), application.port());
             inbounds += &format!(
-                "  - {{port: {port}, address: '{ip}', servicePort: {service_port}, serviceAddress: '{ip}', \
-                 tags: {{{tags}}}}}\n"
+                "  - {{port: {port}, address: '{ip}', servicePort: {service_port}, \
+                 serviceAddress: '{ip}', tags: {{{tags}}}}}\n"
             );
         }
     }
     format!(
-        "type: Dataplane\nname: {location}-1\nmesh: default\nnetworking:\n  address: {host}\n  \
-         inbound:\n{inbounds}"
+        "type: Dataplane\nname: {location}-1\nmesh: default\n\
+         networking:\n  address: {host}\n  inbound:\n{inbounds}"
     )
 }
 

@@ -40,7 +40,8 @@ fn timeouts(default: &str) -> String {
 fn route(conf: &str) -> String {
     let all = "[{match: {kuma.io/service: '*'}}]";
     format!(
-        "type: TrafficRoute\nname: all\nmesh: default\nsources: {all}\ndestinations: {all}\nconf: {conf}\n"
+        "type: TrafficRoute\nname: all\nmesh: default\nsources: {all}\ndestinations: {all}\n\
+         conf: {conf}\n"
     )
 }
 

@@ -63,8 +63,8 @@ fn documents([web, near, far, ingress]: &[String; 4]) -> Documents {
     };
     let available = [3, 4, 5].map(|i| format!("{{mesh: default, instances: 1, {}}}", tags(i)));
     let ingress = format!(
-        "type: ZoneIngress\nname: ingress\nzone: west\nnetworking: {{address: {ingress}, port: 10001, \
-         advertisedAddress: {ingress}, advertisedPort: 10001}}\navailableServices: [{}]\n",
+        "type: ZoneIngress\nname: ingress\nzone: west\nnetworking: {{address: {ingress}, port: \
+         10001, advertisedAddress: {ingress}, advertisedPort: 10001}}\navailableServices: [{}]\n",
         available.join(", ")
     );
     let web_inbound = "{port: 8080, servicePort: 8081, tags: {kuma.io/service: web}}";
