@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use higuma_model::{ClusterId, Snapshot};
-use openraft::SnapshotPolicy;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -18,6 +17,7 @@ use crate::latency::LatencyHistogram;
 use crate::log::disk::SyncMode;
 use crate::log::{self, RepairMode};
 use crate::options::{Mutant, NodeId, Options, Timers};
+use crate::raft::config::config;
 use crate::raft::disk_monitor::{DiskMonitor, DiskStatus};
 use crate::raft::endpoint;
 use crate::raft::history_source::HistorySource;
@@ -36,13 +36,6 @@ use crate::secrets::{self, DecryptError, SecretsKeys};
 use crate::snapshot::{SnapshotError, SnapshotScan, State};
 use crate::store::{Inner, Store};
 use crate::upgrade::{SupportedVersions, UnsupportedVersion};
-
-/// Maximum entries per append. `LogCache::read_limited` bounds their size.
-const MAX_PAYLOAD_ENTRIES: u64 = 64;
-
-/// Time a member has to verify and install a snapshot, excluding the transfer. A snapshot of
-/// 100,000 resources takes one second on a busy machine.
-const INSTALL_SNAPSHOT_TIMEOUT_MS: u64 = 30_000;
 
 /// An error opening a store.
 #[derive(Debug, thiserror::Error)]
@@ -386,27 +379,4 @@ fn outputs(
     let (applied_tx, applied) = watch::channel(AppliedState::initial(empty.clone()));
     let (snapshots_tx, snapshots) = watch::channel(empty);
     ((applied_tx, snapshots_tx), applied, snapshots)
-}
-
-fn config(timers: &Timers) -> Result<openraft::Config, OpenError> {
-    let millis = |time: std::time::Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let config = openraft::Config {
-        cluster_name: "higuma".to_owned(),
-        heartbeat_interval: millis(timers.heartbeat),
-        election_timeout_min: millis(timers.election_min),
-        election_timeout_max: millis(timers.election_max),
-        max_payload_entries: MAX_PAYLOAD_ENTRIES,
-        // `LogCompactor` handles snapshots and purging, under constraints unknown to openraft.
-        snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: u64::MAX,
-        install_snapshot_timeout: INSTALL_SNAPSHOT_TIMEOUT_MS,
-        enable_pre_vote: Some(true),
-        // A restored leader would confirm reads with its persisted commit index, which lags behind
-        // what it acknowledged. An election appends an entry that reads wait for.
-        enable_leader_restore: Some(false),
-        // Replicate again to a member whose disk lost acknowledged entries.
-        allow_log_reversion: Some(true),
-        ..openraft::Config::default()
-    };
-    config.validate().map_err(|error| OpenError::Raft(error.to_string()))
 }

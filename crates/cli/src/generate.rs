@@ -17,7 +17,7 @@ Examples:
   higuma generate cluster-tls --cluster-name prod --out pki --nodes 1=10.0.0.1
   higuma generate secrets-key --out secrets.keys
   higuma generate user-token --name ann --group team-shop --valid-for 24h > token
-  higuma generate dataplane-token --mesh shop --name web-1 --valid-for 30d > web-1.token")]
+  higuma generate dataplane-token --tag kuma.io/service=web --valid-for 30d > web.token")]
 pub(crate) struct GenerateArgs {
     #[command(subcommand)]
     command: GenerateCommand,

@@ -38,7 +38,7 @@ async fn rejects_unauthenticated_proxy() {
     let valid = zone.token(&web_claims()).await;
     let mut other = web_claims();
     for (field, value, expected) in [
-        ("mesh", json!("other"), "signing key"),
+        ("mesh", json!("other"), "invalid token signature"),
         ("name", json!("web-2"), "for proxy"),
         ("tags", json!({"kuma.io/service": ["api"]}), "but the proxy has"),
         ("workload", json!("pay"), "for workload"),
@@ -56,6 +56,7 @@ async fn rejects_unauthenticated_proxy() {
     for token in [None, Some(&*user), Some("a.b.c")] {
         let error = zone.rejection(token, &web()).await;
         assert!(error.contains("--dataplane-token-file"), "{error}");
+        assert!(error.contains("--tag kuma.io/service="), "an unbound token covers every service");
         assert_eq!(zone.post_with(token, "/bootstrap", &bootstrap()).await.0, 401);
         let leave = json!({"mesh": "default", "name": "web-1", "instance": "a"});
         assert_eq!(zone.post_with(token, "/leave", &leave).await.0, 401);

@@ -95,7 +95,7 @@ fn reports_fifo_without_blocking() {
     };
     fifo(IDENTITY);
     let error = dir.identity(2).unwrap_err().to_string();
-    assert!(error.contains("identity: it is a FIFO, not a file"), "{error}");
+    assert!(error.contains("identity: expected a regular file, found a FIFO"), "{error}");
     drop(dir);
     fs::remove_file(temp.path().join(LOCK)).unwrap();
     fifo(LOCK);

@@ -1,6 +1,7 @@
 //! The openraft integration. No openraft type is exposed outside this crate.
 
 pub(crate) mod admin;
+pub(crate) mod config;
 pub(crate) mod disk_monitor;
 pub(crate) mod endpoint;
 pub(crate) mod forwarding;

@@ -39,7 +39,7 @@ pub(crate) struct UserTokenArgs {
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  # Create a token for one proxy name, with any tags
+  # Create a token for one proxy name. Without --tag, it can claim any service
   higuma generate dataplane-token --mesh shop --name web-1 --valid-for 30d > web-1.token
 
   # Create a token for all proxies of one service

@@ -27,8 +27,7 @@ pub(super) struct Subscription {
     wildcard: bool,
     names: BTreeSet<Arc<str>>,
     acked: BTreeMap<Arc<str>, ClientState>,
-    /// Names that may be out of sync. Only these are examined, so an update's cost is proportional
-    /// to its size.
+    /// Names that may be out of sync. An update examines only these, which bounds its cost.
     dirty: BTreeSet<Arc<str>>,
     in_flight: Option<InFlight>,
     /// Names to send even if the client already has them.
@@ -51,13 +50,10 @@ pub(super) struct InFlight {
     pub(super) removed: Vec<Arc<str>>,
 }
 
-/// The effect of a request on the in-flight response.
+/// The effect of a request on the in-flight response: `None` if its nonce is missing or stale.
 pub(super) enum AckStatus {
-    /// The request's nonce is missing or stale.
     None,
-    Accepted {
-        removed: bool,
-    },
+    Accepted { removed: bool },
     Rejected,
 }
 

@@ -32,12 +32,13 @@ async fn transitions_preserve_traffic() -> Result<()> {
     Mtls { signer: "ca-2", ..both }.apply_with_global_outage(&lab).await?;
     rotated.apply_without_warning(&lab).await?;
     Mtls { mode: "PERMISSIVE", ..rotated }.apply_without_warning(&lab).await?;
+    load.wait_for("web", "backend-v2", 100).await?;
     streams.finish().await?;
 
     for mtls in [OFF, STRICT, OFF] {
         mtls.apply(&lab).await?.assert_stderr(DISRUPTION_WARNING);
     }
-    load.wait_for("web", "backend-v2", 100).await?;
+    load.wait_for("web", "backend-v1", 100).await?;
     load.finish().await?;
     lab.finish()
 }

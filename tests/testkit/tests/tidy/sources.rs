@@ -112,7 +112,7 @@ fn sources_have_no_banned_patterns() {
 fn libraries_return_typed_errors() {
     let is_library = |path: &Path| {
         let binaries = ["crates/cli", "jepsen-style-tests", "tests/bench", "tests/testkit"];
-        let exempt_files = ["flags.rs", "args.rs", "testing.rs"];
+        let exempt_files = ["flags.rs", "duration_flag.rs", "args.rs", "testing.rs"];
         !binaries.iter().any(|name| path.starts_with(root().join(name)))
             && !exempt_files.iter().any(|name| path.ends_with(name))
             && !is_test(path)
