@@ -42,6 +42,8 @@ pub(crate) struct SidecarPlan {
     pub(crate) mesh: Arc<str>,
     /// Whether the mesh's proxies send or accept mTLS.
     pub(crate) mtls: bool,
+    /// Whether outbounds use mTLS. During a rollout, inbounds accept it first.
+    pub(crate) sends_mtls: bool,
     /// Every replica of the zone serves ECDS. Otherwise TCP filters are part of their listeners.
     pub(crate) ecds: bool,
     pub(crate) inbounds: Vec<InboundPlan>,
@@ -123,9 +125,11 @@ pub(crate) struct IngressPlan {
 }
 
 impl SidecarPlan {
-    /// Returns whether any of the proxy's traffic requires a certificate.
+    /// Returns whether any of the proxy's traffic requires a certificate. Envoy never requests an
+    /// unused secret, so a configuration with one would never be acknowledged.
     pub(crate) fn needs_identity(&self) -> bool {
-        let has_traffic = !(self.inbounds.is_empty() && self.outbounds.is_empty());
+        let has_traffic =
+            !self.inbounds.is_empty() || (self.sends_mtls && !self.outbounds.is_empty());
         let has_mtls_metrics =
             self.metrics.as_ref().is_some_and(|metrics| metrics.inbound.callers.is_some());
         self.mtls && (has_traffic || has_mtls_metrics)
@@ -196,6 +200,7 @@ fn sidecar(
     Ok(SidecarPlan {
         mesh: mesh_name.into(),
         mtls,
+        sends_mtls: mesh.mtls.sends_tls,
         ecds: world.serves_ecds(),
         inbounds,
         outbounds,

@@ -40,6 +40,8 @@ async fn transitions_preserve_traffic() -> Result<()> {
     }
     load.wait_for("web", "backend-v1", 100).await?;
     load.finish().await?;
+    // Every proxy must acknowledge every step, including the client-only proxy of `Streams`.
+    ensure!(!lab.log("remote-east")?.contains("timed out waiting for a proxy"));
     lab.finish()
 }
 
