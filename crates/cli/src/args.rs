@@ -156,7 +156,10 @@ pub(crate) enum DpCommand {
 }
 
 #[derive(Debug, Subcommand)]
-#[command(after_long_help = "Examples:\n  higuma ingress run --ingress-file ingress.yaml")]
+#[command(after_long_help = "\
+Examples:
+  higuma ingress run --ingress-file ingress.yaml --cp east.internal:5678 \\
+    --tls-ca ca.pem --zone-token-file east.token")]
 pub(crate) enum IngressCommand {
     /// Run a zone ingress proxy
     Run(Box<higuma_ingress::RunArgs>),
@@ -230,7 +233,7 @@ pub(crate) enum ConfigCommand {
     /// Create or replace a context
     #[command(after_long_help = "Examples:\n  higuma config set-context lab --server \
         127.77.0.1,127.77.0.2\n  higuma config set-context prod --server \
-        https://10.0.0.1,https://10.0.0.2 --ca-file ca.pem --token-file token")]
+        https://10.0.0.1,https://10.0.0.2 \\\n    --ca-file ca.pem --token-file token")]
     SetContext {
         /// Context name
         name: String,

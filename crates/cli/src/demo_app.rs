@@ -30,6 +30,8 @@ const MAX_CONNECTIONS: usize = 512;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, clap::Args)]
+#[command(override_usage = "higuma demo-app [OPTIONS] --bind <ADDR:PORT> --service <NAME> \\
+         --version <V> --zone <ZONE> --instance <NAME>")]
 #[command(after_long_help = "\
 Examples:
   higuma demo-app --bind 127.77.1.10:8080 --service web --version v1 --zone east --instance web-1 \\

@@ -77,7 +77,7 @@ pub(crate) async fn run(args: &DevArgs) -> Result<()> {
     let announce = async {
         let rest = SocketAddr::from((args.bind, args.rest_port.get()));
         create_mesh(rest).await?;
-        lock.publish((args.bind, args.proxy_port.get()).into())?;
+        let _published = lock.publish((args.bind, args.proxy_port.get()).into())?;
         print_next_steps(rest, &dir)?;
         std::future::pending().await
     };

@@ -107,7 +107,8 @@ pub(crate) async fn lab(LabArgs { dir, command }: &LabArgs) -> Result<()> {
         LabCommand::Up { base, replicas, .. } => up(dir, *base, Topology::demo(*replicas)).await,
         LabCommand::Down { keep_data } => down(open(dir)?, *keep_data).await,
         LabCommand::Status => {
-            let only_compose = compose::print_status().await? && Lab::open(dir)?.is_none();
+            let has_local = Lab::open(dir)?.is_some();
+            let only_compose = compose::print_status(has_local).await? && !has_local;
             if only_compose { Ok(()) } else { Ok(print(status(&open(dir)?)?)?) }
         }
         LabCommand::Kill { names, signal } => kill(&open(dir)?, &names.join(","), *signal).await,

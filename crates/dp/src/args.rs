@@ -36,7 +36,12 @@ Examples:
 #[derive(Args, Clone, Debug)]
 #[command(after_help = SHORT_EXAMPLES, after_long_help = RUN_EXAMPLES)]
 #[command(override_usage = "higuma dp run [OPTIONS] <--service <NAME>|--dataplane-file <FILE>>")]
-#[command(mut_arg("cp", |flag| flag.required(false)))]
+#[command(mut_arg("cp", |flag| {
+    flag.required(false).help("Zone addresses (default: `higuma dev`)").long_help(
+        "Zone control plane addresses, comma-separated\n\n\
+         Specify each replica as HOST:PORT. With --service, defaults to `higuma dev`."
+    )
+}))]
 #[command(mut_arg("diagnostics", |flag| {
     flag.default_value_if("service", ArgPredicate::IsPresent, "127.0.0.1:0")
 }))]
@@ -118,8 +123,8 @@ pub struct ProxyArgs {
 
     /// Loopback address for Envoy's admin interface
     ///
-    /// Every local user can access it. Defaults to the document's networking.admin.port, or else an
-    /// owner-only Unix socket in --work-dir.
+    /// Every local user can access it. Defaults to networking.admin.port in the proxy's file, or
+    /// else an owner-only Unix socket in --work-dir.
     #[arg(long, env = "HIGUMA_ADMIN", value_name = "ADDR:PORT", hide_short_help = true)]
     pub admin: Option<SocketAddr>,
 

@@ -272,7 +272,7 @@ impl ControlPlane {
     }
 }
 
-fn server_name(address: &str) -> Option<ServerName<'static>> {
+pub(crate) fn server_name(address: &str) -> Option<ServerName<'static>> {
     ServerName::try_from(host(address)?.to_owned()).ok()
 }
 

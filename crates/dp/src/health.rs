@@ -10,6 +10,7 @@ mod report;
 mod target;
 mod tracker;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -22,6 +23,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use crate::ports::is_claimed;
 use crate::{ControlPlane, ProxyDocument};
 use listening::is_listening;
 use report::{InboundHealth, report_loop};
@@ -131,15 +133,28 @@ struct Prober {
     timeout: Duration,
     /// An address that accepted a connection although this host has no listener for it.
     unobservable: Option<SocketAddr>,
+    /// Addresses that were logged as belonging to a proxy.
+    claimed: BTreeSet<SocketAddr>,
 }
 
 impl Prober {
     fn new(active: bool, timeout: Duration) -> Self {
-        Self { active, timeout, unobservable: None }
+        Self { active, timeout, unobservable: None, claimed: BTreeSet::new() }
     }
 
     /// Returns `None` if the check failed for a local reason.
     async fn is_up(&mut self, address: SocketAddr) -> Option<bool> {
+        // Forwarding to a proxy's listener could send traffic in a loop.
+        if is_claimed(address) {
+            if self.claimed.insert(address) {
+                tracing::warn!(
+                    "{address} belongs to a proxy, not to the application; change the local port \
+                     of that proxy's --upstream (or outbound), or this --port (or servicePort)"
+                );
+            }
+            return Some(false);
+        }
+        self.claimed.remove(&address);
         if self.active {
             return try_connect(address, self.timeout).await;
         }
@@ -190,7 +205,8 @@ fn log_change(target: &Target, change: &Change) {
         Change::Ready(ProbeResult::Fallback(ip)) => tracing::warn!(
             service,
             "application of inbound {port} is listening on {ip} instead of {application}; \
-             using that address (set serviceAddress: {ip} to make it explicit)"
+             using that address (set serviceAddress: {ip} or --service-address {ip} to make it \
+             explicit)"
         ),
         Change::Ready(_) => {
             tracing::info!(service, port, %application, "application is healthy");

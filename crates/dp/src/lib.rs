@@ -41,6 +41,7 @@ pub use document::{DocumentError, ProxyDocument};
 pub use envoy::{Envoy, ExecEnvoyArgs, Launcher, exec_envoy};
 pub use lifecycle::{Sidecar, run_proxy};
 pub use outbounds::{BindError, BoundOutbounds};
+pub use ports::ReservedPort;
 pub use service::ServiceArgs;
 pub use template::{VariableError, Variables};
 
@@ -63,7 +64,7 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
         ),
     };
     args.proxy.token_file = args.dataplane_token_file;
-    let (document, _reserved_port) = if let Some(file) = &args.dataplane_file {
+    let (document, reserved_port) = if let Some(file) = &args.dataplane_file {
         (ProxyDocument::read(file, Kind::Dataplane, &args.proxy.variables()?)?, None)
     } else {
         args.service.validate(args.bind_outbounds)?;
@@ -71,7 +72,7 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
         (document, Some(reserved_port))
     };
     let outbounds = args.bind_outbounds.then(BoundOutbounds::bind).transpose()?;
-    let sidecar = Sidecar { outbounds, health_checks: !args.no_health_checks };
+    let sidecar = Sidecar { outbounds, health_checks: !args.no_health_checks, reserved_port };
     run_proxy(document, args.proxy, Launcher::current_exe(), sidecar).await
 }
 

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap::{Progress, Request};
 use crate::envoy::{Binary, STOP_TIMEOUT, StartOptions};
-use crate::ports::{Ports, listeners};
+use crate::ports::{Ports, ReservedPort, listeners};
 use crate::replicas;
 use crate::settings::Settings;
 use crate::{Admin, BoundOutbounds, Envoy, Launcher, ProxyArgs, ProxyDocument, health, scrape};
@@ -42,6 +42,8 @@ pub struct Sidecar {
     pub outbounds: Option<BoundOutbounds>,
     /// Whether inbounds receive traffic only while their application is healthy.
     pub health_checks: bool,
+    /// The automatic port of `--service`, held until the proxy drains.
+    pub reserved_port: Option<ReservedPort>,
 }
 
 /// Runs Envoy for `document` until SIGTERM or SIGINT, then notifies the control plane and drains
@@ -218,6 +220,9 @@ impl Proxy {
         }
         drop(health_checks);
         ports.drain();
+        if let Some(port) = &self.sidecar.reserved_port {
+            port.release();
+        }
         self.leave(envoy).await
     }
 

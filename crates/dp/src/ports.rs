@@ -5,7 +5,7 @@
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{self, UnixListener};
+use std::os::unix::net::{self, UnixDatagram, UnixListener};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -74,14 +74,24 @@ pub(crate) fn listeners(document: &ProxyDocument) -> Vec<Listener> {
 pub(crate) enum PortError {
     #[error(
         "port {} of {} ({field}) belongs to another proxy on this host: stop it, or choose \
-         another port or address", address.port(), address.ip()
+         another port or address{}", address.port(), address.ip(), flag_hint(.field)
     )]
     Proxy { address: SocketAddr, field: String },
     #[error(
         "port {} of {} ({field}) is in use by another process: stop it, or choose another \
-         port or address", address.port(), address.ip()
+         port or address{}", address.port(), address.ip(), flag_hint(.field)
     )]
     Process { address: SocketAddr, field: String },
+}
+
+/// Names the flag that sets `field` in a generated Dataplane.
+fn flag_hint(field: &str) -> &'static str {
+    match field.split('[').next() {
+        Some("networking.inbound") => " (with --service, set --inbound-port)",
+        Some("networking.outbound") => " (with --service, change the port of --upstream)",
+        Some("metrics.conf.port") => " (with --service, set --metrics-port)",
+        _ => "",
+    }
 }
 
 /// Port claims, each held as an abstract Unix socket. The name is exclusive within a network
@@ -94,7 +104,14 @@ struct Claim {
     address: SocketAddr,
     /// Added by the control plane, not by the proxy's document.
     dynamic: bool,
-    socket: Option<UnixListener>,
+    socket: Option<ClaimSocket>,
+}
+
+#[derive(Debug)]
+struct ClaimSocket {
+    /// Lets [`is_claimed`] see the claim without competing for it or queuing connections.
+    _marker: Option<UnixDatagram>,
+    _exclusive: UnixListener,
 }
 
 impl Ports {
@@ -110,7 +127,7 @@ impl Ports {
             };
             claims.push(Claim { address, dynamic: false, socket: Some(name) });
             let deadline = Instant::now() + RELEASE_TIMEOUT;
-            while is_in_use(address) && claim(address, DRAINING_SUFFIX).is_some() {
+            while is_blocked(address) {
                 if Instant::now() > deadline {
                     return Err(PortError::Process { address, field });
                 }
@@ -149,10 +166,11 @@ impl Ports {
     }
 }
 
-/// An automatically selected port, which no other proxy on this host selects until it is dropped.
-pub(crate) struct ReservedPort {
+/// An automatically selected port, which no other proxy on this host selects while it is held.
+#[derive(Debug)]
+pub struct ReservedPort {
     pub(crate) port: u16,
-    _socket: UnixListener,
+    socket: Mutex<Option<ClaimSocket>>,
 }
 
 impl ReservedPort {
@@ -166,14 +184,19 @@ impl ReservedPort {
             let address = SocketAddr::new(ip, port);
             let Some(socket) = claim(address, " reserved") else { continue };
             // The Envoy of a killed predecessor may still be exiting.
-            while is_in_use(address) && Instant::now() < deadline {
+            while is_blocked(address) && Instant::now() < deadline {
                 sleep(POLL_INTERVAL).await;
             }
-            if !is_in_use(address) && claim(address, "").is_some() {
-                return Some(Self { port, _socket: socket });
+            if !is_blocked(address) && claim(address, "").is_some() {
+                return Some(Self { port, socket: Mutex::new(Some(socket)) });
             }
         }
         None
+    }
+
+    /// Lets a successor select the same port. Call it after [`Ports::drain`].
+    pub(crate) fn release(&self) {
+        *lock(&self.socket) = None;
     }
 }
 
@@ -186,22 +209,39 @@ fn inbound_address(name: &str) -> Option<SocketAddr> {
 /// Suffix of the claim name while Envoy drains.
 const DRAINING_SUFFIX: &str = " draining";
 
-fn claim(address: SocketAddr, state: &str) -> Option<UnixListener> {
-    let name = format!("higuma-proxy {address}{state}");
-    let name = net::SocketAddr::from_abstract_name(name)
-        .expect("invariant: the name fits a socket address");
-    UnixListener::bind_addr(&name).ok()
+fn socket_name(role: &str, address: SocketAddr, state: &str) -> net::SocketAddr {
+    net::SocketAddr::from_abstract_name(format!("higuma-{role} {address}{state}"))
+        .expect("invariant: the name fits a socket address")
 }
 
-/// Returns whether `address` is in use. Envoy reports other bind errors itself.
-fn is_in_use(address: SocketAddr) -> bool {
+fn claim(address: SocketAddr, state: &str) -> Option<ClaimSocket> {
+    let exclusive = UnixListener::bind_addr(&socket_name("proxy", address, state)).ok()?;
+    let marker = UnixDatagram::bind_addr(&socket_name("marker", address, state)).ok();
+    Some(ClaimSocket { _marker: marker, _exclusive: exclusive })
+}
+
+/// Returns whether a running or draining proxy on this host has claimed `address`.
+pub(crate) fn is_claimed(address: SocketAddr) -> bool {
+    let Ok(socket) = UnixDatagram::unbound() else { return false };
+    ["", DRAINING_SUFFIX]
+        .into_iter()
+        .any(|state| socket.connect_addr(&socket_name("marker", address, state)).is_ok())
+}
+
+/// Returns whether anything but a draining proxy uses `address`.
+fn is_blocked(address: SocketAddr) -> bool {
+    bind_error(address) == Some(ErrorKind::AddrInUse) && claim(address, DRAINING_SUFFIX).is_some()
+}
+
+/// Returns the reason that this process cannot bind `address`, if any.
+pub(crate) fn bind_error(address: SocketAddr) -> Option<ErrorKind> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
     // Ignore connections in TIME_WAIT.
     let bound = socket.and_then(|socket| {
         socket.set_reuseaddr(true)?;
         socket.bind(address)
     });
-    bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+    bound.err().map(|error| error.kind())
 }
 
 #[cfg(test)]

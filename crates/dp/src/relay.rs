@@ -70,6 +70,8 @@ struct Session {
     cached: Mutex<Option<Resources>>,
     /// Whether the replica has responded on the current stream.
     responded: AtomicBool,
+    /// Services that were logged as having no instances.
+    missing: Mutex<BTreeSet<String>>,
 }
 
 /// The replica to try first or last.
@@ -237,7 +239,9 @@ impl Relay<'_> {
     ) -> Result<Infallible, CloseReason> {
         loop {
             let message = from.next().await?;
-            match listeners::claim(self.ports, &mut wire::Response::decode(message.clone())?)? {
+            let mut response = wire::Response::decode(message.clone())?;
+            listeners::log_missing(self.request, &response, &mut lock(&session.missing));
+            match listeners::claim(self.ports, &mut response)? {
                 // If the replica has closed the stream, the next read reports why.
                 Some(nack) => drop(replies.send(nack).await),
                 None => self.send(to, message).await?,

@@ -1,20 +1,25 @@
 //! Generation of a Dataplane from `--service` and related flags.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroU16;
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clap::Args;
 use higuma_model::spec::{PROTOCOL_TAG, SERVICE_TAG};
 use higuma_model::{DEFAULT_MESH, Document, Kind, Violation, check};
 use serde_json::{Value, json};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::ProxyDocument;
-use crate::ports::ReservedPort;
+use crate::control_plane::{ControlPlaneError, server_name};
+use crate::ports::{ReservedPort, bind_error};
 
 /// Leaves room for the address and port in a generated name.
 const MAX_NAME_PREFIX_CHARS: usize = 100;
+const DETECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Flags that describe a workload without a Dataplane file.
 ///
@@ -33,7 +38,9 @@ pub struct ServiceArgs {
     /// identity but receives no traffic.
     #[arg(long, env = "HIGUMA_DP_PORT", value_parser = parse_port)]
     port: Option<u16>,
-    /// Reach SERVICE at 127.0.0.1:PORT (repeatable)
+    /// Reach SERVICE on local PORT (repeatable)
+    ///
+    /// The proxy listens on 127.0.0.1:PORT. Choose any free local port, not the service's own.
     #[arg(long, env = "HIGUMA_DP_UPSTREAM", value_name = "SERVICE:PORT")]
     #[arg(value_delimiter = ',', value_parser = parse_upstream)]
     upstream: Vec<(String, u16)>,
@@ -56,7 +63,8 @@ pub struct ServiceArgs {
     name: Option<String>,
     /// Address of this host that other proxies connect to
     ///
-    /// Defaults to the source address of the route to the control plane.
+    /// Defaults to the source address of the route to the control plane. Set it to restart from
+    /// --state-dir while --cp does not resolve or has no route.
     #[arg(long, env = "HIGUMA_DP_ADDRESS", value_name = "IP", hide_short_help = true)]
     address: Option<IpAddr>,
     /// Port that other proxies connect to
@@ -113,10 +121,19 @@ impl ServiceArgs {
     pub(crate) async fn document(&self, cp: &[String]) -> Result<(ProxyDocument, ReservedPort)> {
         let address = match self.address {
             Some(address) => address,
-            None => detect_address(cp).await?,
+            None => wait_for_address(cp).await?,
         };
         UdpSocket::bind((address, 0))
             .with_context(|| format!("--address: {address} is not an address of this host"))?;
+        let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        let upstreams = self.upstream.iter().map(|(_, port)| ("--upstream", loopback, *port));
+        let inbound = self.inbound_port.map(|port| ("--inbound-port", address, port));
+        for (flag, ip, port) in inbound.into_iter().chain(upstreams) {
+            ensure!(
+                bind_error(SocketAddr::new(ip, port)) != Some(ErrorKind::PermissionDenied),
+                "{flag}: no permission to listen on local port {port}; choose a port above 1023"
+            );
+        }
         let (mesh, name) = (self.mesh.clone(), self.name(address));
         let reserved = ReservedPort::find(address, &format!("{mesh}/{name}"), &self.ports()).await;
         let reserved = reserved.context("no free port from 20000 to 29999")?;
@@ -189,6 +206,40 @@ fn describe(Violation { field, reason }: &Violation) -> String {
     format!("invalid {}: {reason}", flag.map_or(field.as_str(), |(_, flag)| flag))
 }
 
+/// Validates `cp`, then retries [`detect_address`] until it succeeds.
+async fn wait_for_address(cp: &[String]) -> Result<IpAddr> {
+    if let Some(invalid) = cp.iter().find(|name| server_name(name.trim()).is_none()) {
+        return Err(ControlPlaneError::Address(invalid.clone()).into());
+    }
+    let retry = async {
+        let mut logged = String::new();
+        loop {
+            let reason = match detect_address(cp).await {
+                Ok(address) => break address,
+                Err(error) => error.to_string(),
+            };
+            if reason != logged {
+                tracing::warn!("{reason}; retrying (check --cp, or set --address)");
+                // An outage must not exceed the service manager's startup timeout.
+                higuma_serve::listen::notify_ready();
+                logged = reason;
+            }
+            tokio::time::sleep(DETECT_INTERVAL).await;
+        }
+    };
+    // Only PID 1 needs handlers to stop. They would discard signals during the rest of startup.
+    if std::process::id() != 1 {
+        return Ok(retry.await);
+    }
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        address = retry => return Ok(address),
+        _ = terminate.recv() => {}
+        _ = tokio::signal::ctrl_c() => {}
+    }
+    bail!("interrupted while detecting this host's address")
+}
+
 /// Returns the source address of the first route to a control plane.
 async fn detect_address(cp: &[String]) -> Result<IpAddr> {
     // Connecting a UDP socket selects a route without sending anything.
@@ -208,9 +259,7 @@ async fn detect_address(cp: &[String]) -> Result<IpAddr> {
             Err(error) => reason = format!("{name}: {error}"),
         }
     }
-    Err(anyhow!(
-        "failed to detect this host's address: {reason}; check --cp HOST:PORT, or set --address"
-    ))
+    Err(anyhow!("failed to detect this host's address: {reason}"))
 }
 
 fn parse_port(text: &str) -> Result<u16, &'static str> {
@@ -219,6 +268,9 @@ fn parse_port(text: &str) -> Result<u16, &'static str> {
 
 fn parse_upstream(text: &str) -> Result<(String, u16), &'static str> {
     let (service, port) = text.rsplit_once(':').ok_or("expected SERVICE:PORT, such as api:9000")?;
+    if service.contains(':') {
+        return Err("expected SERVICE:PORT with only the local port, such as api:9000");
+    }
     Ok((service.to_owned(), parse_port(port)?))
 }
 

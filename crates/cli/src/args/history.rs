@@ -31,8 +31,7 @@ Examples:
   higuma history zones            # all resources of a type
   higuma history mesh default --limit 5 -o yaml
 
-The history covers Meshes, Zones, TrafficPermissions and TrafficRoutes. It is retained for
-30 days, up to 256 MiB.")]
+The history covers Meshes, Zones and policies. It is retained for 30 days, up to 256 MiB.")]
 pub(crate) struct HistoryArgs {
     /// Resource type, such as mesh or traffic-permissions
     #[arg(value_name = "TYPE", value_parser = kind_argument::parse)]

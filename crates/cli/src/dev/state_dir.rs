@@ -82,8 +82,12 @@ impl StateDir {
         }
     }
 
-    /// Returns the address that the zone has published.
+    /// Returns the address that the zone has published, if it is still running.
     pub(super) fn address(&self) -> Option<SocketAddr> {
+        let probe = File::open(self.file(ADDRESS)).ok()?.try_lock_shared();
+        if !matches!(probe, Err(TryLockError::WouldBlock)) {
+            return None;
+        }
         self.read(ADDRESS).ok()?.parse().ok()
     }
 
@@ -145,14 +149,19 @@ impl StateDir {
 }
 
 impl ZoneLock<'_> {
-    pub(super) fn publish(&self, address: SocketAddr) -> Result<()> {
-        self.dir.write(ADDRESS, &address.to_string())
+    /// Publishes `address` for as long as the returned file is open.
+    pub(super) fn publish(&self, address: SocketAddr) -> Result<File> {
+        self.dir.write(ADDRESS, &address.to_string())?;
+        // Proxies probe this lock, because probing `zone.lock` could fail a starting zone.
+        let file = File::options().append(true).open(self.dir.file(ADDRESS))?;
+        file.lock()?;
+        Ok(file)
     }
 }
 
 impl Drop for ZoneLock<'_> {
     fn drop(&mut self) {
-        // A stale address is harmless, because proxies verify the zone's certificate.
+        // A stale address is harmless, because proxies ignore an unlocked file.
         let _ = fs::remove_file(self.dir.file(ADDRESS));
     }
 }

@@ -21,12 +21,13 @@ const COLUMNS: &str = concat!(
 type Projects = BTreeMap<String, Vec<Vec<String>>>;
 
 /// Prints all Compose labs on this machine, and returns whether there are any.
-pub(super) async fn print_status() -> Result<bool, Failure> {
+pub(super) async fn print_status(has_local_lab: bool) -> Result<bool, Failure> {
     let mut docker = Command::new("docker");
     docker.args(["ps", "--all", "--filter", "label=higuma.role", "--format", COLUMNS]);
     docker.stdin(Stdio::null()).kill_on_drop(true);
     let warn = |reason: &str| {
-        if !reason.contains("Is the docker daemon running") {
+        let is_irrelevant = has_local_lab && reason.to_lowercase().contains("permission denied");
+        if !is_irrelevant && !reason.contains("Is the docker daemon running") {
             note(format!("warning: failed to list Compose labs: {}", reason.trim()));
         }
         Ok(false)

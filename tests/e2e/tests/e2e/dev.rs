@@ -62,9 +62,14 @@ impl User {
     }
 }
 
-async fn interrupt(mut child: Child) -> Result<()> {
+async fn signal(child: &Child, name: &str) -> Result<()> {
     let pid = child.id().context("already exited")?;
-    command("sh").args(["-c", &format!("kill -INT {pid}")]).ok().await?;
+    command("sh").args(["-c", &format!("kill -{name} {pid}")]).ok().await?;
+    Ok(())
+}
+
+async fn interrupt(mut child: Child) -> Result<()> {
+    signal(&child, "INT").await?;
     let status = tokio::time::timeout(HANG_TIMEOUT, child.wait()).await??;
     ensure!(status.success(), "unclean shutdown: {status}");
     Ok(())
@@ -109,6 +114,57 @@ async fn proxies_share_host_and_survive_zone_restarts() -> Result<()> {
         let mesh = user.higuma("get mesh default").json().await?;
         assert_eq!(mesh["metrics"].is_object(), keeps_resources, "{mesh}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn overlapping_restart_keeps_inbound_port() -> Result<()> {
+    let user = User::new()?;
+    let _dev = user.spawn(user.dev(""))?;
+    let port = user.ports[0];
+    let run = format!("dp run --service api --port {port} --drain-time 600s");
+    let get = format!("get dataplane api-{port}");
+    let inbound_port = async |tag: &str| {
+        eventually("the proxy is registered", || async {
+            let inbound = user.higuma(&get).json().await?["networking"]["inbound"][0].take();
+            ensure!(inbound["tags"]["run"] == tag, "{inbound}");
+            Ok(inbound["port"].clone())
+        })
+        .await
+    };
+    let old = user.spawn(user.higuma(&format!("{run} --tag run=old")))?;
+    user.wait_for_log("Envoy is ready").await?;
+    let before = inbound_port("old").await?;
+    signal(&old, "TERM").await?;
+    user.wait_for_log("left the mesh").await?;
+    let _new = user.spawn(user.higuma(&format!("{run} --tag run=new")))?;
+    assert_eq!(inbound_port("new").await?, before);
+    Ok(())
+}
+
+#[tokio::test]
+async fn explains_mistaken_upstreams() -> Result<()> {
+    let user = User::new()?;
+    let [a, b, _] = user.ports;
+    let _children = [
+        user.spawn(user.dev(""))?,
+        user.spawn(user.higuma(&format!("dp run --service api --port {a}")))?,
+        user.spawn(user.higuma(&format!("dp run --service web --upstream api:{a},apii:{b}")))?,
+    ];
+    user.wait_for_log("upstream apii has no instances in mesh default").await?;
+    user.wait_for_log(&format!("127.0.0.1:{a} belongs to a proxy")).await?;
+    assert!(!user.log().contains("application is healthy"), "{}", user.log());
+    Ok(())
+}
+
+#[tokio::test]
+async fn retries_unresolved_zone_until_stopped() -> Result<()> {
+    let user = User::new()?;
+    let mut proxy = user.spawn(user.higuma("dp run --service a --port 1 --cp zone.invalid:1"))?;
+    user.wait_for_log("retrying (check --cp").await?;
+    signal(&proxy, "TERM").await?;
+    let status = tokio::time::timeout(HANG_TIMEOUT, proxy.wait()).await??;
+    assert_eq!(status.code(), None, "{}", user.log());
     Ok(())
 }
 
@@ -188,6 +244,7 @@ async fn rejects_invalid_service_flags() -> Result<()> {
         ("a/b --port 1", 1, "invalid --service"),
         ("a --port 0", 2, "from 1 to 65535"),
         ("a --upstream api", 2, "expected SERVICE:PORT"),
+        ("a --upstream api:8080:9000", 2, "only the local port"),
         ("a --upstream :1", 1, "invalid --upstream"),
         ("a --upstream b:1 --protocol http", 2, "--port"),
         ("a --port 1 --upstream b:1", 1, "port 1 is used twice"),
@@ -197,7 +254,7 @@ async fn rejects_invalid_service_flags() -> Result<()> {
         ("a --port 1 --mesh ../x", 1, "invalid --mesh"),
         ("a --port 1 --name A", 1, "invalid --name"),
         ("a --port 1 --address 0.0.0.0", 1, "invalid --address"),
-        ("a --port 1 --metrics-port 2 --cp zone", 1, "--cp HOST:PORT"),
+        ("a --port 1 --metrics-port 2 --cp zone", 1, "expected HOST:PORT"),
         ("a --port 1 --dataplane-file f", 2, "cannot be used with"),
         ("a --port 1 --dataplane-token-file f", 2, "--cp"),
         ("a --port 1 --tls-ca f", 2, "--cp"),
