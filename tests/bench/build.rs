@@ -7,7 +7,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Skip messages that appear only in snapshot and history files.
     let is_storage_only = |name: &str| {
         name.starts_with("Snapshot")
-            || ["HistoryStored", "HistoryIndex", "HistoryMark"].contains(&name)
+            || ["HistoryRecord", "HistoryIndex", "HistoryMark"].contains(&name)
     };
     for file in files.file.iter_mut().filter(|file| file.name() != "raft.proto") {
         file.message_type.retain(|message| !is_storage_only(message.name()));

@@ -44,9 +44,12 @@ async fn every_credential_has_metric_alert_and_warning() {
     let ingress = json!({"type": "ZoneIngress", "name": "in", "networking": {"address": "127.0.0.1",
         "port": 10001, "advertisedAddress": "127.0.0.1", "advertisedPort": 10001}});
     let token = issue(&zone, "zone", json!({"scope": ["ingress"], "validFor": "6d"})).await;
-    let _ingress = zone.connect_with(Some(&token), "i", &ingress).await.unwrap();
+    let mut ingress = zone.connect_with(Some(&token), "i", &ingress).await.unwrap();
 
-    let warnings = notices(&zone, |all| all.contains("zone token")).await.to_lowercase();
+    let warnings = tokio::select! {
+        all = notices(&zone, |all| all.contains("zone token")) => all.to_lowercase(),
+        error = ingress.closed() => panic!("the ingress was disconnected: {error:#}"),
+    };
     assert!(!warnings.contains("service/api"), "{warnings}");
     let metrics = http.get(format!("http://{}/metrics", zone.diagnostics)).send().await.unwrap();
     let metrics = metrics.text().await.unwrap();

@@ -29,6 +29,8 @@ pub(super) fn references<'a>(
         Filter => visit(body, &[2], &mut |any| found.typed_config(any))?,
         Endpoints | Secret => {}
     }
+    // An ingress closes unmatched connections by sending them to a cluster that never exists.
+    found.0.retain(|reference| *reference != (Cluster, "unknown-sni"));
     Ok(found.0)
 }
 
