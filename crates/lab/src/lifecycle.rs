@@ -126,6 +126,14 @@ impl Lab {
     pub fn rejoin_as(&self, node: &str, id: u64) -> Result<()> {
         let target = self.node(node)?;
         ensure!(target.id().is_some(), "{node} is not a control plane node");
+        if target.zone.is_none() {
+            // An existing certificate for this ID may name another node's address.
+            for file in [format!("pki/node-{id}.pem"), format!("pki/node-{id}-key.pem")] {
+                if self.dir().join(&file).exists() {
+                    std::fs::remove_file(self.dir().join(file))?;
+                }
+            }
+        }
         self.update(|state| {
             let node = state.topology.nodes.iter_mut().find(|node| node.name == target.name);
             if let Some(Node { kind: NodeKind::ControlPlane { join_id, .. }, .. }) = node {

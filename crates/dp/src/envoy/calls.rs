@@ -158,6 +158,7 @@ mod tests {
         const OTHER: &str = "TLS_error:|268435581:SSL_routines:OPENSSL_internal:CERTIFICATE_VERIFY_FAILED:verify_cert_failed:_SAN_matcher,_certificate_SANs_are_[kuma://version/v1,_spiffe://default/backend]:TLS_error_end";
         let denied = "rbac_access_denied_matched_policy[none]-";
         let app = "application|10.1.0.3:8080|http";
+        let outbound = "127.0.0.1:9000";
         for (direction, fields, expected) in [
             (
                 "in",
@@ -184,41 +185,23 @@ mod tests {
             ),
             (
                 "out",
-                ["UH", "503", "no_healthy_upstream-", "api", "-", "-", "-", "127.0.0.1:9000"],
+                ["UH", "503", "no_healthy_upstream-", "api", "-", "-", "-", outbound],
                 "call to api failed: no healthy endpoints",
             ),
             (
                 "out",
-                ["URX,UF", "503", "x", "api", "10.1.0.4:80", OTHER, "-", "127.0.0.1:9000"],
+                ["URX,UF", "503", "x", "api", "10.1.0.4:80", OTHER, "-", outbound],
                 "call to api failed: 10.1.0.4:80 presented the certificate of another service: \
                  backend (mesh default)",
             ),
             (
                 "out",
-                [
-                    "URX",
-                    "503",
-                    "via_upstream-",
-                    "api|63acdb7e",
-                    "10.1.0.4:80",
-                    "-",
-                    "-",
-                    "127.0.0.1:9000",
-                ],
+                ["URX", "503", "via_upstream-", "api|63acdb7e", "10.1.0.4:80", "-", "-", outbound],
                 "call to api failed: retries exhausted, last attempt to 10.1.0.4:80",
             ),
             (
                 "out",
-                [
-                    "UF",
-                    "503",
-                    "connection_timeout",
-                    "api",
-                    "10.1.0.4:80",
-                    "-",
-                    "-",
-                    "127.0.0.1:9000",
-                ],
+                ["UF", "503", "connection_timeout", "api", "10.1.0.4:80", "-", "-", outbound],
                 "call to api failed: failed to connect to 10.1.0.4:80: connection timeout",
             ),
         ] {
