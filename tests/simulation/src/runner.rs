@@ -88,8 +88,8 @@ impl Runner {
         command.arg(seed.to_string()).arg("--trace").args(flags);
         command.stdin(Stdio::null()).kill_on_drop(true);
         let Ok(output) = timeout(RUN_TIMEOUT, command.output()).await else {
-            let reason = format!("seed {seed} FAILED: timed out after {RUN_TIMEOUT:?}");
-            return Ok((Outcome::Failed(reason), String::new()));
+            // Not a failed check, so it must not count as a detected mutant.
+            anyhow::bail!("{}: timed out after {RUN_TIMEOUT:?}", self.command(seed));
         };
         let output = output.with_context(|| format!("failed to run {}", self.binary.display()))?;
         let trace = String::from_utf8_lossy(&output.stdout).into_owned();

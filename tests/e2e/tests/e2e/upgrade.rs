@@ -220,7 +220,8 @@ impl Upgrade<'_> {
         let stdout =
             self.lab.cli("apply -f - --api-timeout 100s").stdin(&policy).ok().await?.stdout;
         let (_, suffix) = stdout.rsplit_once("version ").with_context(|| stdout.clone())?;
-        let version: u64 = suffix.trim_end_matches(|c: char| !c.is_ascii_digit()).parse()?;
+        let digits: String = suffix.chars().take_while(char::is_ascii_digit).collect();
+        let version: u64 = digits.parse().with_context(|| stdout.clone())?;
         eventually(&format!("every Envoy runs version {version}"), || async {
             let mut views = Vec::new();
             for node in GLOBALS {
