@@ -70,16 +70,10 @@ test: ## Run everything that CI runs
 
 test-steps: setup lint
 	@$(STEP) build cargo build $(SELECT)
-	@$(MAKE) --no-print-directory -j2 test-rust test-simulation
-	@$(STEP) doctest cargo test --workspace --doc --locked --quiet
-	@$(STEP) chaos $(BIN)/higuma-chaos suite smoke
-
-test-rust:
 	@$(STEP) test scripts/run-tests
-
-# The simulation is deterministic, so it can use the CPU while the other tests wait.
-test-simulation:
-	@$(STEP) simulate nice $(BIN)/simulate --seeds 30
+	@$(STEP) doctest cargo test --workspace --doc --locked --quiet
+	@$(STEP) simulate $(BIN)/simulate --seeds 30
+	@$(STEP) chaos $(BIN)/higuma-chaos suite smoke
 
 clean: ## Remove build output and downloaded tools
 	cargo clean
