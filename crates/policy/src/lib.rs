@@ -24,6 +24,7 @@ mod order;
 pub mod permission;
 mod plan;
 mod policies;
+mod role;
 mod tags;
 mod target;
 pub mod timeout;
@@ -34,6 +35,7 @@ pub use duration::GoDuration;
 pub use order::Origin;
 pub use plan::{Limit, PolicyName, PolicyRef, Timeouts, TrafficPlan, Value};
 pub use policies::{Policies, Policy, Selection};
+pub use role::{NAMESPACE_LABEL, PolicyRole, ROLE_LABEL, RoleError, SYSTEM_NAMESPACES};
 pub use tags::{Tags, subset_tags};
 pub use target::{Inbound, Labels, Proxy};
 

@@ -7,10 +7,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::SERVICE_TAG;
 use crate::access::Client;
 use crate::document::Violations;
+use crate::role::DISPLAY_NAME_LABEL as DISPLAY_NAME;
 use crate::tags::Tags;
-
-/// The label that holds a resource's user-assigned name.
-const DISPLAY_NAME: &str = "kuma.io/display-name";
 
 /// Labels by key.
 pub type Labels = BTreeMap<String, String>;
