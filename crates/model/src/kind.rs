@@ -69,6 +69,13 @@ pub struct KindInfo {
     pub policy: Option<&'static PolicyKind>,
 }
 
+impl KindInfo {
+    /// Returns whether the kind is a targetRef policy, whose manifest has its fields under `spec`.
+    pub const fn is_target_ref_policy(&self) -> bool {
+        self.policy.is_some()
+    }
+}
+
 /// Defaults for mesh-scoped kinds that operators write and all zones receive.
 const OPERATOR_DEFAULTS: KindInfo = KindInfo {
     path: "",

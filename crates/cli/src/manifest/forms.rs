@@ -77,7 +77,7 @@ pub(crate) fn read(value: Value) -> Form {
     };
     let mut metadata = object(fields.remove("metadata"));
     let mesh_label = metadata.get("labels").and_then(|labels| labels.get("kuma.io/mesh")).cloned();
-    let has_spec = kind.parse::<Kind>().ok().is_none_or(|kind| kind.info().policy.is_some());
+    let has_spec = kind.parse::<Kind>().ok().is_none_or(|kind| kind.info().is_target_ref_policy());
     let mut universal = Map::new();
     universal.insert("type".to_owned(), kind.into());
     for (name, value) in [
@@ -127,7 +127,7 @@ pub(crate) fn to_kubernetes(universal: &Value) -> Value {
     user_labels.retain(|label, _| !computed.contains(&label.as_str()));
     let kind = kind.unwrap_or_default();
     let known = kind.as_str().and_then(|kind| kind.parse::<Kind>().ok());
-    let has_spec = known.is_some_and(|kind| kind.info().policy.is_some());
+    let has_spec = known.is_some_and(|kind| kind.info().is_target_ref_policy());
     let is_secret = known == Some(Kind::Secret);
     let mut metadata = Map::from_iter([("name".to_owned(), name.unwrap_or_default())]);
     if has_spec || is_secret {

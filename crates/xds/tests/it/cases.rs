@@ -86,7 +86,7 @@ fn resource(index: usize, document: Json) -> Resource {
         _ => Owner::Global,
     };
     let labels = fields.shift_remove("labels").map(serde_json::from_value::<Labels>);
-    if kind.info().policy.is_some() {
+    if kind.info().is_target_ref_policy() {
         let Some(Json::Object(spec)) = fields.shift_remove("spec") else {
             panic!("{name}: no spec")
         };
