@@ -105,20 +105,13 @@ pub(crate) fn canonical(kind: Kind, spec: Value) -> Result<Spec, SpecError> {
     let Value::Object(fields) = spec else {
         return Err(invalid("expected an object".to_owned()));
     };
-    if let Some(policy) = kind.info().policy {
-        let received = Value::Object(fields);
-        let parsed = policy.parse(&received);
-        return match parsed.violations.first() {
-            Some(violation) => Err(invalid(format!("{} {}", violation.field, violation.reason))),
-            None if parsed.unknown.is_empty() => Ok(Spec::Json(parsed.canonical.into())),
-            None => Ok(Spec::Json(received.to_string().into())),
-        };
-    }
     let parsed = canonicalize(kind, &fields, Source::Peer).map_err(|violations| {
         let details = violations.iter().map(|v| format!("{} {}", v.field, v.reason));
         invalid(details.collect::<Vec<_>>().join("; "))
     })?;
-    Ok(Spec::Json(parsed.spec.to_string().into()))
+    let is_verbatim = kind.info().policy.is_some() && !parsed.unknown.is_empty();
+    let spec = if is_verbatim { Value::Object(fields) } else { parsed.spec };
+    Ok(Spec::Json(spec.to_string().into()))
 }
 
 fn message_from_json(kind: Kind, json: &str) -> Result<DynamicMessage, SpecError> {

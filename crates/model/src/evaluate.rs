@@ -3,14 +3,14 @@
 //! Envoy's configuration and the warnings of `apply` both start here, so they select the same proxies, whether they
 //! read a resource at its owner or a synced copy.
 
-use higuma_policy::legacy::Legacy;
-use higuma_policy::{Inbound, Origin, Policy, Proxy, Violation};
+use higuma_policy::{Inbound, Metadata, Origin, Policy, Proxy, Violation};
 
 use crate::spec::{Dataplane, Tags};
-use crate::{KindSpec, Labels, Owner, Resource, Spec, SpecDecodeError, labels, unhashed_name};
+use crate::{Labels, Owner, Resource, Spec, labels, unhashed_name};
 
 impl Resource {
-    /// Returns the targetRef policy to enforce, or `None` for other kinds and for shadow policies.
+    /// Returns the policy to enforce, or `None` for other kinds and for shadow policies. As in Kuma,
+    /// legacy kinds ignore the shadow label.
     ///
     /// # Errors
     /// Fails if the spec is invalid in this version.
@@ -18,22 +18,17 @@ impl Resource {
         let (Some(kind), Spec::Json(spec)) = (self.key.kind().info().policy, &self.spec) else {
             return Ok(None);
         };
-        if self.has_shadow_label() {
+        if self.has_shadow_label() && !kind.is_legacy() {
             return Ok(None);
         }
-        let origin = match self.owner {
+        let origin = match &self.owner {
             Owner::Global => Origin::Global,
-            Owner::Zone(_) => Origin::Zone,
+            Owner::Zone(zone) => Origin::Zone(zone.clone()),
         };
-        Policy::new(kind, self.policy_name(), origin, spec).map(Some)
-    }
-
-    /// Returns the legacy policy to enforce. As in Kuma, these kinds ignore the shadow label.
-    ///
-    /// # Errors
-    /// Fails if the resource is not a `T`.
-    pub fn to_legacy<T: KindSpec>(&self) -> Result<Legacy<T>, SpecDecodeError> {
-        Ok(Legacy::new(T::KIND.name(), self.policy_name(), self.created.0, self.decode()?))
+        let (name, stored_name) = (self.name_at_owner(), self.key.name());
+        let meta =
+            Metadata { name, stored_name, origin, labels: &self.labels, created: self.created.0 };
+        Policy::new(kind, meta, spec).map(Some)
     }
 
     pub(crate) fn has_shadow_label(&self) -> bool {
@@ -50,12 +45,6 @@ impl Resource {
             name
         }
     }
-
-    /// Returns the name used for precedence. Policies of a standalone zone are never synced and
-    /// keep their display name.
-    fn policy_name(&self) -> &str {
-        if self.owner == Owner::Global { self.name_at_owner() } else { self.display_name() }
-    }
 }
 
 impl Dataplane {
@@ -64,6 +53,7 @@ impl Dataplane {
     pub fn to_proxy<'a>(
         &'a self,
         name: &'a str,
+        zone: &'a str,
         labels: &'a Labels,
         metrics: Option<&'a Tags>,
     ) -> Proxy<'a> {
@@ -78,6 +68,7 @@ impl Dataplane {
             gateway.into_iter().chain(metrics).map(|tags| Inbound { port: 0, name: "", tags });
         Proxy {
             name,
+            zone,
             labels,
             is_gateway: gateway.is_some(),
             inbounds: inbounds.chain(portless).collect(),

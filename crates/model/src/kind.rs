@@ -3,9 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use higuma_policy::PolicyKind;
-use higuma_policy::permission::MESH_TRAFFIC_PERMISSION;
-use higuma_policy::timeout::MESH_TIMEOUT;
+use higuma_policy::{PolicyKind, kinds};
 use serde::{Deserialize, Serialize};
 
 use crate::ClusterVersion;
@@ -65,14 +63,14 @@ pub struct KindInfo {
     pub wire: WireFormat,
     /// The first cluster version that supports the kind.
     pub since: ClusterVersion,
-    /// The parser, if the kind is a targetRef policy.
+    /// The schema and behavior, if the kind is a policy.
     pub policy: Option<&'static PolicyKind>,
 }
 
 impl KindInfo {
     /// Returns whether the kind is a targetRef policy, whose manifest has its fields under `spec`.
     pub const fn is_target_ref_policy(&self) -> bool {
-        self.policy.is_some()
+        matches!(self.policy, Some(policy) if !policy.is_legacy())
     }
 }
 
@@ -101,7 +99,7 @@ const LOCAL_DEFAULTS: KindInfo = KindInfo {
 const ZONE_DEFAULTS: KindInfo =
     KindInfo { syncs_to_global: true, author: Author::Zone, ..LOCAL_DEFAULTS };
 
-/// Describes a targetRef policy that was introduced in cluster version `since`.
+/// Describes a policy that was introduced in cluster version `since`.
 const fn policy(kind: &'static PolicyKind, since: u32) -> KindInfo {
     let since = ClusterVersion(since);
     KindInfo { wire: WireFormat::Json, policy: Some(kind), since, ..OPERATOR_DEFAULTS }
@@ -191,12 +189,12 @@ kinds! {
     TrafficPermission: KindInfo {
         path: "traffic-permissions",
         wire: WireFormat::Message("kuma.mesh.v1alpha1.TrafficPermission"),
-        ..OPERATOR_DEFAULTS
+        ..policy(&kinds::TRAFFIC_PERMISSION, 2)
     },
     TrafficRoute: KindInfo {
         path: "traffic-routes",
         wire: WireFormat::Message("kuma.mesh.v1alpha1.TrafficRoute"),
-        ..OPERATOR_DEFAULTS
+        ..policy(&kinds::TRAFFIC_ROUTE, 2)
     },
     /// The virtual IP of a `.mesh` hostname. Local to a zone and specific to Higuma.
     Vip: KindInfo { path: "vips", hashed: false, ..LOCAL_DEFAULTS },
@@ -221,9 +219,16 @@ kinds! {
     },
     MeshTrafficPermission: KindInfo {
         path: "meshtrafficpermissions",
-        ..policy(&MESH_TRAFFIC_PERMISSION, 6)
+        ..policy(&kinds::MESH_TRAFFIC_PERMISSION, 6)
     },
-    MeshTimeout: KindInfo { path: "meshtimeouts", ..policy(&MESH_TIMEOUT, 5) },
+    MeshTimeout: KindInfo { path: "meshtimeouts", ..policy(&kinds::MESH_TIMEOUT, 5) },
+    MeshHTTPRoute: KindInfo { path: "meshhttproutes", ..policy(&kinds::MESH_HTTP_ROUTE, 10) },
+    MeshTCPRoute: KindInfo { path: "meshtcproutes", ..policy(&kinds::MESH_TCP_ROUTE, 10) },
+    MeshRetry: KindInfo { path: "meshretries", ..policy(&kinds::MESH_RETRY, 10) },
+    MeshAccessLog: KindInfo { path: "meshaccesslogs", ..policy(&kinds::MESH_ACCESS_LOG, 10) },
+    Retry: KindInfo { path: "retries", ..policy(&kinds::RETRY, 10) },
+    Timeout: KindInfo { path: "timeouts", ..policy(&kinds::TIMEOUT, 10) },
+    TrafficLog: KindInfo { path: "traffic-logs", ..policy(&kinds::TRAFFIC_LOG, 10) },
 }
 
 impl Kind {
@@ -260,18 +265,11 @@ pub enum UnknownKind {
 /// Returns a message suffix that suggests an alternative to an unsupported kind.
 fn alternative(name: &str) -> &'static str {
     match name {
-        "MeshHTTPRoute" | "MeshTCPRoute" => {
-            "; use TrafficRoute to route by weight and destination tags"
-        }
-        "Timeout" => "; use MeshTimeout instead",
         "MeshMetric" => "; configure metrics in the Mesh instead",
         "MeshTLS" => "; set the mTLS mode in the Mesh instead",
         "MeshIdentity" | "MeshTrust" => "; enable mTLS in the Mesh to issue identities",
         "HealthCheck" | "MeshHealthCheck" => {
             "; instances that fail their serviceProbe receive no traffic"
-        }
-        "Retry" | "MeshRetry" => {
-            "; requests that never reached an application are retried by default"
         }
         "CircuitBreaker" | "MeshCircuitBreaker" => {
             "; unreachable instances are temporarily ejected by default"
@@ -341,7 +339,6 @@ const KUMA_KINDS: &[&str] = &[
     "FaultInjection",
     "HealthCheck",
     "HostnameGenerator",
-    "MeshAccessLog",
     "MeshCircuitBreaker",
     "MeshExternalService",
     "MeshFaultInjection",
@@ -349,7 +346,6 @@ const KUMA_KINDS: &[&str] = &[
     "MeshGatewayConfig",
     "MeshGatewayInstance",
     "MeshGatewayRoute",
-    "MeshHTTPRoute",
     "MeshHealthCheck",
     "MeshIdentity",
     "MeshInsight",
@@ -360,19 +356,14 @@ const KUMA_KINDS: &[&str] = &[
     "MeshPassthrough",
     "MeshProxyPatch",
     "MeshRateLimit",
-    "MeshRetry",
     "MeshService",
-    "MeshTCPRoute",
     "MeshTLS",
     "MeshTrace",
     "MeshTrust",
     "MeshZoneAddress",
     "ProxyTemplate",
     "RateLimit",
-    "Retry",
     "ServiceInsight",
-    "Timeout",
-    "TrafficLog",
     "TrafficTrace",
     "VirtualOutbound",
     "Workload",

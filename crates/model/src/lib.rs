@@ -33,7 +33,6 @@ pub mod spec;
 pub mod testing;
 mod transaction;
 mod validate;
-mod violation;
 pub mod vip;
 mod warnings;
 
@@ -54,6 +53,7 @@ pub use document::{
 };
 pub use fair::fair_order;
 pub use higuma_policy::duration;
+use higuma_policy::violation;
 pub use json::UniqueKeys;
 pub use key::Key;
 pub use kind::{Author, Kind, KindInfo, Scope, SyncScope, UnknownKind, WireFormat};

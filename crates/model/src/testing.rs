@@ -12,18 +12,41 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::resource::{Labels, Owner, Resource, Timestamp};
 use crate::spec::{
     Admin, AvailableService, CaBackend, Dataplane, Gateway, Inbound, Mesh, Mtls, Outbound,
-    SERVICE_TAG, Selector, SplitEntry, Tags, TrafficPermission, TrafficRoute, Vip, Zone,
-    ZoneIngress, ZoneStatus,
+    SERVICE_TAG, Selector, Tags, Vip, Zone, ZoneIngress, ZoneStatus,
 };
 use crate::{
     ClusterId, Document, Key, Kind, KindSpec, Role, SecretBytes, Snapshot, Spec, canonical_spec,
 };
+
+/// The spec of a TrafficPermission.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TrafficPermission {
+    pub sources: Vec<Selector>,
+    pub destinations: Vec<Selector>,
+}
+
+impl KindSpec for TrafficPermission {
+    const KIND: Kind = Kind::TrafficPermission;
+}
+
+/// The spec of a TrafficRoute.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct TrafficRoute {
+    sources: Vec<Selector>,
+    destinations: Vec<Selector>,
+    conf: Value,
+}
+
+impl KindSpec for TrafficRoute {
+    const KIND: Kind = Kind::TrafficRoute;
+}
 
 /// A builder for a test resource.
 #[derive(Debug, Clone)]
@@ -267,13 +290,15 @@ impl Builder<TrafficRoute> {
 
     /// Routes all traffic to one destination.
     pub fn to(mut self, pairs: &[(&str, &str)]) -> Self {
-        self.spec.conf.destination = tags(pairs);
+        self.spec.conf["destination"] = serde_json::json!(tags(pairs));
         self
     }
 
     /// Adds a weighted destination.
     pub fn split(mut self, weight: u32, pairs: &[(&str, &str)]) -> Self {
-        self.spec.conf.split.push(SplitEntry { weight, destination: tags(pairs) });
+        let mut split = self.spec.conf["split"].as_array().cloned().unwrap_or_default();
+        split.push(serde_json::json!({"weight": weight, "destination": tags(pairs)}));
+        self.spec.conf["split"] = split.into();
         self
     }
 }

@@ -1,8 +1,10 @@
 //! Kuma's duration formats. Each API field accepts exactly one of them.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::time::Duration;
 
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -71,7 +73,7 @@ pub fn parse_proto(text: &str) -> Option<prost_types::Duration> {
     (fraction.len() <= 9 && parsed.seconds.unsigned_abs() <= MAX_PROTO_SECONDS).then_some(parsed)
 }
 
-fn parse_go(text: &str) -> Option<Duration> {
+pub(crate) fn parse_go(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
@@ -118,6 +120,16 @@ impl fmt::Display for GoDuration {
 impl<'de> Deserialize<'de> for GoDuration {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_str(DurationVisitor)
+    }
+}
+
+impl JsonSchema for GoDuration {
+    fn schema_name() -> Cow<'static, str> {
+        "Duration".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({"type": "string", "format": "duration", "examples": ["5s"]})
     }
 }
 

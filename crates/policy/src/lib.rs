@@ -1,43 +1,46 @@
-//! Policy parsing, validation and evaluation. This crate does no I/O and depends on neither the
-//! store nor Envoy.
+//! The policy engine: parsing, validation and evaluation. This crate does no I/O and depends on
+//! neither the store nor Envoy.
 //!
 //! ```text
-//! document ──PolicyKind::parse──► Policy ──┐
-//!                                          ├──Policies::selecting(proxy)──► TrafficPlan
-//!                         another Policy ──┘
+//! spec ──PolicyKind::parse──► Policy ──select──► order ──► merge ──apply──► InboundPlan, OutboundPlan
 //! ```
 //!
-//! A plan starts with working defaults. Policies are applied in ascending order of precedence, and
-//! each overwrites the fields it sets. Every value records the policy that set it.
+//! A [plan] starts with working defaults. For each kind, the configurations that select an inbound,
+//! outbound or route are merged in ascending order of precedence, and the result is applied once.
+//! The merge records which policy set each field.
 //!
-//! [`legacy`] implements Kuma's older policies, where only the most specific match applies.
-//!
-//! A new policy needs a module like `timeout.rs`, fields in [`TrafficPlan`], their translation in
-//! the `xds` crate, and a row in `crates/model/src/kind.rs`. Only specs with a `default` under
-//! `to`, `from` or `rules` are supported.
+//! A new policy needs a module in [`kinds`] and a row in `crates/model/src/kind.rs`. Its schema,
+//! reference page and structural validation come from its types. If it uses a new Envoy feature, it
+//! also needs a field in the plan and its translation in the `xds` crate.
 
-mod access;
-mod document;
+mod client_match;
+mod destination;
 pub mod duration;
-pub mod legacy;
-mod order;
-pub mod permission;
-mod plan;
-mod policies;
+mod evaluate;
+mod kind;
+pub mod kinds;
+pub mod plan;
+mod policy;
 mod role;
-mod tags;
+mod schema;
+mod selector;
+pub mod tags;
 mod target;
-pub mod timeout;
+pub mod violation;
 
-pub use access::{Access, Caller, Client, ClientSet, Decision};
-pub use document::{ParsedSpec, PolicyKind, Violation};
+pub use destination::{Destination, Protocol};
 pub use duration::GoDuration;
-pub use order::Origin;
-pub use plan::{Limit, PolicyName, PolicyRef, Timeouts, TrafficPlan, Value};
-pub use policies::{Policies, Policy, Selection};
+pub use evaluate::{
+    Context, Effective, MeshContext, Note, Place, Policies, Report, Selection, Selector, Services,
+    Severity,
+};
+pub use kind::{ParsedSpec, PolicyKind, SpecSource};
+pub use policy::{Metadata, Origin, Policy, PolicyName};
 pub use role::{NAMESPACE_LABEL, PolicyRole, ROLE_LABEL, RoleError, SYSTEM_NAMESPACES};
+pub use selector::TagSelector;
 pub use tags::{Tags, subset_tags};
 pub use target::{Inbound, Labels, Proxy};
+pub use violation::Violation;
 
 /// The tag that names a service.
 pub const SERVICE_TAG: &str = "kuma.io/service";

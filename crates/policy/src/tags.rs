@@ -1,18 +1,21 @@
-//! A compact tag map.
+//! A compact tag map, and the syntax of tags.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 
 use litemap::LiteMap;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::SERVICE_TAG;
+use crate::violation::{Violations, path};
 
 /// Tags by key. Many sets hold a single tag, for which a sorted list needs a tenth of the memory of
 /// a tree.
-#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, JsonSchema)]
 #[serde(from = "BTreeMap<String, String>")]
+#[schemars(with = "BTreeMap<String, String>")]
 pub struct Tags(LiteMap<String, String>);
 
 impl Tags {
@@ -30,6 +33,54 @@ pub fn subset_tags(tags: &Tags) -> Tags {
     let mut tags = tags.clone();
     tags.remove(SERVICE_TAG);
     tags
+}
+
+/// The context of a tag set, which determines the allowed values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TagContext {
+    /// Tags that describe a proxy.
+    Proxy,
+    /// Tags that select proxies. Values may contain `/` or be the wildcard `*`.
+    Selector,
+}
+
+/// Maximum length of a tag name or value. Both appear in certificates, SNIs and cluster names.
+const MAX_TAG_BYTES: usize = 255;
+
+/// Maximum number of tags per proxy or selector. A zone ingress has a filter chain for each.
+const MAX_TAGS: usize = 64;
+
+/// Checks the number and syntax of tags.
+pub fn check(tags: &Tags, context: TagContext, at: &str, violations: &mut Violations) {
+    let common = |c: u8| c.is_ascii_alphanumeric() || b".-_:".contains(&c);
+    if tags.len() > MAX_TAGS {
+        violations.add(at, format!("has {} tags; at most {MAX_TAGS} are allowed", tags.len()));
+    }
+    for (key, value) in tags {
+        let field = path::key(at, key);
+        for (part, text) in [("name", key), ("value", value)] {
+            if text.len() > MAX_TAG_BYTES {
+                let len = text.len();
+                let reason =
+                    format!("tag {part} has {len} bytes; at most {MAX_TAG_BYTES} are allowed");
+                violations.add(&field, reason);
+            }
+        }
+        if key.is_empty() {
+            violations.add(&field, "tag name cannot be empty");
+        } else if !key.bytes().all(|c| common(c) || c == b'/') {
+            violations.add(&field, "tag name may contain only letters, digits and . - _ : /");
+        }
+        let selector = context == TagContext::Selector;
+        if value.is_empty() {
+            violations.add(&field, "tag value cannot be empty");
+        } else if selector && value != "*" && !value.bytes().all(|c| common(c) || c == b'/') {
+            let reason = "tag value must be * or contain only letters, digits and . - _ : /";
+            violations.add(&field, reason);
+        } else if !selector && !value.bytes().all(common) {
+            violations.add(&field, "tag value may contain only letters, digits and . - _ :");
+        }
+    }
 }
 
 impl Deref for Tags {

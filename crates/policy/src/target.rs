@@ -1,21 +1,25 @@
-//! Matching and validation of targetRefs, by tags or by Dataplane name and labels.
+//! Matching and validation of targetRefs, by tags or by name and labels.
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 use crate::SERVICE_TAG;
-use crate::access::Client;
-use crate::document::Violations;
-use crate::role::DISPLAY_NAME_LABEL as DISPLAY_NAME;
+use crate::plan::Client;
+use crate::role::{DISPLAY_NAME_LABEL, NAMESPACE_LABEL, split_service_tag};
+use crate::schema;
 use crate::tags::Tags;
+use crate::violation::Field;
 
 /// Labels by key.
 pub type Labels = BTreeMap<String, String>;
 
 /// The kind of a targetRef, in ascending order of precedence.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, JsonSchema)]
 pub(crate) enum TargetKind {
+    #[default]
     Mesh,
     Dataplane,
     MeshSubset,
@@ -27,42 +31,57 @@ pub(crate) enum TargetKind {
     MeshHTTPRoute,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ProxyType {
+impl TargetKind {
+    /// Returns why Higuma rejects this kind wherever Kuma accepts it.
+    fn unsupported(self) -> Option<&'static str> {
+        Some(match self {
+            Self::MeshGateway => "Run your own gateway, and select its Dataplane.",
+            Self::MeshExternalService => "Applications connect to external services directly.",
+            Self::MeshMultiZoneService => "A MeshService reference covers all zones.",
+            _ => return None,
+        })
+    }
+
+    /// Restricts the schema of a `kind` field to `kinds`.
+    pub(crate) fn restrict(schema: &mut Value, kinds: &[Self]) {
+        let supported = kinds.iter().filter(|kind| kind.unsupported().is_none());
+        schema["enum"] = supported.map(|kind| format!("{kind:?}")).collect();
+        for (kind, reason) in kinds.iter().filter_map(|kind| Some((kind, kind.unsupported()?))) {
+            schema["x-unsupported-values"][format!("{kind:?}")] = json!(reason);
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+enum ProxyType {
     Sidecar,
     Gateway,
 }
 
 /// A `targetRef` in a manifest.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct TargetRef {
+    /// The kind of the target.
     pub(crate) kind: TargetKind,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The name of a Dataplane or MeshHTTPRoute, or a service's `kuma.io/service` tag.
+    #[schemars(extend("format" = "name"))]
     pub(crate) name: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The namespace of the named target. Defaults to the policy's namespace.
+    #[schemars(extend("format" = "name"))]
     namespace: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Labels that a Dataplane or MeshHTTPRoute must all have. A service has only the labels
+    /// `kuma.io/display-name` and `k8s.kuma.io/namespace`.
     labels: Option<Tags>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Tags that an inbound or a client must all have, for MeshSubset and MeshServiceSubset.
+    #[schemars(extend("format" = "tags"))]
     tags: Option<Tags>,
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "non_empty")]
-    pub(crate) section_name: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// One inbound of a Dataplane: its name or, if it has none, its port.
+    #[serde(default)]
+    pub(crate) section_name: String,
+    /// The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
+    #[schemars(length(min = 1))]
     proxy_types: Option<Vec<ProxyType>>,
-}
-
-/// As in Kuma, an empty string is the same as an absent field.
-fn non_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
-    Ok(Option::<String>::deserialize(deserializer)?.filter(|text| !text.is_empty()))
-}
-
-/// The targetRef kinds allowed at one position in a policy.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct AllowedKinds {
-    pub(crate) supported: &'static [TargetKind],
-    /// Kinds that Kuma accepts but this version does not.
-    pub(crate) unimplemented: &'static [TargetKind],
 }
 
 /// The attributes of a proxy that policies match on.
@@ -70,12 +89,14 @@ pub(crate) struct AllowedKinds {
 pub struct Proxy<'a> {
     /// The Dataplane's name in its own zone.
     pub name: &'a str,
+    pub zone: &'a str,
     pub labels: &'a Labels,
     pub is_gateway: bool,
     /// The inbounds in Dataplane order. A delegated gateway has one, with port 0.
     pub inbounds: Vec<Inbound<'a>>,
 }
 
+/// The attributes of an inbound that policies match on.
 #[derive(Debug, Clone, Copy)]
 pub struct Inbound<'a> {
     pub port: u16,
@@ -84,14 +105,47 @@ pub struct Inbound<'a> {
     pub tags: &'a Tags,
 }
 
-impl Proxy<'_> {
-    /// Returns whether the Dataplane has all of these labels. Inbound tags are not labels.
-    /// `kuma.io/display-name` is always the proxy's name, although only the synced copy stores it.
-    pub fn has_labels(&self, required: &Tags) -> bool {
+/// The name and labels of a resource that a reference can select.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Named<'a> {
+    /// The name at the resource's owner.
+    pub(crate) name: &'a str,
+    pub(crate) labels: &'a Labels,
+}
+
+impl<'a> Named<'a> {
+    pub(crate) fn namespace(self) -> Option<&'a str> {
+        self.labels.get(NAMESPACE_LABEL).map(String::as_str).filter(|text| !text.is_empty())
+    }
+
+    /// Returns the name without the `.NAMESPACE` suffix of a Kubernetes resource.
+    pub(crate) fn short_name(self) -> &'a str {
+        let short = |namespace| self.name.strip_suffix(namespace)?.strip_suffix('.');
+        self.namespace().and_then(short).unwrap_or(self.name)
+    }
+
+    /// The display name is derived from the name, because only a synced copy stores the label.
+    fn has_labels(self, required: &Tags) -> bool {
         required.iter().all(|(key, value)| match key.as_str() {
-            DISPLAY_NAME => value == self.name,
+            DISPLAY_NAME_LABEL => value == self.name || value == self.short_name(),
             _ => self.labels.get(key) == Some(value),
         })
+    }
+}
+
+impl Proxy<'_> {
+    pub(crate) fn named(&self) -> Named<'_> {
+        Named { name: self.name, labels: self.labels }
+    }
+
+    /// Returns whether the Dataplane has all of these labels. Inbound tags are not labels.
+    pub fn has_labels(&self, required: &Tags) -> bool {
+        self.named().has_labels(required)
+    }
+
+    /// Returns whether `name` is the Dataplane's name, with or without its namespace.
+    pub fn has_name(&self, name: &str) -> bool {
+        name == self.name || name == self.named().short_name()
     }
 }
 
@@ -106,83 +160,123 @@ impl Inbound<'_> {
 }
 
 impl TargetRef {
-    /// The whole mesh.
-    pub(crate) const MESH: Self = Self {
-        kind: TargetKind::Mesh,
-        name: None,
-        namespace: None,
-        labels: None,
-        tags: None,
-        section_name: None,
-        proxy_types: None,
-    };
+    /// Returns the schema of a reference to one of `kinds`, with only the fields that they use.
+    pub(crate) fn schema(kinds: &[TargetKind], is_top_level: bool, description: &str) -> Value {
+        let mut schema = schema::describe(schema::generate::<Self>(), description);
+        let fields = &mut schema["properties"];
+        TargetKind::restrict(&mut fields["kind"], kinds);
+        if !is_top_level {
+            let reason = "It selects a port of a MeshService resource. Select the whole service.";
+            fields["sectionName"] = json!({"description": reason, "x-unsupported": reason});
+        }
+        if let Some(fields) = fields.as_object_mut() {
+            fields.retain(|name, _| {
+                let is_used = kinds.iter().any(|kind| allows(*kind, name, is_top_level));
+                is_used || name == "kind"
+            });
+        }
+        schema
+    }
 
-    /// Returns the service name from `name` or from the display name label.
-    pub(crate) fn service(&self) -> Option<&str> {
-        let from_label = || self.labels.as_ref()?.get(DISPLAY_NAME);
+    /// Returns the name from `name` or from the display name label.
+    pub(crate) fn display_name(&self) -> Option<&str> {
+        let from_label = || self.labels.as_ref()?.get(DISPLAY_NAME_LABEL);
         self.name.as_ref().or_else(from_label).map(String::as_str)
     }
 
-    /// Converts the reference into a client matcher.
+    fn namespace(&self) -> Option<&str> {
+        let from_label = || self.labels.as_ref()?.get(NAMESPACE_LABEL);
+        self.namespace.as_ref().or_else(from_label).map(String::as_str)
+    }
+
+    /// Returns the sort key of a top-level reference.
+    pub(crate) fn specificity(&self) -> (TargetKind, bool, bool) {
+        (self.kind, self.name.is_some(), !self.section_name.is_empty())
+    }
+
+    /// Returns the sort key of a `to` reference. As in Kuma, only a reference to a resource outranks
+    /// the whole mesh; a `kuma.io/service` name does not.
+    pub(crate) fn destination_rank(&self) -> TargetKind {
+        let is_resource = self.labels.is_some() || self.kind == TargetKind::MeshHTTPRoute;
+        if is_resource { self.kind } else { TargetKind::Mesh }
+    }
+
+    /// Converts a `from` reference into a client matcher.
     pub(crate) fn client(&self) -> Client {
         let mut tags = self.tags.clone().unwrap_or_default();
-        if let Some(name) = self.service() {
+        if let Some(name) = self.display_name() {
             tags.insert(SERVICE_TAG.to_owned(), name.to_owned());
         }
         if tags.is_empty() { Client::Any } else { Client::Tagged(tags) }
     }
 
-    /// Returns whether `labels` is set. In Kuma, labels match only resources, never a
-    /// `kuma.io/service` tag.
-    pub(crate) fn uses_labels(&self) -> bool {
-        self.labels.is_some()
-    }
-
-    fn matches_dataplane(&self, proxy: &Proxy<'_>) -> bool {
-        self.name.as_ref().is_none_or(|name| name == proxy.name)
-            && self.labels.as_ref().is_none_or(|labels| proxy.has_labels(labels))
+    /// Returns whether the reference selects a Dataplane or route. `namespace` is the policy's.
+    pub(crate) fn selects_resource(&self, resource: Named<'_>, namespace: Option<&str>) -> bool {
+        let has_name = |name: &String| match &self.namespace {
+            Some(named) => name == resource.short_name() && resource.namespace() == Some(named),
+            None => {
+                name == resource.name
+                    || name == resource.short_name() && resource.namespace() == namespace
+            }
+        };
+        self.name.as_ref().is_none_or(has_name)
+            && self.labels.as_ref().is_none_or(|labels| resource.has_labels(labels))
     }
 
     /// Returns whether the reference selects the whole proxy or at least one of its inbounds.
-    pub(crate) fn selects(&self, proxy: &Proxy<'_>) -> bool {
+    pub(crate) fn selects(&self, proxy: &Proxy<'_>, namespace: Option<&str>) -> bool {
         match self.kind {
             TargetKind::Mesh => self.matches_proxy_type(proxy),
-            TargetKind::Dataplane if self.section_name.is_none() => self.matches_dataplane(proxy),
-            _ => proxy.inbounds.iter().any(|inbound| self.selects_inbound(proxy, inbound)),
+            // The route decides which proxies it applies to.
+            TargetKind::MeshHTTPRoute => true,
+            TargetKind::Dataplane if self.section_name.is_empty() => {
+                self.selects_resource(proxy.named(), namespace)
+            }
+            _ => {
+                proxy.inbounds.iter().any(|inbound| self.selects_inbound(proxy, inbound, namespace))
+            }
         }
     }
 
-    pub(crate) fn selects_inbound(&self, proxy: &Proxy<'_>, inbound: &Inbound<'_>) -> bool {
-        let has_tags = |required: &Option<Tags>, tags: &Tags| {
-            let mut required = required.iter().flatten();
-            required.all(|(key, value)| tags.get(key) == Some(value))
-        };
-        let service_matches =
-            || self.service() == inbound.tags.get(SERVICE_TAG).map(String::as_str);
+    pub(crate) fn selects_inbound(
+        &self,
+        proxy: &Proxy<'_>,
+        inbound: &Inbound<'_>,
+        namespace: Option<&str>,
+    ) -> bool {
+        let has_tags =
+            || self.tags.iter().flatten().all(|(key, value)| inbound.tags.get(key) == Some(value));
         match self.kind {
             TargetKind::Mesh => self.matches_proxy_type(proxy),
             TargetKind::Dataplane => {
-                let section = self.section_name.as_ref();
-                self.matches_dataplane(proxy)
-                    && section.is_none_or(|name| inbound.matches_section(name))
+                self.selects_resource(proxy.named(), namespace)
+                    && (self.section_name.is_empty() || inbound.matches_section(&self.section_name))
             }
-            TargetKind::MeshSubset => {
-                self.matches_proxy_type(proxy) && has_tags(&self.tags, inbound.tags)
-            }
-            TargetKind::MeshService => service_matches(),
-            TargetKind::MeshServiceSubset => {
-                service_matches() && has_tags(&self.tags, inbound.tags)
+            TargetKind::MeshSubset => self.matches_proxy_type(proxy) && has_tags(),
+            TargetKind::MeshService | TargetKind::MeshServiceSubset => {
+                let is_in = |namespace: &str| proxy.named().namespace() == Some(namespace);
+                let service = inbound.tags.get(SERVICE_TAG);
+                service.is_some_and(|tag| self.names_service(tag, namespace, is_in)) && has_tags()
             }
             _ => false,
         }
     }
 
-    /// Returns whether the reference selects `service` as a destination.
-    pub(crate) fn selects_service(&self, service: &str) -> bool {
-        match self.kind {
-            TargetKind::Mesh => true,
-            TargetKind::MeshService => self.service() == Some(service),
-            _ => false,
+    /// Returns whether the reference names the service with this tag. `namespace` is the policy's,
+    /// and `is_in` tells whether the service has instances in a namespace.
+    pub(crate) fn names_service(
+        &self,
+        service: &str,
+        namespace: Option<&str>,
+        is_in: impl Fn(&str) -> bool,
+    ) -> bool {
+        let Some(name) = self.display_name() else { return false };
+        match (split_service_tag(service), self.namespace()) {
+            (Some((short, actual)), named) if name == short => {
+                named.or(namespace) == Some(actual) || named.is_none() && self.labels.is_some()
+            }
+            (Some((_, actual)), Some(named)) => name == service && named == actual,
+            (_, named) => name == service && named.is_none_or(is_in),
         }
     }
 
@@ -191,64 +285,78 @@ impl TargetRef {
         self.proxy_types.as_ref().is_none_or(|types| types.contains(&proxy_type))
     }
 
-    /// Validates the kind and the combination of fields.
-    pub(crate) fn validate(
-        &self,
-        allowed: AllowedKinds,
-        is_top_level: bool,
-        path: &str,
-        violations: &mut Violations,
-    ) {
+    /// Validates the combination of fields.
+    pub(crate) fn validate(&self, position: Position, at: &Field<'_>) {
         let kind = self.kind;
-        let field = |name: &str| format!("{path}.{name}");
-        if allowed.unimplemented.contains(&kind) {
-            violations.add(field("kind"), format!("{kind:?} is not supported yet"));
-            return;
-        }
-        if !allowed.supported.contains(&kind) {
-            violations.add(field("kind"), format!("value '{kind:?}' is not supported"));
-            return;
-        }
-        let (service, dataplane) = (kind == TargetKind::MeshService, kind == TargetKind::Dataplane);
-        let subset = matches!(kind, TargetKind::MeshSubset | TargetKind::MeshServiceSubset);
-        let allows_proxy_types =
-            matches!(kind, TargetKind::Mesh | TargetKind::MeshSubset) && is_top_level;
-        let allows_name = service || dataplane || kind == TargetKind::MeshServiceSubset;
-        for (name, is_set, is_allowed) in [
-            ("name", self.name.is_some(), allows_name),
-            ("labels", self.labels.is_some(), dataplane || service),
-            ("tags", self.tags.is_some(), subset),
-            ("sectionName", self.section_name.is_some(), dataplane || service),
-            ("namespace", self.namespace.is_some(), dataplane || service),
-            ("proxyTypes", self.proxy_types.is_some(), allows_proxy_types),
+        for (name, is_set) in [
+            ("name", self.name.is_some()),
+            ("namespace", self.namespace.is_some()),
+            ("labels", self.labels.is_some()),
+            ("tags", self.tags.is_some()),
+            ("sectionName", !self.section_name.is_empty()),
+            ("proxyTypes", self.proxy_types.is_some()),
         ] {
-            if is_set && !is_allowed {
-                violations.add(field(name), format!("must not be set with kind {kind:?}"));
+            if is_set && !allows(kind, name, position == Position::Top) {
+                at.field(name).reject(format!("must not be set with kind {kind:?}"));
             }
         }
-        if self.namespace.is_some() {
-            let reason = "must not be set: Kubernetes namespaces are not supported";
-            violations.add(field("namespace"), reason);
+        if self.name.is_some() && self.labels.is_some() && allows(kind, "labels", false) {
+            return at.field("labels").reject("must not be set together with name");
         }
-        if service && self.section_name.is_some() {
-            let reason = "is not supported yet: select the whole service";
-            violations.add(field("sectionName"), reason);
+        if self.name.is_none() && allows(kind, "namespace", false) {
+            at.ensure(self.namespace.is_none(), "namespace", "requires name");
         }
-        let mut label_keys = self.labels.iter().flatten().map(|(label, _)| label);
-        if service && label_keys.any(|label| label != DISPLAY_NAME) {
-            let reason = format!(
-                "must contain only {DISPLAY_NAME}, set to the kuma.io/service name; other \
-                 labels are not supported yet"
-            );
-            violations.add(field("labels"), reason);
-        } else if allows_name && !dataplane && self.service().is_none_or(str::is_empty) {
-            violations.add(field("name"), "must be set");
+        let has_name = self.display_name().is_some_and(|name| !name.is_empty());
+        match kind {
+            TargetKind::MeshService => self.validate_service(position, has_name, at),
+            TargetKind::MeshServiceSubset => {
+                at.ensure(self.name.is_some() && has_name, "name", "must be set")
+            }
+            TargetKind::MeshHTTPRoute => {
+                let has_labels = self.labels.as_ref().is_some_and(|labels| !labels.is_empty());
+                at.ensure(has_name || has_labels, "name", "must be set, unless labels is");
+            }
+            TargetKind::Dataplane => {
+                at.ensure(self.name.is_none() || has_name, "name", "cannot be empty")
+            }
+            _ => {}
         }
-        if (dataplane || service) && self.name.is_some() && self.labels.is_some() {
-            violations.add(field("labels"), "must not be set together with name");
+    }
+
+    fn validate_service(&self, position: Position, has_name: bool, at: &Field<'_>) {
+        let reason = "is not supported: select the whole service, or one inbound of a Dataplane";
+        at.ensure(self.section_name.is_empty(), "sectionName", reason);
+        let mut keys = self.labels.iter().flatten().map(|(key, _)| key);
+        if keys.any(|key| key != DISPLAY_NAME_LABEL && key != NAMESPACE_LABEL) {
+            at.field("labels").reject(format!(
+                "may contain only {DISPLAY_NAME_LABEL}, set to the service's name, and \
+                 {NAMESPACE_LABEL}; other labels are not supported yet"
+            ));
+        } else {
+            at.ensure(has_name, "name", "must be set");
         }
-        if self.proxy_types.as_ref().is_some_and(Vec::is_empty) {
-            violations.add(field("proxyTypes"), "must not be empty");
-        }
+        let reason = "is not supported for clients: use the whole kuma.io/service tag as the name";
+        at.ensure(position != Position::From || self.namespace().is_none(), "namespace", reason);
+    }
+}
+
+/// The place of a reference in a policy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Position {
+    Top,
+    To,
+    From,
+}
+
+/// Returns whether a reference of `kind` may have `field`.
+fn allows(kind: TargetKind, field: &str, is_top_level: bool) -> bool {
+    use TargetKind::{Dataplane, Mesh, MeshHTTPRoute, MeshService, MeshServiceSubset, MeshSubset};
+    match field {
+        "name" => matches!(kind, Dataplane | MeshService | MeshServiceSubset | MeshHTTPRoute),
+        "namespace" | "labels" => matches!(kind, Dataplane | MeshService | MeshHTTPRoute),
+        "tags" => matches!(kind, MeshSubset | MeshServiceSubset),
+        "sectionName" => matches!(kind, Dataplane | MeshService),
+        "proxyTypes" => matches!(kind, Mesh | MeshSubset) && is_top_level,
+        _ => false,
     }
 }

@@ -16,6 +16,7 @@ use sha2::{Digest, Sha256};
 
 use crate::envoy::chains::Variants;
 use crate::envoy::pack;
+use crate::names;
 
 /// Length of the content hash used as a version. Collisions are infeasible at 128 bits.
 const VERSION_BYTES: usize = 16;
@@ -80,19 +81,19 @@ pub(crate) struct References {
 /// A resource with its name.
 pub(crate) type NamedResource = (Arc<str>, Arc<Encoded>);
 
+/// A new version of one resource of a configuration.
+pub type ResourceUpdate = (ResourceType, (Arc<str>, Arc<Encoded>));
+
 pub(crate) fn digest(bytes: &[u8]) -> String {
     hex::encode(&Sha256::digest(bytes)[..VERSION_BYTES])
 }
 
 impl References {
-    pub(crate) fn clusters(mut clusters: Vec<Arc<str>>) -> Self {
+    pub(crate) fn clusters(names: impl Iterator<Item = Arc<str>>) -> Self {
+        let mut clusters: Vec<_> = names.filter(|name| **name != *names::NO_BACKEND).collect();
         clusters.sort();
         clusters.dedup();
         Self { clusters, ..Self::default() }
-    }
-
-    pub(crate) fn route(name: &str) -> Self {
-        Self { routes: vec![name.into()], ..Self::default() }
     }
 }
 
@@ -100,16 +101,11 @@ impl Encoded {
     pub(crate) fn new<M: Message + Name>(message: M, refs: References) -> Arc<Self> {
         let any = pack(message);
         let version = digest(&any.value);
-        Self::with_version(any, version, refs, Variants::default())
+        Self::with_version(any, version, refs)
     }
 
-    pub(crate) fn with_version(
-        any: Any,
-        version: String,
-        refs: References,
-        variants: Variants,
-    ) -> Arc<Self> {
-        Arc::new(Self { any, version, refs, variants })
+    pub(crate) fn with_version(any: Any, version: String, refs: References) -> Arc<Self> {
+        Arc::new(Self { any, version, refs, variants: Variants::default() })
     }
 
     pub(crate) fn variants(&self) -> &Variants {

@@ -1,96 +1,124 @@
-//! Dependency tracking for proxy configurations, and the fast path for endpoint-only changes.
+//! Dependency tracking for proxy configurations, and the fast paths for changes that affect only
+//! the endpoints or the routes of some services.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use higuma_model::Kind;
+use higuma_policy::Destination;
 
-use crate::config::Encoded;
+use crate::cache::Shared;
+use crate::config::{ResourceType, ResourceUpdate};
 use crate::envoy;
-use crate::plan::ProxyPlan;
+use crate::plan::{self, BoundOutbound, ClusterPlan, ProxyPlan};
 use crate::proxy::{Problem, Proxy, ProxyKind};
-use crate::world::{ServiceKey, SniRoute, World};
+use crate::world::{Endpoints, ServiceKey, SniRoute, World};
 
-/// The inputs of a configuration, other than the proxy and its policies.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// The inputs of a configuration, other than the proxy and the policies that select it.
+#[derive(Debug, Clone, Default)]
 pub struct Dependencies {
-    /// The services that the proxy sends traffic to.
+    /// The services that the proxy sends traffic to, also under the short names that policies use.
     pub services: BTreeSet<ServiceKey>,
-    pub endpoints: EndpointDeps,
+    pub state: PlanState,
 }
 
-/// State needed to apply an endpoint-only change to a configuration.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct EndpointDeps {
-    /// Service and cluster name of each subset that is selected by tags.
-    tagged_subsets: BTreeSet<(Arc<str>, Arc<str>)>,
+/// What a stream keeps of its plan, to apply a partial change. It also keeps the plans that other
+/// proxies share alive.
+#[derive(Debug, Clone, Default)]
+pub struct PlanState {
+    outbounds: Box<[BoundOutbound]>,
+    _ingress_clusters: Box<[Shared<ClusterPlan>]>,
     /// Whether the configuration has problems that an endpoint change may resolve.
     needs_replan: bool,
 }
 
 impl Dependencies {
-    pub(crate) fn new(proxy: &Proxy, plan: &ProxyPlan, problems: &[Problem]) -> Self {
+    pub(crate) fn new(proxy: &Proxy, plan: &ProxyPlan) -> Self {
         let is_peer_problem = |problem: &Problem| {
             let kind = problem.key.kind();
             matches!(kind, Kind::Dataplane | Kind::ZoneIngress) && problem.key != proxy.key
         };
-        let mut deps = Self::default();
-        // The endpoints of the service that lost an SNI must not replace those of its holder.
-        let has_conflict = matches!(plan, ProxyPlan::Ingress(plan) if plan.has_conflict);
-        deps.endpoints.needs_replan = has_conflict || problems.iter().any(is_peer_problem);
-        let ProxyPlan::Sidecar(plan) = plan else { return deps };
-        for subset in plan
-            .outbounds
-            .iter()
-            .flat_map(|plan| plan.clusters.iter().map(|cluster| &cluster.subset))
-        {
-            deps.services.insert((subset.settings.mesh.clone(), subset.service.clone()));
-            if subset.has_tags() {
-                let entry = (subset.service.clone(), subset.name.clone());
-                deps.endpoints.tagged_subsets.insert(entry);
-            }
-        }
-        deps
+        let is_ingress = proxy.kind == ProxyKind::Ingress;
+        let state = PlanState {
+            outbounds: plan.outbounds.as_slice().into(),
+            _ingress_clusters: plan.clusters.iter().filter(|_| is_ingress).cloned().collect(),
+            // The endpoints of the service that lost an SNI must not replace those of its holder.
+            needs_replan: plan.has_conflict || plan.problems.iter().any(is_peer_problem),
+        };
+        let mesh = Arc::<str>::from(proxy.key.mesh());
+        let names = plan.outbounds.iter().flat_map(|bound| bound.outbound.services());
+        let names = names.flat_map(|name| {
+            Destination::short_name(name).map(Arc::from).into_iter().chain([name.clone()])
+        });
+        Self { services: names.map(|name| (mesh.clone(), name)).collect(), state }
     }
 }
 
 impl World {
-    /// Returns the endpoints of a changed service by cluster, or `None` if the whole configuration
-    /// must be regenerated.
+    /// Returns the endpoints of a changed service, or `None` if the whole configuration must be
+    /// regenerated.
     pub fn endpoints(
         &self,
         proxy: &Proxy,
-        dependency: &EndpointDeps,
+        state: &PlanState,
         (mesh, service): &ServiceKey,
-    ) -> Option<Vec<(Arc<str>, Arc<Encoded>)>> {
-        let service = self.mesh(mesh)?.service(service).filter(|_| !dependency.needs_replan)?;
+    ) -> Option<Vec<ResourceUpdate>> {
+        let service = self.mesh(mesh)?.service(service).filter(|_| !state.needs_replan)?;
+        let update = |endpoints: &Endpoints| (ResourceType::Endpoints, envoy::endpoints(endpoints));
         if proxy.kind == ProxyKind::Ingress {
-            let encode = |route: &Arc<SniRoute>| {
-                route.problems.is_empty().then(|| envoy::sni_route_endpoints(route))
-            };
+            let encode =
+                |route: &Arc<SniRoute>| route.problems.is_empty().then(|| update(&route.endpoints));
             return service.sni_routes().iter().map(encode).collect();
         }
-        let subsets: Vec<_> = service.shared_subsets().collect();
-        // Subsets for tags that only this proxy uses are not shared.
-        let tagged_subsets =
-            dependency.tagged_subsets.iter().filter(|(dependency, _)| *dependency == service.name);
-        let all_shared = tagged_subsets
-            .map(|(_, name)| name)
-            .all(|name| subsets.iter().any(|subset| subset.name == *name));
-        let no_problems = subsets.iter().all(|subset| subset.problems.is_empty());
-        (all_shared && no_problems)
-            .then(|| subsets.iter().map(|subset| envoy::endpoints(subset)).collect())
+        let clusters = state.outbounds.iter().flat_map(|bound| &bound.outbound.clusters);
+        let subsets = clusters.filter(|(to, _)| to.service == service.name);
+        let subsets = subsets.map(|(to, _)| service.subset(&to.tags));
+        subsets
+            .map(|subset| subset.problems.is_empty().then(|| update(&subset.endpoints)))
+            .collect()
     }
 
-    /// Returns whether `services` are identical in `other`.
-    pub fn services_unchanged(&self, services: &BTreeSet<ServiceKey>, other: &Self) -> bool {
-        let lookup = |world: &Self, (mesh, service): &ServiceKey| {
-            world.mesh(mesh).and_then(|mesh| mesh.service(service).cloned())
+    /// Plans the outbounds that involve `services` again, after their policies changed. Returns their
+    /// routes and filters, or `None` if anything else changed and the whole configuration must be
+    /// regenerated.
+    pub fn routes(
+        &self,
+        proxy: &Proxy,
+        state: &mut PlanState,
+        services: &BTreeSet<ServiceKey>,
+    ) -> Option<Vec<ResourceUpdate>> {
+        let is_changed = |name: &Arc<str>| {
+            let short_name = Destination::short_name(name);
+            services.iter().any(|(_, changed)| changed == name || Some(&**changed) == short_name)
         };
-        services.iter().all(|service| match (lookup(self, service), lookup(other, service)) {
-            (Some(a), Some(b)) => Arc::ptr_eq(&a, &b),
-            (None, None) => true,
-            _ => false,
+        let outbounds = state.outbounds.iter_mut();
+        let stale: Vec<_> =
+            outbounds.filter(|bound| bound.outbound.services().any(is_changed)).collect();
+        let plan = plan::replan(self, proxy, stale.iter().map(|bound| &**bound))?;
+        for (old, new) in stale.into_iter().zip(&plan.outbounds) {
+            let (before, after) = (&old.outbound, &new.outbound);
+            let is_same = before.clusters == after.clusters
+                && before.notes == after.notes
+                && before.plan.logs == after.plan.logs
+                && before.services().eq(after.services())
+                && (old.listener == new.listener
+                    || envoy::is_same_listener(&old.listener, &new.listener));
+            if !is_same {
+                return None;
+            }
+            *old = new.clone();
+        }
+        Some(envoy::routes_and_filters(&plan).collect())
+    }
+
+    /// Returns whether `services`, and the policies of their meshes, are identical in `other`.
+    pub fn services_unchanged(&self, services: &BTreeSet<ServiceKey>, other: &Self) -> bool {
+        services.iter().all(|(mesh, service)| match (self.mesh(mesh), other.mesh(mesh)) {
+            (Some(a), Some(b)) => {
+                a.service(service).map(Arc::as_ptr) == b.service(service).map(Arc::as_ptr)
+                    && a.policies.is_same(&b.policies)
+            }
+            (a, b) => a.is_none() && b.is_none(),
         })
     }
 }

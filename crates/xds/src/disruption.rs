@@ -1,14 +1,16 @@
-//! Predicts which connections a change closes, by comparing the listeners that proxies would be sent.
+//! Predicts which connections a change closes and which policies it leaves without effect, by
+//! comparing the plans of the affected proxies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use higuma_model::{ClusterId, Key, Kind, Loopback, Owner, Snapshot};
+use higuma_model::spec::Tags;
+use higuma_model::{ClusterId, Key, Kind, Loopback, Owner, Resource, Snapshot, labels};
 
 use crate::envoy::chains::{self, CloseReason};
-use crate::plan::{self, ProxyPlan};
-use crate::{Affected, Identity, Proxy, ProxyKind, World, envoy};
+use crate::plan;
+use crate::{Affected, Problem, Proxy, World, envoy};
 
 /// Listeners compared per change, which takes about a second.
 const MAX_LISTENERS: usize = 50_000;
@@ -17,17 +19,27 @@ const MAX_SERVICES: usize = 50;
 /// Placeholder address (RFC 5737) for DNS names, which only the zone can resolve.
 const UNRESOLVED: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
-/// Services by mesh and cause.
-type Disrupted = BTreeMap<(Arc<str>, CloseReason), BTreeSet<String>>;
+/// Maximum number of warnings about policies without effect.
+const MAX_PROBLEMS: usize = 10;
+
+/// The differences between the plans before and after a change.
+#[derive(Default)]
+struct Findings {
+    /// The services with closed connections, by mesh and cause.
+    disrupted: BTreeMap<(Arc<str>, CloseReason), BTreeSet<String>>,
+    /// The policies that are newly skipped or overridden somewhere.
+    problems: BTreeSet<Problem>,
+}
 
 /// Returns warnings about connections that may still be permitted but are closed when the global or
-/// zone state changes from `before` to `after`, one line per mesh and cause.
+/// zone state changes from `before` to `after`, one line per mesh and cause. Also warns about policies
+/// that are then skipped or overridden.
 pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
     let zones = after.of_kind(Kind::Dataplane).filter_map(|proxy| match &proxy.owner {
         Owner::Zone(zone) => Some(zone),
         Owner::Global => None,
     });
-    let (mut disrupted, mut compared, mut skipped) = (Disrupted::new(), 0, 0);
+    let (mut findings, mut compared, mut skipped) = (Findings::default(), 0, 0);
     for zone in zones.collect::<BTreeSet<_>>() {
         let (before, after) = (visible(before, zone), visible(after, zone));
         let delta = after.since(&before);
@@ -39,11 +51,17 @@ pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
         let mut new = old.clone();
         let affected = new.update(&after, &delta);
         resolve(&mut new, &after);
+        let changes_outbounds =
+            delta.keys().any(|key| key.kind().info().policy.is_some() || key.kind() == Kind::Mesh);
+        let mut callers = BTreeSet::new();
         for proxy in
             after.of_kind(Kind::Dataplane).filter(|proxy| is_affected(&affected, &proxy.key))
         {
             if compared < MAX_LISTENERS {
-                compared += compare(&old, &new, &proxy.key, &mut disrupted);
+                // Proxies without outbounds call by host name. Of equal ones, one stands for all.
+                let by_name =
+                    changes_outbounds && by_name(&new, proxy).is_some_and(|id| callers.insert(id));
+                compared += compare([&old, &new], &proxy.key, by_name, &mut findings);
             } else {
                 skipped += 1;
             }
@@ -55,8 +73,26 @@ pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
              connections at the other {skipped} is unknown"
         )
     });
-    let lines = disrupted.iter().map(|((mesh, cause), services)| warning(mesh, *cause, services));
-    lines.chain(incomplete).collect()
+    let lines =
+        findings.disrupted.iter().map(|((mesh, cause), services)| warning(mesh, *cause, services));
+    let problems = findings
+        .problems
+        .iter()
+        .take(MAX_PROBLEMS)
+        .map(|Problem { key, message }| format!("{} {}: {message}", key.kind(), key.name()));
+    lines.chain(problems).chain(incomplete).collect()
+}
+
+/// Returns what policies can select a proxy by, besides its name, if it declares no outbounds.
+fn by_name<'a>(
+    world: &World,
+    proxy: &'a Resource,
+) -> Option<(Vec<(&'a String, &'a String)>, Vec<Tags>)> {
+    let networking = &world.mesh(proxy.key.mesh())?.dataplanes.get(&proxy.key)?.networking;
+    let labels = proxy.labels.iter().filter(|(key, _)| *key != labels::DISPLAY_NAME);
+    let tags = networking.inbound.iter().map(|inbound| inbound.tags.clone());
+    let tags = tags.chain(networking.gateway.iter().map(|gateway| gateway.tags.clone()));
+    networking.outbound.is_empty().then(|| (labels.collect(), tags.collect()))
 }
 
 /// Returns the resources visible to a zone, with all mTLS transitions completed.
@@ -86,29 +122,42 @@ fn resolve(world: &mut World, state: &Snapshot) {
 fn is_affected(affected: &Affected, proxy: &Key) -> bool {
     affected.proxies.contains(proxy)
         || affected.meshes.contains(proxy.mesh())
-        || affected.services.iter().any(|(mesh, _)| **mesh == *proxy.mesh())
+        || affected
+            .services
+            .iter()
+            .chain(&affected.outbounds)
+            .any(|(mesh, _)| **mesh == *proxy.mesh())
 }
 
-/// Records the services whose connections one proxy closes. Returns the number of its listeners.
-fn compare(old: &World, new: &World, key: &Key, disrupted: &mut Disrupted) -> usize {
-    let (key, kind, zone) = (key.clone(), ProxyKind::Sidecar, old.zone().into());
-    let proxy = Proxy { key, kind, zone, bind_outbounds: false, metrics: None };
-    let [(plan, before), (_, after)] = [old, new].map(|world| {
-        let (plan, _) = plan::plan(world, &proxy);
-        let listeners = envoy::config(&plan, &Identity::default(), world.cache()).listeners;
-        (plan, listeners)
-    });
-    let ProxyPlan::Sidecar(plan) = plan else { return 0 };
-    for (name, service) in envoy::services_by_listener(&plan) {
-        let cause = match (before.get(&*name), after.get(&*name)) {
-            (Some(before), Some(after)) => chains::close_reason(before, after),
-            _ => Some(CloseReason::ListenerReplaced),
+/// Compares the plans of one proxy. Returns the number of its listeners.
+fn compare(worlds: [&World; 2], key: &Key, by_name: bool, findings: &mut Findings) -> usize {
+    let proxy = Proxy::new(key.clone(), worlds[0].zone().into());
+    let plan = if by_name { plan::plan_all_services } else { plan::plan };
+    let [before, after] = worlds.map(|world| plan(world, &proxy));
+    let listeners: BTreeMap<_, _> = after.listeners.iter().map(|new| (new.address, new)).collect();
+    for old in &before.listeners {
+        let cause = match listeners.get(&old.address) {
+            Some(new) if ***new == **old => None,
+            Some(new) => chains::close_reason(&envoy::listener(old).1, &envoy::listener(new).1),
+            // A service that lost its instances keeps its host name for a while.
+            None if by_name && old.direction == plan::Direction::Outbound => None,
+            None => Some(CloseReason::ListenerReplaced),
         };
-        if let Some(cause) = cause {
-            disrupted.entry((plan.mesh.clone(), cause)).or_default().insert(service.to_owned());
+        if let Some((cause, service)) = cause.zip(old.service.as_ref()) {
+            let services = findings.disrupted.entry((key.mesh().into(), cause)).or_default();
+            services.insert(service.to_string());
         }
     }
-    before.len()
+    let known: BTreeSet<_> = before.problems.iter().chain(&before.overridden).collect();
+    // The warnings about permissions explain an ignored TrafficPermission.
+    let is_new = |problem: &&Problem| {
+        let kind = problem.key.kind();
+        kind.info().policy.is_some() && kind != Kind::TrafficPermission && !known.contains(problem)
+    };
+    findings
+        .problems
+        .extend(after.problems.iter().chain(&after.overridden).filter(is_new).cloned());
+    before.listeners.len()
 }
 
 fn warning(mesh: &str, cause: CloseReason, services: &BTreeSet<String>) -> String {
@@ -121,7 +170,9 @@ fn warning(mesh: &str, cause: CloseReason, services: &BTreeSet<String>) -> Strin
             "it permits fewer callers, and Envoy can only disconnect all callers together"
         }
         CloseReason::MtlsToggled => "it turns mTLS on or off",
-        CloseReason::ListenerReplaced => "it replaces a listener, as a new protocol or port does",
+        CloseReason::ListenerReplaced => {
+            "it replaces a listener, as a new protocol, port or HTTP access log does"
+        }
     };
     format!(
         "this change closes open connections to {} in mesh {mesh}: {cause}. TCP connections, \

@@ -9,6 +9,7 @@
 //! every zone replica. The `remote` crate owns streams and certificates, and decides when to
 //! generate.
 
+mod cache;
 mod config;
 mod dependencies;
 mod disruption;
@@ -19,10 +20,11 @@ mod proxy;
 mod session;
 mod world;
 
-pub use config::{Config, Encoded, ResourceType, Resources};
-pub use dependencies::{Dependencies, EndpointDeps};
+pub use config::{Config, Encoded, ResourceType, ResourceUpdate, Resources};
+pub use dependencies::{Dependencies, PlanState};
 pub use disruption::disruptions;
-pub use envoy::{BootstrapRequest, bootstrap};
+pub use envoy::{BootstrapRequest, bootstrap, unwritable_log};
+pub use plan::{InboundInspection, Inspection, OutboundInspection};
 pub use proxy::{Identity, Problem, Proxy, ProxyKind};
 pub use session::{MAX_NAMES, MAX_RESPONSE_BYTES, Nack, RequestError, Session};
 pub use world::{
@@ -30,10 +32,8 @@ pub use world::{
     available_services, undrained,
 };
 
-use plan::ProxyPlan;
-
 /// The generated configuration of a proxy.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct ProxyConfig {
     pub config: Config,
     /// The parts that were skipped, with the reasons.
@@ -43,13 +43,12 @@ pub struct ProxyConfig {
 
 /// Generates a proxy's configuration. Never fails: invalid policies are skipped and reported.
 pub fn configure(world: &World, proxy: &Proxy, identity: &Identity) -> ProxyConfig {
-    let (plan, mut problems) = plan::plan(world, proxy);
-    let needs_identity = matches!(&plan, ProxyPlan::Sidecar(plan) if plan.needs_identity());
-    if needs_identity && identity.is_empty() {
+    let mut plan = plan::plan(world, proxy);
+    if plan.identity.is_some() && identity.is_empty() {
         let message = "mTLS is enabled but the proxy has no certificate yet: traffic is blocked \
             until one is issued";
-        problems.push(Problem::new(&proxy.key, message));
+        plan.problems.push(Problem::new(&proxy.key, message));
     }
-    let dependencies = Dependencies::new(proxy, &plan, &problems);
-    ProxyConfig { config: envoy::config(&plan, identity, world.cache()), problems, dependencies }
+    let (config, dependencies) = (envoy::config(&plan, identity), Dependencies::new(proxy, &plan));
+    ProxyConfig { config, problems: plan.problems, dependencies }
 }

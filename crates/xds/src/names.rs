@@ -4,7 +4,14 @@
 use std::net::{IpAddr, SocketAddr};
 
 use higuma_model::spec::{Protocol, Tags};
+use higuma_policy::Destination;
 use sha2::{Digest, Sha256};
+
+pub(crate) const TCP_PROXY_FILTER: &str = "envoy.filters.network.tcp_proxy";
+pub(crate) const RBAC_FILTER: &str = "envoy.filters.network.rbac";
+
+/// The name of a cluster that never exists.
+pub(crate) const NO_BACKEND: &str = "no-backend|";
 
 /// The longest SNI that TLS clients send and Envoy accepts.
 pub(crate) const MAX_SNI_BYTES: usize = 255;
@@ -34,6 +41,31 @@ pub(crate) fn cluster(service: &str, tags: &Tags) -> String {
 pub(crate) fn application(host: IpAddr, port: u16, protocol: Protocol) -> String {
     let protocol = format!("{protocol:?}").to_lowercase();
     format!("application{SEPARATOR}{}{SEPARATOR}{protocol}", SocketAddr::new(host, port))
+}
+
+/// Returns the cluster name of a backend. Traffic to one without a destination fails, because its
+/// cluster never exists.
+pub(crate) fn backend(destination: Option<&Destination>) -> String {
+    match destination {
+        Some(Destination { service, tags }) => cluster(service, tags),
+        None => NO_BACKEND.to_owned(),
+    }
+}
+
+/// Returns the cluster name of an OpenTelemetry collector.
+pub(crate) fn collector(host: &str, port: u16) -> String {
+    format!("opentelemetry{SEPARATOR}{host}:{port}")
+}
+
+/// Returns a listener's name, which also appears in its stats.
+pub(crate) fn listener(is_inbound: bool, (host, port): (IpAddr, u16)) -> String {
+    format!("{}:{host}:{port}", if is_inbound { "inbound" } else { "outbound" })
+}
+
+/// Returns the label, in endpoint metadata, of the instances that have all of `tags`.
+pub(crate) fn host_label(tags: &Tags) -> String {
+    let pairs: Vec<String> = tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    pairs.join(",")
 }
 
 /// Returns the name of the bootstrap cluster for the zone control plane.

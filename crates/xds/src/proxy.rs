@@ -1,10 +1,11 @@
 //! Proxy descriptors, identities and configuration problems.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use higuma_model::Key;
+use higuma_model::{Key, Kind};
 
 /// A proxy: the key of its Dataplane or ZoneIngress, and the zone that serves it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,6 +17,26 @@ pub struct Proxy {
     pub bind_outbounds: bool,
     /// The address on which the agent serves Envoy and application metrics, if it does.
     pub metrics: Option<SocketAddr>,
+    /// Whether the agent forwards access logs to TCP collectors.
+    pub forwards_logs: bool,
+    /// The access log files that Envoy failed to open.
+    pub unwritable_logs: BTreeSet<String>,
+}
+
+impl Proxy {
+    /// Describes the proxy of a Dataplane or ZoneIngress that uses no optional feature of its host.
+    pub fn new(key: Key, zone: Arc<str>) -> Self {
+        let is_ingress = key.kind() == Kind::ZoneIngress;
+        Self {
+            key,
+            kind: if is_ingress { ProxyKind::Ingress } else { ProxyKind::Sidecar },
+            zone,
+            bind_outbounds: false,
+            metrics: None,
+            forwards_logs: true,
+            unwritable_logs: BTreeSet::new(),
+        }
+    }
 }
 
 /// The role of a proxy.

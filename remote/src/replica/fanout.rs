@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use higuma_model::{Key, Kind};
-use higuma_xds::{Affected, ServiceKey, Versions};
+use higuma_xds::{Affected, PlanState, Proxy, ResourceUpdate, ServiceKey, Versions, World};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -16,6 +16,8 @@ pub(crate) struct Work {
     pub(crate) plan: bool,
     /// Services whose endpoints changed.
     pub(crate) endpoints: BTreeSet<ServiceKey>,
+    /// Services whose outbound policies changed.
+    pub(crate) outbounds: BTreeSet<ServiceKey>,
     /// The versions that the stream reaches once this work is done.
     pub(crate) until: Versions,
     /// Arrival time of the oldest pending change.
@@ -24,7 +26,27 @@ pub(crate) struct Work {
 
 impl Work {
     fn is_empty(&self) -> bool {
-        !self.plan && self.endpoints.is_empty()
+        !self.plan && self.endpoints.is_empty() && self.outbounds.is_empty()
+    }
+
+    /// Returns the resources that change, or `None` if the whole configuration must be regenerated.
+    pub(crate) fn updates(
+        &self,
+        world: &World,
+        proxy: &Proxy,
+        state: &mut PlanState,
+    ) -> Option<Vec<ResourceUpdate>> {
+        if self.plan {
+            return None;
+        }
+        let mut updates = match self.outbounds.is_empty() {
+            true => Vec::new(),
+            false => world.routes(proxy, state, &self.outbounds)?,
+        };
+        for service in &self.endpoints {
+            updates.extend(world.endpoints(proxy, state, service)?);
+        }
+        Some(updates)
     }
 }
 
@@ -60,9 +82,10 @@ impl Mailbox {
         self.notify.notify_one();
     }
 
-    fn endpoints(&self, services: &[&ServiceKey], until: Versions) {
+    fn update(&self, [endpoints, outbounds]: &[Vec<&ServiceKey>; 2], until: Versions) {
         let mut work = self.work();
-        work.endpoints.extend(services.iter().copied().cloned());
+        work.endpoints.extend(endpoints.iter().copied().cloned());
+        work.outbounds.extend(outbounds.iter().copied().cloned());
         work.until = until;
         work.since.get_or_insert_with(Instant::now);
         drop(work);
@@ -153,22 +176,25 @@ impl Fanout {
     ) {
         let subscribers = self.subscribers();
         let plan = subscribers.to_plan(affected);
-        let mut endpoints = HashMap::<&Key, Vec<&ServiceKey>>::new();
-        for service in &affected.endpoints {
-            let clients = subscribers.clients.get(service).into_iter().flatten();
-            let names = subscribers.names.get(&service.0).into_iter().flatten();
-            for key in clients.chain(names).chain(&subscribers.ingresses) {
-                if !plan.contains(key) {
-                    endpoints.entry(key).or_default().push(service);
+        // The services whose endpoints changed, and those whose outbound policies did.
+        let mut updates = HashMap::<&Key, [Vec<&ServiceKey>; 2]>::new();
+        for (index, services) in [&affected.endpoints, &affected.outbounds].into_iter().enumerate()
+        {
+            for service in services {
+                let clients = subscribers.clients.get(service).into_iter().flatten();
+                let names = subscribers.names.get(&service.0).into_iter().flatten();
+                let ingresses = subscribers.ingresses.iter().filter(|_| index == 0);
+                for key in clients.chain(names).chain(ingresses).filter(|key| !plan.contains(key)) {
+                    updates.entry(key).or_default()[index].push(service);
                 }
             }
         }
-        announce(&plan.iter().chain(endpoints.keys()).copied().collect());
+        announce(&plan.iter().chain(updates.keys()).copied().collect());
         let mailbox = |key: &Key| subscribers.by_key.get(key).map(|subscriber| &subscriber.mailbox);
         plan.iter().filter_map(|key| mailbox(key)).for_each(|mailbox| mailbox.plan());
-        for (key, services) in endpoints {
+        for (key, services) in updates {
             if let Some(mailbox) = mailbox(key) {
-                mailbox.endpoints(&services, versions);
+                mailbox.update(&services, versions);
             }
         }
     }

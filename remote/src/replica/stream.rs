@@ -13,8 +13,8 @@ use std::time::Duration;
 use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
-use higuma_model::{Kind, Rejection};
-use higuma_xds::{Dependencies, EndpointDeps, Proxy, ProxyKind, Session, configure};
+use higuma_model::Rejection;
+use higuma_xds::{Dependencies, PlanState, Proxy, Session, configure, unwritable_log};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
@@ -30,6 +30,10 @@ use crate::zone::{PARTITIONED, Zone, now, random};
 
 /// Maximum faults kept per proxy. The first few are enough to diagnose it.
 const MAX_FAULTS: usize = 8;
+
+/// Limits for the log files that a proxy reports as unwritable. No policy can have a longer path.
+const MAX_UNWRITABLE_LOGS: usize = 64;
+const MAX_LOG_PATH_BYTES: usize = 1024;
 
 /// Timeout for the request that identifies the proxy. Envoy sends it when it opens the stream.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,7 +60,7 @@ pub(crate) struct ProxyStream {
     inbound: Requests,
     mailbox: Arc<Mailbox>,
     session: Session,
-    endpoints: EndpointDeps,
+    plan: PlanState,
     /// Time of the oldest unacknowledged change.
     unacked_since: Option<Instant>,
     credential: Option<Credential>,
@@ -120,18 +124,14 @@ impl ProxyStream {
         let connection = zone.connected.register(proxy, &addresses).map_err(register_status)?;
         tracing::info!(proxy = %key, "proxy connected");
         inbound.connected(&key);
-        let kind = match key.kind() {
-            Kind::ZoneIngress => ProxyKind::Ingress,
-            _ => ProxyKind::Sidecar,
-        };
         let mut stream = Self {
             mailbox: zone.fanout.join(&key, connection.stream()),
-            proxy: Proxy { key, kind, zone: zone.name.clone(), bind_outbounds, metrics },
+            proxy: Proxy { bind_outbounds, metrics, ..Proxy::new(key, zone.name.clone()) },
             zone,
             connection,
             inbound,
             session: Session::new(),
-            endpoints: EndpointDeps::default(),
+            plan: PlanState::default(),
             unacked_since: None,
             credential: None,
             credential_timer: credential_timer(),
@@ -208,8 +208,9 @@ impl ProxyStream {
     }
 
     fn handle_request(&mut self, request: &DeltaDiscoveryRequest) -> Result<(), Status> {
-        if request.error_detail.is_some() {
+        if let Some(error) = &request.error_detail {
             self.zone.metrics.rejected(&request.type_url);
+            self.skip_unwritable_log(&error.message);
         }
         let sent = self.session.on_request(request);
         self.out.extend(sent.map_err(|error| Status::invalid_argument(error.to_string()))?);
@@ -218,20 +219,29 @@ impl ProxyStream {
         Ok(())
     }
 
+    /// Replans without an access log that Envoy cannot open, for which it rejects the whole listener.
+    fn skip_unwritable_log(&mut self, error: &str) {
+        let paths = &mut self.proxy.unwritable_logs;
+        let path = unwritable_log(error).filter(|path| path.len() <= MAX_LOG_PATH_BYTES);
+        if path
+            .is_some_and(|path| paths.len() < MAX_UNWRITABLE_LOGS && paths.insert(path.to_owned()))
+        {
+            self.mailbox.plan();
+        }
+    }
+
     /// Processes pending changes.
     fn handle_work(&mut self, work: &Work) {
         self.unacked_since = self.unacked_since.or(work.since);
         let is_active =
             self.registration == Registration::Registered && self.connection.is_current();
-        if work.plan || !is_active {
+        if !is_active {
             return self.generate();
         }
         let view = self.zone.views.borrow().clone();
-        let new = |service| view.world.endpoints(&self.proxy, &self.endpoints, service);
-        match work.endpoints.iter().map(new).collect::<Option<Vec<_>>>() {
-            Some(unacked_since) => {
-                let unacked_since = unacked_since.into_iter().flatten();
-                self.out.extend(self.session.on_endpoints(unacked_since, work.until));
+        match work.updates(&view.world, &self.proxy, &mut self.plan) {
+            Some(updates) => {
+                self.out.extend(self.session.on_update(updates, work.until));
                 self.record_acks();
             }
             None => self.generate(),
@@ -272,7 +282,7 @@ impl ProxyStream {
     /// Subscribes to the configuration's dependencies, and replans if any changed before the
     /// subscription.
     fn update_interest(&mut self, view: &Arc<View>, depends: Dependencies) {
-        self.endpoints = depends.endpoints;
+        self.plan = depends.state;
         let key = &self.proxy.key;
         let interest = interest(key, self.proxy.bind_outbounds, depends.services.clone());
         let is_per_service = matches!(interest, Interest::Services(_));

@@ -9,7 +9,7 @@ use higuma_kds::wire::Direction;
 use higuma_kds::{Action, Receiver, Sender};
 use higuma_model::testing::{dataplane, mesh, snapshot, traffic_permission, zone_ingress};
 use higuma_model::{Loopback, Owner, Snapshot};
-use higuma_xds::{Config, Identity, Proxy, ProxyKind, Session, World, configure};
+use higuma_xds::{Config, Identity, Proxy, Session, World, configure};
 use prost::Message;
 
 /// Longer inputs add no coverage.
@@ -36,8 +36,8 @@ pub fn ads(data: &[u8]) {
     static CONFIG: LazyLock<(World, Config)> = LazyLock::new(|| {
         let world = World::new("east", Loopback::Allowed, &STATE);
         let key = dataplane("web-1").document().key();
-        let (kind, zone) = (ProxyKind::Sidecar, "east".into());
-        let proxy = Proxy { key, kind, zone, bind_outbounds: false, metrics: None };
+        let zone = "east".into();
+        let proxy = Proxy::new(key, zone);
         let config = configure(&world, &proxy, &Identity::default()).config;
         (world, config)
     });

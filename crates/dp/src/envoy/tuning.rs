@@ -20,7 +20,11 @@ pub(super) fn kernel_caps_rto() -> bool {
 /// Returns the settings as a partial bootstrap, which Envoy merges into the main one.
 pub(super) fn overlay(caps_rto: bool) -> Value {
     // By default Envoy closes a connection, with all its streams, once half of 500 requests were cancelled early.
-    let runtime = json!({"overload.premature_reset_total_stream_count": i32::MAX});
+    let runtime = json!({
+        "overload.premature_reset_total_stream_count": i32::MAX,
+        // The default of 100 rejects ordinary expressions in routes. Admission limits their size.
+        "re2.max_program_size.error_level": 100_000,
+    });
     let layers =
         json!([{"name": "higuma", "staticLayer": runtime}, {"name": "admin", "adminLayer": {}}]);
     let mut overlay = json!({"layeredRuntime": {"layers": layers}});

@@ -7,7 +7,7 @@ use envoy_types::pb::envoy::service::discovery::v3 as discovery;
 use envoy_types::pb::google::protobuf::value::Kind as Field;
 use envoy_types::pb::google::protobuf::{self, Any, Struct};
 use higuma_model::resource::labels;
-use higuma_model::spec::{Dataplane, Mesh, TrafficPermission, TrafficRoute, ZONE_TAG, ZoneIngress};
+use higuma_model::spec::{Dataplane, Mesh, ZONE_TAG, ZoneIngress};
 use higuma_model::{Author, Kind, Labels, Owner, Resource, Spec, SpecDecodeError, Timestamp};
 use prost::Message;
 use serde_json::Value;
@@ -140,8 +140,6 @@ fn check_typed(resource: &Resource) -> Result<(), SpecDecodeError> {
         Kind::Mesh => resource.decode::<Mesh>().map(drop),
         Kind::ZoneIngress => resource.decode::<ZoneIngress>().map(drop),
         Kind::Dataplane => resource.decode::<Dataplane>().map(drop),
-        Kind::TrafficPermission => resource.decode::<TrafficPermission>().map(drop),
-        Kind::TrafficRoute => resource.decode::<TrafficRoute>().map(drop),
         // Other kinds need no validation beyond that in `spec`.
         _ => Ok(()),
     }

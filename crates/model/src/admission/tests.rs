@@ -46,7 +46,7 @@ fn web() -> Builder<crate::spec::Dataplane> {
     testing::dataplane("web-1").tag("kuma.io/service", "web").inbound(8080)
 }
 
-fn allow_all() -> Builder<crate::spec::TrafficPermission> {
+fn allow_all() -> Builder<testing::TrafficPermission> {
     testing::traffic_permission("allow")
         .source(&[("kuma.io/service", "*")])
         .destination(&[("kuma.io/service", "*")])

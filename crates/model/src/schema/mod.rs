@@ -4,7 +4,6 @@
 //! wrong types and unsupported fields, collects unknown fields, and emits proto3 JSON with fields
 //! ordered by number, maps ordered by key and defaults omitted. Semantic checks are in `validate`.
 
-mod policies;
 mod proxies;
 mod scalar;
 mod system;
@@ -14,6 +13,7 @@ mod walk;
 
 use std::borrow::Cow;
 
+use higuma_policy::{ParsedSpec, SpecSource};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -129,6 +129,14 @@ pub(crate) fn canonicalize_partial(
     spec: &Map<String, Value>,
     source: Source,
 ) -> (CanonicalSpec, Violations) {
+    if let Some(policy) = kind.info().policy {
+        let source = if source == Source::Operator { SpecSource::User } else { SpecSource::Stored };
+        let ParsedSpec { canonical, violations: found, unknown } =
+            policy.parse(&Value::Object(spec.clone()), source);
+        let mut violations = Violations::default();
+        found.into_iter().for_each(|violation| violations.add(violation.field, violation.reason));
+        return (CanonicalSpec { spec: canonical, unknown, ignored: Vec::new() }, violations);
+    }
     let mut walker = walk::Walker::new(source);
     let object = walker.message(schema_for(kind), spec, "");
     let spec = Value::Object(object);
@@ -206,12 +214,10 @@ fn schema_for(kind: Kind) -> &'static [Field] {
         Kind::Dataplane => proxies::DATAPLANE,
         Kind::DataplaneInsight => proxies::DATAPLANE_INSIGHT,
         Kind::ZoneIngress => proxies::ZONE_INGRESS,
-        Kind::TrafficPermission => policies::TRAFFIC_PERMISSION,
-        Kind::TrafficRoute => policies::TRAFFIC_ROUTE,
         Kind::Vip => system::VIP,
         Kind::MtlsProgress => system::MTLS_PROGRESS,
         Kind::Presence => system::PRESENCE,
-        // Each targetRef policy has its own parser.
+        // Each policy has its own schema.
         _ => &[],
     }
 }

@@ -23,8 +23,6 @@ fn alternative(name: &str) -> &'static str {
         "Everywhere" | "ReachableBackends" | "Exclusive" => {
             ": services are identified by kuma.io/service, as in mode \"Disabled\""
         }
-        "http" => ": use split to route by weight, or destination to route by tags",
-        "least_request" | "ring_hash" | "random" | "maglev" => ": use roundRobin",
         _ => "",
     }
 }

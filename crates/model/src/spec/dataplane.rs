@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{MetricsBackend, Tags};
+use super::{MetricsBackend, Protocol, Tags};
 use super::{PROTOCOL_TAG, SERVICE_TAG};
 use crate::{Kind, KindSpec};
 
@@ -155,32 +155,6 @@ impl Inbound {
 
     pub fn protocol(&self) -> Protocol {
         self.tags.get(PROTOCOL_TAG).map_or(Protocol::Tcp, |tag| Protocol::from_tag(tag))
-    }
-}
-
-/// The protocol of a service, ordered from least to most specific.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Protocol {
-    Tcp,
-    Http,
-    Http2,
-    Grpc,
-}
-
-impl Protocol {
-    /// Parses a protocol tag. Unsupported protocols are treated as TCP.
-    pub fn from_tag(value: &str) -> Self {
-        match value {
-            "http" => Self::Http,
-            "http2" => Self::Http2,
-            "grpc" => Self::Grpc,
-            _ => Self::Tcp,
-        }
-    }
-
-    /// Returns whether the protocol is based on HTTP.
-    pub fn is_http(self) -> bool {
-        self != Self::Tcp
     }
 }
 

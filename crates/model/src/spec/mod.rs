@@ -13,12 +13,11 @@ mod presence;
 mod vip;
 mod zone;
 
-pub use higuma_policy::legacy::{RouteConf, Selector, SplitEntry, TrafficPermission, TrafficRoute};
-pub use higuma_policy::{SERVICE_TAG, Tags};
+pub use higuma_policy::{Protocol, SERVICE_TAG, TagSelector as Selector, Tags};
 
 pub use dataplane::{
     Admin, Dataplane, Gateway, GatewayType, Health, Inbound, Networking, Outbound, ProbeEndpoint,
-    ProbeSettings, Probes, Protocol, ServiceProbe,
+    ProbeSettings, Probes, ServiceProbe,
 };
 pub use ingress::{AvailableService, IngressNetworking, ZoneIngress};
 pub use insight::{
@@ -34,6 +33,7 @@ pub use metrics::{
     ApplicationMetrics, EnvoyMetrics, METRICS_SERVICE, Metrics, MetricsBackend, Prometheus,
 };
 pub use mtls_progress::MtlsProgress;
+pub use policy::Selectors;
 pub use presence::Presence;
 pub use vip::Vip;
 pub use zone::{Zone, ZoneStatus};

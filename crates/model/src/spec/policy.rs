@@ -1,13 +1,13 @@
-//! TrafficPermission and TrafficRoute: `kuma.mesh.v1alpha1`.
+//! The selectors that all legacy policies have. The `policy` crate parses the rest.
 
-use higuma_policy::legacy::{TrafficPermission, TrafficRoute};
+use serde::{Deserialize, Serialize};
 
-use crate::{Kind, KindSpec};
+use super::Selector;
 
-impl KindSpec for TrafficPermission {
-    const KIND: Kind = Kind::TrafficPermission;
-}
-
-impl KindSpec for TrafficRoute {
-    const KIND: Kind = Kind::TrafficRoute;
+/// The `sources` and `destinations` of a legacy policy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Selectors {
+    pub sources: Vec<Selector>,
+    pub destinations: Vec<Selector>,
 }

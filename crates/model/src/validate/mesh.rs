@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::tags::{self, TagContext};
 use super::{Report, meta, metrics};
 use crate::spec::{
-    CaBackend, CaType, MAX_CERT_LIFETIME, MIN_CERT_LIFETIME, Mesh, ProxyConstraints,
+    CaBackend, CaType, MAX_CERT_LIFETIME, MIN_CERT_LIFETIME, Mesh, Protocol, ProxyConstraints,
 };
 use crate::violation::path;
 
@@ -29,8 +29,11 @@ pub(super) fn unknown_in_mtls(field: &str) -> Option<&'static str> {
 }
 
 pub(super) fn check(mesh: &Mesh, spec: &Value, report: &mut Report) {
-    check_unused_backends(spec, "logging", &["file", "tcp"], report);
-    check_unused_backends(spec, "tracing", &["zipkin", "datadog"], report);
+    check_backends(spec, "logging", &["file", "tcp"], report);
+    check_logging(mesh, report);
+    if check_backends(spec, "tracing", &["zipkin", "datadog"], report) {
+        report.warn("tracing", "is stored but has no effect: no supported policy uses it yet");
+    }
     if !spec["networking"]["outbound"]["passthrough"].is_null() {
         let text = "has no effect: transparent proxying is not supported yet";
         report.warn("networking.outbound.passthrough", text);
@@ -80,8 +83,23 @@ fn check_constraints(constraints: &ProxyConstraints, report: &mut Report) {
     }
 }
 
-/// Validates logging or tracing backends, which no supported policy uses yet.
-fn check_unused_backends(spec: &Value, section: &str, types: &[&str], report: &mut Report) {
+/// Validates the settings of the backends that a TrafficLog can use.
+fn check_logging(mesh: &Mesh, report: &mut Report) {
+    let backends = mesh.logging.iter().flat_map(|logging| &logging.backends).enumerate();
+    for (index, backend) in
+        backends.filter(|(_, backend)| matches!(&*backend.r#type, "file" | "tcp"))
+    {
+        for violation in backend.to_sink(Protocol::Http).err().unwrap_or_default() {
+            report.reject(
+                path::join(&path::index("logging.backends", index), &violation.field),
+                violation.reason,
+            );
+        }
+    }
+}
+
+/// Validates the names and types of logging or tracing backends. Returns whether there are any.
+fn check_backends(spec: &Value, section: &str, types: &[&str], report: &mut Report) -> bool {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let backends = spec[section]["backends"].as_array().map_or(&[][..], Vec::as_slice);
     let mut names = BTreeSet::new();
@@ -104,9 +122,7 @@ fn check_unused_backends(spec: &Value, section: &str, types: &[&str], report: &m
         let reason = "has to be set to one of the backends in the mesh";
         report.reject(path::field(section, "defaultBackend"), reason);
     }
-    if !names.is_empty() {
-        report.warn(section, "is stored but has no effect: no supported policy uses it yet");
-    }
+    !names.is_empty()
 }
 
 /// The allowed RSA key sizes. Larger keys take minutes to generate.
@@ -229,7 +245,7 @@ mod tests {
         }));
         let warnings = result.unwrap().warnings;
         let fields: Vec<_> = warnings.iter().map(|text| text.split(':').next().unwrap()).collect();
-        assert_eq!(fields, ["logging", "tracing", "networking.outbound.passthrough"]);
+        assert_eq!(fields, ["tracing", "networking.outbound.passthrough"]);
     }
 
     #[test]

@@ -9,7 +9,6 @@ mod ingress;
 mod mesh;
 mod meta;
 mod metrics;
-mod policy;
 mod tags;
 #[cfg(test)]
 mod tests;
@@ -17,13 +16,13 @@ mod zone;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use higuma_policy::PolicyKind;
+use higuma_policy::{PolicyKind, SpecSource};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::document::Document;
 use crate::schema::{self, Source};
-use crate::spec::{Dataplane, Mesh, TrafficPermission, TrafficRoute, Zone, ZoneIngress};
+use crate::spec::{Dataplane, Mesh, Zone, ZoneIngress};
 use crate::violation::{Violation, Violations, path};
 use crate::{Kind, SecretBytes, Spec};
 
@@ -54,10 +53,7 @@ pub(crate) fn run(document: &Document, strict: bool) -> Validation {
     let mut report = Report::default();
     meta::check(document, &mut report.violations);
     let spec = match (document.kind, document.kind.info().policy) {
-        (_, Some(kind)) => {
-            policy::check_selectors(&document.spec, &mut report);
-            check_policy(document, kind, &mut report.violations)
-        }
+        (_, Some(kind)) => check_policy(document, kind, strict, &mut report),
         (Kind::Secret | Kind::GlobalSecret, _) => check_secret(document, &mut report.violations),
         _ => check_json(document, strict, &mut report),
     };
@@ -120,27 +116,29 @@ fn check_kind(kind: Kind, spec: &Value, report: &mut Report) -> Result<(), serde
         Kind::Dataplane => dataplane::check(&decode::<Dataplane>(spec)?, spec, report),
         Kind::Zone => zone::check(&decode::<Zone>(spec)?, report),
         Kind::ZoneIngress => ingress::check(&decode::<ZoneIngress>(spec)?, report),
-        Kind::TrafficPermission => {
-            policy::check_permission(&decode::<TrafficPermission>(spec)?, report)
-        }
-        Kind::TrafficRoute => policy::check_route(&decode::<TrafficRoute>(spec)?, spec, report),
         // The schema check is sufficient for kinds that only the control plane writes.
         _ => {}
     }
     Ok(())
 }
 
-/// Validates a targetRef policy. Unknown fields are always rejected, because they would silently
-/// have no effect.
-fn check_policy(document: &Document, kind: &PolicyKind, violations: &mut Violations) -> Spec {
-    let parsed = kind.parse(&Value::Object(document.spec.clone()));
+/// Validates a policy. Unknown fields of a targetRef policy are always rejected, because they would
+/// silently have no effect.
+fn check_policy(document: &Document, kind: &PolicyKind, strict: bool, report: &mut Report) -> Spec {
+    let parsed = kind.parse(&Value::Object(document.spec.clone()), SpecSource::User);
+    let root = if kind.is_legacy() { "" } else { "spec" };
     for field in parsed.unknown {
-        violations.add(path::join("spec", &field), format!("is not a field of {}", kind.name));
+        // `Document::parse` has already reported a misplaced `spec`.
+        if !kind.is_legacy() || strict && field != "spec" {
+            report.reject(path::join(root, &field), format!("is not a field of {}", kind.name));
+        } else {
+            report.warn(&field, &format!("is not a field of {} and was ignored", kind.name));
+        }
     }
     for violation in parsed.violations {
-        violations.add(path::join("spec", &violation.field), violation.reason);
+        report.reject(path::join(root, &violation.field), violation.reason);
     }
-    Spec::Json(parsed.canonical.into())
+    Spec::Json(parsed.canonical.to_string().into())
 }
 
 fn check_secret(document: &Document, violations: &mut Violations) -> Spec {

@@ -1,12 +1,13 @@
 //! Detection of calls that a permission change denies.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
 
-use higuma_policy::legacy::{Legacy, callers};
-use higuma_policy::{Access, Caller, Policies, Value};
+use higuma_policy::plan::{Access, Caller};
+use higuma_policy::{Context, MeshContext, Note, Policies, PolicyName, Protocol, Report, Services};
 
-use crate::spec::{Dataplane, Mesh, Prometheus, SERVICE_TAG, Selector, Tags, TrafficPermission};
-use crate::{Key, Kind, Resource, Snapshot};
+use crate::spec::{Dataplane, Mesh, Prometheus, SERVICE_TAG, Tags};
+use crate::{Key, Kind, Owner, Resource, Snapshot};
 
 /// Maximum number of distinct callers evaluated against each inbound.
 const MAX_CALLERS: usize = 200;
@@ -32,12 +33,35 @@ struct Permissions {
     mtls: bool,
     /// The mesh's metrics settings, and the tags of the metrics listener.
     metrics: Option<(Prometheus, Tags)>,
-    legacy: Vec<Legacy<TrafficPermission>>,
     policies: Policies<Key>,
 }
 
-/// The legacy and targetRef permissions of an inbound, or `None` if access is unrestricted.
-type InboundAccess = Option<(Value<Vec<Selector>>, Access)>;
+/// The permissions of an inbound.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct InboundAccess {
+    access: Access,
+    /// One MeshTrafficPermission with `from` and one with `rules`, if both forms select the inbound.
+    mixed_forms: Option<(PolicyName, PolicyName)>,
+    /// The TrafficPermission that would apply without any MeshTrafficPermission.
+    ignored: Option<PolicyName>,
+}
+
+/// Permissions do not depend on the instances of any service.
+struct NoServices;
+
+impl Services for NoServices {
+    fn protocol(&self, _: &str) -> Option<Protocol> {
+        None
+    }
+
+    fn exists(&self, _: &str) -> bool {
+        false
+    }
+
+    fn runs_in(&self, _: &str, _: &str, _: Option<&str>) -> bool {
+        false
+    }
+}
 
 /// Returns the calls that `before` allows and `after` denies. `budget` is the remainder of
 /// [`MAX_EVALUATIONS`].
@@ -86,10 +110,7 @@ pub(super) fn newly_denied(
             }
             denied.overlaps.extend(overlaps(&accesses, mesh, to));
             let [old_authorizer, new_authorizer] =
-                [&accesses[0], &accesses[1]].map(|inbound_access| {
-                    let (legacy, access) = inbound_access.as_ref()?;
-                    Some(access.authorizer(legacy, mesh))
-                });
+                accesses.each_ref().map(|inbound| Some(inbound.as_ref()?.access.authorizer(mesh)));
             for (caller, names) in &clients {
                 let was_allowed = old_authorizer.as_ref().is_none_or(|allows| allows(caller));
                 if was_allowed && !new_authorizer.as_ref().is_none_or(|allows| allows(caller)) {
@@ -102,10 +123,14 @@ pub(super) fn newly_denied(
 }
 
 /// Explains how permissions of different forms combine on an inbound of `service`, after a change.
-fn overlaps([before, after]: &[InboundAccess; 2], mesh: &str, service: &str) -> Vec<String> {
-    let Some((legacy, access)) = after else { return Vec::new() };
+fn overlaps(
+    [before, after]: &[Option<InboundAccess>; 2],
+    mesh: &str,
+    service: &str,
+) -> Vec<String> {
+    let Some(after) = after else { return Vec::new() };
     let mut lines = Vec::new();
-    if let Some((from, rules)) = access.mixed_forms() {
+    if let Some((from, rules)) = &after.mixed_forms {
         lines.push(format!(
             "MeshTrafficPermissions {} (from) and {} (rules) both select {service} in mesh \
              {mesh}: {}",
@@ -114,8 +139,8 @@ fn overlaps([before, after]: &[InboundAccess; 2], mesh: &str, service: &str) -> 
             super::effect::BOTH_FORMS
         ));
     }
-    let is_new = before.as_ref().is_none_or(|(old, access)| old != legacy || access.is_empty());
-    if let Some(policy) = legacy.policy().filter(|_| is_new && !access.is_empty()) {
+    let is_new = before.as_ref().is_none_or(|before| before.ignored != after.ignored);
+    if let Some(policy) = after.ignored.as_ref().filter(|_| is_new) {
         lines.push(format!(
             "TrafficPermission {} is ignored for {service} in mesh {mesh}, which a \
              MeshTrafficPermission selects",
@@ -143,13 +168,12 @@ fn caller(resource: &Resource, dataplane: &Dataplane) -> (Caller, Vec<String>) {
 impl Permissions {
     fn from_snapshot(state: &Snapshot, mesh: &str) -> Option<Self> {
         let spec: Mesh = state.get(&Key::mesh_resource(mesh))?.decode().ok()?;
-        let legacy = state
-            .in_mesh(Kind::TrafficPermission, mesh)
-            .filter_map(|resource| resource.to_legacy().ok());
         let mut policies = Policies::default();
-        for resource in state.in_mesh(Kind::MeshTrafficPermission, mesh) {
-            if let Ok(Some(policy)) = resource.to_policy() {
-                policies.insert(resource.key.clone(), policy);
+        for kind in [Kind::TrafficPermission, Kind::MeshTrafficPermission] {
+            for resource in state.in_mesh(kind, mesh) {
+                if let Ok(Some(policy)) = resource.to_policy() {
+                    policies.insert(resource.key.clone(), Arc::new(policy));
+                }
             }
         }
         let mtls = spec.enabled_backend().is_some();
@@ -158,32 +182,51 @@ impl Permissions {
             let tags = conf.tags();
             Some((conf, tags))
         });
-        Some(Self { mtls, metrics, legacy: legacy.collect(), policies })
+        Some(Self { mtls, metrics, policies })
     }
 
     /// Returns the number of permissions plus one, so that an inbound always consumes budget.
     fn count(&self) -> usize {
-        1 + self.legacy.len() + self.policies.len()
+        1 + self.policies.len()
     }
 
-    /// Evaluates the inbound at `index`, or the metrics listener for `None`.
+    /// Evaluates the inbound at `index`, or the metrics listener for `None`. Returns `None` if access
+    /// is unrestricted.
     fn inbound_access(
         &self,
         resource: &Resource,
         dataplane: &Dataplane,
         index: Option<usize>,
-    ) -> InboundAccess {
+    ) -> Option<InboundAccess> {
         if !self.mtls {
             return None;
         }
         let metrics = self.metrics.as_ref().map(|(_, tags)| tags);
-        let proxy = dataplane.to_proxy(resource.name_at_owner(), &resource.labels, metrics);
+        let zone = match &resource.owner {
+            Owner::Zone(zone) => zone,
+            Owner::Global => "",
+        };
+        let proxy = dataplane.to_proxy(resource.name_at_owner(), zone, &resource.labels, metrics);
         let index = match index {
             Some(index) => index,
             None if self.metrics.as_ref()?.0.for_proxy(dataplane).skips_mtls() => return None,
             None => proxy.inbounds.len() - 1,
         };
-        let legacy = callers(self.legacy.iter(), proxy.inbounds[index].tags);
-        Some((legacy, self.policies.selecting(&proxy).inbound(index, true).access))
+        let (cx, mut report) =
+            (Context { mesh: &MeshContext::default(), services: &NoServices }, Report::detailed());
+        let selection = self.policies.selector(&proxy).inbound(index);
+        let access = selection.inbound("", Protocol::Http, cx, &mut report).access;
+        let last_with = |is_from: bool| {
+            let items = report.effective.iter().flatten().filter(|_| access.legacy.is_none());
+            items
+                .rev()
+                .find(|item| item.conf.get("action").is_some() == is_from)?
+                .policies
+                .last()
+                .cloned()
+        };
+        let mixed_forms = last_with(true).zip(last_with(false));
+        let ignored = report.notes.into_iter().map(|Note { policy, .. }| policy).next();
+        Some(InboundAccess { access, mixed_forms, ignored })
     }
 }

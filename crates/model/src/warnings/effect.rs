@@ -20,11 +20,9 @@ pub(super) fn policy_warnings(state: &Snapshot, written: &[Key]) -> [Vec<String>
 }
 
 fn shadow(_: &Snapshot, policy: &Resource) -> Option<String> {
-    let text = match policy.key.kind().info().policy {
-        Some(_) => {
-            "has the label kuma.io/effect: shadow, so it is stored but does not affect traffic"
-        }
-        None => {
+    let text = match policy.key.kind().info().is_target_ref_policy() {
+        true => "has the label kuma.io/effect: shadow, so it is stored but does not affect traffic",
+        false => {
             "takes effect despite the label kuma.io/effect: shadow, which only targetRef policies \
              support"
         }

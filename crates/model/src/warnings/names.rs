@@ -70,11 +70,11 @@ impl Inventory {
 
     fn check_reference(&self, reference: &Reference) -> Option<String> {
         let mut proxies =
-            self.proxies.iter().map(|(name, labels, spec)| spec.to_proxy(name, labels, None));
+            self.proxies.iter().map(|(name, labels, spec)| spec.to_proxy(name, "", labels, None));
         match reference {
             Reference::Tags(tags) => self.check_tags(tags),
             Reference::Name(name) => {
-                let found = proxies.any(|proxy| proxy.name == name);
+                let found = proxies.any(|proxy| proxy.has_name(name));
                 (!found).then(|| format!("no proxy is named {name} yet"))
             }
             Reference::Labels(labels) => {
@@ -84,7 +84,7 @@ impl Inventory {
             }
             Reference::Section { name, labels, section } => {
                 let named =
-                    proxies.filter(|proxy| name.as_ref().is_none_or(|name| name == proxy.name));
+                    proxies.filter(|proxy| name.as_ref().is_none_or(|name| proxy.has_name(name)));
                 let mut inbounds =
                     named.filter(|proxy| proxy.has_labels(labels)).flat_map(|proxy| proxy.inbounds);
                 (!inbounds.any(|inbound| inbound.matches_section(section))).then(|| {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use envoy_types::pb::envoy::config::listener::v3::{FilterChain, Listener, filter::ConfigType};
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
-use higuma_policy::{Limit, TrafficPlan};
+use higuma_policy::plan::{ConnectionSettings, Limit};
 use prost::{Message as _, Name as _};
 use serde::{Deserialize, Serialize};
 
@@ -50,13 +50,12 @@ impl History {
         Self { permitted, ..Self::default() }
     }
 
-    pub(super) fn http(plan: &TrafficPlan, permitted: Option<Permitted>) -> Self {
+    pub(super) fn http(plan: &ConnectionSettings, permitted: Option<Permitted>) -> Self {
         let millis = |limit| match limit {
             Limit::After(time) => u64::try_from(time.as_millis().max(1)).unwrap_or(u64::MAX),
             Limit::Never => 0,
         };
-        let timeouts =
-            Timeouts(millis(*plan.timeouts.idle), millis(*plan.timeouts.request_headers));
+        let timeouts = Timeouts(millis(plan.idle), millis(plan.request_headers));
         Self { generation: 0, timeouts: vec![timeouts], permitted }
     }
 
@@ -129,19 +128,15 @@ impl Timeouts {
     }
 }
 
-/// Links a desired listener and its variants, so that proxies with equal histories share one encoding.
+/// The variants of a desired listener by version, so that proxies with equal histories share one.
 #[derive(Default)]
-pub(crate) struct Variants {
-    by_version: Mutex<BTreeMap<String, Weak<Encoded>>>,
-    /// Keeps the desired listener in the shared cache while a variant is in use.
-    _desired: Option<Arc<Encoded>>,
-}
+pub(crate) struct Variants(Mutex<BTreeMap<String, Weak<Encoded>>>);
 
 /// Encodes a listener for a proxy that has no earlier version of it.
 pub(super) fn encode(listener: Listener, history: &History, uses: References) -> Arc<Encoded> {
     let any = pack(history.apply(listener));
     let version = history.version(&crate::config::digest(&any.value));
-    Encoded::with_version(any, version, uses, Variants::default())
+    Encoded::with_version(any, version, uses)
 }
 
 /// Returns the variant of `desired` for a proxy that runs version `earlier`, which is untrusted.
@@ -154,13 +149,12 @@ pub(crate) fn successor(desired: &Arc<Encoded>, earlier: &str) -> Arc<Encoded> {
     if version == desired.version() {
         return desired.clone();
     }
-    let mut variants = desired.variants().by_version.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut variants = desired.variants().0.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(variant) = variants.get(&version).and_then(Weak::upgrade) {
         return variant;
     }
     let any = pack(history.apply(decode(desired)));
-    let link = Variants { _desired: Some(desired.clone()), ..Variants::default() };
-    let variant = Encoded::with_version(any, version.clone(), desired.refs().clone(), link);
+    let variant = Encoded::with_version(any, version.clone(), desired.refs().clone());
     variants.retain(|_, variant| variant.strong_count() > 0);
     variants.insert(version, Arc::downgrade(&variant));
     variant

@@ -12,187 +12,136 @@ use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_optio
     ExplicitHttpConfig, UpstreamProtocolOptions,
 };
 use envoy_types::pb::envoy::r#type::v3::Percent;
-use higuma_model::spec::Protocol;
-use higuma_policy::{Limit, Timeouts, TrafficPlan};
+use envoy_types::pb::google::protobuf::{Any, ListValue, UInt64Value, Value, value};
+use higuma_policy::plan::{Limit, LoadBalancer};
 
-use super::cache::{CacheKey, ResourceCache, SubsetCluster};
 use super::message::{
-    address, ads, boolean, duration, limit, milliseconds, pack, seconds, uint32, unless_default,
+    address, ads, boolean, duration, host_metadata, limit, pack, text_value, uint32, unless_default,
 };
 use super::{protocol, tls};
-use crate::config::{Encoded, References};
-use crate::names;
-use crate::plan::InboundPlan;
-use crate::world::{Endpoint, Localities, Subset};
+use crate::config::{Encoded, NamedResource, References};
+use crate::plan::{ClusterPlan, Discovery, HttpPool, OutlierDetection, UpstreamTls};
+use crate::world::{Endpoint, Endpoints};
 
-/// Connect timeout from the zone ingress to an instance. It is shorter than the caller's 5 s, so
-/// the ingress tries another instance before the caller times out.
-const CONNECT_TIMEOUT_SECS: i64 = 2;
-/// Limits after which connections between proxies are replaced. An ingress balances connections,
-/// not requests, so a new instance would get no traffic from a long-lived connection. Each
-/// handshake costs about half a millisecond.
-const MAX_REQUESTS_PER_CONNECTION: u32 = 100;
-const MAX_CONNECTION_DURATION: Duration = Duration::from_secs(10);
 /// Envoy's default.
-const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Outlier detection: consecutive connect failures before ejection, sweep interval and ejection
-/// times. A dead ingress delays a client by about two seconds.
-const EJECTION_THRESHOLD: u32 = 3;
-const EJECTION_INTERVAL_MS: i32 = 500;
-const BASE_EJECTION_SECS: i64 = 5;
-const MAX_EJECTION_SECS: i64 = 30;
-/// Ejected endpoints receive traffic only if no healthy endpoint remains.
-const PANIC_PERCENT: f64 = 1.0;
+const DEFAULT_IDLE_TIMEOUT: Limit = Limit::After(Duration::from_secs(3600));
 /// Keeps the sum of weights well within Envoy's 32-bit limit.
 const MAX_WEIGHT: u64 = 100_000;
 
-/// The cluster timeouts that a policy can set.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct ClusterTimeouts {
-    connect: Duration,
-    idle: Limit,
-    connection: Limit,
-}
-
-impl ClusterTimeouts {
-    fn from_plan(plan: &TrafficPlan) -> Self {
-        let Timeouts { connect, idle, connection, .. } = &plan.timeouts;
-        Self { connect: **connect, idle: **idle, connection: **connection }
-    }
-}
-
-/// Returns the encoded endpoints of a subset.
-pub(super) fn endpoints(subset: &Subset) -> Arc<Encoded> {
-    let encode =
-        || Encoded::new(assignment(&subset.name, &subset.endpoints), References::default());
-    subset.encoded.get_or_init(encode).clone()
-}
-
-/// Returns the cluster for a subset, with the timeouts from `plan`.
-pub(super) fn for_subset(
-    cache: &ResourceCache,
-    subset: &Subset,
-    plan: &TrafficPlan,
-) -> (Arc<str>, Arc<Encoded>) {
-    let (name, timeouts) = (subset.name.clone(), ClusterTimeouts::from_plan(plan));
-    let key = SubsetCluster {
-        name: name.clone(),
-        service: subset.service.clone(),
-        settings: subset.settings.clone(),
-        sni: subset.sni.clone(),
-        timeouts,
+pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
+    let keepalive =
+        if plan.probes_peers { protocol::proxy_keepalive() } else { protocol::keepalive() };
+    let tls = |UpstreamTls { mesh, service, sni }: &UpstreamTls| {
+        tls::upstream(mesh, service, sni.clone())
     };
-    let key = CacheKey::Cluster(Box::new(key));
-    cache.get_or_insert_with(key, || {
-        (name, Encoded::new(subset_cluster(subset, timeouts), References::default()))
-    })
-}
-
-fn subset_cluster(subset: &Subset, timeouts: ClusterTimeouts) -> pb::Cluster {
-    let mut cluster = eds_cluster(&subset.name);
-    cluster.connect_timeout = duration(timeouts.connect);
-    cluster.typed_extension_protocol_options = proxy_options(timeouts);
-    if subset.settings.mtls {
-        let (mesh, service) = (&subset.settings.mesh, &subset.service);
-        cluster.transport_socket = Some(tls::upstream(mesh, service, subset.sni.clone()));
-    }
-    cluster
-}
-
-/// Builds the cluster that an ingress selects by `sni`.
-pub(super) fn for_ingress(sni: &str, stat_name: &str) -> pb::Cluster {
-    pb::Cluster { alt_stat_name: names::stat(stat_name), ..eds_cluster(sni) }
-}
-
-/// Builds a cluster that fetches its endpoints through EDS.
-fn eds_cluster(name: &str) -> pb::Cluster {
-    pb::Cluster {
-        name: name.to_owned(),
-        alt_stat_name: alt_stat_name(name),
-        connect_timeout: seconds(CONNECT_TIMEOUT_SECS),
-        cluster_discovery_type: Some(pb::cluster::ClusterDiscoveryType::Type(
-            pb::cluster::DiscoveryType::Eds.into(),
-        )),
-        eds_cluster_config: Some(pb::cluster::EdsClusterConfig {
-            eds_config: Some(ads()),
+    let mut cluster = pb::Cluster {
+        name: plan.name.to_string(),
+        alt_stat_name: if *plan.stat_name == *plan.name {
+            String::new()
+        } else {
+            plan.stat_name.clone()
+        },
+        connect_timeout: duration(plan.connect_timeout),
+        upstream_connection_options: Some(pb::UpstreamConnectionOptions {
+            tcp_keepalive: keepalive,
             ..Default::default()
         }),
-        outlier_detection: Some(outlier_detection()),
-        upstream_connection_options: keepalive(protocol::proxy_keepalive()),
         circuit_breakers: Some(no_circuit_breakers()),
-        common_lb_config: Some(pb::cluster::CommonLbConfig {
-            healthy_panic_threshold: Some(Percent { value: PANIC_PERCENT }),
+        outlier_detection: plan.outliers.as_ref().map(outlier_detection),
+        common_lb_config: plan.outliers.map(|outliers| pb::cluster::CommonLbConfig {
+            healthy_panic_threshold: Some(Percent { value: outliers.panic_percent.into() }),
             ..Default::default()
         }),
+        typed_extension_protocol_options: plan
+            .http
+            .iter()
+            .map(|pool| http_options(pool, plan.probes_peers))
+            .collect(),
+        transport_socket: plan.tls.as_ref().map(tls),
         ..Default::default()
-    }
-}
-
-/// Builds the local application cluster of an inbound. Its stat name matches Kuma's.
-pub(super) fn for_application(plan: &InboundPlan) -> pb::Cluster {
-    let timeouts = ClusterTimeouts::from_plan(&plan.traffic);
-    let ((host, port), protocol) = (plan.application, plan.protocol);
-    let endpoint = Endpoint { address: host, port, weight: 0, degraded: false };
-    let name = names::application(host, port, protocol);
-    pb::Cluster {
-        alt_stat_name: format!("localhost_{port}"),
-        upstream_connection_options: keepalive(protocol::keepalive()),
-        circuit_breakers: Some(no_circuit_breakers()),
-        connect_timeout: duration(timeouts.connect),
-        cluster_discovery_type: Some(pb::cluster::ClusterDiscoveryType::Type(
-            pb::cluster::DiscoveryType::Static.into(),
-        )),
-        load_assignment: Some(eds::ClusterLoadAssignment {
-            cluster_name: name.clone(),
-            endpoints: vec![eds::LocalityLbEndpoints {
-                lb_endpoints: vec![encode(&endpoint)],
-                ..Default::default()
-            }],
-            ..Default::default()
-        }),
-        typed_extension_protocol_options: application_options(protocol, timeouts),
-        name,
-        ..Default::default()
-    }
-}
-
-type Options = std::collections::HashMap<String, envoy_types::pb::google::protobuf::Any>;
-
-/// Selects HTTP/2 between proxies, regardless of the service's HTTP version.
-fn proxy_options(timeouts: ClusterTimeouts) -> Options {
-    let max_duration = match timeouts.connection {
-        Limit::After(time) => time.min(MAX_CONNECTION_DURATION),
-        Limit::Never => MAX_CONNECTION_DURATION,
     };
+    set_discovery(&mut cluster, &plan.discovery);
+    set_balancer(&mut cluster, plan.balancer);
+    (plan.name.clone(), Encoded::new(cluster, References::default()))
+}
+
+fn set_discovery(cluster: &mut pb::Cluster, discovery: &Discovery) {
+    use pb::cluster::{ClusterDiscoveryType, DiscoveryType, DnsLookupFamily, EdsClusterConfig};
+    let (kind, host) = match discovery {
+        Discovery::Eds => {
+            cluster.eds_cluster_config =
+                Some(EdsClusterConfig { eds_config: Some(ads()), ..Default::default() });
+            (DiscoveryType::Eds, None)
+        }
+        Discovery::Static((ip, port)) => {
+            (DiscoveryType::Static, Some(lb_endpoint(&ip.to_string(), *port)))
+        }
+        Discovery::Dns(host, port) => {
+            // A slow resolver must not delay the listeners.
+            cluster.wait_for_warm_on_init = boolean(false);
+            cluster.dns_lookup_family = DnsLookupFamily::V4Preferred.into();
+            (DiscoveryType::StrictDns, Some(lb_endpoint(host, *port)))
+        }
+    };
+    cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(kind.into()));
+    cluster.load_assignment = host.map(|host| eds::ClusterLoadAssignment {
+        cluster_name: cluster.name.clone(),
+        endpoints: vec![eds::LocalityLbEndpoints {
+            lb_endpoints: vec![host],
+            ..Default::default()
+        }],
+        ..Default::default()
+    });
+}
+
+fn set_balancer(cluster: &mut pb::Cluster, balancer: LoadBalancer) {
+    use pb::cluster::ring_hash_lb_config::HashFunction;
+    use pb::cluster::{LbConfig, LbPolicy, LeastRequestLbConfig, RingHashLbConfig};
+    let (policy, config) = match balancer {
+        LoadBalancer::RoundRobin => (LbPolicy::RoundRobin, None),
+        LoadBalancer::Random => (LbPolicy::Random, None),
+        LoadBalancer::Maglev => (LbPolicy::Maglev, None),
+        LoadBalancer::LeastRequest(choices) => {
+            let config =
+                LeastRequestLbConfig { choice_count: uint32(choices), ..Default::default() };
+            (LbPolicy::LeastRequest, Some(LbConfig::LeastRequestLbConfig(config)))
+        }
+        LoadBalancer::RingHash { is_murmur, min_size, max_size } => {
+            let config = RingHashLbConfig {
+                hash_function: if is_murmur {
+                    HashFunction::MurmurHash2
+                } else {
+                    HashFunction::XxHash
+                }
+                .into(),
+                minimum_ring_size: Some(UInt64Value { value: min_size }),
+                maximum_ring_size: Some(UInt64Value { value: max_size }),
+            };
+            (LbPolicy::RingHash, Some(LbConfig::RingHashLbConfig(config)))
+        }
+    };
+    (cluster.lb_policy, cluster.lb_config) = (policy.into(), config);
+}
+
+fn http_options(pool: &HttpPool, pings: bool) -> (String, Any) {
     let common = core::HttpProtocolOptions {
-        max_requests_per_connection: uint32(MAX_REQUESTS_PER_CONNECTION),
-        max_connection_duration: duration(max_duration),
-        idle_timeout: unless_default(timeouts.idle, Limit::After(DEFAULT_IDLE_TIMEOUT)),
+        idle_timeout: if pings {
+            unless_default(pool.idle, DEFAULT_IDLE_TIMEOUT)
+        } else {
+            limit(pool.idle)
+        },
+        max_connection_duration: unless_default(pool.max_duration, Limit::Never),
+        max_requests_per_connection: pool.max_requests.and_then(uint32),
         ..protocol::common_client()
     };
-    http_options(common, ProtocolConfig::Http2ProtocolOptions(protocol::http2_client()))
-}
-
-/// Selects the application's own protocol.
-fn application_options(protocol: Protocol, timeouts: ClusterTimeouts) -> Options {
-    let common = core::HttpProtocolOptions {
-        idle_timeout: limit(timeouts.idle),
-        max_connection_duration: unless_default(timeouts.connection, Limit::Never),
-        ..protocol::common_client()
-    };
-    match protocol {
-        Protocol::Tcp => Options::new(),
-        Protocol::Http => {
+    let config = match (pool.is_http2, pings) {
+        (true, true) => ProtocolConfig::Http2ProtocolOptions(protocol::http2_client()),
+        (true, false) => ProtocolConfig::Http2ProtocolOptions(protocol::http2()),
+        (false, _) => {
             let http1 = core::Http1ProtocolOptions { enable_trailers: true, ..Default::default() };
-            http_options(common, ProtocolConfig::HttpProtocolOptions(http1))
+            ProtocolConfig::HttpProtocolOptions(http1)
         }
-        Protocol::Http2 | Protocol::Grpc => {
-            http_options(common, ProtocolConfig::Http2ProtocolOptions(protocol::http2()))
-        }
-    }
-}
-
-fn http_options(common: core::HttpProtocolOptions, config: ProtocolConfig) -> Options {
+    };
     let options = http::HttpProtocolOptions {
         common_http_protocol_options: Some(common),
         upstream_protocol_options: Some(UpstreamProtocolOptions::ExplicitHttpConfig(
@@ -200,8 +149,7 @@ fn http_options(common: core::HttpProtocolOptions, config: ProtocolConfig) -> Op
         )),
         ..Default::default()
     };
-    let name = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions".to_owned();
-    [(name, pack(options))].into()
+    ("envoy.extensions.upstreams.http.v3.HttpProtocolOptions".to_owned(), pack(options))
 }
 
 /// By default Envoy allows 1,024 connections, requests and pending requests per cluster, and 3 retries.
@@ -217,66 +165,65 @@ fn no_circuit_breakers() -> pb::CircuitBreakers {
     pb::CircuitBreakers { thresholds: vec![thresholds], ..Default::default() }
 }
 
-fn keepalive(tcp_keepalive: Option<core::TcpKeepalive>) -> Option<pb::UpstreamConnectionOptions> {
-    Some(pb::UpstreamConnectionOptions { tcp_keepalive, ..Default::default() })
-}
-
-/// Ejects endpoints after connection failures. Error responses never count, because behind an
-/// ingress they may come from any instance.
-fn outlier_detection() -> pb::OutlierDetection {
+fn outlier_detection(plan: &OutlierDetection) -> pb::OutlierDetection {
     pb::OutlierDetection {
         split_external_local_origin_errors: true,
-        consecutive_local_origin_failure: uint32(EJECTION_THRESHOLD),
+        consecutive_local_origin_failure: uint32(plan.consecutive_failures),
         enforcing_consecutive_local_origin_failure: uint32(100),
         enforcing_local_origin_success_rate: uint32(0),
         enforcing_consecutive_5xx: uint32(0),
         enforcing_consecutive_gateway_failure: uint32(0),
         enforcing_success_rate: uint32(0),
-        interval: milliseconds(EJECTION_INTERVAL_MS),
-        base_ejection_time: seconds(BASE_EJECTION_SECS),
-        max_ejection_time: seconds(MAX_EJECTION_SECS),
+        interval: duration(plan.interval),
+        base_ejection_time: duration(plan.base_ejection),
+        max_ejection_time: duration(plan.max_ejection),
         max_ejection_percent: uint32(100),
         always_eject_one_host: boolean(true),
         ..Default::default()
     }
 }
 
-fn alt_stat_name(name: &str) -> String {
-    let stat = names::stat(name);
-    if stat == name { String::new() } else { stat }
+fn lb_endpoint(host: &str, port: u16) -> eds::LbEndpoint {
+    let host = eds::Endpoint { address: Some(address(host, port)), ..Default::default() };
+    eds::LbEndpoint {
+        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host)),
+        ..Default::default()
+    }
 }
 
-fn encode(endpoint: &Endpoint) -> eds::LbEndpoint {
-    let host = eds::Endpoint {
-        address: Some(address(&endpoint.address.to_string(), endpoint.port)),
-        ..Default::default()
-    };
+fn weighted_endpoint(endpoint: &Endpoint, labels: Option<&Vec<String>>) -> eds::LbEndpoint {
     let weight =
         u32::try_from(endpoint.weight.min(MAX_WEIGHT)).expect("invariant: MAX_WEIGHT fits in u32");
+    let metadata = labels.map(|labels| {
+        let values = labels.iter().cloned().map(text_value).collect();
+        host_metadata(Value { kind: Some(value::Kind::ListValue(ListValue { values })) })
+    });
     eds::LbEndpoint {
         load_balancing_weight: if weight == 0 { None } else { uint32(weight) },
         health_status: match endpoint.degraded {
             true => core::HealthStatus::Degraded.into(),
             false => core::HealthStatus::Unknown.into(),
         },
-        host_identifier: Some(eds::lb_endpoint::HostIdentifier::Endpoint(host)),
-        ..Default::default()
+        metadata,
+        ..lb_endpoint(&endpoint.address.to_string(), endpoint.port)
     }
 }
 
-pub(super) fn assignment(name: &str, localities: &Localities) -> eds::ClusterLoadAssignment {
+/// Builds the EDS resource of a cluster.
+pub(super) fn endpoints(plan: &Endpoints) -> Arc<Encoded> {
     let locality = |((priority, zone), endpoints): (&(u32, Arc<str>), &Vec<Endpoint>)| {
-        let locality = core::Locality { zone: zone.to_string(), ..Default::default() };
+        let encode = |at: &Endpoint| weighted_endpoint(at, plan.labels.get(&(at.address, at.port)));
         eds::LocalityLbEndpoints {
-            locality: Some(locality),
+            locality: Some(core::Locality { zone: zone.to_string(), ..Default::default() }),
             lb_endpoints: endpoints.iter().map(encode).collect(),
             priority: *priority,
             ..Default::default()
         }
     };
-    eds::ClusterLoadAssignment {
-        cluster_name: name.to_owned(),
-        endpoints: localities.iter().map(locality).collect(),
+    let assignment = eds::ClusterLoadAssignment {
+        cluster_name: plan.name.to_string(),
+        endpoints: plan.localities.iter().map(locality).collect(),
         ..Default::default()
-    }
+    };
+    Encoded::new(assignment, References::default())
 }

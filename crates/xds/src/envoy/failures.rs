@@ -12,7 +12,7 @@ use envoy_types::pb::envoy::extensions::access_loggers::filters::cel::v3::Expres
 use envoy_types::pb::envoy::extensions::access_loggers::stream::v3::StderrAccessLog;
 use envoy_types::pb::envoy::extensions::access_loggers::stream::v3::stderr_access_log::AccessLogFormat;
 
-use super::message::pack;
+use super::message::{pack, text_format};
 
 /// Envoy's response flags for a call that it failed: no endpoint, no connection, retries exhausted, connection lost,
 /// circuit breaker, four timeouts, and a request or response that is malformed or over a limit.
@@ -38,8 +38,7 @@ pub(super) fn http_inbound() -> pb::AccessLog {
             }),
         }),
     }));
-    let either = pb::OrFilter { filters: vec![flags(&FAILURE_FLAGS), forbidden] };
-    log("in", filter(FilterSpecifier::OrFilter(either)))
+    log("in", any_of(vec![flags(&FAILURE_FLAGS), forbidden]))
 }
 
 /// Logs failed outbound connections.
@@ -49,16 +48,25 @@ pub(super) fn tcp_outbound() -> pb::AccessLog {
 
 /// Logs failed and denied inbound connections. A denial sets termination details but no flag.
 pub(super) fn tcp_inbound() -> pb::AccessLog {
-    let denied = ExpressionFilter {
-        expression: "connection.termination_details.startsWith('rbac_access_denied')".to_owned(),
-        ..Default::default()
-    };
-    let denied = filter(FilterSpecifier::ExtensionFilter(pb::ExtensionFilter {
+    let denied = cel("connection.termination_details.startsWith('rbac_access_denied')".to_owned());
+    log("in", any_of(vec![flags(&[]), denied]))
+}
+
+/// Matches if a CEL expression is true.
+pub(super) fn cel(expression: String) -> pb::AccessLogFilter {
+    let config = pack(ExpressionFilter { expression, ..Default::default() });
+    filter(FilterSpecifier::ExtensionFilter(pb::ExtensionFilter {
         name: "envoy.access_loggers.extension_filters.cel".to_owned(),
-        config_type: Some(pb::extension_filter::ConfigType::TypedConfig(pack(denied))),
-    }));
-    let either = pb::OrFilter { filters: vec![flags(&[]), denied] };
-    log("in", filter(FilterSpecifier::OrFilter(either)))
+        config_type: Some(pb::extension_filter::ConfigType::TypedConfig(config)),
+    }))
+}
+
+/// Matches if any of one or more filters does.
+pub(super) fn any_of(mut filters: Vec<pb::AccessLogFilter>) -> pb::AccessLogFilter {
+    match filters.len() {
+        1 => filters.remove(0),
+        _ => filter(FilterSpecifier::OrFilter(pb::OrFilter { filters })),
+    }
 }
 
 /// Matches upstream connection failures.
@@ -72,7 +80,7 @@ fn flags(names: &[&str]) -> pb::AccessLogFilter {
     filter(FilterSpecifier::ResponseFlagFilter(pb::ResponseFlagFilter { flags }))
 }
 
-fn filter(specifier: FilterSpecifier) -> pb::AccessLogFilter {
+pub(super) fn filter(specifier: FilterSpecifier) -> pb::AccessLogFilter {
     pb::AccessLogFilter { filter_specifier: Some(specifier) }
 }
 
@@ -87,16 +95,7 @@ fn log(direction: &str, filter: pb::AccessLogFilter) -> pb::AccessLog {
         "%DOWNSTREAM_PEER_URI_SAN%",
         "%DOWNSTREAM_LOCAL_ADDRESS%",
     ];
-    let line = format!("[call][{direction}] {}\n", fields.join("\t"));
-    let format = core::SubstitutionFormatString {
-        format: Some(core::substitution_format_string::Format::TextFormatSource(
-            core::DataSource {
-                specifier: Some(core::data_source::Specifier::InlineString(line)),
-                ..Default::default()
-            },
-        )),
-        ..Default::default()
-    };
+    let format = text_format(format!("[call][{direction}] {}\n", fields.join("\t")));
     pb::AccessLog {
         name: "envoy.access_loggers.stderr".to_owned(),
         filter: Some(filter),

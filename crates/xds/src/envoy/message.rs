@@ -1,12 +1,17 @@
 //! Helpers for building common Envoy protobuf values.
 
 use envoy_types::pb::envoy::config::core::v3 as core;
+use envoy_types::pb::envoy::config::route::v3::{
+    HeaderMatcher, header_matcher::HeaderMatchSpecifier,
+};
 use envoy_types::pb::envoy::r#type::matcher::v3::{
     RegexMatcher, StringMatcher, string_matcher::MatchPattern,
 };
-use envoy_types::pb::google::protobuf::{Any, BoolValue, Duration, UInt32Value};
+use envoy_types::pb::google::protobuf::{
+    Any, BoolValue, Duration, Struct, UInt32Value, Value, value,
+};
 use envoy_types::util::pack_any;
-use higuma_policy::Limit;
+use higuma_policy::plan::{HeaderMatch, Limit, ValueMatch};
 use prost::{Message, Name};
 
 pub(super) fn uint32(value: u32) -> Option<UInt32Value> {
@@ -19,10 +24,6 @@ pub(super) fn boolean(value: bool) -> Option<BoolValue> {
 
 pub(super) fn seconds(seconds: i64) -> Option<Duration> {
     Some(Duration { seconds, nanos: 0 })
-}
-
-pub(super) fn milliseconds(ms: i32) -> Option<Duration> {
-    Some(Duration { seconds: i64::from(ms / 1000), nanos: (ms % 1000) * 1_000_000 })
 }
 
 pub(super) fn duration(time: std::time::Duration) -> Option<Duration> {
@@ -86,6 +87,67 @@ pub(super) fn regex(regex: String) -> StringMatcher {
 pub(super) fn inline(bytes: &[u8]) -> core::DataSource {
     core::DataSource {
         specifier: Some(core::data_source::Specifier::InlineBytes(bytes.to_vec())),
+        ..Default::default()
+    }
+}
+
+pub(super) fn inline_text(text: String) -> core::DataSource {
+    core::DataSource {
+        specifier: Some(core::data_source::Specifier::InlineString(text)),
+        ..Default::default()
+    }
+}
+
+/// Builds a plain access log format.
+pub(super) fn text_format(line: String) -> core::SubstitutionFormatString {
+    let format = core::substitution_format_string::Format::TextFormatSource(inline_text(line));
+    core::SubstitutionFormatString { format: Some(format), ..Default::default() }
+}
+
+pub(super) fn text_value(text: String) -> Value {
+    Value { kind: Some(value::Kind::StringValue(text)) }
+}
+
+/// Builds the metadata with an endpoint's labels, or with the one label that it must have.
+pub(super) fn host_metadata(labels: Value) -> core::Metadata {
+    let labels = Struct { fields: [("tags".to_owned(), labels)].into() };
+    core::Metadata {
+        filter_metadata: [("envoy.lb".to_owned(), labels)].into(),
+        ..Default::default()
+    }
+}
+
+/// Returns the matcher for a value, or `None` if only its presence matters.
+pub(super) fn string_matcher(value: &ValueMatch) -> Option<StringMatcher> {
+    match value {
+        ValueMatch::Exact(text) => Some(exact(text.clone())),
+        ValueMatch::Prefix(text) => Some(prefix(text.clone())),
+        ValueMatch::Regex(pattern) => Some(regex(pattern.clone())),
+        ValueMatch::Present | ValueMatch::Absent => None,
+    }
+}
+
+pub(super) fn header_matcher(HeaderMatch { name, value }: &HeaderMatch) -> HeaderMatcher {
+    let presence = HeaderMatchSpecifier::PresentMatch(*value == ValueMatch::Present);
+    let specifier = string_matcher(value).map_or(presence, HeaderMatchSpecifier::StringMatch);
+    HeaderMatcher {
+        name: name.clone(),
+        header_match_specifier: Some(specifier),
+        ..Default::default()
+    }
+}
+
+/// Adds a header. Unless `append` is set, it replaces any existing values.
+pub(super) fn header(key: &str, value: &str, append: bool) -> core::HeaderValueOption {
+    use core::header_value_option::HeaderAppendAction::{
+        AppendIfExistsOrAdd, OverwriteIfExistsOrAdd,
+    };
+    let header =
+        core::HeaderValue { key: key.to_owned(), value: value.to_owned(), ..Default::default() };
+    core::HeaderValueOption {
+        header: Some(header),
+        append_action: if append { AppendIfExistsOrAdd } else { OverwriteIfExistsOrAdd }.into(),
+        keep_empty_value: value.is_empty(),
         ..Default::default()
     }
 }

@@ -1,17 +1,19 @@
 //! Translation of plans into Envoy resources. No other module builds them.
 //!
-//! Resources that are identical across proxies are encoded once.
+//! Each resource is a function of its plan alone, so proxies that share a plan share its encoding.
+//! This module holds no defaults that a policy can change, only the protocol options that every
+//! proxy needs.
 //!
 //! Changing a filter chain closes its connections, so policy settings are delivered through RDS,
 //! CDS, EDS, SDS or ECDS. `chains` handles the exceptions.
 
+mod access_log;
 mod bootstrap;
-mod cache;
 pub(crate) mod chains;
 mod cluster;
 mod failures;
+mod filter;
 mod http;
-mod ingress;
 mod listener;
 mod matcher;
 mod message;
@@ -19,49 +21,52 @@ mod permitted;
 mod protocol;
 mod rbac;
 mod retries;
-mod sidecar;
+mod route;
 mod tls;
 
+pub use access_log::unwritable_log;
 pub use bootstrap::{BootstrapRequest, bootstrap};
 
-pub(crate) use cache::ResourceCache;
-pub(crate) use ingress::SniResources;
 pub(crate) use message::pack;
-pub(crate) use sidecar::services_by_listener;
 
-use std::sync::Arc;
-
-use crate::config::{Config, Encoded, Resources};
-use crate::plan::ProxyPlan;
+use crate::cache::Shared;
+use crate::config::{Config, NamedResource, ResourceType, ResourceUpdate};
+use crate::plan::{ListenerPlan, ProxyPlan};
 use crate::proxy::Identity;
-use crate::world::{SniRoute, Subset};
+use crate::world::Endpoints;
 
-/// Builds the Envoy configuration for `plan`, reusing resources from `cache`.
-pub(crate) fn config(plan: &ProxyPlan, identity: &Identity, cache: &ResourceCache) -> Config {
-    let config = match plan {
-        ProxyPlan::Empty => Config::default(),
-        ProxyPlan::Sidecar(plan) => sidecar::config(plan, identity, cache),
-        ProxyPlan::Ingress(plan) => ingress::config(plan),
-    };
-    // The config lives as long as the stream. Bulk-built maps have full nodes and use half the
-    // memory.
-    let compact = |resources: Resources| resources.into_iter().collect();
+/// Builds the Envoy configuration for `plan`.
+pub(crate) fn config(plan: &ProxyPlan, identity: &Identity) -> Config {
+    // Without a certificate, Envoy waits for the secrets and never falls back to plaintext.
+    let mesh = plan.identity.as_ref().filter(|_| !identity.ca_pem.is_empty());
     Config {
-        secrets: compact(config.secrets),
-        clusters: compact(config.clusters),
-        endpoints: compact(config.endpoints),
-        listeners: compact(config.listeners),
-        routes: compact(config.routes),
-        filters: compact(config.filters),
+        secrets: mesh.map(|mesh| tls::secrets(mesh, identity)).unwrap_or_default(),
+        clusters: plan.clusters.iter().map(|plan| plan.encoded(cluster::encode)).collect(),
+        endpoints: plan.endpoints.iter().map(|plan| endpoints(plan)).collect(),
+        listeners: plan.listeners.iter().map(listener).collect(),
+        routes: plan.routes.iter().map(|plan| plan.encoded(route::encode)).collect(),
+        filters: plan.filters.iter().map(|plan| plan.encoded(filter::encode)).collect(),
     }
 }
 
-/// Returns the cluster name and endpoints of a subset.
-pub(crate) fn endpoints(subset: &Subset) -> (Arc<str>, Arc<Encoded>) {
-    (subset.name.clone(), cluster::endpoints(subset))
+pub(crate) fn endpoints(endpoints: &Endpoints) -> NamedResource {
+    let encoded = endpoints.encoded.get_or_init(|| cluster::endpoints(endpoints));
+    (endpoints.name.clone(), encoded.clone())
 }
 
-/// Returns the cluster name and endpoints of an SNI route.
-pub(crate) fn sni_route_endpoints(route: &SniRoute) -> (Arc<str>, Arc<Encoded>) {
-    (route.sni.clone(), ingress::resources(route).endpoints.clone())
+pub(crate) fn listener(plan: &Shared<ListenerPlan>) -> NamedResource {
+    plan.encoded(listener::encode)
+}
+
+/// Returns whether a session can keep the first listener in place of the second.
+pub(crate) fn is_same_listener(a: &Shared<ListenerPlan>, b: &Shared<ListenerPlan>) -> bool {
+    let (a, b) = (listener(a).1, listener(b).1);
+    // A placeholder carries its routes itself.
+    a == b && !a.refs().is_placeholder
+}
+
+pub(crate) fn routes_and_filters(plan: &ProxyPlan) -> impl Iterator<Item = ResourceUpdate> {
+    let routes = plan.routes.iter().map(|plan| (ResourceType::Route, plan.encoded(route::encode)));
+    routes
+        .chain(plan.filters.iter().map(|plan| (ResourceType::Filter, plan.encoded(filter::encode))))
 }

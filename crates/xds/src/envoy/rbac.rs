@@ -3,12 +3,13 @@
 use envoy_types::pb::envoy::config::rbac::v3 as pb;
 use envoy_types::pb::envoy::config::rbac::v3::principal::{Authenticated, Identifier, Set};
 use envoy_types::pb::envoy::r#type::matcher::v3::StringMatcher;
-use higuma_model::spec::{SERVICE_TAG, Selector};
-use higuma_policy::permission::MESH_TRAFFIC_PERMISSION;
-use higuma_policy::{Access, Client, ClientSet, Value};
+use higuma_model::spec::{SERVICE_TAG, Tags};
+use higuma_policy::kinds::MESH_TRAFFIC_PERMISSION;
+use higuma_policy::plan::{Client, ClientSet};
 
 use super::message::{exact, prefix, regex};
 use crate::names;
+use crate::plan::Authorization;
 
 /// Matches any value of a tag.
 pub(super) const ANY_VALUE: &str = "[^/]+";
@@ -25,24 +26,12 @@ pub(super) struct RbacRules {
     pub(super) shadow: Option<pb::Rbac>,
 }
 
-/// Builds rules from MeshTrafficPermissions, falling back to the TrafficPermission if none applies.
-pub(super) fn build_rules(
-    mesh: &str,
-    callers: &Value<Vec<Selector>>,
-    access: &Access,
-) -> RbacRules {
+pub(super) fn build_rules(Authorization { mesh, access }: &Authorization) -> RbacRules {
     let clients = |groups: Vec<ClientSet<'_>>| -> Vec<pb::Principal> {
         groups.into_iter().map(|clients| clients_principal(mesh, &clients)).collect()
     };
-    let allowed = match access.is_empty() {
-        true => callers.iter().map(|caller| principal(mesh, caller)).collect(),
-        false => clients(access.allowed()),
-    };
-    let denied = clients(access.denied());
-    let name = match callers.policy() {
-        Some(by) if access.is_empty() => &by.name,
-        _ => MESH_TRAFFIC_PERMISSION.name,
-    };
+    let (allowed, denied) = (clients(access.allowed()), clients(access.denied()));
+    let name = access.legacy.as_ref().map_or(MESH_TRAFFIC_PERMISSION.name, |policy| &policy.name);
     let rules = match (allowed.is_empty(), denied.is_empty()) {
         (true, _) => deny_all(),
         (false, true) => policy(pb::rbac::Action::Allow, name, allowed),
@@ -76,7 +65,7 @@ fn clients_principal(mesh: &str, ClientSet { include, exclude }: &ClientSet<'_>)
 fn client(mesh: &str, client: &Client) -> pb::Principal {
     match client {
         Client::Any => from_id(Identifier::Any(true)),
-        Client::Tagged(tags) => principal(mesh, &Selector { tags: tags.clone() }),
+        Client::Tagged(tags) => principal(mesh, tags),
         Client::Spiffe { id, is_prefix: false } => authenticated(exact(id.clone())),
         Client::Spiffe { id, is_prefix: true } => {
             any_of(vec![authenticated(exact(id.clone())), authenticated(prefix(format!("{id}/")))])
@@ -106,8 +95,8 @@ fn authenticated(uri: StringMatcher) -> pb::Principal {
 }
 
 /// Matches all tags of a source. The service `*` matches any certificate from the mesh.
-fn principal(mesh: &str, source: &Selector) -> pb::Principal {
-    let required = source.tags.iter().filter(|(key, value)| *key != SERVICE_TAG || *value != "*");
+fn principal(mesh: &str, tags: &Tags) -> pb::Principal {
+    let required = tags.iter().filter(|(key, value)| *key != SERVICE_TAG || *value != "*");
     let mut all: Vec<pb::Principal> = required.map(|(key, value)| tag(mesh, key, value)).collect();
     match all.len() {
         0 => from_id(Identifier::Any(true)),

@@ -1,96 +1,67 @@
-//! Default retries, for requests that no application received and for safe requests whose
-//! connection was lost before the response began.
+//! Retry policies.
 
 use envoy_types::pb::envoy::config::route::v3 as pb;
-use envoy_types::pb::envoy::config::route::v3::header_matcher::HeaderMatchSpecifier;
 use envoy_types::pb::envoy::config::route::v3::retry_policy as retry;
+use envoy_types::pb::envoy::extensions::retry::host::omit_host_metadata::v3::OmitHostMetadataConfig;
 use envoy_types::pb::envoy::extensions::retry::host::previous_hosts::v3::PreviousHostsPredicate;
 use envoy_types::pb::envoy::extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig;
+use envoy_types::pb::google::protobuf::Any;
+use higuma_policy::plan::{HostSelection, RateLimitedBackOff, ResetFormat, Retry};
 
-use super::message::{milliseconds, pack, regex, uint32};
+use super::message::{duration, header_matcher, host_metadata, pack, text_value, uint32};
+use crate::names;
 
-/// Matches Kuma's default.
-const MAX_RETRIES: u32 = 5;
-const RETRY_ON: &str = "connect-failure,refused-stream,reset-before-request,retriable-headers";
-/// Set by an inbound on local replies to requests that never reached the application, so the
-/// caller's Envoy can retry on another instance. Applications can neither set nor see it.
-pub(super) const UNDELIVERED_HEADER: &str = "x-higuma-undelivered";
-/// The retries span about a second, longer than with Kuma's 25 and 250 ms. If one endpoint is
-/// ejected and the only other is not listening yet, retries must continue until Envoy ejects that
-/// one too and enters panic mode (0.3 s observed under load).
-const RETRY_BASE_MS: i32 = 50;
-const RETRY_MAX_MS: i32 = 1_000;
-/// Attempts to select a host that this request has not failed on.
-const MAX_HOST_SELECTIONS: i64 = 5;
-/// Number of failed attempts before a retry moves to the next priority.
-const ATTEMPTS_PER_PRIORITY: i32 = 2;
-
-/// An application may close an idle connection just as the inbound reuses it.
-const INBOUND_RETRY_ON: &str = "refused-stream,reset-before-request";
-const INBOUND_RETRIES: u32 = 2;
-const INBOUND_BASE_MS: i32 = 5;
-/// RFC 9110, section 9.2.1.
-const SAFE_METHODS: &str = "GET|HEAD|OPTIONS|TRACE";
-
-/// Retries undelivered requests on another host, then on another priority.
-pub(super) fn outbound() -> pb::RetryPolicy {
-    let other_host = retry::RetryHostPredicate {
-        name: "envoy.retry_host_predicates.previous_hosts".to_owned(),
-        config_type: Some(retry::retry_host_predicate::ConfigType::TypedConfig(pack(
-            PreviousHostsPredicate {},
-        ))),
-    };
-    let other_priority = retry::RetryPriority {
+pub(super) fn policy(plan: &Retry) -> pb::RetryPolicy {
+    let other_priority = |attempts: u32| retry::RetryPriority {
         name: "envoy.retry_priorities.previous_priorities".to_owned(),
         config_type: Some(retry::retry_priority::ConfigType::TypedConfig(pack(
-            PreviousPrioritiesConfig { update_frequency: ATTEMPTS_PER_PRIORITY },
+            PreviousPrioritiesConfig {
+                update_frequency: i32::try_from(attempts).unwrap_or(i32::MAX),
+            },
         ))),
     };
     pb::RetryPolicy {
-        retry_on: RETRY_ON.to_owned(),
-        num_retries: uint32(MAX_RETRIES),
+        retry_on: plan.conditions.join(","),
+        retriable_status_codes: plan.status_codes.clone(),
+        retriable_headers: plan.response_headers.iter().map(header_matcher).collect(),
+        num_retries: uint32(plan.max_retries),
+        per_try_timeout: plan.per_try_timeout.and_then(duration),
         retry_back_off: Some(retry::RetryBackOff {
-            base_interval: milliseconds(RETRY_BASE_MS),
-            max_interval: milliseconds(RETRY_MAX_MS),
+            base_interval: duration(plan.base_interval),
+            max_interval: plan.max_interval.and_then(duration),
         }),
-        retry_host_predicate: vec![other_host],
-        host_selection_retry_max_attempts: MAX_HOST_SELECTIONS,
-        retry_priority: Some(other_priority),
-        retriable_headers: vec![pb::HeaderMatcher {
-            name: UNDELIVERED_HEADER.to_owned(),
-            header_match_specifier: Some(HeaderMatchSpecifier::PresentMatch(true)),
-            ..Default::default()
-        }],
+        rate_limited_retry_back_off: plan.rate_limited.as_ref().map(rate_limited),
+        retry_host_predicate: host_predicates(&plan.hosts),
+        host_selection_retry_max_attempts: plan.hosts.max_attempts.into(),
+        retry_priority: plan.hosts.attempts_per_priority.map(other_priority),
         ..Default::default()
     }
 }
 
-/// Retries on another connection to the same application.
-pub(super) fn inbound() -> pb::RetryPolicy {
-    pb::RetryPolicy {
-        retry_on: INBOUND_RETRY_ON.to_owned(),
-        num_retries: uint32(INBOUND_RETRIES),
-        retry_back_off: Some(retry::RetryBackOff {
-            base_interval: milliseconds(INBOUND_BASE_MS),
-            max_interval: None,
-        }),
-        ..Default::default()
-    }
-}
-
-/// Copies `route` for safe methods, which are retried even if they may have been received.
-pub(super) fn for_safe_methods(route: &pb::Route) -> pb::Route {
-    let mut route = route.clone();
-    let methods = HeaderMatchSpecifier::StringMatch(regex(SAFE_METHODS.to_owned()));
-    route.r#match.get_or_insert_default().headers.push(pb::HeaderMatcher {
-        name: ":method".to_owned(),
-        header_match_specifier: Some(methods),
-        ..Default::default()
+fn rate_limited(plan: &RateLimitedBackOff) -> retry::RateLimitedRetryBackOff {
+    let headers = plan.headers.iter().map(|(name, format)| {
+        let format = match format {
+            ResetFormat::Seconds => retry::ResetHeaderFormat::Seconds,
+            ResetFormat::UnixTimestamp => retry::ResetHeaderFormat::UnixTimestamp,
+        };
+        retry::ResetHeader { name: name.clone(), format: format.into() }
     });
-    if let Some(pb::route::Action::Route(action)) = &mut route.action
-        && let Some(policy) = &mut action.retry_policy
-    {
-        policy.retry_on.push_str(",reset");
+    retry::RateLimitedRetryBackOff {
+        reset_headers: headers.collect(),
+        max_interval: duration(plan.max_interval),
     }
-    route
+}
+
+fn host_predicates(plan: &HostSelection) -> Vec<retry::RetryHostPredicate> {
+    let predicate = |name: &str, config: Any| retry::RetryHostPredicate {
+        name: format!("envoy.retry_host_predicates.{name}"),
+        config_type: Some(retry::retry_host_predicate::ConfigType::TypedConfig(config)),
+    };
+    let previous =
+        plan.omits_previous.then(|| predicate("previous_hosts", pack(PreviousHostsPredicate {})));
+    let tagged = plan.omitted_tags.iter().map(|tags| {
+        let metadata_match = Some(host_metadata(text_value(names::host_label(tags))));
+        predicate("omit_host_metadata", pack(OmitHostMetadataConfig { metadata_match }))
+    });
+    previous.into_iter().chain(tagged).collect()
 }

@@ -1,45 +1,145 @@
 //! Traffic from other proxies to the application.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
-use higuma_model::spec::{Inbound, Selector, Tags};
-use higuma_policy::Value;
-use higuma_policy::legacy::callers;
+use higuma_model::spec::Inbound;
+use higuma_policy::plan::{
+    Action, Backend, Forward, HeaderMatch, InboundPlan, RequestMatch, RoutePlan, UNDELIVERED_HEADER,
+};
+use higuma_policy::{Destination, Protocol, Report, Tags};
 
-use super::{Address, InboundPlan, Sidecar, SkipReason};
+use super::{
+    Address, Authorization, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HttpPlan,
+    ListenerPlan, RouteTable, Sidecar, SkipReason,
+};
+use crate::cache::Shared;
+use crate::names;
+
+/// Kuma's proxies send their tags in the first header, for inbound policies only.
+const PROXY_REQUEST_HEADERS: &[&str] = &["x-kuma-tags"];
+
+/// A local server that a listener forwards to.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Application {
+    pub(super) address: Address,
+    pub(super) protocol: Protocol,
+}
+
+impl Application {
+    /// Returns a route for all requests, without retries.
+    pub(super) fn route(self) -> RoutePlan {
+        let service = names::application(self.address.0, self.address.1, self.protocol).into();
+        let destination = Some(Destination { service, tags: Tags::new() });
+        let forward = Forward::new(vec![Backend { destination, weight: 1 }]);
+        let mut route = RoutePlan::new(RequestMatch::default(), Action::Forward(forward));
+        route.retries = Arc::new([]);
+        route
+    }
+}
+
+/// An inbound whose addresses are known.
+pub(super) struct BoundInbound<'a> {
+    /// The position among the inbounds that policies select.
+    pub(super) index: usize,
+    pub(super) service: &'a str,
+    pub(super) address: Address,
+    pub(super) application: Application,
+    /// Whether the inbound follows the mesh's mTLS mode, instead of accepting only plaintext.
+    pub(super) uses_mtls: bool,
+    /// The template for its HTTP routes.
+    pub(super) route: RoutePlan,
+}
 
 impl Sidecar<'_> {
-    pub(super) fn inbounds(&mut self) -> Vec<InboundPlan> {
-        let mut plans = Vec::new();
-        for (index, inbound) in self.dataplane.networking.inbound.iter().enumerate() {
-            match self.inbound(index, inbound) {
-                Ok(plan) => plans.push(plan),
-                Err(reason) => self.report(format!("inbound on port {}: {reason}", inbound.port)),
-            }
+    /// Adds the Dataplane's inbounds and returns their applications.
+    pub(super) fn add_inbounds(&mut self) -> Vec<Application> {
+        let (networking, mut applications) = (&self.dataplane.networking, Vec::new());
+        for (index, inbound) in networking.inbound.iter().enumerate() {
+            let bound = addresses(&networking.address, inbound)
+                .and_then(|addresses| self.bind(addresses.0).map(|()| addresses));
+            let (address, application) = match bound {
+                Ok((bind, address)) => {
+                    (bind, Application { address, protocol: inbound.protocol() })
+                }
+                Err(reason) => {
+                    self.report(format!("inbound on port {}: {reason}", inbound.port));
+                    continue;
+                }
+            };
+            let (service, route) = (inbound.service(), application.route());
+            let inbound =
+                BoundInbound { index, service, address, application, uses_mtls: true, route };
+            let listener =
+                ListenerPlan { service: Some(service.into()), ..self.add_inbound(&inbound) };
+            self.plan.listeners.push(Shared::new(listener));
+            applications.push(application);
         }
-        plans
+        applications
     }
 
-    fn inbound(&mut self, index: usize, inbound: &Inbound) -> Result<InboundPlan, SkipReason> {
-        let (bind_address, application) = addresses(&self.dataplane.networking.address, inbound)?;
-        self.bind(bind_address)?;
-        let protocol = inbound.protocol();
-        Ok(InboundPlan {
-            bind_address,
-            application,
-            service: inbound.service().to_owned(),
-            protocol,
-            traffic: self.policies.inbound(index, protocol.is_http()),
-            callers: self.callers(&inbound.tags),
-            accepts_plaintext: self.mesh.mtls.takes_plain,
-        })
+    /// Adds everything that an inbound's listener refers to, and returns the listener.
+    pub(super) fn add_inbound(&mut self, inbound: &BoundInbound<'_>) -> ListenerPlan {
+        let (Application { address, protocol }, mut report) =
+            (inbound.application, Report::default());
+        let selection = self.policies.inbound(inbound.index);
+        let mut plan = selection.inbound(inbound.service, protocol, self.context(), &mut report);
+        self.plan.add_notes(&self.mesh_name, &report.notes);
+        let cluster = ClusterPlan::application(address, protocol, &plan.cluster);
+        let mtls = (inbound.uses_mtls && self.mesh.mtls.takes_tls).then(|| Authorization {
+            mesh: self.mesh_name.clone(),
+            access: Arc::new(std::mem::take(&mut plan.access)),
+        });
+        let name = Arc::<str>::from(names::listener(true, inbound.address));
+        let (logs, connection) =
+            (self.resolve_logs(&plan.logs, inbound.service, Direction::Inbound), plan.connection);
+        let handler = if protocol.is_http() {
+            self.plan.routes.push(Shared::new(RouteTable {
+                name: name.clone(),
+                host: inbound.service.into(),
+                routes: routes(&inbound.route, &plan),
+                authorization: mtls.clone(),
+                remove_from_requests: PROXY_REQUEST_HEADERS,
+                remove_from_responses: &[UNDELIVERED_HEADER],
+            }));
+            let (stat_prefix, default_host) =
+                (cluster.stat_name.as_str().into(), inbound.service.into());
+            Handler::Http(HttpPlan { route: name, stat_prefix, default_host, connection, logs })
+        } else {
+            let filter = |filter: &str, stat_prefix: &Arc<str>, kind| {
+                let (name, stat_prefix) = (format!("{name}|{filter}").into(), stat_prefix.clone());
+                Shared::new(FilterPlan { name, stat_prefix, kind })
+            };
+            let rbac = mtls
+                .clone()
+                .map(|rules| filter(names::RBAC_FILTER, &name, FilterKind::Rbac(rules)));
+            let clusters = vec![(cluster.name.clone(), 1)];
+            let proxy = FilterKind::TcpProxy { clusters, connection, logs_failures: false, logs };
+            let (proxy, ecds) =
+                (filter(names::TCP_PROXY_FILTER, &cluster.name, proxy), self.world.serves_ecds());
+            self.plan.filters.extend(rbac.iter().chain([&proxy]).filter(|_| ecds).cloned());
+            Handler::Tcp { rbac, proxy, ecds }
+        };
+        self.plan.clusters.push(Shared::new(cluster));
+        let accepts_plaintext = mtls.is_none() || self.mesh.mtls.takes_plain;
+        ListenerPlan {
+            mtls,
+            accepts_plaintext,
+            ..ListenerPlan::new(Direction::Inbound, inbound.address, handler)
+        }
     }
+}
 
-    /// Returns the callers permitted for an inbound with these tags, or `None` without mTLS.
-    pub(super) fn callers(&self, tags: &Tags) -> Option<Value<Vec<Selector>>> {
-        let permissions = self.mesh.permissions.values().map(|policy| &**policy);
-        self.mesh.mtls.takes_tls.then(|| callers(permissions, tags))
-    }
+/// Returns a copy of `template` for each group of clients that has its own timeouts.
+fn routes(template: &RoutePlan, plan: &InboundPlan) -> Vec<RoutePlan> {
+    let retries: Arc<[_]> = plan.retries.as_slice().into();
+    let routes = plan.timeouts.iter().map(|(client, timeouts)| {
+        let mut route = template.clone();
+        route.matches.headers.extend(HeaderMatch::client(client));
+        (route.timeouts, route.retries) = (*timeouts, retries.clone());
+        route
+    });
+    routes.collect()
 }
 
 /// Returns the proxy's bind address and the application's address.

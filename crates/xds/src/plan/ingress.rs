@@ -5,24 +5,37 @@ use std::sync::Arc;
 
 use higuma_model::Key;
 
-use super::{Address, IngressPlan};
+use super::{Address, ClusterPlan, Direction, Handler, ListenerPlan, ProxyPlan};
+use crate::cache::Shared;
 use crate::names;
 use crate::proxy::{Problem, Proxy};
 use crate::world::{Ingress, SniRoute, VipClaim, World};
 
-pub(super) fn plan(
-    world: &World,
-    proxy: &Proxy,
-    problems: &mut Vec<Problem>,
-) -> Result<IngressPlan, Problem> {
+/// Plans a zone ingress, which passes TLS from other zones through to instances by SNI.
+pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
+    let problems = world.problems_for(&proxy.key).to_vec();
+    let mut plan = ProxyPlan { problems, ..ProxyPlan::default() };
     let ingress = world.ingress(&proxy.key).ok_or_else(|| {
         let message =
             format!("ZoneIngress not found in zone {}: nothing to configure", world.zone());
         Problem::new(&proxy.key, message)
-    })?;
-    let bind_address = resolve_bind_address(world, ingress)?;
-    let (sni_routes, has_conflict) = collect_sni_routes(world, problems);
-    Ok(IngressPlan { bind_address, sni_routes, has_conflict })
+    });
+    let address = match ingress.and_then(|ingress| resolve_bind_address(world, ingress)) {
+        Ok(address) => address,
+        Err(problem) => {
+            plan.problems.push(problem);
+            return plan;
+        }
+    };
+    let (routes, has_conflict) = collect_sni_routes(world, &mut plan.problems);
+    for route in &routes {
+        let cluster = ClusterPlan::passthrough(&route.sni, &route.name);
+        plan.clusters.push(world.cache().clusters.intern(&cluster));
+        plan.endpoints.push(route.endpoints.clone());
+    }
+    let handler = Handler::Sni(routes.iter().map(|route| route.sni.clone()).collect());
+    plan.listeners.push(Shared::new(ListenerPlan::new(Direction::Inbound, address, handler)));
+    ProxyPlan { has_conflict, ..plan }
 }
 
 /// Returns the zone's SNI routes and whether any conflict. If service names differ only in case,

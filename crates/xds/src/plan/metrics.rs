@@ -1,81 +1,102 @@
 //! Listeners for metrics and platform health probes.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
-use higuma_model::spec::{ApplicationMetrics, METRICS_SERVICE, Prometheus, Protocol};
+use higuma_model::spec::{
+    ApplicationMetrics, METRICS_SERVICE, ProbeEndpoint, Prometheus, Protocol,
+};
+use higuma_policy::plan::{Action, HeaderUpdate, Limit, PathMatch, PathRewrite, RoutePlan};
 use serde_json::json;
 
-use super::{InboundPlan, MetricsPlan, ProbePlan, ProbesPlan, Sidecar, SkipReason};
+use super::inbound::{Application, BoundInbound};
+use super::{Direction, Handler, ListenerPlan, RouteTable, Sidecar, SkipReason};
+use crate::cache::Shared;
+use crate::names;
+
+/// Carries the scrape configuration to the agent (`dp`).
+const SCRAPE_CONFIG_HEADER: &str = "x-higuma-metrics";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Returns a route that forwards requests for `path` to `application_path`.
+fn path_route(application: Application, path: &str, application_path: &str) -> RoutePlan {
+    let mut route = application.route();
+    route.matches.path = PathMatch::Exact(path.to_owned());
+    if let Action::Forward(forward) = &mut route.action {
+        forward.path = Some(PathRewrite::Prefix(application_path.to_owned()));
+    }
+    route
+}
 
 impl Sidecar<'_> {
-    /// Plans the metrics listener, which forwards to `agent`. Policies treat it as the last
-    /// inbound.
-    pub(super) fn metrics(
-        &mut self,
-        agent: Option<SocketAddr>,
-        inbound_count: usize,
-    ) -> Option<Box<MetricsPlan>> {
-        let Some((conf, tags)) = self.mesh.metrics(self.dataplane) else {
+    /// Adds the metrics listener, which forwards to the agent. Policies select it as the inbound at
+    /// `index`.
+    pub(super) fn add_metrics(&mut self, index: usize) {
+        let Some(conf) = self.mesh.metrics(self.dataplane) else {
             if self.dataplane.metrics.is_some() {
                 self.report(
                     "metrics: ignored because the mesh has no enabled metrics backend".to_owned(),
                 );
             }
-            return None;
+            return;
         };
-        let addresses = self.address(conf.port()).and_then(|bind_address| {
-            let agent = agent.ok_or(SkipReason::MetricsUnsupported)?;
-            self.bind(bind_address)?;
-            Ok((bind_address, agent))
+        let addresses = self.address(conf.port()).and_then(|address| {
+            let agent = self.proxy.metrics.ok_or(SkipReason::MetricsUnsupported)?;
+            self.bind(address).map(|()| (address, agent))
         });
-        let (bind_address, agent) = match addresses {
+        let (address, agent) = match addresses {
             Ok(addresses) => addresses,
             Err(reason) => {
-                self.report(format!("metrics on port {}: {reason}", conf.port()));
-                return None;
+                return self.report(format!("metrics on port {}: {reason}", conf.port()));
             }
         };
-        let callers = if conf.skips_mtls() { None } else { self.callers(tags) };
-        let inbound = InboundPlan {
-            bind_address,
-            application: (agent.ip(), agent.port()),
-            service: METRICS_SERVICE.to_owned(),
-            protocol: Protocol::Http,
-            traffic: self.policies.inbound(inbound_count - 1, true),
-            accepts_plaintext: self.mesh.mtls.takes_plain || callers.is_none(),
-            callers,
-        };
-        let (path, scrape_config) =
-            (conf.path().to_owned(), scrape_config(&conf, &self.dataplane.networking.address));
-        Some(Box::new(MetricsPlan { inbound, path, scrape_config }))
+        let application =
+            Application { address: (agent.ip(), agent.port()), protocol: Protocol::Http };
+        let mut route = path_route(application, conf.path(), "/metrics");
+        let scrape_config = scrape_config(&conf, &self.dataplane.networking.address);
+        route.request_headers.update.push(HeaderUpdate::new(
+            SCRAPE_CONFIG_HEADER,
+            &scrape_config,
+            false,
+        ));
+        let (service, uses_mtls) = (METRICS_SERVICE, !conf.skips_mtls());
+        let listener = self.add_inbound(&BoundInbound {
+            index,
+            service,
+            address,
+            application,
+            uses_mtls,
+            route,
+        });
+        self.plan.listeners.push(Shared::new(listener));
     }
 
-    pub(super) fn probes(&mut self, inbounds: &[InboundPlan]) -> Option<ProbesPlan> {
-        let probes = self.dataplane.probes.as_ref()?;
-        let bind_address = self
-            .address(probes.port)
-            .and_then(|bind_address| self.bind(bind_address).map(|()| bind_address));
-        let bind_address = match bind_address {
-            Ok(bind_address) => bind_address,
-            Err(reason) => {
-                self.report(format!("probes on port {}: {reason}", probes.port));
-                return None;
-            }
+    /// Adds the listener that exposes paths of `applications` to a platform's health probes.
+    pub(super) fn add_probes(&mut self, applications: &[Application]) {
+        let Some(probes) = &self.dataplane.probes else { return };
+        let address = match self.address(probes.port).and_then(|at| self.bind(at).map(|()| at)) {
+            Ok(address) => address,
+            Err(reason) => return self.report(format!("probes on port {}: {reason}", probes.port)),
         };
-        let endpoint = |endpoint: &higuma_model::spec::ProbeEndpoint| {
-            let inbound =
-                inbounds.iter().find(|inbound| inbound.application.1 == endpoint.inbound_port)?;
-            Some(ProbePlan {
-                path: endpoint.path.clone(),
-                application: inbound.application,
-                protocol: inbound.protocol,
-                application_path: endpoint.inbound_path.clone(),
-            })
+        let route = |probe: &ProbeEndpoint| {
+            let application =
+                applications.iter().find(|app| app.address.1 == probe.inbound_port)?;
+            let mut route = path_route(*application, &probe.path, &probe.inbound_path);
+            route.timeouts.request = Limit::After(PROBE_TIMEOUT);
+            Some(route)
         };
-        Some(ProbesPlan {
-            bind_address,
-            endpoints: probes.endpoints.iter().filter_map(endpoint).collect(),
-        })
+        let name = Arc::<str>::from(names::listener(true, address));
+        self.plan.routes.push(Shared::new(RouteTable {
+            name: name.clone(),
+            host: "probes".into(),
+            routes: probes.endpoints.iter().filter_map(route).collect(),
+            authorization: None,
+            remove_from_requests: &[],
+            remove_from_responses: &[],
+        }));
+        let listener = ListenerPlan::new(Direction::Inbound, address, Handler::Probes(name));
+        self.plan.listeners.push(Shared::new(listener));
     }
 
     /// Combines the Dataplane's address with `port`.

@@ -1,212 +1,171 @@
-//! Proxy plans: a protobuf-free description of a proxy, which `envoy` translates into resources.
+//! Proxy plans: a protobuf-free description of a proxy's resources, which `envoy` encodes.
 //!
 //! ```text
-//! World, Proxy ──► ProxyPlan ── inbounds: other proxies ──permissions──► the application
-//!              │             └─ outbounds: the application ──weights──► service subsets
-//!              └► problems (skipped parts; reported, never fatal)
+//! other proxies ──mTLS, RBAC──► inbound:IP:PORT ──► application|IP:PORT|PROTOCOL
+//! application ──► outbound:IP:PORT ──routes, weights──► service clusters ──mTLS──► instances, ingresses
 //! ```
 //!
-//! A plan is complete without any policy. Policies override defaults, and each value records the
-//! policy that set it.
+//! The policy engine plans each inbound and outbound. This module binds those plans to addresses
+//! and endpoints. Proxies for which the same policies select a destination share its plan.
 
 mod inbound;
 mod ingress;
+mod inspect;
+mod logs;
 mod metrics;
 mod outbound;
+mod resources;
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::collections::HashSet;
 use std::sync::Arc;
 
-use higuma_model::Key;
-use higuma_model::spec::{Dataplane, Protocol, Selector};
-use higuma_policy::{Selection, TrafficPlan, Value};
+use higuma_model::spec::Dataplane;
+use higuma_model::{Key, Kind};
+use higuma_policy::{Context, Note, Selector, Severity};
 
+pub use inspect::{InboundInspection, Inspection, OutboundInspection};
+pub(crate) use outbound::{BoundOutbound, Outbound};
+pub(crate) use resources::{
+    Address, Authorization, ClusterPlan, Direction, Discovery, FilterKind, FilterPlan, Handler,
+    HttpPlan, HttpPool, ListenerPlan, OutlierDetection, RouteTable, UpstreamTls,
+};
+
+use crate::cache::{Shared, Slot, WeakSet};
 use crate::proxy::{Problem, Proxy, ProxyKind};
-use crate::world::{MeshWorld, SniRoute, Subset, World};
+use crate::world::{Endpoints, MeshWorld, Subset, World};
 
-/// An IP address and a port.
-pub(crate) type Address = (IpAddr, u16);
-
-#[derive(Debug)]
-pub(crate) enum ProxyPlan {
-    /// The proxy is unknown or has no address to listen on.
-    Empty,
-    Sidecar(SidecarPlan),
-    Ingress(IngressPlan),
-}
-
-/// The plan of a sidecar.
-#[derive(Debug)]
-pub(crate) struct SidecarPlan {
-    pub(crate) mesh: Arc<str>,
-    /// Whether the mesh's proxies send or accept mTLS.
-    pub(crate) mtls: bool,
-    /// Whether outbounds use mTLS. During a rollout, inbounds accept it first.
-    pub(crate) sends_mtls: bool,
-    /// Every replica of the zone serves ECDS. Otherwise TCP filters are part of their listeners.
-    pub(crate) ecds: bool,
-    pub(crate) inbounds: Vec<InboundPlan>,
-    pub(crate) outbounds: Vec<OutboundPlan>,
-    pub(crate) metrics: Option<Box<MetricsPlan>>,
-    pub(crate) probes: Option<ProbesPlan>,
-}
-
-/// The Prometheus endpoint, which Envoy proxies to the agent.
-#[derive(Debug)]
-pub(crate) struct MetricsPlan {
-    /// An inbound whose application is the agent.
-    pub(crate) inbound: InboundPlan,
-    pub(crate) path: String,
-    /// Hex-encoded JSON that tells the agent what to scrape.
-    pub(crate) scrape_config: String,
-}
-
-/// Application paths exposed to platform health probes.
-#[derive(Debug)]
-pub(crate) struct ProbesPlan {
-    pub(crate) bind_address: Address,
-    pub(crate) endpoints: Vec<ProbePlan>,
-}
-
-#[derive(Debug)]
-pub(crate) struct ProbePlan {
-    pub(crate) path: String,
-    pub(crate) application: Address,
-    pub(crate) protocol: Protocol,
-    pub(crate) application_path: String,
-}
-
-/// Traffic from other proxies to the application.
-#[derive(Debug)]
-pub(crate) struct InboundPlan {
-    pub(crate) bind_address: Address,
-    pub(crate) application: Address,
-    pub(crate) service: String,
-    pub(crate) protocol: Protocol,
-    pub(crate) traffic: TrafficPlan,
-    /// The callers permitted over mTLS, or `None` if the inbound does not accept mTLS.
-    pub(crate) callers: Option<Value<Vec<Selector>>>,
-    /// Whether clients may connect without a certificate.
-    pub(crate) accepts_plaintext: bool,
-}
-
-/// Traffic from the application to a service.
-#[derive(Debug)]
-pub(crate) struct OutboundPlan {
-    pub(crate) bind_address: Address,
-    pub(crate) service: Arc<str>,
-    /// The cluster that the outbound's own tags select, before routes apply.
-    pub(crate) default_cluster: Arc<str>,
-    /// The common protocol of all destinations, or `None` if they have no instances.
-    pub(crate) protocol: Option<Protocol>,
-    pub(crate) traffic: TrafficPlan,
-    /// Never empty.
-    pub(crate) clusters: Value<Vec<WeightedCluster>>,
-}
-
-/// A weighted destination of an outbound.
-#[derive(Debug)]
-pub(crate) struct WeightedCluster {
-    pub(crate) subset: Arc<Subset>,
-    /// At least 1. The weights of an outbound sum to at most `u32::MAX`.
-    pub(crate) weight: u32,
-    pub(crate) traffic: TrafficPlan,
-}
-
-/// The plan of a zone ingress, which passes TLS from other zones through to instances by SNI.
-#[derive(Debug)]
-pub(crate) struct IngressPlan {
-    pub(crate) bind_address: Address,
-    /// Sorted and unique by SNI.
-    pub(crate) sni_routes: Vec<Arc<SniRoute>>,
-    /// Two services claim the same SNI.
+/// The resources of a proxy of any type. It is empty if the proxy is unknown or has no address.
+#[derive(Debug, Default)]
+pub(crate) struct ProxyPlan {
+    pub(crate) listeners: Vec<Shared<ListenerPlan>>,
+    pub(crate) routes: Vec<Shared<RouteTable>>,
+    pub(crate) filters: Vec<Shared<FilterPlan>>,
+    /// Of several with one name, the last applies.
+    pub(crate) clusters: Vec<Shared<ClusterPlan>>,
+    pub(crate) endpoints: Vec<Arc<Endpoints>>,
+    /// The mesh whose certificate the proxy needs, if any. Envoy never requests an unused secret, so
+    /// a configuration with one would never be acknowledged.
+    pub(crate) identity: Option<Arc<str>>,
+    /// The parts that were skipped, with the reasons.
+    pub(crate) problems: Vec<Problem>,
+    /// The policies that others replace here.
+    pub(crate) overridden: Vec<Problem>,
+    /// The inputs of the resources above, for tracking dependencies.
+    pub(crate) outbounds: Vec<BoundOutbound>,
+    pub(crate) subsets: Vec<Arc<Subset>>,
+    /// Two services claim the same SNI at an ingress.
     pub(crate) has_conflict: bool,
 }
 
-impl SidecarPlan {
-    /// Returns whether any of the proxy's traffic requires a certificate. Envoy never requests an
-    /// unused secret, so a configuration with one would never be acknowledged.
-    pub(crate) fn needs_identity(&self) -> bool {
-        let has_traffic =
-            !self.inbounds.is_empty() || (self.sends_mtls && !self.outbounds.is_empty());
-        let has_mtls_metrics =
-            self.metrics.as_ref().is_some_and(|metrics| metrics.inbound.callers.is_some());
-        self.mtls && (has_traffic || has_mtls_metrics)
+/// The plans that a zone's proxies share.
+#[derive(Debug, Default)]
+pub(crate) struct PlanCache {
+    outbounds: WeakSet<Outbound>,
+    listeners: WeakSet<Slot<ListenerPlan>>,
+    routes: WeakSet<Slot<RouteTable>>,
+    filters: WeakSet<Slot<FilterPlan>>,
+    clusters: WeakSet<Slot<ClusterPlan>>,
+}
+
+impl ProxyPlan {
+    fn report(&mut self, problem: Problem) {
+        if !self.problems.contains(&problem) {
+            self.problems.push(problem);
+        }
+    }
+
+    fn add_notes(&mut self, mesh: &str, notes: &[Note]) {
+        for Note { policy, severity, message } in notes {
+            let kind: Kind = policy.kind.parse().expect("invariant: every policy has a Kind");
+            let problem = Problem::new(&Key::new(kind, mesh, &policy.stored_name), message);
+            match severity {
+                Severity::Skipped => self.report(problem),
+                Severity::Overridden => self.overridden.push(problem),
+            }
+        }
     }
 }
 
-/// Returns a proxy's plan and its problems. Never fails: invalid policies are skipped.
-pub(crate) fn plan(world: &World, proxy: &Proxy) -> (ProxyPlan, Vec<Problem>) {
-    let mut problems = world.problems_for(&proxy.key).to_vec();
-    let result = match proxy.kind {
-        ProxyKind::Sidecar => sidecar(world, proxy, &mut problems).map(ProxyPlan::Sidecar),
-        ProxyKind::Ingress => ingress::plan(world, proxy, &mut problems).map(ProxyPlan::Ingress),
-    };
-    let plan = result.unwrap_or_else(|problem| {
-        problems.push(problem);
-        ProxyPlan::Empty
-    });
-    (plan, problems)
+/// Returns a proxy's plan. Never fails: invalid policies are skipped.
+pub(crate) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
+    match proxy.kind {
+        ProxyKind::Sidecar => sidecar(world, proxy, |sidecar| {
+            if proxy.bind_outbounds {
+                sidecar.add_vip_outbounds();
+            }
+        }),
+        ProxyKind::Ingress => ingress::plan(world, proxy),
+    }
+}
+
+/// Like [`plan`], but assumes that the sidecar calls every service by its host name. Only a zone
+/// knows whether it does, and at which addresses, so these outbounds get placeholder addresses.
+pub(crate) fn plan_all_services(world: &World, proxy: &Proxy) -> ProxyPlan {
+    sidecar(world, proxy, |sidecar| sidecar.add_assumed_outbounds())
+}
+
+/// Plans some of a sidecar's outbounds again. Returns `None` if it no longer exists.
+pub(crate) fn replan<'a>(
+    world: &World,
+    proxy: &Proxy,
+    outbounds: impl Iterator<Item = &'a BoundOutbound>,
+) -> Option<ProxyPlan> {
+    let (mesh, dataplane) = find(world, proxy).ok()?;
+    let target = mesh.proxy(world.zone(), &proxy.key, dataplane);
+    let policies = mesh.policies.outbound_selector(&target);
+    let mut sidecar = Sidecar::new(world, proxy, (mesh, dataplane), policies);
+    for bound in outbounds {
+        sidecar.add_outbound(bound.listener.address, &bound.outbound.plan.destination);
+    }
+    Some(sidecar.plan)
 }
 
 /// Context for planning a sidecar's inbounds and outbounds.
 struct Sidecar<'a> {
-    key: &'a Key,
+    proxy: &'a Proxy,
     world: &'a World,
     mesh: &'a MeshWorld,
+    mesh_name: Arc<str>,
     dataplane: &'a Dataplane,
-    policies: Selection<'a>,
+    policies: Selector<'a>,
     /// Addresses that have a listener.
-    bound_addresses: BTreeSet<Address>,
-    problems: &'a mut Vec<Problem>,
+    bound_addresses: HashSet<Address>,
+    plan: ProxyPlan,
 }
 
-fn sidecar(
-    world: &World,
-    proxy: &Proxy,
-    problems: &mut Vec<Problem>,
-) -> Result<SidecarPlan, Problem> {
-    let mesh_name = proxy.key.mesh();
-    let found =
-        world.mesh(mesh_name).and_then(|mesh| Some((mesh, mesh.dataplanes.get(&proxy.key)?)));
-    let (mesh, dataplane) = found.ok_or_else(|| {
-        let message = format!("Dataplane not found in zone {}: nothing to configure", world.zone());
-        Problem::new(&proxy.key, message)
-    })?;
-    problems.extend(world.policy_problems(mesh_name).cloned());
-    if mesh.spec.is_none() {
-        let message = format!("mesh {mesh_name:?} not found: nothing to configure");
-        return Err(Problem::new(&proxy.key, message));
-    }
-    let target = mesh.proxy(&proxy.key, dataplane);
-    let mut sidecar = Sidecar {
-        policies: mesh.policies.selecting(&target),
-        key: &proxy.key,
-        world,
-        mesh,
-        dataplane,
-        bound_addresses: BTreeSet::new(),
-        problems,
+/// Looks up a sidecar's mesh and Dataplane.
+fn find<'a>(world: &'a World, proxy: &Proxy) -> Result<(&'a MeshWorld, &'a Dataplane), Problem> {
+    let name = proxy.key.mesh();
+    let found = world.mesh(name).and_then(|mesh| Some((mesh, &**mesh.dataplanes.get(&proxy.key)?)));
+    let message = match found {
+        Some(found) if found.0.spec.is_some() => return Ok(found),
+        Some(_) => format!("mesh {name:?} not found: nothing to configure"),
+        None => format!("Dataplane not found in zone {}: nothing to configure", world.zone()),
     };
-    let inbounds = sidecar.inbounds();
-    let mut outbounds = sidecar.outbounds();
-    if proxy.bind_outbounds {
-        outbounds.extend(sidecar.vip_outbounds());
-    }
-    let metrics = sidecar.metrics(proxy.metrics, target.inbounds.len());
-    let probes = sidecar.probes(&inbounds);
-    let mtls = mesh.mtls.takes_tls || mesh.mtls.sends_tls;
-    Ok(SidecarPlan {
-        mesh: mesh_name.into(),
-        mtls,
-        sends_mtls: mesh.mtls.sends_tls,
-        ecds: world.serves_ecds(),
-        inbounds,
-        outbounds,
-        metrics,
-        probes,
-    })
+    Err(Problem::new(&proxy.key, message))
+}
+
+fn sidecar(world: &World, proxy: &Proxy, add_implicit: impl FnOnce(&mut Sidecar<'_>)) -> ProxyPlan {
+    let mut problems = world.problems_for(&proxy.key).to_vec();
+    let (mesh, dataplane) = match find(world, proxy) {
+        Ok(found) => found,
+        Err(problem) => {
+            problems.extend(world.problems_for(&Key::mesh_resource(proxy.key.mesh())).to_vec());
+            problems.push(problem);
+            return ProxyPlan { problems, ..ProxyPlan::default() };
+        }
+    };
+    problems.extend(world.policy_problems(proxy.key.mesh()).cloned());
+    let target = mesh.proxy(world.zone(), &proxy.key, dataplane);
+    let mut sidecar =
+        Sidecar::new(world, proxy, (mesh, dataplane), mesh.policies.selector(&target));
+    sidecar.plan.problems = problems;
+    let applications = sidecar.add_inbounds();
+    sidecar.add_declared_outbounds();
+    add_implicit(&mut sidecar);
+    sidecar.add_metrics(target.inbounds.len().saturating_sub(1));
+    sidecar.add_probes(&applications);
+    sidecar.finish(!applications.is_empty())
 }
 
 /// The reason an inbound or outbound gets no listener.
@@ -226,18 +185,39 @@ enum SkipReason {
     SelfLoop,
 }
 
-impl Sidecar<'_> {
+impl<'a> Sidecar<'a> {
+    fn new(
+        world: &'a World,
+        proxy: &'a Proxy,
+        (mesh, dataplane): (&'a MeshWorld, &'a Dataplane),
+        policies: Selector<'a>,
+    ) -> Self {
+        let (mesh_name, bound_addresses, plan) =
+            (proxy.key.mesh().into(), HashSet::new(), ProxyPlan::default());
+        Self { proxy, world, mesh, mesh_name, dataplane, policies, bound_addresses, plan }
+    }
+
+    fn context(&self) -> Context<'a> {
+        Context { mesh: &self.mesh.context, services: self.mesh }
+    }
+
     fn report(&mut self, message: String) {
-        self.problems.push(Problem::new(self.key, message));
+        self.plan.problems.push(Problem::new(&self.proxy.key, message));
     }
 
     /// Reserves an address for a listener.
-    fn bind(&mut self, bind_address: Address) -> Result<(), SkipReason> {
-        if self.bound_addresses.insert(bind_address) {
-            Ok(())
-        } else {
-            Err(SkipReason::AddressInUse)
-        }
+    fn bind(&mut self, address: Address) -> Result<(), SkipReason> {
+        self.bound_addresses.insert(address).then_some(()).ok_or(SkipReason::AddressInUse)
+    }
+
+    fn finish(mut self, has_inbounds: bool) -> ProxyPlan {
+        let (mtls, plan) = (&self.mesh.mtls, &mut self.plan);
+        let needs_identity = mtls.sends_tls && (has_inbounds || !plan.outbounds.is_empty())
+            || plan.listeners.iter().any(|listener| listener.mtls.is_some());
+        plan.identity = needs_identity.then_some(self.mesh_name);
+        // Outbounds share the cluster of a destination, so one that chose an algorithm decides.
+        plan.clusters.sort_by_key(|cluster| cluster.balancer != Default::default());
+        self.plan
     }
 }
 

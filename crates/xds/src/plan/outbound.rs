@@ -1,133 +1,265 @@
 //! Traffic from the application to services.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
-use higuma_model::spec::{Outbound, Protocol, SERVICE_TAG, Tags};
-use higuma_policy::legacy::{Destination, default_destinations, select_route};
-use higuma_policy::{Value, subset_tags};
+use higuma_policy::plan::{OutboundPlan, UNDELIVERED_HEADER};
+use higuma_policy::{
+    Context, Destination, MeshContext, Note, Protocol, Report, Selection, Services, Tags,
+};
 
-use super::{OutboundPlan, Sidecar, SkipReason, WeightedCluster};
+use super::{
+    Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HttpPlan, ListenerPlan,
+    RouteTable, Sidecar, SkipReason, UpstreamTls,
+};
+use crate::cache::Shared;
 use crate::names;
-use crate::proxy::Problem;
-use crate::world::{Subset, VipClaim, tags};
+use crate::world::{MeshWorld, ServiceFacts, Subset, VipClaim};
 
 /// Port of every VIP listener, regardless of the instances' ports.
 const VIP_PORT: u16 = 80;
+/// The IPv6 documentation prefix (RFC 3849), for placeholder addresses.
+const PLACEHOLDERS: u128 = 0x2001_0db8 << 96;
+
+/// The plan for a destination. It is independent of endpoints and of the proxy, so all proxies with
+/// the same inputs share it.
+#[derive(Debug)]
+pub(crate) struct Outbound {
+    /// Without its routes, which are in `route`.
+    pub(crate) plan: OutboundPlan,
+    pub(crate) notes: Vec<Note>,
+    route: Shared<RouteTable>,
+    pub(crate) clusters: Vec<(Destination, Shared<ClusterPlan>)>,
+    inputs: Inputs,
+}
+
+/// Everything that an [`Outbound`] was computed from, besides its destination.
+#[derive(Debug)]
+struct Inputs {
+    mesh: Arc<str>,
+    context: Arc<MeshContext>,
+    sends_mtls: bool,
+    selection: Selection,
+    /// The other services that get traffic, with the policies that configure their clusters.
+    backends: Vec<(Arc<str>, Selection)>,
+    /// `None` for a service without instances.
+    services: Vec<(Arc<str>, Option<Arc<ServiceFacts>>)>,
+}
+
+impl Outbound {
+    /// Returns the services that the plan depends on.
+    pub(crate) fn services(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.inputs.services.iter().map(|(service, _)| service)
+    }
+}
+
+/// An outbound of one proxy.
+#[derive(Debug, Clone)]
+pub(crate) struct BoundOutbound {
+    pub(crate) outbound: Arc<Outbound>,
+    pub(crate) listener: Shared<ListenerPlan>,
+}
+
+/// Records the services that an evaluation asks about.
+struct Recorder<'a> {
+    mesh: &'a MeshWorld,
+    services: RefCell<BTreeSet<Arc<str>>>,
+}
+
+impl Recorder<'_> {
+    fn record(&self, service: &str) -> &MeshWorld {
+        self.services.borrow_mut().insert(service.into());
+        self.mesh
+    }
+}
+
+impl Services for Recorder<'_> {
+    fn protocol(&self, service: &str) -> Option<Protocol> {
+        self.record(service).protocol(service)
+    }
+
+    fn exists(&self, service: &str) -> bool {
+        self.record(service).exists(service)
+    }
+
+    fn runs_in(&self, service: &str, namespace: &str, zone: Option<&str>) -> bool {
+        self.record(service).runs_in(service, namespace, zone)
+    }
+}
 
 impl Sidecar<'_> {
-    pub(super) fn outbounds(&mut self) -> Vec<OutboundPlan> {
-        let mut plans = Vec::new();
+    pub(super) fn add_declared_outbounds(&mut self) {
         for outbound in &self.dataplane.networking.outbound {
-            match self.outbound(outbound) {
-                Ok(plan) => plans.push(plan),
+            let text = outbound.bind_address();
+            let address = match text.parse::<IpAddr>() {
+                Err(_) => Err(SkipReason::InvalidBindAddress(text.to_owned())),
+                Ok(_) if outbound.service().is_empty() => Err(SkipReason::NoService),
+                Ok(ip) => self.bind((ip, outbound.port)).map(|()| (ip, outbound.port)),
+            };
+            match address {
+                Ok(address) => self.add_outbound(address, &Destination::from_tags(&outbound.tags)),
                 Err(reason) => self.report(format!("outbound on port {}: {reason}", outbound.port)),
             }
         }
-        plans
     }
 
-    /// Plans an outbound on each service VIP, for calls to `http://<service>.mesh/`. An explicit
+    /// Adds an outbound on each service VIP, for calls to `http://<service>.mesh/`. An explicit
     /// Dataplane outbound on the same address takes precedence.
-    pub(super) fn vip_outbounds(&mut self) -> Vec<OutboundPlan> {
-        let mut plans = Vec::new();
+    pub(super) fn add_vip_outbounds(&mut self) {
+        let mesh = self.proxy.key.mesh();
         // A service without endpoints holds its name for a while, and may still have open connections.
-        let owners = self.world.vips().filter_map(|(_, vip)| vip.services.get(self.key.mesh()));
+        let owners = self.world.vips().filter_map(|(_, vip)| vip.services.get(mesh));
         let present = self.mesh.services().map(|service| &*service.name);
         let services: BTreeSet<&str> = present.chain(owners.map(String::as_str)).collect();
         for service in services {
-            for (name, claim) in self.world.vip_claims(self.key.mesh(), service) {
-                let address = match claim {
-                    VipClaim::Owned(address) => address,
-                    VipClaim::TakenBy(_) if self.mesh.service(service).is_none() => continue,
-                    VipClaim::TakenBy(owner) => {
-                        self.report(format!(
-                            "{name} resolves to service {owner:?}, not to {service:?}: \
-                             rename one of them"
-                        ));
-                        continue;
+            for (name, claim) in self.world.vip_claims(mesh, service) {
+                match claim {
+                    VipClaim::Owned(ip) if self.bind((ip.into(), VIP_PORT)).is_ok() => {
+                        let destination = Destination { service: service.into(), tags: Tags::new() };
+                        self.add_outbound((ip.into(), VIP_PORT), &destination);
                     }
-                };
-                if self.bound_addresses.contains(&(IpAddr::V4(address), VIP_PORT)) {
-                    continue;
-                }
-                let outbound = Outbound {
-                    port: VIP_PORT,
-                    address: address.to_string(),
-                    tags: [(SERVICE_TAG.to_owned(), service.to_owned())].into(),
-                };
-                match self.outbound(&outbound) {
-                    Ok(plan) => plans.push(plan),
-                    Err(reason) => self.report(format!("{name}: {reason}")),
+                    VipClaim::TakenBy(owner) if self.mesh.exists(service) => self.report(format!(
+                        "{name} resolves to service {owner:?}, not to {service:?}: rename one of them"
+                    )),
+                    _ => {}
                 }
             }
         }
-        plans
     }
 
-    fn outbound(&mut self, outbound: &Outbound) -> Result<OutboundPlan, SkipReason> {
-        let text = outbound.bind_address();
-        let invalid = |_| SkipReason::InvalidBindAddress(text.to_owned());
-        let bind_address = (text.parse::<IpAddr>().map_err(invalid)?, outbound.port);
-        let service = outbound.service();
-        if service.is_empty() {
-            return Err(SkipReason::NoService);
+    /// Adds an outbound to each service, on a placeholder address that depends only on its name.
+    pub(super) fn add_assumed_outbounds(&mut self) {
+        for service in self.mesh.services() {
+            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&service.name);
+            let address = (Ipv6Addr::from(PLACEHOLDERS + u128::from(hash)).into(), VIP_PORT);
+            self.add_outbound(
+                address,
+                &Destination { service: service.name.clone(), tags: Tags::new() },
+            );
         }
-        self.bind(bind_address)?;
-        let destinations = self.destinations(outbound);
-        let protocol = self.protocol(&destinations);
-        Ok(OutboundPlan {
-            bind_address,
-            service: service.into(),
-            default_cluster: names::cluster(service, &subset_tags(&outbound.tags)).into(),
-            protocol,
-            traffic: self.policies.outbound(service, protocol.is_some_and(Protocol::is_http)),
-            clusters: destinations
-                .map(|all| all.into_iter().map(|dest| self.weighted_cluster(dest)).collect()),
-        })
     }
 
-    /// Returns the destinations of the matching route. Falls back to the outbound's own tags if no
-    /// route matches or the route is invalid.
-    fn destinations(&mut self, outbound: &Outbound) -> Value<Vec<Destination>> {
-        let sources: Vec<&Tags> = tags(self.dataplane).collect();
-        let routes = self.mesh.routes.iter().map(|(key, policy)| (key, &**policy));
-        let matched = select_route(routes, &sources, outbound.service());
-        let Some((key, route)) = matched else { return default_destinations(&outbound.tags) };
-        route.destinations(&outbound.tags).unwrap_or_else(|reason| {
-            let service = outbound.service();
-            let message = format!("not applied to traffic to {service:?}: {reason}");
-            self.problems.push(Problem::new(key, message));
-            default_destinations(&outbound.tags)
-        })
-    }
-
-    /// Returns the common protocol of the destinations that have instances, or `None` if none has
-    /// any.
-    fn protocol(&self, destinations: &[Destination]) -> Option<Protocol> {
-        let services = destinations.iter().filter_map(|dest| self.mesh.service(&dest.service));
-        services.filter_map(|service| service.protocol()).min()
-    }
-
-    fn weighted_cluster(&mut self, destination: Destination) -> WeightedCluster {
-        let Destination { service, tags, weight } = destination;
-        let subset = self.subset(&service, &tags);
-        for problem in &subset.problems {
-            if !self.problems.contains(problem) {
-                self.problems.push(problem.clone());
-            }
+    pub(super) fn add_outbound(&mut self, address: Address, destination: &Destination) {
+        let selection = self.policies.outbound(&destination.service, self.mesh);
+        let outbound = self.world.cache().outbounds.get_or_insert_with(
+            (&self.mesh_name, destination, &selection),
+            |known| {
+                known.plan.destination == *destination && self.has_inputs(&known.inputs, &selection)
+            },
+            || self.plan_outbound(destination, &selection),
+        );
+        self.plan.add_notes(&self.mesh_name, &outbound.notes);
+        for (destination, cluster) in &outbound.clusters {
+            let subset = self.subset(destination);
+            subset.problems.iter().for_each(|problem| self.plan.report(problem.clone()));
+            self.plan.clusters.push(cluster.clone());
+            self.plan.endpoints.push(subset.endpoints.clone());
+            self.plan.subsets.push(subset);
         }
-        // Proxies always use HTTP/2 or TLS over TCP between them, regardless of the service's
-        // protocol.
-        WeightedCluster { traffic: self.policies.outbound(&service, true), subset, weight }
+        let handler = self.add_handler(&outbound);
+        let service = Some(outbound.plan.destination.service.clone());
+        let listener =
+            ListenerPlan { service, ..ListenerPlan::new(Direction::Outbound, address, handler) };
+        let listener = self.world.cache().listeners.intern(&listener);
+        self.plan.listeners.push(listener.clone());
+        self.plan.outbounds.push(BoundOutbound { outbound, listener });
+    }
+
+    /// Adds the route table or filter of an outbound, and returns the handler that refers to it.
+    fn add_handler(&mut self, Outbound { plan, route, .. }: &Outbound) -> Handler {
+        let (service, connection) = (&plan.destination.service, plan.connection);
+        let logs = self.resolve_logs(&plan.logs, service, Direction::Outbound);
+        let (name, stat_prefix) = (route.name.clone(), service.clone());
+        if plan.is_http() {
+            self.plan.routes.push(route.clone());
+            let default_host = service.clone();
+            return Handler::Http(HttpPlan {
+                route: name,
+                stat_prefix,
+                default_host,
+                connection,
+                logs,
+            });
+        }
+        let clusters = plan.backends.iter();
+        let clusters =
+            clusters.map(|to| (names::backend(to.destination.as_ref()).into(), to.weight));
+        let kind = FilterKind::TcpProxy {
+            clusters: clusters.collect(),
+            connection,
+            logs_failures: true,
+            logs,
+        };
+        let proxy = self.world.cache().filters.intern(&FilterPlan { name, stat_prefix, kind });
+        let ecds = self.world.serves_ecds();
+        if plan.protocol.is_none() {
+            return Handler::Closed { route: route.clone(), filter: ecds.then_some(proxy) };
+        }
+        self.plan.filters.extend(ecds.then(|| proxy.clone()));
+        Handler::Tcp { rbac: None, proxy, ecds }
+    }
+
+    fn has_inputs(&self, inputs: &Inputs, selection: &Selection) -> bool {
+        let Inputs { mesh, context, sends_mtls, backends, services, .. } = inputs;
+        (mesh, context, *sends_mtls)
+            == (&self.mesh_name, &self.mesh.context, self.mesh.mtls.sends_tls)
+            && inputs.selection == *selection
+            && services.iter().all(|(service, facts)| self.mesh.facts(service) == facts.as_ref())
+            && backends.iter().all(|(to, known)| self.policies.outbound(to, self.mesh) == *known)
+    }
+
+    fn plan_outbound(&self, destination: &Destination, selection: &Selection) -> Outbound {
+        let recorder = Recorder { mesh: self.mesh, services: RefCell::default() };
+        let (cx, mut report) =
+            (Context { services: &recorder, ..self.context() }, Report::default());
+        let mut plan = selection.outbound(destination, cx, &mut report);
+        let (mut backends, mut clusters) = (BTreeMap::new(), Vec::new());
+        for to in plan.destinations().collect::<BTreeSet<_>>() {
+            let select = || self.policies.outbound(&to.service, recorder.record(&to.service));
+            let settings =
+                backends.entry(to.service.clone()).or_insert_with(select).cluster(&to.service, cx);
+            let sni = names::sni(&self.mesh_name, &to.service, &to.tags);
+            let tls = self.mesh.mtls.sends_tls.then(|| UpstreamTls {
+                mesh: self.mesh_name.clone(),
+                service: to.service.clone(),
+                sni: (sni.len() <= names::MAX_SNI_BYTES).then_some(sni),
+            });
+            let cluster = ClusterPlan::service(&names::backend(Some(to)).into(), &settings);
+            let cluster = ClusterPlan { tls, balancer: plan.balancer, ..cluster };
+            clusters.push((to.clone(), self.world.cache().clusters.intern(&cluster)));
+        }
+        let route = self.world.cache().routes.intern(&RouteTable {
+            name: format!("outbound:{}", names::backend(Some(destination))).into(),
+            host: destination.service.clone(),
+            routes: std::mem::take(&mut plan.routes),
+            authorization: None,
+            remove_from_requests: &[],
+            remove_from_responses: &[UNDELIVERED_HEADER],
+        });
+        backends.remove(&destination.service);
+        recorder.record(&destination.service);
+        let services = recorder.services.take().into_iter();
+        let inputs = Inputs {
+            mesh: self.mesh_name.clone(),
+            context: self.mesh.context.clone(),
+            sends_mtls: self.mesh.mtls.sends_tls,
+            selection: selection.clone(),
+            backends: backends.into_iter().collect(),
+            services: services
+                .map(|name| (name.clone(), self.mesh.facts(&name).cloned()))
+                .collect(),
+        };
+        Outbound { plan, notes: report.notes, route, clusters, inputs }
     }
 
     /// Returns a subset. For an unknown service it is empty, so requests fail fast.
-    fn subset(&self, service: &str, tags: &Tags) -> Arc<Subset> {
+    fn subset(&self, Destination { service, tags }: &Destination) -> Arc<Subset> {
         match self.mesh.service(service) {
             Some(service) => service.subset(tags),
-            None => self.world.empty_service(self.key.mesh(), service).subset(tags),
+            None => self.world.empty_service(&self.mesh_name, service).subset(tags),
         }
     }
 }

@@ -1,6 +1,6 @@
 use higuma_model::testing::{dataplane, mesh, snapshot, traffic_permission, traffic_route};
 use higuma_model::{Kind, Loopback, Owner, Spec};
-use higuma_policy::{Limit, PolicyName};
+use higuma_policy::Report;
 
 use super::*;
 
@@ -25,9 +25,10 @@ fn unknown_policy_fields_are_reported() {
     assert!(problems.concat().contains("unknown fields to[0].default.new"), "{problems:?}");
 }
 
-/// Returns the kind and name of the policy that set a value.
-fn set_by<T>(value: &Value<T>) -> Option<String> {
-    value.policy().map(|PolicyName { kind, name }| format!("{kind} {name}"))
+/// Returns each field that a policy set, with the policy.
+fn origins(report: &Report) -> Vec<String> {
+    let origins = report.effective.iter().flatten().flat_map(|effective| &effective.origins);
+    origins.map(|(field, policy)| format!("{field}: {policy}")).collect()
 }
 
 #[test]
@@ -50,30 +51,15 @@ fn values_record_their_policy() {
         ]),
     );
     let key = Key::new(Kind::Dataplane, "default", "web-1");
-    let proxy = Proxy {
-        key,
-        kind: ProxyKind::Sidecar,
-        zone: "east".into(),
-        bind_outbounds: false,
-        metrics: None,
-    };
-    let (ProxyPlan::Sidecar(plan), problems) = plan(&world, &proxy) else { panic!("no plan") };
-    assert_eq!(problems, []);
+    assert_eq!(plan(&world, &Proxy::new(key.clone(), "east".into())).problems, []);
+    let Inspection { inbounds, outbounds, .. } = world.inspect(&key).unwrap();
+    let timeout = "http.requestTimeout: MeshTimeout slow";
+    assert_eq!(origins(&inbounds[0].report), [timeout, "sources: TrafficPermission to-web"]);
 
-    let inbound = &plan.inbounds[0];
-    let callers = inbound.callers.as_ref().unwrap();
-    assert_eq!((set_by(callers).as_deref(), callers.len()), (Some("TrafficPermission to-web"), 1));
-    let request = &inbound.traffic.timeouts.request;
-    assert_eq!(**request, Limit::After(std::time::Duration::from_mins(1)));
-    assert_eq!(set_by(request).as_deref(), Some("MeshTimeout slow"));
-    assert_eq!(set_by(&inbound.traffic.timeouts.connect), None, "no policy sets it");
-
-    let [api, db] = &plan.outbounds[..] else { panic!("{:?}", plan.outbounds) };
-    assert_eq!(set_by(&api.clusters).as_deref(), Some("TrafficRoute to-v1"));
-    assert!(api.clusters[0].subset.has_tags() && api.protocol.is_some());
-    assert_eq!(
-        set_by(&api.clusters[0].traffic.timeouts.request).as_deref(),
-        Some("MeshTimeout slow")
-    );
-    assert_eq!((set_by(&db.clusters), db.protocol), (None, None), "no route and no instances");
+    let [api, db, web] = &outbounds[..] else { panic!("{outbounds:?}") };
+    let route =
+        ["kuma.io/service", "version"].map(|tag| format!("destination.{tag}: TrafficRoute to-v1"));
+    assert_eq!(origins(&api.report), [&route[0], &route[1], timeout]);
+    assert_eq!((origins(&db.report), db.protocol), (vec![timeout.to_owned()], None));
+    assert!(api.protocol.is_some() && db.is_declared && !web.is_declared);
 }

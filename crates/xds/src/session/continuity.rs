@@ -52,5 +52,5 @@ impl Session {
 /// Stands in for a listener from an earlier stream. It has the client's version, so it is not sent.
 fn relabeled(listener: &Encoded, version: &str) -> Arc<Encoded> {
     let (any, uses) = (listener.any().clone(), listener.refs().clone());
-    Encoded::with_version(any, version.to_owned(), uses, chains::Variants::default())
+    Encoded::with_version(any, version.to_owned(), uses)
 }

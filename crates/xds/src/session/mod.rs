@@ -22,7 +22,7 @@ use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse, Resource,
 };
 
-use crate::config::{Config, Encoded, NamedResource, ResourceType, Resources};
+use crate::config::{Config, Encoded, NamedResource, ResourceType, ResourceUpdate, Resources};
 use crate::world::Versions;
 use subscription::{AckStatus, InFlight, Subscription};
 
@@ -134,20 +134,20 @@ impl Session {
         self.next_responses()
     }
 
-    /// Applies an endpoint-only change, like [`on_config`](Self::on_config). Ignores endpoints of
-    /// clusters that are not in the configuration.
-    pub fn on_endpoints(
+    /// Replaces endpoints, routes or filters, like [`on_config`](Self::on_config). Ignores resources
+    /// that are not in the configuration.
+    pub fn on_update(
         &mut self,
-        changed: impl IntoIterator<Item = (Arc<str>, Arc<Encoded>)>,
+        changed: impl IntoIterator<Item = ResourceUpdate>,
         versions: Versions,
     ) -> Vec<DeltaDiscoveryResponse> {
         let Some(mut target) = self.target.take() else { return Vec::new() };
-        for (name, encoded) in changed {
-            if let Some(before) = target.config.endpoints.get_mut(&name)
+        for (kind, (name, encoded)) in changed {
+            if let Some(before) = target.config.resources_mut(kind).get_mut(&name)
                 && *before != encoded
             {
                 *before = encoded;
-                self.subscription_mut(ResourceType::Endpoints).mark_dirty([name]);
+                self.subscription_mut(kind).mark_dirty([name]);
             }
         }
         target.versions = target.versions.max(versions);

@@ -40,9 +40,9 @@ pub(super) fn config(clusters: &str, listeners: &str, routes: &str) -> Config {
         let filters = used.iter().filter(|name| **name != "!").copied().map(filter_to).collect();
         let filter_chains = vec![FilterChain { filters, ..Default::default() }];
         let uses = match used.first().and_then(|name| name.strip_prefix('/')) {
-            Some(route) => References::route(route),
+            Some(route) => References { routes: vec![route.into()], ..References::default() },
             None if used == ["!"] => References { is_placeholder: true, ..References::default() },
-            None => References::clusters(used.iter().map(|name| (*name).into()).collect()),
+            None => References::clusters(used.iter().map(|name| (*name).into())),
         };
         let listener = Listener {
             name: name.into(),
@@ -55,7 +55,7 @@ pub(super) fn config(clusters: &str, listeners: &str, routes: &str) -> Config {
     for (name, bytes, used) in parse_specs(routes) {
         let routes = used.iter().copied().map(route_to).collect();
         let virtual_hosts = vec![VirtualHost { name: bytes.into(), routes, ..Default::default() }];
-        let uses = References::clusters(used.iter().map(|name| (*name).into()).collect());
+        let uses = References::clusters(used.iter().map(|name| (*name).into()));
         let route = RouteConfiguration { name: name.into(), virtual_hosts, ..Default::default() };
         config.routes.insert(name.into(), Encoded::new(route, uses));
     }

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use higuma_model::spec::{Dataplane, SERVICE_TAG, Selector, Tags};
+use higuma_model::spec::METRICS_SERVICE;
 use higuma_model::{Key, Kind};
+use higuma_policy::Policy;
 
 use super::service::ServiceDiff;
 use super::{MeshWorld, World};
@@ -25,6 +26,8 @@ pub struct Affected {
     pub services: BTreeSet<ServiceKey>,
     /// Clients of these services, which need only an endpoint update.
     pub endpoints: BTreeSet<ServiceKey>,
+    /// Clients of these services, for which only the outbounds to them must be planned again.
+    pub outbounds: BTreeSet<ServiceKey>,
     /// The zone's ingresses.
     pub ingresses: bool,
 }
@@ -41,6 +44,7 @@ impl Affected {
         self.vip_meshes.extend(other.vip_meshes);
         self.services.extend(other.services);
         self.endpoints.extend(other.endpoints);
+        self.outbounds.extend(other.outbounds);
         self.ingresses |= other.ingresses;
     }
 
@@ -83,12 +87,6 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
                 affected.proxies.insert(key.clone());
             }
         }
-        Kind::TrafficPermission | Kind::TrafficRoute => {
-            if before.problems_for(key) != after.problems_for(key) {
-                affected.meshes.insert(mesh);
-            }
-            add_legacy_targets(key, meshes, after, affected);
-        }
         Kind::ZoneIngress => {
             let lookup = |world: &World| {
                 let ingress = world.ingress(key).filter(|ingress| ingress.zone == world.zone)?;
@@ -122,7 +120,7 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
                 affected.meshes.insert(mesh);
             } else if policies[0] != policies[1] {
                 for policy in policies.into_iter().flatten() {
-                    add_policy_targets(after, key.mesh(), policy, affected);
+                    add_policy_targets(after, &mesh, policy, affected);
                 }
             }
         }
@@ -130,72 +128,32 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
     }
 }
 
-/// Adds the proxies that a policy with a targetRef selects.
-fn add_policy_targets(
-    world: &World,
-    name: &str,
-    policy: &higuma_policy::Policy,
-    affected: &mut Affected,
-) {
-    if policy.is_mesh_wide() {
-        affected.meshes.insert(name.into());
-    } else if let Some(mesh) = world.mesh(name) {
-        let selected = |(key, dataplane): &(&Key, &Arc<Dataplane>)| {
-            policy.selects(&mesh.proxy(key, dataplane))
-        };
-        let selected = mesh.dataplanes.iter().filter(selected);
-        affected.proxies.extend(selected.map(|(key, _)| key.clone()));
-    }
-}
-
-/// Adds the proxies that a legacy policy selects before or after the change.
-fn add_legacy_targets(
-    key: &Key,
-    (before, after): (Option<&MeshWorld>, Option<&MeshWorld>),
-    world: &World,
-    affected: &mut Affected,
-) {
-    let Some(mesh) = world.mesh(key.mesh()) else { return };
-    let permissions =
-        [before, after].map(|mesh| mesh.and_then(|mesh| mesh.permissions.get(key).cloned()));
-    if permissions[0] != permissions[1] {
-        for permission in permissions.iter().flatten() {
-            add_selected(mesh, &permission.spec.destinations, affected);
-        }
-    }
-    let routes = [before, after].map(|mesh| mesh.and_then(|mesh| mesh.routes.get(key).cloned()));
-    if routes[0] != routes[1] {
-        for route in routes.iter().flatten() {
-            add_selected(mesh, &route.spec.sources, affected);
-        }
-    }
-}
-
-/// Adds the proxies with a tag set that matches any of the selectors.
-fn add_selected(mesh: &MeshWorld, selectors: &[Selector], affected: &mut Affected) {
-    let selects_metrics = |selector: &&Selector| {
-        mesh.metrics_tags.as_ref().is_some_and(|tags| selector.matches(tags))
+/// Adds the proxies that a policy may configure.
+fn add_policy_targets(world: &World, name: &Arc<str>, policy: &Policy, affected: &mut Affected) {
+    let Some(mesh) = world.mesh(name).filter(|_| policy.reaches_zone(&world.zone)) else { return };
+    // The metrics listener is not in the index of services.
+    let is_metrics = |service: &&str| {
+        let tags = mesh.metrics_tags.iter().flat_map(|tags| tags.values());
+        *service == METRICS_SERVICE || tags.clone().any(|value| value == service)
     };
-    if selectors.iter().any(|selector| selects_metrics(&selector)) {
-        return affected.proxies.extend(mesh.dataplanes.keys().cloned());
+    let sources = policy.selected_services().filter(|services| !services.iter().any(is_metrics));
+    let is_broad = policy.is_mesh_wide() || policy.is_legacy() && sources.is_none();
+    if let Some(services) = policy.outbound_services().filter(|_| is_broad) {
+        return affected.outbounds.extend(services.into_iter().map(|to| (name.clone(), to.into())));
     }
-    for selector in selectors {
-        let matches = |key: &&Key| {
-            let dataplane = mesh.dataplanes.get(*key);
-            dataplane.is_some_and(|dataplane| tags(dataplane).any(|tags| selector.matches(tags)))
-        };
-        match selector.tags.get(SERVICE_TAG).map(String::as_str) {
-            Some(service) if service != "*" => {
-                affected.proxies.extend(mesh.dataplanes_for(service).filter(matches).cloned());
-            }
-            _ => affected.proxies.extend(mesh.dataplanes.keys().filter(matches).cloned()),
+    if policy.is_mesh_wide() {
+        affected.meshes.insert(name.clone());
+        return;
+    }
+    let is_selected = |key: &&Key| {
+        let dataplane = mesh.dataplanes.get(*key);
+        dataplane.is_some_and(|dataplane| policy.selects(&mesh.proxy(&world.zone, key, dataplane)))
+    };
+    let candidates: Vec<&Key> = match sources {
+        Some(services) => {
+            services.into_iter().flat_map(|service| mesh.dataplanes_for(service)).collect()
         }
-    }
-}
-
-/// Returns the tag sets of a Dataplane's inbounds and gateway.
-pub(crate) fn tags(dataplane: &Dataplane) -> impl Iterator<Item = &Tags> {
-    let networking = &dataplane.networking;
-    let inbound = networking.inbound.iter().map(|inbound| &inbound.tags);
-    inbound.chain(networking.gateway.iter().map(|gateway| &gateway.tags))
+        None => mesh.dataplanes.keys().collect(),
+    };
+    affected.proxies.extend(candidates.into_iter().filter(is_selected).cloned());
 }

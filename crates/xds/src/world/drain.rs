@@ -9,8 +9,8 @@ use higuma_model::spec::Tags;
 use higuma_model::{Delta, Kind, Loopback, Owner, Snapshot};
 
 use super::{Hosts, Subset, World};
-use crate::plan::{ProxyPlan, plan};
-use crate::proxy::{Proxy, ProxyKind};
+use crate::plan::plan;
+use crate::proxy::Proxy;
 
 /// The IPv6 documentation prefix (RFC 3849), for placeholder addresses.
 const PLACEHOLDERS: u128 = 0x2001_0db8 << 96;
@@ -48,8 +48,8 @@ pub fn undrained(global: &Snapshot, zone: &str) -> BTreeSet<UndrainedService> {
         world.index(&Delta { upserts, removed: Vec::new() });
         world.assume_resolved(global);
         for subset in world.destinations() {
-            if subset.endpoints.keys().any(|(_, locality)| **locality == *zone) {
-                let (mesh, service) = (subset.settings.mesh.clone(), subset.service.clone());
+            if subset.endpoints.localities.keys().any(|(_, locality)| **locality == *zone) {
+                let (mesh, service) = (subset.mesh.clone(), subset.service.clone());
                 found.insert(UndrainedService { mesh, service, tags: subset.tags.clone() });
             }
         }
@@ -75,12 +75,7 @@ impl World {
             // A Dataplane does not say whether its proxy calls services by host name, so assume that it does.
             subsets.extend(mesh.services().flat_map(|service| service.shared_subsets()));
             for key in mesh.dataplanes.keys() {
-                let (key, kind, zone) = (key.clone(), ProxyKind::Sidecar, self.zone.clone());
-                let proxy = Proxy { key, kind, zone, bind_outbounds: false, metrics: None };
-                let (ProxyPlan::Sidecar(sidecar), _) = plan(self, &proxy) else { continue };
-                let clusters =
-                    sidecar.outbounds.iter().flat_map(|outbound| outbound.clusters.iter());
-                subsets.extend(clusters.map(|cluster| cluster.subset.clone()));
+                subsets.extend(plan(self, &Proxy::new(key.clone(), self.zone.clone())).subsets);
             }
         }
         subsets

@@ -5,6 +5,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use higuma_model::spec::Tags;
+use higuma_policy::{Destination, Policy};
+use imbl::OrdMap;
 
 use super::MeshWorld;
 use super::service::Members;
@@ -14,8 +16,6 @@ impl MeshWorld {
         self.spec.is_none()
             && self.progress.is_none()
             && self.dataplanes.is_empty()
-            && self.permissions.is_empty()
-            && self.routes.is_empty()
             && self.policies.is_empty()
             && self.members.is_empty()
             && self.services.is_empty()
@@ -31,12 +31,13 @@ impl MeshWorld {
         }
     }
 
-    pub(super) fn release_route_subset(&mut self, name: &(Arc<str>, Tags)) {
-        match self.route_subsets.get_mut(name) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => {
-                self.route_subsets.remove(name);
-            }
+    /// Counts the instance tags that a policy refers to, when it is added or removed.
+    pub(super) fn count_references(&mut self, policy: &Policy, is_added: bool) {
+        for Destination { service, tags } in policy.subsets().iter().cloned() {
+            count(&mut self.route_subsets, (service, tags), is_added);
+        }
+        for tags in policy.omitted_hosts() {
+            count(&mut self.omitted_hosts, tags.clone(), is_added);
         }
     }
 
@@ -51,4 +52,12 @@ impl MeshWorld {
         };
         by_name(service).into_iter().chain(by_name("*")).collect()
     }
+}
+
+fn count<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, key: K, is_added: bool) {
+    match (counts.get(&key).copied().unwrap_or(0), is_added) {
+        (count, true) => counts.insert(key, count + 1),
+        (0 | 1, false) => counts.remove(&key),
+        (count, false) => counts.insert(key, count - 1),
+    };
 }

@@ -25,10 +25,9 @@ use std::sync::Arc;
 
 use higuma_model::spec::Vip;
 use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Prometheus, Tags};
-use higuma_model::spec::{TrafficPermission, TrafficRoute, ZoneIngress, ZoneStatus};
+use higuma_model::spec::{ZoneIngress, ZoneStatus};
 use higuma_model::{ClusterVersion, Delta, Key, Kind, Loopback, Resource, Snapshot, vip};
-use higuma_policy::legacy::Legacy;
-use higuma_policy::{Labels, Policies, Proxy};
+use higuma_policy::{Labels, MeshContext, Policies, Protocol, Proxy, Services};
 use imbl::{OrdMap, OrdSet};
 
 pub use address::Hosts;
@@ -36,12 +35,11 @@ pub use affected::{Affected, ServiceKey};
 pub use available::{AvailableServices, available_services};
 pub use drain::{UndrainedService, undrained};
 
-pub(crate) use affected::tags;
-pub(crate) use service::MeshSettings;
+pub(crate) use service::{MeshSettings, ServiceFacts};
 pub(crate) use sni_routes::SniRoute;
-pub(crate) use subset::{Endpoint, Localities, Subset};
+pub(crate) use subset::{Endpoint, Endpoints, Subset};
 
-use crate::envoy::ResourceCache;
+use crate::plan::PlanCache;
 use crate::proxy::Problem;
 use service::{Members, Service};
 
@@ -83,8 +81,8 @@ pub struct World {
     host_refs: OrdSet<(Key, Arc<str>)>,
     /// Problems of individual resources, independent of any proxy.
     problems: OrdMap<Key, Arc<[Problem]>>,
-    /// Encoded resources shared between proxies.
-    cache: Arc<ResourceCache>,
+    /// The plans that proxies share.
+    cache: Arc<PlanCache>,
 }
 
 /// The result of a service's claim to a host name.
@@ -110,14 +108,14 @@ pub(crate) struct MeshWorld {
     labels: OrdMap<Key, Arc<Resource>>,
     /// Index of Dataplanes by service.
     by_service: OrdSet<(Arc<str>, Key)>,
-    pub(crate) permissions: OrdMap<Key, Arc<Legacy<TrafficPermission>>>,
-    pub(crate) routes: OrdMap<Key, Arc<Legacy<TrafficRoute>>>,
-    /// The `targetRef` policies.
+    pub(crate) context: Arc<MeshContext>,
     pub(crate) policies: Policies<Key>,
     services: OrdMap<Arc<str>, Arc<Service>>,
     members: OrdMap<Arc<str>, Members>,
     /// Reference counts of the subsets that routes use as destinations.
     route_subsets: OrdMap<(Arc<str>, Tags), usize>,
+    /// Reference counts of the tag sets whose instances retries avoid.
+    omitted_hosts: OrdMap<Tags, usize>,
 }
 
 /// A ZoneIngress and the zone that it belongs to.
@@ -202,7 +200,7 @@ impl World {
         self.ecds
     }
 
-    pub(crate) fn cache(&self) -> &ResourceCache {
+    pub(crate) fn cache(&self) -> &PlanCache {
         &self.cache
     }
 
@@ -254,12 +252,9 @@ impl World {
         &'a self,
         mesh: &'a str,
     ) -> impl Iterator<Item = &'a Problem> {
-        let policy = |kind: Kind| {
-            matches!(kind, Kind::TrafficPermission | Kind::TrafficRoute)
-                || kind.info().policy.is_some()
-        };
         let in_mesh = move |key: &Key| {
-            key.mesh() == mesh && policy(key.kind()) || *key == Key::mesh_resource(mesh)
+            key.mesh() == mesh && key.kind().info().policy.is_some()
+                || *key == Key::mesh_resource(mesh)
         };
         self.problems
             .iter()
@@ -271,7 +266,7 @@ impl World {
     pub(crate) fn empty_service(&self, mesh: &str, service: &str) -> Service {
         let empty = MeshWorld::default();
         let settings = self.settings(&mesh.into(), self.mesh(mesh).unwrap_or(&empty));
-        Service::new(&service.into(), &settings, Members::default(), BTreeSet::new())
+        Service::new(&service.into(), &settings, Members::default(), BTreeSet::new(), Vec::new())
     }
 
     fn settings(&self, name: &Arc<str>, mesh: &MeshWorld) -> MeshSettings {
@@ -289,20 +284,27 @@ impl MeshWorld {
     fn recompute(&mut self) {
         let goal = || self.spec.as_ref().map(|mesh| Arc::new(MtlsProgress::target(mesh)));
         self.mtls = self.progress.clone().or_else(goal).unwrap_or_default();
+        let logging = self.spec.as_ref().and_then(|mesh| mesh.logging.clone());
+        self.context = Arc::new(MeshContext { logging });
         let metrics = self.spec.as_ref().and_then(|mesh| mesh.metrics.as_ref()?.enabled());
         let tags = |conf: Option<&Prometheus>| conf.cloned().unwrap_or_default().tags();
         self.metrics_tags = metrics.map(|backend| Arc::new(tags(backend.conf.as_ref())));
     }
 
     /// Returns a proxy's metrics configuration, if metrics are enabled.
-    pub(crate) fn metrics(&self, dataplane: &Dataplane) -> Option<(Prometheus, &Arc<Tags>)> {
+    pub(crate) fn metrics(&self, dataplane: &Dataplane) -> Option<Prometheus> {
         let enabled = self.spec.as_ref()?.metrics.as_ref()?.enabled()?;
         let conf = enabled.conf.clone().unwrap_or_default();
-        Some((conf.for_proxy(dataplane), self.metrics_tags.as_ref()?))
+        Some(conf.for_proxy(dataplane))
     }
 
     pub(crate) fn service(&self, name: &str) -> Option<&Arc<Service>> {
         self.services.get(name)
+    }
+
+    /// Returns what policies can know about a service, or `None` if it has no instances.
+    pub(crate) fn facts(&self, name: &str) -> Option<&Arc<ServiceFacts>> {
+        self.service(name).map(|service| &service.facts)
     }
 
     pub(crate) fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
@@ -311,12 +313,17 @@ impl MeshWorld {
 
     /// Returns the view of a proxy used for policy matching. The metrics endpoint, if any, is the
     /// last inbound.
-    pub(crate) fn proxy<'a>(&'a self, key: &'a Key, dataplane: &'a Dataplane) -> Proxy<'a> {
+    pub(crate) fn proxy<'a>(
+        &'a self,
+        zone: &'a str,
+        key: &'a Key,
+        dataplane: &'a Dataplane,
+    ) -> Proxy<'a> {
         static NO_LABELS: Labels = Labels::new();
         let resource = self.labels.get(key);
         let name = resource.map_or_else(|| key.name(), |resource| resource.name_at_owner());
         let labels = resource.map_or(&NO_LABELS, |resource| &resource.labels);
-        dataplane.to_proxy(name, labels, self.metrics_tags.as_deref())
+        dataplane.to_proxy(name, zone, labels, self.metrics_tags.as_deref())
     }
 
     /// Returns the Dataplanes of a service.
@@ -324,5 +331,20 @@ impl MeshWorld {
         let from = (Arc::<str>::from(service), Key::new(Kind::ALL[0], "", ""));
         let range = self.by_service.range((Bound::Included(from), Bound::Unbounded));
         range.take_while(move |(name, _)| **name == *service).map(|(_, key)| key)
+    }
+}
+
+impl Services for MeshWorld {
+    fn protocol(&self, service: &str) -> Option<Protocol> {
+        self.facts(service)?.protocol
+    }
+
+    fn exists(&self, service: &str) -> bool {
+        self.services.contains_key(service)
+    }
+
+    fn runs_in(&self, service: &str, namespace: &str, zone: Option<&str>) -> bool {
+        let mut homes = self.facts(service).into_iter().flat_map(|facts| &facts.namespaces);
+        homes.any(|home| home.0 == namespace && zone.is_none_or(|zone| *home.1 == *zone))
     }
 }

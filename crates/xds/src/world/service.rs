@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use higuma_model::Key;
 use higuma_model::spec::{PROTOCOL_TAG, Protocol, Tags, ZoneStatus};
-use higuma_policy::subset_tags;
+use higuma_policy::{Destination, NAMESPACE_LABEL, subset_tags};
 use imbl::OrdMap;
 
 use super::sni_routes::{SniRoute, sni_routes};
@@ -57,9 +57,20 @@ pub(crate) struct Service {
     pub(crate) name: Arc<str>,
     pub(crate) settings: MeshSettings,
     pub(crate) members: Members,
+    pub(crate) facts: Arc<ServiceFacts>,
+    /// The tag sets whose instances retries avoid, and that endpoints are therefore labeled with.
+    pub(crate) omitted_hosts: Vec<Tags>,
     /// Cached subsets: the whole service and those that routes select. Others are built on demand.
     subsets: BTreeMap<Tags, OnceLock<Arc<Subset>>>,
     sni_routes: OnceLock<Arc<[Arc<SniRoute>]>>,
+}
+
+/// What policies can know about a service. Plans depend on this, but not on endpoints.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct ServiceFacts {
+    pub(crate) protocol: Option<Protocol>,
+    /// The namespaces that have instances, each with its zone.
+    pub(crate) namespaces: BTreeSet<(String, Arc<str>)>,
 }
 
 /// The local instances and remote endpoints of a service.
@@ -131,13 +142,15 @@ impl ServiceDiff {
             let any = before.is_some() || after.is_some();
             return Self { any, for_clients: any, sni_routes: any };
         };
-        let for_clients =
-            before.settings != after.settings || before.protocol() != after.protocol();
+        let for_clients = before.settings != after.settings || before.facts != after.facts;
         let sni_routes = before.settings != after.settings
             || !before.subsets.keys().eq(after.subsets.keys())
             || !before.members.sets.keys().eq(after.members.sets.keys());
         Self {
-            any: for_clients || sni_routes || before.members != after.members,
+            any: for_clients
+                || sni_routes
+                || before.members != after.members
+                || before.omitted_hosts != after.omitted_hosts,
             for_clients,
             sni_routes,
         }
@@ -156,15 +169,36 @@ impl Service {
         settings: &MeshSettings,
         members: Members,
         route_subsets: BTreeSet<Tags>,
+        omitted_hosts: Vec<Tags>,
     ) -> Self {
         let all = route_subsets.into_iter().chain([Tags::new()]);
-        Self {
+        let mut service = Self {
             name: name.clone(),
             settings: settings.clone(),
             members,
+            facts: Arc::default(),
+            omitted_hosts,
             subsets: all.map(|tags| (tags, OnceLock::new())).collect(),
             sni_routes: OnceLock::new(),
-        }
+        };
+        service.facts = Arc::new(ServiceFacts {
+            protocol: service.protocol(),
+            namespaces: service.namespaces(),
+        });
+        service
+    }
+
+    fn namespaces(&self) -> BTreeSet<(String, Arc<str>)> {
+        let local = self.members.sets.keys().map(|tags| (&**tags, &self.settings.zone));
+        let remotes = self.members.remotes.values();
+        let remote =
+            remotes.flat_map(|remote| remote.sets.iter().map(|(tags, _)| (tags, &remote.zone)));
+        let from_name = Destination::namespace_of(&self.name);
+        let homes = local.chain(remote).filter_map(|(tags, zone)| {
+            let namespace = from_name.or_else(|| tags.get(NAMESPACE_LABEL).map(String::as_str))?;
+            Some((namespace.to_owned(), zone.clone()))
+        });
+        homes.collect()
     }
 
     /// Returns the subset that matches `tags`, which exclude the service tag.
@@ -185,7 +219,7 @@ impl Service {
 
     /// Returns the common protocol of the ready instances, or of all if none is ready. A change
     /// closes connections, so an instance that gets no traffic must not cause one.
-    pub(crate) fn protocol(&self) -> Option<Protocol> {
+    fn protocol(&self) -> Option<Protocol> {
         let from_tags = |tags: &Tags| {
             tags.get(PROTOCOL_TAG).map_or(Protocol::Tcp, |tag| Protocol::from_tag(tag))
         };
@@ -230,7 +264,7 @@ mod tests {
                 mtls: true,
                 locality_aware: false,
             };
-            Service::new(&"api".into(), &settings, members, BTreeSet::new()).protocol()
+            Service::new(&"api".into(), &settings, members, BTreeSet::new(), Vec::new()).protocol()
         };
         assert_eq!(protocol(&[("http", true), ("tcp", false)]), Some(Protocol::Http));
         assert_eq!(protocol(&[("http", true), ("tcp", true)]), Some(Protocol::Tcp));

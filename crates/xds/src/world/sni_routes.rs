@@ -1,17 +1,16 @@
 //! SNI routes, through which the zone ingress passes TLS from other zones to local instances.
 //!
 //! A service has one route for all instances, one per tag, one per full tag set, and one per tag
-//! set used by a TrafficRoute. This covers every subset that a TrafficRoute in any zone can select.
+//! set used by a route. This covers every subset that a route in any zone can select.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use higuma_model::Key;
 use higuma_model::spec::Tags;
 
 use super::service::{Service, includes};
-use super::subset::{Localities, compact_priorities, instances, local_endpoints};
-use crate::envoy::SniResources;
+use super::subset::{Endpoints, compact_priorities, instances, local_endpoints};
 use crate::names;
 use crate::proxy::Problem;
 
@@ -22,9 +21,8 @@ pub(crate) struct SniRoute {
     pub(crate) sni: Arc<str>,
     /// The name used in stats and messages.
     pub(crate) name: Arc<str>,
-    pub(crate) endpoints: Localities,
+    pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) problems: Vec<Problem>,
-    pub(crate) resources: OnceLock<SniResources>,
 }
 
 /// Builds a service's routes, sorted by SNI. Tag sets whose SNIs differ only in case share a route,
@@ -72,11 +70,11 @@ fn sni_route(service: &Service, sni: String, sets: &[Tags]) -> SniRoute {
     let addresses = instances(service, &selectors, &mut problems);
     let mut endpoints = compact_priorities(local_endpoints(service, &addresses, 0));
     endpoints.entry((0, service.settings.zone.clone())).or_default();
+    let sni = Arc::<str>::from(sni);
     SniRoute {
         name: format!("{mesh}:{}", names::cluster(&service.name, &sets[0])).into(),
-        endpoints,
-        sni: sni.into(),
+        endpoints: Arc::new(Endpoints::new(sni.clone(), endpoints)),
+        sni,
         problems,
-        resources: OnceLock::new(),
     }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use higuma_model::Key;
 use higuma_model::spec::{Tags, ZoneStatus};
 
-use super::service::{Instance, MeshSettings, RemoteEndpoints, Service, includes};
+use super::service::{Instance, RemoteEndpoints, Service, includes};
 use crate::config::Encoded;
 use crate::names;
 use crate::proxy::Problem;
@@ -18,19 +18,30 @@ const MAX_SCALE: u64 = 1_000;
 /// The matching local instances, and the ingresses of other zones with matching instances.
 #[derive(Debug)]
 pub(crate) struct Subset {
-    /// The cluster name: the service, plus a hash of the tags if there are any.
-    pub(crate) name: Arc<str>,
     pub(crate) service: Arc<str>,
     /// The tags that select the instances, without the service tag.
     pub(crate) tags: Tags,
-    pub(crate) settings: MeshSettings,
-    /// The SNI that ingresses route by. `None` if it is too long, which makes other zones
-    /// unreachable.
-    pub(crate) sni: Option<String>,
-    pub(crate) endpoints: Localities,
+    pub(crate) mesh: Arc<str>,
+    pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) problems: Vec<Problem>,
+}
+
+/// The endpoints of a cluster.
+#[derive(Debug)]
+pub(crate) struct Endpoints {
+    /// The cluster's name.
+    pub(crate) name: Arc<str>,
+    pub(crate) localities: Localities,
+    /// The labels by which retries avoid an endpoint.
+    pub(crate) labels: BTreeMap<(IpAddr, u16), Vec<String>>,
     /// The lazily encoded EDS resource.
     pub(crate) encoded: OnceLock<Arc<Encoded>>,
+}
+
+impl Endpoints {
+    pub(super) fn new(name: Arc<str>, localities: Localities) -> Self {
+        Self { name, localities, labels: BTreeMap::new(), encoded: OnceLock::new() }
+    }
 }
 
 /// Endpoints by priority and zone, in that order.
@@ -52,9 +63,8 @@ impl Subset {
     pub(super) fn new(service: &Service, tags: &Tags) -> Self {
         let settings = &service.settings;
         let mut problems = Vec::new();
-        let sni = names::sni(&settings.mesh, &service.name, tags);
-        let sni = (sni.len() <= names::MAX_SNI_BYTES).then_some(sni);
-        if sni.is_none() && service.remotes().next().is_some() {
+        let has_sni = names::sni(&settings.mesh, &service.name, tags).len() <= names::MAX_SNI_BYTES;
+        if !has_sni && service.remotes().next().is_some() {
             problems.push(Problem::new(
                 &Key::mesh_resource(&settings.mesh),
                 format!(
@@ -66,26 +76,32 @@ impl Subset {
                 ),
             ));
         }
-        Self {
-            name: if tags.is_empty() {
-                service.name.clone()
-            } else {
-                names::cluster(&service.name, tags).into()
-            },
-            service: service.name.clone(),
-            tags: tags.clone(),
-            settings: settings.clone(),
-            endpoints: endpoints(service, tags, sni.is_some(), &mut problems),
-            sni,
-            problems,
-            encoded: OnceLock::new(),
+        let name = match tags.is_empty() {
+            true => service.name.clone(),
+            false => names::cluster(&service.name, tags).into(),
+        };
+        let localities = endpoints(service, tags, has_sni, &mut problems);
+        let endpoints =
+            Endpoints { labels: labels(service, tags), ..Endpoints::new(name, localities) };
+        let (service, tags, mesh) = (service.name.clone(), tags.clone(), settings.mesh.clone());
+        Self { service, tags, mesh, endpoints: Arc::new(endpoints), problems }
+    }
+}
+
+/// Labels each endpoint of a subset with the omitted tag sets that all instances behind it have.
+fn labels(service: &Service, subset: &Tags) -> BTreeMap<(IpAddr, u16), Vec<String>> {
+    let mut labels = BTreeMap::<_, Vec<String>>::new();
+    for omitted in &service.omitted_hosts {
+        let local = service.members.instances.values().filter(|at| includes(&at.tags, omitted));
+        let remote = service.remotes().filter(|remote| {
+            remote.sets.iter().all(|(tags, _)| !includes(tags, subset) || includes(tags, omitted))
+        });
+        let remote = remote.flat_map(|remote| remote.addresses.iter().map(|ip| (*ip, remote.port)));
+        for address in local.map(|at| (at.address, at.port)).chain(remote) {
+            labels.entry(address).or_default().push(names::host_label(omitted));
         }
     }
-
-    /// Returns whether tags restrict the subset to part of the service.
-    pub(crate) fn has_tags(&self) -> bool {
-        self.name != self.service
-    }
+    labels
 }
 
 /// Local instances by address and port.

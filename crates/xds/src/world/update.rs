@@ -4,13 +4,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use higuma_model::spec::{
-    Dataplane, Mesh, MtlsProgress, SERVICE_TAG, Tags, TrafficPermission, TrafficRoute,
-};
+use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, SERVICE_TAG, Tags};
 use higuma_model::spec::{Vip, ZONE_TAG, ZoneIngress, ZoneStatus};
 use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError};
-use higuma_policy::legacy::Legacy;
-use higuma_policy::subset_tags;
+use higuma_policy::{NAMESPACE_LABEL, Policy};
 
 use super::affected::{self, Affected, ServiceKey};
 use super::available::ingress_services;
@@ -69,19 +66,6 @@ impl World {
                 world.recompute();
                 stale.meshes.insert(mesh);
             }
-            Kind::TrafficPermission => {
-                let policy = policy::<TrafficPermission>(resource)?;
-                self.meshes.entry(mesh).or_default().permissions.insert(key, policy);
-            }
-            Kind::TrafficRoute => {
-                let policy = policy::<TrafficRoute>(resource)?;
-                let world = self.meshes.entry(mesh.clone()).or_default();
-                for name in route_subsets(&policy.spec) {
-                    *world.route_subsets.entry(name.clone()).or_default() += 1;
-                    stale.mark_destination(&mesh, world, &name.0);
-                }
-                world.routes.insert(key, policy);
-            }
             Kind::Dataplane if resource.owner == Owner::Zone(self.zone.clone()) => {
                 self.insert_dataplane(resource, stale)?;
             }
@@ -104,14 +88,17 @@ impl World {
             }
             _ => {
                 let ignored = |reason| Problem::new(&key, format!("ignored: {reason}"));
-                if let Some(policy) = resource.to_policy().map_err(ignored)? {
-                    let unknown = policy.unknown_fields().join(", ");
-                    self.meshes.entry(mesh).or_default().policies.insert(key, policy);
-                    if !unknown.is_empty() {
-                        let message = format!("ignored unknown fields {unknown}: upgrade the zone");
-                        return Err(Problem::new(&resource.key, message));
-                    }
+                let Some(policy) = resource.to_policy().map_err(ignored)? else { return Ok(()) };
+                let (policy, world) =
+                    (Arc::new(policy), self.meshes.entry(mesh.clone()).or_default());
+                world.count_references(&policy, true);
+                stale.mark_references(&mesh, &policy);
+                if policy.reaches_zone(&self.zone)
+                    && let Some(problem) = policy.problem()
+                {
+                    self.problems.insert(key.clone(), [Problem::new(&key, problem)].into());
                 }
+                world.policies.insert(key, policy);
             }
         }
         Ok(())
@@ -133,7 +120,7 @@ impl World {
             *address = resolved[0].to_string();
         }
         let dataplane = Arc::new(dataplane);
-        self.add_instances(&key, &dataplane, resource.is_silent(), stale);
+        self.add_instances(resource, &dataplane, stale);
         let world = self.meshes.entry(mesh).or_default();
         for service in dataplane.services() {
             world.by_service.insert((service.into(), key.clone()));
@@ -164,19 +151,6 @@ impl World {
                     stale.meshes.insert(mesh.clone());
                 }
             }
-            Kind::TrafficPermission => {
-                if let Some(world) = self.meshes.get_mut(&mesh) {
-                    world.permissions.remove(key);
-                }
-            }
-            Kind::TrafficRoute => {
-                let Some(world) = self.meshes.get_mut(&mesh) else { return };
-                let Some(policy) = world.routes.remove(key) else { return };
-                for name in route_subsets(&policy.spec) {
-                    world.release_route_subset(&name);
-                    stale.mark_destination(&mesh, world, &name.0);
-                }
-            }
             Kind::Dataplane => {
                 let Some(world) = self.meshes.get_mut(&mesh) else { return };
                 world.labels.remove(key);
@@ -199,11 +173,12 @@ impl World {
             Kind::Vip => {
                 self.vips.remove(key.name());
             }
-            kind => {
-                if let Some(world) =
-                    self.meshes.get_mut(&mesh).filter(|_| kind.info().policy.is_some())
+            _ => {
+                if let Some(world) = self.meshes.get_mut(&mesh)
+                    && let Some(policy) = world.policies.remove(key)
                 {
-                    world.policies.remove(key);
+                    world.count_references(&policy, false);
+                    stale.mark_references(&mesh, &policy);
                 }
             }
         }
@@ -213,8 +188,8 @@ impl World {
     }
 
     /// Adds the inbounds of a Dataplane of this zone to their services.
-    fn add_instances(&mut self, key: &Key, dataplane: &Dataplane, silent: bool, stale: &mut Stale) {
-        let mut problems = Vec::new();
+    fn add_instances(&mut self, resource: &Resource, dataplane: &Dataplane, stale: &mut Stale) {
+        let (key, silent, mut problems) = (&resource.key, resource.is_silent(), Vec::new());
         let mesh = Arc::<str>::from(key.mesh());
         for (index, inbound) in dataplane.networking.inbound.iter().enumerate() {
             let inbound_ip = inbound.address.parse::<IpAddr>();
@@ -236,6 +211,10 @@ impl World {
             };
             let mut tags = inbound.tags.clone();
             tags.entry(ZONE_TAG.to_owned()).or_insert_with(|| self.zone.to_string());
+            // Other zones need the namespace too, for producer policies. Only the label is verified.
+            if let Some(namespace) = resource.labels.get(NAMESPACE_LABEL) {
+                tags.insert(NAMESPACE_LABEL.to_owned(), namespace.clone());
+            }
             let (dataplane, tags) = (key.clone(), Arc::new(tags));
             let (port, ready) = (inbound.port, inbound.is_ready());
             let instance = Instance { dataplane, address, port, tags, ready, silent };
@@ -329,7 +308,8 @@ impl World {
             let members = mesh.members.get(&service).cloned();
             let after = members.map(|members| {
                 let route_subsets = mesh.route_subsets_for(&service);
-                Arc::new(Service::new(&service, &settings, members, route_subsets))
+                let omitted_hosts = mesh.omitted_hosts.keys().cloned().collect();
+                Arc::new(Service::new(&service, &settings, members, route_subsets, omitted_hosts))
             });
             let diff = ServiceDiff::between(before.as_deref(), after.as_deref());
             if diff == ServiceDiff::NONE {
@@ -350,13 +330,13 @@ impl World {
 }
 
 impl Stale {
-    /// Marks a route's destination service as stale, or the whole mesh for `*`.
-    fn mark_destination(&mut self, mesh: &Arc<str>, world: &MeshWorld, service: &Arc<str>) {
-        if **service == *"*" {
+    /// Marks the services whose instance tags a policy refers to.
+    fn mark_references(&mut self, mesh: &Arc<str>, policy: &Policy) {
+        let services = policy.subsets().iter().map(|subset| &subset.service);
+        if !policy.omitted_hosts().is_empty() || services.clone().any(|service| **service == *"*") {
             self.meshes.insert(mesh.clone());
-        } else if world.members.contains_key(service) {
-            self.services.insert((mesh.clone(), service.clone()));
         }
+        self.services.extend(services.map(|service| (mesh.clone(), service.clone())));
     }
 }
 
@@ -366,22 +346,4 @@ fn ignored(error: SpecDecodeError) -> Problem {
 
 fn decode<T: KindSpec>(resource: &Resource) -> Result<T, Problem> {
     resource.decode().map_err(ignored)
-}
-
-fn policy<T: KindSpec>(resource: &Resource) -> Result<Arc<Legacy<T>>, Problem> {
-    resource.to_legacy().map(Arc::new).map_err(ignored)
-}
-
-/// Returns the services (`*` for any) and tag sets of a route's destinations, without wildcard
-/// tags.
-fn route_subsets(route: &TrafficRoute) -> BTreeSet<(Arc<str>, Tags)> {
-    let split = route.conf.split.iter().map(|entry| &entry.destination);
-    let all = split.chain(std::iter::once(&route.conf.destination));
-    let route_subsets = all.filter_map(|destination| {
-        let service = destination.get(SERVICE_TAG).map_or("*", String::as_str);
-        let mut tags = subset_tags(destination);
-        tags.retain(|_, value| value != "*");
-        (!tags.is_empty()).then(|| (Arc::from(service), tags))
-    });
-    route_subsets.collect()
 }

@@ -1,5 +1,5 @@
 problems:
-- "TrafficRoute unreadable of mesh default: ignored: invalid type: integer `7`, expected a sequence at line 1 column 12"
+- "TrafficRoute unreadable of mesh default: ignored: sources: must be a list, not a number"
 clusters:
   "application|10.0.0.3:5433|tcp":
     altStatName: localhost_5433

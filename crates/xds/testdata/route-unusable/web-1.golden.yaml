@@ -1,5 +1,5 @@
 problems:
-- "TrafficRoute unreadable of mesh default: ignored: invalid type: integer `7`, expected a sequence at line 1 column 12"
+- "TrafficRoute unreadable of mesh default: ignored: sources: must be a list, not a number"
 - "TrafficRoute zero of mesh default: not applied to traffic to \"api\": its weights are all 0"
 - "TrafficRoute huge of mesh default: not applied to traffic to \"db\": its weights add up to over 2^32 - 1"
 clusters:

@@ -8,7 +8,7 @@ use envoy_types::pb::envoy::service::discovery::v3 as pb;
 use envoy_types::pb::envoy::service::discovery::v3::aggregated_discovery_service_server as server;
 use higuma_model::spec::{Dataplane, SERVICE_TAG};
 use higuma_model::{Key, Kind, Loopback, Snapshot};
-use higuma_xds::{Identity, Proxy, ProxyKind, ResourceType, Session, World};
+use higuma_xds::{Identity, Proxy, ResourceType, Session, World};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
@@ -282,11 +282,7 @@ impl Stream {
         let zone: Arc<str> = state.world.zone().into();
         if mesh.is_empty() {
             let key = Key::new(Kind::ZoneIngress, "", name);
-            let kind = ProxyKind::Ingress;
-            return (
-                Proxy { key, kind, zone, bind_outbounds: false, metrics: None },
-                Identity::default(),
-            );
+            return (Proxy::new(key, zone), Identity::default());
         }
         let key = Key::new(Kind::Dataplane, mesh, name);
         let dataplane = state.snapshot.get(&key).expect("Dataplane exists");
@@ -299,10 +295,7 @@ impl Stream {
         let uris: BTreeSet<String> = tags.map(uri).collect();
         let uri = |uri: String| rcgen::SanType::URI(uri.try_into().unwrap());
         let identity = self.authority.identity(uris.into_iter().map(uri).collect());
-        (
-            Proxy { key, kind: ProxyKind::Sidecar, zone, bind_outbounds: false, metrics: None },
-            identity,
-        )
+        (Proxy::new(key, zone), identity)
     }
 
     fn report_progress(&self, node: &str, session: &Session) {

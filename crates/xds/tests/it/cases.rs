@@ -7,7 +7,7 @@ use higuma_model::resource::Timestamp;
 use higuma_model::{
     Audience, ClusterId, Key, Kind, Labels, Loopback, Owner, Resource, Scope, Snapshot, Spec,
 };
-use higuma_xds::{Config, Identity, Problem, Proxy, ProxyKind, World};
+use higuma_xds::{Config, Identity, Problem, Proxy, World};
 use serde_json::Value as Json;
 
 pub(crate) const ZONE: &str = "east";
@@ -39,19 +39,16 @@ impl Case {
 
     /// Returns the zone's proxies, ordered by key.
     pub(crate) fn proxies(&self) -> Vec<Proxy> {
-        let proxy = |resource: &Arc<Resource>, kind| Proxy {
-            key: resource.key.clone(),
-            kind,
-            zone: ZONE.into(),
+        let proxy = |resource: &Arc<Resource>| Proxy {
             // Cases that define VIPs test the VIP listeners.
             bind_outbounds: self.snapshot.of_kind(Kind::Vip).next().is_some(),
             metrics: Some(([127, 0, 0, 1], 9990).into()),
+            ..Proxy::new(resource.key.clone(), ZONE.into())
         };
         let is_local = |resource: &&Arc<Resource>| resource.owner == Owner::zone(ZONE);
         let sidecars = self.snapshot.of_kind(Kind::Dataplane).filter(is_local);
         let ingresses = self.snapshot.of_kind(Kind::ZoneIngress).filter(is_local);
-        let sidecars = sidecars.map(|resource| proxy(resource, ProxyKind::Sidecar));
-        sidecars.chain(ingresses.map(|resource| proxy(resource, ProxyKind::Ingress))).collect()
+        sidecars.chain(ingresses).map(proxy).collect()
     }
 
     pub(crate) fn config(&self, proxy: &Proxy) -> (Config, Vec<Problem>) {

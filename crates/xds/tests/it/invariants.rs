@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use higuma_model::{Key, Kind, Loopback};
-use higuma_xds::{Config, Problem, Proxy, ProxyKind, ResourceType, World};
+use higuma_xds::{Config, Problem, Proxy, ResourceType, World};
 
 use crate::cases;
 
@@ -40,7 +40,10 @@ fn incremental_update_matches_rebuild() {
             updated.update(&to.snapshot, &to.snapshot.since(&from.snapshot));
             let fresh = World::new(cases::ZONE, Loopback::Allowed, &to.snapshot);
             for proxy in to.proxies() {
-                let generate = |world| higuma_xds::configure(world, &proxy, cases::identity());
+                let generate = |world| {
+                    let generated = higuma_xds::configure(world, &proxy, cases::identity());
+                    (generated.config, generated.problems, generated.dependencies.services)
+                };
                 let context = format!("{} to {}: {}", from.name(), to.name(), proxy.key);
                 assert_eq!(generate(&updated), generate(&fresh), "{context}");
             }
@@ -68,12 +71,15 @@ fn unchanged_resources_are_shared() {
     let before = cases::snapshot(&cases::resources(&documents.join("---\n")));
     documents.push(dataplane("b-2", 4, "b"));
     let after = cases::snapshot(&cases::resources(&documents.join("---\n")));
-    let config = |world: &World, name: &str| -> Config {
+    // A stream keeps its dependencies, and with them the shared plans.
+    let mut streams = Vec::new();
+    let mut config = |world: &World, name: &str| -> Config {
         let key = Key::new(Kind::Dataplane, "default", name);
         let zone = cases::ZONE.into();
-        let proxy =
-            Proxy { key, kind: ProxyKind::Sidecar, zone, bind_outbounds: true, metrics: None };
-        higuma_xds::configure(world, &proxy, cases::identity()).config
+        let proxy = Proxy { bind_outbounds: true, ..Proxy::new(key, zone) };
+        let generated = higuma_xds::configure(world, &proxy, cases::identity());
+        streams.push(generated.dependencies);
+        generated.config
     };
     let mut world = World::new(cases::ZONE, Loopback::Allowed, &before);
     let (first, second) = (config(&world, "a-1"), config(&world, "c-1"));
@@ -121,8 +127,8 @@ fn new_service_cannot_take_over_sni() {
         let snapshot = cases::snapshot(&cases::resources(&documents));
         let world = World::new(cases::ZONE, Loopback::Allowed, &snapshot);
         let key = Key::new(Kind::ZoneIngress, "", "east-1");
-        let (kind, zone) = (ProxyKind::Ingress, cases::ZONE.into());
-        let proxy = Proxy { key, kind, zone, bind_outbounds: false, metrics: None };
+        let zone = cases::ZONE.into();
+        let proxy = Proxy::new(key, zone);
         let generated = higuma_xds::configure(&world, &proxy, &Default::default());
         let (config, problems) = (generated.config, generated.problems);
         let endpoints = config.endpoints["api{mesh=default}"].any();
@@ -130,7 +136,7 @@ fn new_service_cannot_take_over_sni() {
         let reached = ["10.0.0.1", "10.0.0.2"].map(|address| endpoints.contains(address));
         assert_eq!(reached, [owner == "api", owner == "API"]);
         let changed = ("default".into(), other.into());
-        let fast_path = world.endpoints(&proxy, &generated.dependencies.endpoints, &changed);
+        let fast_path = world.endpoints(&proxy, &generated.dependencies.state, &changed);
         assert_eq!(fast_path, None, "the endpoints of {other} replace those of {owner}");
         let reported = problems.iter().any(|problem| problem.to_string().contains(other));
         assert!(reported, "conflict not reported: {problems:?}");
@@ -174,8 +180,8 @@ fn from_and_rules_syntax_are_equivalent() {
         let snapshot = cases::snapshot(&cases::resources(&documents));
         let world = World::new(cases::ZONE, Loopback::Allowed, &snapshot);
         let key = Key::new(Kind::Dataplane, "default", "api-1");
-        let (kind, zone) = (ProxyKind::Sidecar, cases::ZONE.into());
-        let proxy = Proxy { key, kind, zone, bind_outbounds: false, metrics: None };
+        let zone = cases::ZONE.into();
+        let proxy = Proxy::new(key, zone);
         let generated = higuma_xds::configure(&world, &proxy, cases::identity());
         assert_eq!(generated.problems, []);
         generated.config

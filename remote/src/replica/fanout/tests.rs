@@ -3,7 +3,7 @@ use higuma_model::testing::{
     dataplane, mesh, traffic_permission, traffic_route, vip, zone_ingress, zone_status,
 };
 use higuma_model::{ClusterId, Loopback, Owner, Resource, Snapshot, Spec};
-use higuma_xds::{Config, EndpointDeps, Identity, Proxy, ProxyKind, World, configure};
+use higuma_xds::{Config, Identity, PlanState, Proxy, ResourceType, World, configure};
 use proptest::prelude::*;
 
 use super::*;
@@ -134,24 +134,14 @@ struct TestProxy {
     proxy: Proxy,
     mailbox: Arc<Mailbox>,
     config: Config,
-    endpoints: EndpointDeps,
+    state: PlanState,
 }
 
 impl TestProxy {
     fn new(key: &Key, names: bool, fanout: &Fanout) -> Self {
-        let kind = match key.kind() {
-            Kind::ZoneIngress => ProxyKind::Ingress,
-            _ => ProxyKind::Sidecar,
-        };
-        let proxy = Proxy {
-            key: key.clone(),
-            kind,
-            zone: "east".into(),
-            bind_outbounds: names,
-            metrics: None,
-        };
+        let proxy = Proxy { bind_outbounds: names, ..Proxy::new(key.clone(), "east".into()) };
         let mailbox = fanout.join(key, 1);
-        Self { proxy, mailbox, config: Config::default(), endpoints: EndpointDeps::default() }
+        Self { proxy, mailbox, config: Config::default(), state: PlanState::default() }
     }
 
     /// Processes the mailbox like a stream.
@@ -160,18 +150,21 @@ impl TestProxy {
         if work.is_empty() {
             return;
         }
-        let new = |service| world.endpoints(&self.proxy, &self.endpoints, service);
-        let changed = work.endpoints.iter().map(new).collect::<Option<Vec<_>>>();
-        if let Some(changed) = changed.filter(|_| !work.plan) {
-            for (name, encoded) in changed.into_iter().flatten() {
-                if let Some(before) = self.config.endpoints.get_mut(&name) {
+        if let Some(updates) = work.updates(world, &self.proxy, &mut self.state) {
+            for (kind, (name, encoded)) in updates {
+                let resources = match kind {
+                    ResourceType::Route => &mut self.config.routes,
+                    ResourceType::Filter => &mut self.config.filters,
+                    _ => &mut self.config.endpoints,
+                };
+                if let Some(before) = resources.get_mut(&name) {
                     *before = encoded;
                 }
             }
             return;
         }
         let configured = configure(world, &self.proxy, &Identity::default());
-        self.endpoints = configured.dependencies.endpoints;
+        self.state = configured.dependencies.state;
         self.config = configured.config;
         let key = &self.proxy.key;
         fanout.set_interest(

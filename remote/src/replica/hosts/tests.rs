@@ -4,7 +4,7 @@ use higuma_dns::{NameTable, QueryCounts, Sockets};
 use higuma_model::testing::{dataplane, mesh, snapshot, vip, zone_ingress};
 use higuma_model::{Key, Kind, Loopback, Owner, Snapshot};
 use higuma_testkit::wait_for;
-use higuma_xds::{Identity, Proxy, ProxyKind, configure};
+use higuma_xds::{Identity, Proxy, configure};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::task::JoinSet;
 
@@ -75,7 +75,7 @@ impl Fixture {
 fn endpoints_and_problems(view: &View, service: &str) -> (Vec<u8>, String) {
     let key = Key::new(Kind::Dataplane, "default", "web-1");
     let zone = "east".into();
-    let proxy = Proxy { key, kind: ProxyKind::Sidecar, zone, bind_outbounds: false, metrics: None };
+    let proxy = Proxy::new(key, zone);
     let configured = configure(&view.world, &proxy, &Identity::default());
     let endpoints = configured.config.endpoints.get(service).map(|found| found.any().value.clone());
     (endpoints.unwrap_or_default(), configured.problems.iter().map(ToString::to_string).collect())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use higuma_model::{ClusterId, Key, Kind, Loopback, Resource, Snapshot};
 use higuma_testkit::XdsType;
-use higuma_xds::{Identity, Proxy, ProxyKind, ResourceType, World, configure};
+use higuma_xds::{Identity, Proxy, ResourceType, World, configure};
 
 use crate::identity;
 use crate::operator::{MESH, WRITE_LABEL};
@@ -202,8 +202,7 @@ fn stale_proxy(zone: &str, state: &Snapshot, record: &SimState) -> Option<String
         if state.get(&key).is_none() {
             return Some(format!("proxy {name} is not registered in {zone}"));
         }
-        let kind = ProxyKind::Sidecar;
-        let proxy = Proxy { key, kind, zone: zone.into(), bind_outbounds: false, metrics: None };
+        let proxy = Proxy::new(key, zone.into());
         let config = configure(&world, &proxy, &Identity::default()).config;
         for kind in ResourceType::ALL {
             for (resource, expected) in config.resources(kind) {

@@ -9,7 +9,7 @@ use higuma_model::{Kind, Loopback, Owner, Snapshot};
 use higuma_rest::Progress;
 use higuma_store::Store;
 use higuma_testkit::XdsType;
-use higuma_xds::{Identity, Proxy, ProxyKind, World, configure};
+use higuma_xds::{Identity, Proxy, World, configure};
 
 use crate::operator::MESH;
 use crate::record::{Shared, SimState, ZONES};
@@ -66,8 +66,8 @@ fn stale_route(zone: &str, state: &Snapshot, record: &SimState) -> Option<String
         let name = dataplane.display_name();
         let applied = record.proxies.get(&(zone.to_owned(), name.to_owned()));
         let routes = applied.map(|applied| applied.client.resources(XdsType::Route));
-        let (key, kind) = (dataplane.key.clone(), ProxyKind::Sidecar);
-        let proxy = Proxy { key, kind, zone: zone.into(), bind_outbounds: false, metrics: None };
+        let key = dataplane.key.clone();
+        let proxy = Proxy::new(key, zone.into());
         for (route, expected) in configure(&world, &proxy, &Identity::default()).config.routes {
             // A proxy that is still starting has no route, and so no outdated one.
             let Some(applied) = routes.and_then(|routes| routes.get(&*route)) else { continue };

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use higuma_model::spec::{Selector, TrafficPermission};
+use higuma_model::spec::{Selector, Selectors};
 use higuma_model::{Kind, Labels, hashed_name, labels, unhashed_name};
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -146,12 +146,13 @@ fn check_zone_scope<'a>(
 fn ties(entries: &[Entry]) -> Vec<(usize, Outcome, String)> {
     let tie = |a: &[Selector], b: &[Selector]| a.iter().any(|a| b.iter().any(|b| a.ties_with(b)));
     let mut marks = Vec::new();
-    for kind in [Kind::TrafficPermission, Kind::TrafficRoute] {
+    for kind in
+        Kind::ALL.into_iter().filter(|kind| kind.info().policy.is_some_and(|p| p.is_legacy()))
+    {
         let policies =
             entries.iter().enumerate().filter(|(_, entry)| entry.is(kind) && entry.is_written());
-        // A route has the same selectors as a permission.
         let policies = policies.filter_map(|(index, entry)| {
-            Some((index, entry, TrafficPermission::deserialize(&entry.body).ok()?))
+            Some((index, entry, Selectors::deserialize(&entry.body).ok()?))
         });
         let policies: Vec<_> = policies.collect();
         for (index, older, selectors) in &policies {

@@ -1,7 +1,7 @@
 //! Checks that every field a user can set either takes effect or is explicitly reported.
 
 use super::*;
-use crate::spec::{Dataplane, Mesh, TrafficPermission, TrafficRoute, Zone, ZoneIngress};
+use crate::spec::{Dataplane, Mesh, Zone, ZoneIngress};
 
 /// A spec that sets a single field.
 struct Sample {
@@ -11,14 +11,7 @@ struct Sample {
     spec: Value,
 }
 
-const WRITABLE_KINDS: [Kind; 6] = [
-    Kind::Mesh,
-    Kind::Zone,
-    Kind::ZoneIngress,
-    Kind::Dataplane,
-    Kind::TrafficPermission,
-    Kind::TrafficRoute,
-];
+const WRITABLE_KINDS: [Kind; 4] = [Kind::Mesh, Kind::Zone, Kind::ZoneIngress, Kind::Dataplane];
 
 /// Generates a spec for each field of `kind` and each value that `values` returns for it.
 fn field_samples(kind: Kind, values: fn(&'static Shape) -> Vec<Value>) -> Vec<Sample> {
@@ -142,15 +135,13 @@ fn typed(kind: Kind, spec: &Value) -> Value {
         Kind::Zone => round_trip::<Zone>(spec),
         Kind::ZoneIngress => round_trip::<ZoneIngress>(spec),
         Kind::Dataplane => round_trip::<Dataplane>(spec),
-        Kind::TrafficPermission => round_trip::<TrafficPermission>(spec),
-        Kind::TrafficRoute => round_trip::<TrafficRoute>(spec),
         kind => panic!("{kind} is not writable by users"),
     }
 }
 
 /// Fields that are stored but have no effect yet. `apply` warns about them.
-const STORED_ONLY: [&str; 4] =
-    ["/mtls/skipValidation", "/logging", "/tracing", "/networking/outbound/passthrough"];
+const STORED_ONLY: [&str; 3] =
+    ["/mtls/skipValidation", "/tracing", "/networking/outbound/passthrough"];
 
 #[test]
 fn typed_specs_cover_all_accepted_fields() {

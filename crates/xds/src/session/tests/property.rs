@@ -98,7 +98,12 @@ fn run_events(events: Vec<Event>, last: &Config) -> (Client, Session) {
                 if let Some(before) = current.0.endpoints.get_mut(&name) {
                     *before = endpoints.clone();
                 }
-                client.enqueue(session.on_endpoints([(name, endpoints)], current.1));
+                client.enqueue(
+                    session.on_update(
+                        [(crate::ResourceType::Endpoints, (name, endpoints))],
+                        current.1,
+                    ),
+                );
             }
             Event::Reconnect => {
                 session = Session::new();

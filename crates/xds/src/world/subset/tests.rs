@@ -36,7 +36,7 @@ fn localities(world: &World) -> String {
         let marker = if endpoints.iter().all(|entry| entry.degraded) { "?" } else { "" };
         format!("{priority} {zone}{marker}")
     };
-    subset.endpoints.iter().map(entry).collect::<Vec<_>>().join(", ")
+    subset.endpoints.localities.iter().map(entry).collect::<Vec<_>>().join(", ")
 }
 
 #[test]
@@ -128,5 +128,5 @@ fn silent_instance_stays_reachable_through_ingress() {
     let available = crate::available_services(&world).services;
     assert_eq!(available.iter().map(|set| set.instances).collect::<Vec<_>>(), [0]);
     let route = &world.mesh("default").unwrap().service("api").unwrap().sni_routes()[0];
-    assert!(route.endpoints[&(0, "east".into())][0].degraded);
+    assert!(route.endpoints.localities[&(0, "east".into())][0].degraded);
 }

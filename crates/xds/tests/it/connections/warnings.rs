@@ -1,7 +1,7 @@
 //! Warnings for changes that close connections.
 
 use higuma_model::{ClusterVersion, Key, Kind, Loopback};
-use higuma_xds::{Config, Identity, Proxy, ProxyKind, World, configure, disruptions};
+use higuma_xds::{Config, Identity, Proxy, World, configure, disruptions};
 
 use super::zones::allow;
 use crate::cases::state;
@@ -68,8 +68,8 @@ fn toggling_mtls_and_changing_the_protocol_are_reported() {
 }
 
 fn web_config(world: &World) -> Config {
-    let (key, kind) = (Key::new(Kind::Dataplane, "default", "web-1"), ProxyKind::Sidecar);
-    let proxy = Proxy { key, kind, zone: "east".into(), bind_outbounds: true, metrics: None };
+    let key = Key::new(Kind::Dataplane, "default", "web-1");
+    let proxy = Proxy { bind_outbounds: true, ..Proxy::new(key, "east".into()) };
     configure(world, &proxy, &Identity::default()).config
 }
 

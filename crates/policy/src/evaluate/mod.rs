@@ -1,0 +1,359 @@
+//! Evaluation: select, order, merge, then apply once.
+//!
+//! Everything that needs to know a policy's effect goes through here: Envoy's configuration,
+//! `inspect`, and the warnings of `apply`.
+
+mod merge;
+mod policies;
+mod report;
+mod select;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+pub use policies::Policies;
+pub use report::{Effective, Note, Place, Report, Severity};
+pub use select::{Selection, Selector};
+
+use crate::destination::{Destination, Protocol};
+use crate::kind::{Phase, PolicyKind, items};
+use crate::kinds::Logging;
+use crate::plan::{Client, ClusterSettings, InboundPlan, OutboundPlan, RoutePlan, RuleId};
+use crate::policy::{Item, Policy, PolicyName};
+use crate::role::PolicyRole;
+use crate::target::TargetKind;
+use merge::{Layer, Origins};
+
+/// The settings of a mesh that policies depend on.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct MeshContext {
+    pub logging: Option<Logging>,
+}
+
+/// The facts about a mesh's services that policies depend on.
+pub trait Services {
+    /// Returns the protocol of a service, or `None` if this zone can reach no instance of it.
+    fn protocol(&self, service: &str) -> Option<Protocol>;
+
+    /// Returns whether the service has an instance in any zone.
+    fn exists(&self, service: &str) -> bool;
+
+    /// Returns whether the service has an instance in `namespace`, in `zone` or else in any.
+    fn runs_in(&self, service: &str, namespace: &str, zone: Option<&str>) -> bool;
+}
+
+/// The inputs of an evaluation besides the policies.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    pub mesh: &'a MeshContext,
+    pub services: &'a dyn Services,
+}
+
+/// The part of a plan that a configuration is applied to.
+pub(crate) enum Target<'a> {
+    Outbound(&'a mut OutboundPlan),
+    Route(&'a mut RoutePlan),
+    Cluster(&'a mut ClusterSettings),
+    Inbound(&'a Client, &'a mut InboundPlan),
+}
+
+/// What a kind can know and report while it applies a merged configuration.
+pub(crate) struct Apply<'a> {
+    pub(crate) cx: Context<'a>,
+    /// The protocol of the inbound or outbound. TCP until an outbound's routes are complete.
+    pub(crate) protocol: Protocol,
+    /// The merged configuration.
+    pub(crate) conf: &'a serde_json::Value,
+    winner: &'a Policy,
+    origins: &'a Origins<'a>,
+    notes: Vec<(&'a Policy, Severity, String)>,
+}
+
+impl<'a> Apply<'a> {
+    fn origin(&self, field: &str) -> &'a Policy {
+        self.origins.get(field).copied().unwrap_or(self.winner)
+    }
+
+    /// Returns the policy that set `field`.
+    pub(crate) fn set_by(&self, field: &str) -> &'a PolicyName {
+        &self.origin(field).id
+    }
+
+    /// Returns whether a producer policy set `field`. Its author does not run the proxy.
+    pub(crate) fn is_set_by_producer(&self, field: &str) -> bool {
+        self.origin(field).role == PolicyRole::Producer
+    }
+
+    /// Reports that `field` does not have its intended effect.
+    pub(crate) fn note(&mut self, field: &str, severity: Severity, message: String) {
+        self.notes.push((self.origin(field), severity, message));
+    }
+}
+
+/// The evaluation of one inbound or outbound.
+struct Evaluation<'a> {
+    cx: Context<'a>,
+    protocol: Protocol,
+    /// Completes "not applied to" in messages.
+    subject: String,
+    report: &'a mut Report,
+    /// A policy of each kind that has been applied.
+    applied: BTreeMap<&'static str, &'a Policy>,
+}
+
+impl<'a> Evaluation<'a> {
+    fn new(cx: Context<'a>, protocol: Protocol, subject: String, report: &'a mut Report) -> Self {
+        Self { cx, protocol, subject, report, applied: BTreeMap::new() }
+    }
+
+    /// Returns whether a successor of the policies' kind has been applied, and reports it.
+    fn is_overridden(&mut self, layers: &[Layer<'a>]) -> bool {
+        let Some((first, _)) = layers.first() else { return false };
+        let successor = first.kind.overridden_by.iter().find_map(|kind| self.applied.get(kind));
+        let Some(successor) = successor else { return false };
+        for (policy, _) in layers {
+            let message = format!("ignored for {}, which {} selects", self.subject, successor.id);
+            self.report.note(&policy.id, Severity::Overridden, message);
+        }
+        true
+    }
+
+    /// Merges `layers` and applies the result. If that fails, the winning policy is skipped.
+    fn apply(&mut self, mut layers: Vec<Layer<'a>>, target: &mut Target<'_>, place: Option<Place>) {
+        while let Some(&(winner, _)) = layers.last() {
+            let (conf, origins) = merge::merge(&layers);
+            let (cx, protocol, notes) = (self.cx, self.protocol, Vec::new());
+            let mut apply = Apply { cx, protocol, conf: &conf, winner, origins: &origins, notes };
+            if let Err(reason) = (winner.kind.apply)(&conf, &mut apply, target) {
+                let message = format!("not applied to {}: {reason}", self.subject);
+                self.report.note(&winner.id, Severity::Skipped, message);
+                layers.retain(|(policy, _)| !std::ptr::eq(*policy, winner));
+                continue;
+            }
+            for (policy, severity, message) in apply.notes {
+                self.report.note(&policy.id, severity, format!("{}: {message}", self.subject));
+            }
+            self.applied.insert(winner.kind.name, winner);
+            if let (Some(effective), Some(place)) = (&mut self.report.effective, place) {
+                let origins = origins.into_iter().map(|(path, by)| (path, by.id.clone())).collect();
+                let mut policies: Vec<_> = layers.iter().map(|(by, _)| by.id.clone()).collect();
+                policies.dedup();
+                effective.push(Effective {
+                    kind: winner.kind.name,
+                    place,
+                    conf,
+                    origins,
+                    policies,
+                });
+            }
+            return;
+        }
+    }
+}
+
+impl Selection {
+    /// Returns the selected kinds in the order of application: by phase, then successors first.
+    fn kinds(&self) -> Vec<&'static PolicyKind> {
+        let mut kinds: Vec<_> = self.0.iter().map(|policy| policy.kind).collect();
+        kinds.sort_by_key(|kind| (kind.phase, kind.overridden_by.len(), kind.name));
+        kinds.dedup();
+        kinds
+    }
+
+    /// Returns the items of a kind in ascending order of precedence.
+    fn items<'a>(
+        &'a self,
+        kind: &PolicyKind,
+        section: fn(&Policy) -> &[Item],
+    ) -> Vec<(&'a Policy, &'a Item)> {
+        let policies = self.0.iter().filter(|policy| policy.kind == kind);
+        let items =
+            policies.flat_map(|policy| section(policy).iter().map(|item| (&**policy, item)));
+        let mut items: Vec<_> = items.collect();
+        // The sort is stable, so the later item of a policy wins.
+        items.sort_by_key(|(policy, item)| policy.precedence(&item.target));
+        items
+    }
+
+    /// Plans the inbound that this selection was made for.
+    pub fn inbound(
+        &self,
+        service: &str,
+        protocol: Protocol,
+        cx: Context<'_>,
+        report: &mut Report,
+    ) -> InboundPlan {
+        let mut plan = InboundPlan::new(protocol);
+        let subject = format!("the inbound of {service:?}");
+        let mut evaluation = Evaluation::new(cx, protocol, subject, report);
+        for policy in self.0.iter().filter(|policy| policy.fails_closed) {
+            policy.kind.fail_closed.inspect(|fail_closed| fail_closed(&mut plan));
+            evaluation.applied.insert(policy.kind.name, policy);
+        }
+        for kind in self.kinds() {
+            let items =
+                self.items(kind, |policy| if policy.fails_closed { &[] } else { &policy.inbound });
+            let all: Vec<_> = items.iter().map(|(policy, item)| (*policy, &item.conf)).collect();
+            if evaluation.is_overridden(&all) {
+                continue;
+            }
+            let items = items.into_iter().flat_map(|(policy, item)| {
+                item.clients.iter().map(move |client| (client, (policy, &item.conf)))
+            });
+            for (client, layers) in by_client(items.collect(), kind.inbound_is_additive) {
+                let place =
+                    evaluation.report.effective.as_ref().map(|_| Place::Inbound(client.clone()));
+                evaluation.apply(layers, &mut Target::Inbound(client, &mut plan), place);
+            }
+        }
+        plan
+    }
+
+    /// Plans an outbound to `destination`, whose service this selection was made for.
+    pub fn outbound(
+        &self,
+        destination: &Destination,
+        cx: Context<'_>,
+        report: &mut Report,
+    ) -> OutboundPlan {
+        let (mut plan, service) = (OutboundPlan::new(destination), &*destination.service);
+        let subject = format!("traffic to {service:?}");
+        let mut evaluation = Evaluation::new(cx, Protocol::Tcp, subject, report);
+        let kinds = self.kinds();
+        let (routes, settings) =
+            kinds.split_at(kinds.partition_point(|k| k.phase == Phase::Routes));
+        for kind in routes {
+            let layers = service_layers(&self.items(kind, |policy| &policy.to), service, cx);
+            if !evaluation.is_overridden(&layers) {
+                evaluation.apply(layers, &mut Target::Outbound(&mut plan), Some(Place::Outbound));
+            }
+        }
+        plan.finish_routes(|service| cx.services.protocol(service));
+        // The routes of an outbound without instances serve only a listener that used to be HTTP.
+        evaluation.protocol = plan.protocol.unwrap_or(Protocol::Http);
+        for kind in settings {
+            let items = self.items(kind, |policy| &policy.to);
+            let common = service_layers(&items, service, cx);
+            if evaluation.is_overridden(&common) {
+                continue;
+            }
+            evaluation.apply(
+                common.clone(),
+                &mut Target::Outbound(&mut plan),
+                Some(Place::Outbound),
+            );
+            let mut recorded = Vec::new();
+            for route in
+                plan.routes.iter_mut().filter(|_| evaluation.protocol.is_http()).collect::<Vec<_>>()
+            {
+                let own = route
+                    .rule
+                    .clone()
+                    .and_then(|rule| Some((self.route_layers(&items, &rule, service, cx)?, rule)));
+                let place = own.as_ref().map(|(_, rule)| Place::Route(rule.clone()));
+                let place = place.filter(|place| !recorded.contains(place));
+                recorded.extend(place.clone());
+                let layers = own.map_or_else(|| common.clone(), |(layers, _)| layers);
+                evaluation.apply(layers, &mut Target::Route(route), place);
+            }
+        }
+        plan.finish_logs();
+        plan
+    }
+
+    /// Returns the settings of connections to `service`, which this selection was made for.
+    pub fn cluster(&self, service: &str, cx: Context<'_>) -> ClusterSettings {
+        let (mut settings, mut report) = (ClusterSettings::OUTBOUND, Report::default());
+        let mut evaluation = Evaluation::new(cx, Protocol::Http, String::new(), &mut report);
+        for kind in self.kinds().into_iter().filter(|kind| kind.phase == Phase::Settings) {
+            let layers = service_layers(&self.items(kind, |policy| &policy.to), service, cx);
+            if !evaluation.is_overridden(&layers) {
+                evaluation.apply(layers, &mut Target::Cluster(&mut settings), None);
+            }
+        }
+        settings
+    }
+
+    /// Returns the layers for a route's rule, or `None` if no item targets it. As in Kuma, a `to`
+    /// item for a route builds on those for the mesh, and a top-level reference also on those for
+    /// the service.
+    fn route_layers<'a>(
+        &self,
+        items: &[(&'a Policy, &'a Item)],
+        rule: &RuleId,
+        service: &str,
+        cx: Context<'_>,
+    ) -> Option<Vec<Layer<'a>>> {
+        let routes = || self.0.iter().filter(|policy| policy.kind.name == rule.policy.kind);
+        let is_by_item = |(policy, item): &(&Policy, &Item)| {
+            item.target.kind == TargetKind::MeshHTTPRoute
+                && routes().any(|route| {
+                    route.id == rule.policy
+                        && item.target.selects_resource(route.named(), policy.namespace())
+                })
+        };
+        let is_by_top = |(policy, _): &(&Policy, &Item)| {
+            policy.top.kind == TargetKind::MeshHTTPRoute
+                && routes().any(|route| {
+                    policy.top.selects_resource(route.named(), policy.namespace())
+                        && has_rule(route, rule, service, cx)
+                })
+        };
+        let has_item = items.iter().any(is_by_item);
+        (has_item || items.iter().any(is_by_top)).then(|| {
+            let is_inherited = |entry: &(&Policy, &Item)| {
+                is_for_service(entry, service, cx)
+                    && (!has_item || entry.1.target.kind == TargetKind::Mesh)
+            };
+            let layers = items.iter().filter(|e| is_by_item(e) || is_by_top(e) || is_inherited(e));
+            layers.map(|(policy, item)| (*policy, &item.conf)).collect()
+        })
+    }
+}
+
+/// Returns whether a `to` item applies to all traffic to `service`.
+fn is_for_service((policy, item): &(&Policy, &Item), service: &str, cx: Context<'_>) -> bool {
+    let is_in = |namespace: &str| cx.services.runs_in(service, namespace, None);
+    match item.target.kind {
+        TargetKind::Mesh => policy.top.kind != TargetKind::MeshHTTPRoute,
+        TargetKind::MeshService => item.target.names_service(service, policy.namespace(), is_in),
+        _ => false,
+    }
+}
+
+fn service_layers<'a>(
+    items: &[(&'a Policy, &'a Item)],
+    service: &str,
+    cx: Context<'_>,
+) -> Vec<Layer<'a>> {
+    let items = items.iter().filter(|entry| is_for_service(entry, service, cx));
+    items.map(|(policy, item)| (*policy, &item.conf)).collect()
+}
+
+/// Returns whether a MeshHTTPRoute has a rule with the same `matches` for `service`.
+fn has_rule(route: &Policy, rule: &RuleId, service: &str, cx: Context<'_>) -> bool {
+    let to = route.to.iter().filter(|item| is_for_service(&(route, item), service, cx));
+    let mut rules = to.flat_map(|item| items(&item.conf["rules"]));
+    rules.any(|other| serde_json::to_string(&other["matches"]).is_ok_and(|m| m == rule.matches))
+}
+
+/// Groups an inbound's items into the configurations to apply. Unless they add up, each distinct
+/// matcher merges the items that cover it, and a narrower matcher outranks any policy.
+fn by_client<'a>(
+    mut items: Vec<(&'a Client, Layer<'a>)>,
+    is_additive: bool,
+) -> Vec<(&'a Client, Vec<Layer<'a>>)> {
+    if is_additive {
+        return items.into_iter().map(|(client, layer)| (client, vec![layer])).collect();
+    }
+    items.sort_by_key(|(client, _)| client.specificity());
+    let mut groups = Vec::<(&Client, Vec<Layer<'a>>)>::new();
+    for &(client, _) in &items {
+        if !groups.iter().any(|(known, _)| *known == client) {
+            let covering = items.iter().filter(|(wider, _)| wider.includes(client));
+            groups.push((client, covering.map(|(_, layer)| *layer).collect()));
+        }
+    }
+    groups
+}

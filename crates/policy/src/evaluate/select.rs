@@ -1,0 +1,133 @@
+//! Selection of the policies for one inbound or outbound of a proxy.
+
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use super::Services;
+use super::policies::ByName;
+use crate::destination::Destination;
+use crate::kind::Phase;
+use crate::policy::{Origin, Policy};
+use crate::role::{PolicyRole, split_service_tag};
+use crate::selector::Rank;
+use crate::target::Proxy;
+
+/// The policies that select one proxy.
+#[derive(Debug)]
+pub struct Selector<'a> {
+    pub(super) proxy: &'a Proxy<'a>,
+    pub(super) inbound: Vec<&'a Arc<Policy>>,
+    pub(super) any_service: Vec<&'a Arc<Policy>>,
+    pub(super) by_service: &'a ByName,
+    pub(super) by_route: &'a ByName,
+}
+
+/// The policies that may apply to one inbound or outbound. Plans depend on a proxy only through
+/// this, so proxies with equal selections can share them. Policies are compared by identity.
+#[derive(Debug, Clone, Default)]
+pub struct Selection(pub(super) Vec<Arc<Policy>>);
+
+impl PartialEq for Selection {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.iter().map(Arc::as_ptr).eq(other.0.iter().map(Arc::as_ptr))
+    }
+}
+
+impl Eq for Selection {}
+
+impl Hash for Selection {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.iter().for_each(|policy| Arc::as_ptr(policy).hash(state));
+    }
+}
+
+impl Selector<'_> {
+    /// Selects the policies for the proxy's inbound at `index`.
+    pub fn inbound(&self, index: usize) -> Selection {
+        let Some(inbound) = self.proxy.inbounds.get(index) else { return Selection::default() };
+        let mut selection = Builder::default();
+        for policy in &self.inbound {
+            if policy.kind.is_legacy() {
+                selection.add_legacy(policy, policy.inbound_rank(inbound));
+            } else if policy.selects_inbound(self.proxy, inbound) {
+                selection.add(policy);
+            }
+        }
+        selection.build()
+    }
+
+    /// Selects the policies for the proxy's traffic to `service`.
+    pub fn outbound(&self, service: &str, services: &dyn Services) -> Selection {
+        let mut selection = Builder::default();
+        let add = |selection: &mut Builder<'_>, policy: &Arc<Policy>| {
+            if policy.role != PolicyRole::Producer || owns(policy, service, services) {
+                selection.add(policy);
+            }
+        };
+        let short_name = split_service_tag(service).map(|(name, _)| name);
+        let named = [service].into_iter().chain(short_name);
+        let named = named.filter_map(|name| self.by_service.get(name)).flatten();
+        for policy in self.any_service.iter().copied().chain(named) {
+            if policy.kind.is_legacy() {
+                selection.add_legacy(policy, policy.outbound_rank(self.proxy, service));
+            } else if policy.selects(self.proxy) {
+                add(&mut selection, policy);
+            }
+        }
+        if !self.by_route.is_empty() {
+            let routes =
+                selection.policies.iter().filter(|policy| policy.kind.phase == Phase::Routes);
+            let names = routes.flat_map(|route| [&*route.id.name, route.named().short_name()]);
+            let policies: Vec<_> =
+                names.filter_map(|name| self.by_route.get(name)).flatten().collect();
+            for policy in policies.into_iter().filter(|policy| policy.selects(self.proxy)) {
+                add(&mut selection, policy);
+            }
+        }
+        selection.build()
+    }
+}
+
+/// Returns whether a producer policy comes from a namespace and zone that run the service.
+fn owns(policy: &Policy, service: &str, services: &dyn Services) -> bool {
+    let Some(namespace) = policy.namespace() else { return false };
+    let zone = match &policy.id.origin {
+        Origin::Global => None,
+        Origin::Zone(zone) => Some(&**zone),
+    };
+    // Without instances, only the name says whose service it is.
+    services.runs_in(service, namespace, zone)
+        || Destination::namespace_of(service) == Some(namespace) && !services.exists(service)
+}
+
+#[derive(Default)]
+struct Builder<'a> {
+    policies: Vec<Arc<Policy>>,
+    /// The best match of each legacy kind.
+    legacy: Vec<(Rank, &'a Arc<Policy>)>,
+}
+
+impl<'a> Builder<'a> {
+    fn add(&mut self, policy: &Arc<Policy>) {
+        self.policies.push(policy.clone());
+    }
+
+    fn add_legacy(&mut self, policy: &'a Arc<Policy>, rank: Option<Rank>) {
+        let Some(rank) = rank else { return };
+        match self.legacy.iter_mut().find(|(_, best)| best.kind == policy.kind) {
+            Some(best) if (rank, policy.tie_breaker()) > (best.0, best.1.tie_breaker()) => {
+                *best = (rank, policy);
+            }
+            Some(_) => {}
+            None => self.legacy.push((rank, policy)),
+        }
+    }
+
+    fn build(mut self) -> Selection {
+        self.policies.extend(self.legacy.into_iter().map(|(_, policy)| policy.clone()));
+        // Any fixed order makes selections comparable. Evaluation sorts by precedence.
+        self.policies.sort_unstable_by_key(Arc::as_ptr);
+        self.policies.dedup_by_key(|policy| Arc::as_ptr(policy));
+        Selection(self.policies)
+    }
+}

@@ -1,0 +1,354 @@
+//! A parsed policy: its scope, its precedence and the configuration of each item.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use crate::client_match::ClientMatch;
+use crate::destination::Destination;
+use crate::kind::{PolicyKind, Shape, SpecSource, items, part};
+use crate::plan::Client;
+use crate::role::{DISPLAY_NAME_LABEL, PolicyRole};
+use crate::selector::{Rank, TagSelector};
+use crate::target::{Inbound, Labels, Named, Proxy, TargetKind, TargetRef};
+use crate::violation::Violation;
+use crate::{SERVICE_TAG, Tags};
+
+/// The identity of a policy.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct PolicyName {
+    pub kind: &'static str,
+    /// The name at the policy's owner, which is the same in every zone.
+    pub name: Arc<str>,
+    pub origin: Origin,
+    /// The name in this control plane's store. A synced copy's has a hash suffix.
+    pub stored_name: Arc<str>,
+}
+
+impl fmt::Display for PolicyName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind, self.name)
+    }
+}
+
+/// The control plane on which a policy was created.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Origin {
+    Global,
+    Zone(Arc<str>),
+}
+
+/// The metadata of a stored policy.
+#[derive(Debug, Clone)]
+pub struct Metadata<'a> {
+    /// See [`PolicyName`].
+    pub name: &'a str,
+    pub stored_name: &'a str,
+    pub origin: Origin,
+    pub labels: &'a Labels,
+    /// The creation time in Unix milliseconds, which breaks ties between legacy policies.
+    pub created: i64,
+}
+
+/// The instance tags that a policy depends on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct References {
+    /// The subsets that it routes to. The service `*` stands for the outbound's own.
+    pub(crate) subsets: BTreeSet<Destination>,
+    /// The tag sets of instances that its retries avoid.
+    pub(crate) omitted_hosts: BTreeSet<Tags>,
+}
+
+/// A parsed and validated policy.
+#[derive(Debug)]
+pub struct Policy {
+    pub(crate) kind: &'static PolicyKind,
+    pub(crate) id: PolicyName,
+    pub(crate) role: PolicyRole,
+    labels: Labels,
+    pub(crate) top: TargetRef,
+    pub(crate) to: Vec<Item>,
+    /// The `from` and `rules` items.
+    pub(crate) inbound: Vec<Item>,
+    /// The selectors of a legacy policy, which has a single item.
+    sources: Vec<TagSelector>,
+    destinations: Vec<TagSelector>,
+    created: i64,
+    references: References,
+    /// Whether the kind's `FAIL_CLOSED` applies instead of the items.
+    pub(crate) fails_closed: bool,
+    problem: Option<String>,
+    spec: Arc<str>,
+}
+
+/// One configuration of a policy.
+#[derive(Debug, Default)]
+pub(crate) struct Item {
+    /// The destination of a `to` item.
+    pub(crate) target: TargetRef,
+    /// The clients of an inbound item. Never empty for one.
+    pub(crate) clients: Vec<Client>,
+    pub(crate) conf: Value,
+}
+
+impl Policy {
+    /// Parses a stored `spec`.
+    ///
+    /// # Errors
+    /// Returns the first violation, unless the kind fails closed. See [`problem`](Self::problem).
+    pub fn new(
+        kind: &'static PolicyKind,
+        meta: Metadata<'_>,
+        spec: &Arc<str>,
+    ) -> Result<Self, Violation> {
+        let json: Value = serde_json::from_str(spec).unwrap_or_default();
+        let parsed = kind.parse(&json, SpecSource::Stored);
+        let (canonical, unknown) = (&parsed.canonical, parsed.unknown.join(", "));
+        let problem = match (parsed.violations.first(), kind.fail_closed) {
+            (Some(violation), None) => return Err(violation.clone()),
+            (Some(violation), Some(_)) => {
+                Some(format!("denies all callers of the inbounds that it selects: {violation}"))
+            }
+            (None, _) if unknown.is_empty() => None,
+            (None, None) => Some(format!("ignored unknown fields {unknown}: upgrade the zone")),
+            (None, Some(_)) => Some(format!(
+                "denies all callers of the inbounds that it selects, because it has unknown fields \
+                 {unknown}: upgrade the zone"
+            )),
+        };
+        // A policy that was stored before roles were checked stays within its namespace.
+        let narrowest = |_| match (Named { name: meta.name, labels: meta.labels }).namespace() {
+            Some(_) => PolicyRole::WorkloadOwner,
+            None => PolicyRole::System,
+        };
+        let role = match kind.is_legacy() {
+            true => PolicyRole::System,
+            false => PolicyRole::from_policy(meta.labels, canonical).unwrap_or_else(narrowest),
+        };
+        let (to, inbound) = parse_items(kind, canonical);
+        let mut references = References::default();
+        to.iter().for_each(|item| (kind.references)(&item.conf, &mut references));
+        let has_valid_top = !parsed.violations.iter().any(|v| v.field.starts_with("targetRef"));
+        let (name, stored_name) = (meta.name.into(), meta.stored_name.into());
+        Ok(Self {
+            kind,
+            id: PolicyName { kind: kind.name, name, origin: meta.origin, stored_name },
+            role,
+            labels: meta.labels.clone(),
+            top: if has_valid_top { part(&canonical["targetRef"]) } else { TargetRef::default() },
+            to,
+            inbound,
+            sources: part(&canonical["sources"]),
+            destinations: part(&canonical["destinations"]),
+            created: meta.created,
+            references,
+            fails_closed: problem.is_some() && kind.fail_closed.is_some(),
+            problem,
+            spec: spec.clone(),
+        })
+    }
+
+    pub fn name(&self) -> &PolicyName {
+        &self.id
+    }
+
+    /// Returns whether the policy selects by `sources` and `destinations`.
+    pub fn is_legacy(&self) -> bool {
+        self.kind.is_legacy()
+    }
+
+    /// Returns why the policy is not enforced as written, such as fields from a newer version.
+    pub fn problem(&self) -> Option<&str> {
+        self.problem.as_deref()
+    }
+
+    /// Returns the subsets that the policy routes to. The service `*` stands for any.
+    pub fn subsets(&self) -> &BTreeSet<Destination> {
+        &self.references.subsets
+    }
+
+    /// Returns the tag sets of the instances that the policy's retries avoid.
+    pub fn omitted_hosts(&self) -> &BTreeSet<Tags> {
+        &self.references.omitted_hosts
+    }
+
+    pub(crate) fn named(&self) -> Named<'_> {
+        Named { name: &self.id.name, labels: &self.labels }
+    }
+
+    pub(crate) fn namespace(&self) -> Option<&str> {
+        self.named().namespace()
+    }
+
+    /// Returns whether the policy can configure any proxy in `zone`.
+    pub fn reaches_zone(&self, zone: &str) -> bool {
+        let is_foreign = matches!(&self.id.origin, Origin::Zone(origin) if **origin != *zone);
+        self.role == PolicyRole::Producer || !is_foreign
+    }
+
+    fn reaches(&self, proxy: &Proxy<'_>) -> bool {
+        let is_limited = matches!(self.role, PolicyRole::Consumer | PolicyRole::WorkloadOwner);
+        self.reaches_zone(proxy.zone)
+            && (!is_limited || self.namespace() == proxy.named().namespace())
+    }
+
+    /// Returns whether the policy may configure the proxy or one of its inbounds.
+    pub fn selects(&self, proxy: &Proxy<'_>) -> bool {
+        match self.kind.shape {
+            Shape::TargetRef { .. } => {
+                self.reaches(proxy) && self.top.selects(proxy, self.namespace())
+            }
+            Shape::Legacy { conf: Some(_) } => self.source_rank(proxy).is_some(),
+            Shape::Legacy { conf: None } => {
+                proxy.inbounds.iter().any(|inbound| self.inbound_rank(inbound).is_some())
+            }
+        }
+    }
+
+    pub(crate) fn selects_inbound(&self, proxy: &Proxy<'_>, inbound: &Inbound<'_>) -> bool {
+        self.reaches(proxy) && self.top.selects_inbound(proxy, inbound, self.namespace())
+    }
+
+    /// Returns whether the policy selects proxies regardless of their names, labels and tags.
+    pub fn is_mesh_wide(&self) -> bool {
+        !self.kind.is_legacy()
+            && matches!(self.top.kind, TargetKind::Mesh | TargetKind::MeshHTTPRoute)
+            && matches!(self.role, PolicyRole::System | PolicyRole::Producer)
+    }
+
+    /// Returns the services that a selected proxy must offer, if the policy names them all.
+    pub fn selected_services(&self) -> Option<Vec<&str>> {
+        match self.kind.shape {
+            Shape::Legacy { conf: Some(_) } => service_names(&self.sources),
+            Shape::Legacy { conf: None } => service_names(&self.destinations),
+            Shape::TargetRef { .. } => None,
+        }
+    }
+
+    /// Returns the names of the services whose outbounds the policy configures, or `None` if it
+    /// configures other traffic as well. A name may lack the `_NAMESPACE_svc_PORT` suffix.
+    pub fn outbound_services(&self) -> Option<Vec<&str>> {
+        self.destination_names().filter(|_| self.inbound.is_empty() && !self.fails_closed)
+    }
+
+    /// Returns the service names of the `to` items, or `None` unless each names a service.
+    pub(crate) fn destination_names(&self) -> Option<Vec<&str>> {
+        if self.kind.is_legacy() {
+            return service_names(&self.destinations);
+        }
+        let services = self.to.iter().map(|item| &item.target);
+        services
+            .map(|to| to.display_name().filter(|_| to.kind == TargetKind::MeshService))
+            .collect()
+    }
+
+    /// Returns the names of the routes that the policy targets, or `None` unless it only targets
+    /// routes by name.
+    pub(crate) fn route_names(&self) -> Option<Vec<&str>> {
+        let targets: Vec<&TargetRef> = match self.top.kind {
+            TargetKind::MeshHTTPRoute => vec![&self.top],
+            _ => self.to.iter().map(|item| &item.target).collect(),
+        };
+        let routes = targets.into_iter();
+        routes
+            .map(|to| to.display_name().filter(|_| to.kind == TargetKind::MeshHTTPRoute))
+            .collect()
+    }
+
+    fn source_rank(&self, proxy: &Proxy<'_>) -> Option<Rank> {
+        // The metrics listener has no port, like a gateway, but is not a source of traffic.
+        let gateway = proxy.inbounds.iter().find(|inbound| inbound.port == 0 && proxy.is_gateway);
+        let sources = proxy.inbounds.iter().filter(|inbound| inbound.port != 0).chain(gateway);
+        Rank::best(&self.sources, |selector| sources.clone().any(|s| selector.matches(s.tags)))
+    }
+
+    /// Returns the rank of a legacy policy for the proxy's traffic to `service`, if it matches.
+    pub(crate) fn outbound_rank(&self, proxy: &Proxy<'_>, service: &str) -> Option<Rank> {
+        let rank = Rank::best(&self.destinations, |selector| selector.matches_service(service))?;
+        Some(rank.plus(self.source_rank(proxy)?))
+    }
+
+    /// Returns the rank of a legacy policy for an inbound, if it matches.
+    pub(crate) fn inbound_rank(&self, inbound: &Inbound<'_>) -> Option<Rank> {
+        Rank::best(&self.destinations, |selector| selector.matches(inbound.tags))
+    }
+
+    /// Returns the key that breaks ties between legacy policies: the newest wins, then the first name.
+    pub(crate) fn tie_breaker(&self) -> impl Ord + use<'_> {
+        (self.created, Reverse(self.display_name()), Reverse(&self.id))
+    }
+
+    /// Returns the sort key of the policy's item for `to`. Greater keys override lesser ones. As in
+    /// Kuma, the top-level targetRef outranks the destination, and policy `a` overrides policy `b`.
+    pub(crate) fn precedence(&self, to: &TargetRef) -> impl Ord + use<'_> {
+        // A standalone zone keeps the origin label of policies that were exported from a global.
+        let is_labeled_global = self.labels.get("kuma.io/origin").is_some_and(|o| o == "global");
+        let is_zone = self.id.origin != Origin::Global
+            && (!is_labeled_global || self.id.name != self.id.stored_name);
+        let name = Reverse(self.display_name());
+        (
+            self.top.specificity(),
+            is_zone,
+            self.role,
+            to.destination_rank(),
+            name,
+            &self.id.name,
+            &self.id.origin,
+        )
+    }
+
+    /// KDS overwrites the display name label, so it counts only for a policy that is never synced.
+    fn display_name(&self) -> &str {
+        let is_local = self.id.origin != Origin::Global && self.id.name == self.id.stored_name;
+        let label = self.labels.get(DISPLAY_NAME_LABEL).filter(|_| is_local);
+        label.map_or_else(|| self.named().short_name(), String::as_str)
+    }
+}
+
+impl PartialEq for Policy {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.id, &self.labels, self.created, &self.spec)
+            == (&other.id, &other.labels, other.created, &other.spec)
+    }
+}
+
+/// Returns the service of each selector, or `None` if one matches any service.
+fn service_names(selectors: &[TagSelector]) -> Option<Vec<&str>> {
+    let services = selectors.iter().map(|selector| selector.tags.get(SERVICE_TAG));
+    services.map(|service| service.map(String::as_str).filter(|name| *name != "*")).collect()
+}
+
+/// Returns the outbound and inbound items of a canonical spec.
+fn parse_items(kind: &PolicyKind, spec: &Value) -> (Vec<Item>, Vec<Item>) {
+    let is_inline = match kind.shape {
+        Shape::TargetRef { to, .. } => to.is_some_and(|section| section.is_inline),
+        Shape::Legacy { conf: Some(_) } => {
+            let conf = spec.get("conf").cloned().unwrap_or_else(|| json!({}));
+            return (vec![Item { conf, ..Item::default() }], Vec::new());
+        }
+        Shape::Legacy { conf: None } => {
+            let conf = json!({"sources": items(&spec["sources"])});
+            return (
+                Vec::new(),
+                vec![Item { conf, clients: vec![Client::Any], ..Item::default() }],
+            );
+        }
+    };
+    let to = items(&spec["to"]).iter().map(|item| {
+        let mut conf = if is_inline { item.clone() } else { item["default"].clone() };
+        conf.as_object_mut().map(|fields| fields.shift_remove("targetRef"));
+        Item { target: part(&item["targetRef"]), clients: Vec::new(), conf }
+    });
+    let inbound = items(&spec["from"]).iter().chain(items(&spec["rules"])).map(|item| {
+        let matches: Vec<ClientMatch> = part(&item["matches"]);
+        let mut clients: Vec<_> = matches.iter().filter_map(ClientMatch::client).collect();
+        if clients.is_empty() {
+            clients.push(part::<TargetRef>(&item["targetRef"]).client());
+        }
+        Item { clients, conf: item["default"].clone(), ..Item::default() }
+    });
+    (to.collect(), inbound.collect())
+}

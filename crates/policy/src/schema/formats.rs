@@ -1,0 +1,166 @@
+//! The string formats that schemas refer to. They reject what Envoy would.
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{log_format, regex};
+use crate::duration::{GoDuration, parse_go};
+use crate::kind::SpecSource;
+use crate::violation::excerpt;
+
+/// Envoy allows 16 KiB, and escaping can double a value's length.
+const MAX_HEADER_VALUE_BYTES: usize = 4096;
+const MAX_NAME_BYTES: usize = 256;
+const MAX_PATH_BYTES: usize = 1024;
+
+/// Checks `text` against the schema's `format` and returns its canonical form.
+pub(super) fn check(schema: &Value, text: &str, source: SpecSource) -> Result<String, String> {
+    let ensure = |is_valid: bool, reason: &str| is_valid.then_some(()).ok_or_else(|| reason.into());
+    let result = match schema["format"].as_str().unwrap_or_default() {
+        "duration" => return duration(text, schema["x-positive"] == true, source),
+        "regex" => regex::check(text),
+        "log-format" => log_format::check(text),
+        "header-name" => ensure(
+            is_header_name(text) && !text.contains(char::is_uppercase),
+            "must be a lowercase header name, such as x-request-id",
+        ),
+        "mutable-header" => mutable_header(text),
+        "header-value" => ensure(
+            text.len() <= MAX_HEADER_VALUE_BYTES && !text.contains(|c: char| c.is_control()),
+            "must have at most 4096 bytes and no control characters",
+        ),
+        "url-path" => ensure(
+            text.starts_with('/') && is_path_text(text),
+            "must be an absolute URL path without a query, such as /api",
+        ),
+        "hostname" => ensure(
+            is_hostname(text) && !text.contains(char::is_uppercase),
+            "must be a lowercase DNS name, such as api.example.com",
+        ),
+        "file-path" => file_path(text),
+        "host-port" => ensure(host_port(text, None).is_some(), "must be HOST:PORT"),
+        "endpoint" => {
+            ensure(host_port(text, Some(1)).is_some(), "must be HOST or HOST:PORT, with no scheme")
+        }
+        // A denial that uses an impossible name would never match.
+        "name" if source == SpecSource::User => ensure(
+            text.bytes().all(|c| c.is_ascii_alphanumeric() || b".-_:/".contains(&c)),
+            "may contain only letters, digits and . - _ : /",
+        ),
+        "spiffe-id" => spiffe_id(text, source),
+        _ => Ok(()),
+    };
+    result.map(|()| text.to_owned())
+}
+
+fn duration(text: &str, is_positive: bool, source: SpecSource) -> Result<String, String> {
+    let Some(duration) = parse_go(text) else {
+        let text = excerpt(text);
+        return Err(format!("must be a non-negative duration such as 30s or 250ms, not {text:?}"));
+    };
+    if is_positive && duration.is_zero() {
+        return Err("must be greater than zero".to_owned());
+    }
+    // Envoy truncates to milliseconds, and zero disables most timeouts.
+    if source == SpecSource::User && !duration.is_zero() && duration < Duration::from_millis(1) {
+        return Err("must be at least 1ms".to_owned());
+    }
+    Ok(GoDuration(duration).to_string())
+}
+
+fn spiffe_id(text: &str, source: SpecSource) -> Result<(), String> {
+    let id = text.strip_prefix("spiffe://").unwrap_or_default();
+    let is_valid_char = |c: u8| c.is_ascii_alphanumeric() || b"-._/:".contains(&c);
+    if id.is_empty() || id.ends_with('/') || !id.bytes().all(is_valid_char) {
+        let reason = "must be a SPIFFE ID without a trailing slash, such as spiffe://default/web";
+        return Err(reason.to_owned());
+    }
+    let trust_domain = id.split('/').next().unwrap_or_default();
+    if source == SpecSource::User
+        && (id.contains("//") || trust_domain.contains(char::is_uppercase))
+    {
+        return Err("must have a lowercase trust domain and no empty path segment".to_owned());
+    }
+    Ok(())
+}
+
+/// Returns whether `text` is a token (RFC 9110, section 5.6.2).
+pub(crate) fn is_header_name(text: &str) -> bool {
+    let is_valid = |c: u8| c.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&c);
+    (1..=MAX_NAME_BYTES).contains(&text.len()) && text.bytes().all(is_valid)
+}
+
+/// Checks the name of a header that a route adds or removes.
+pub(crate) fn mutable_header(text: &str) -> Result<(), String> {
+    if text.starts_with(':') || text.eq_ignore_ascii_case("host") {
+        return Err("cannot be modified as a header: rewrite the host or path instead".to_owned());
+    }
+    is_header_name(text).then_some(()).ok_or_else(|| "must be a header name".to_owned())
+}
+
+/// Returns whether `text` can be part of the path of a request.
+pub(crate) fn is_path_text(text: &str) -> bool {
+    let is_valid = |c: u8| c.is_ascii_graphic() && !b"?#\\".contains(&c);
+    text.len() <= MAX_PATH_BYTES && text.bytes().all(is_valid)
+}
+
+/// Checks the path of a log file.
+pub(crate) fn file_path(text: &str) -> Result<(), String> {
+    let is_file = text.starts_with('/') && !text.ends_with('/');
+    if !is_file || text.len() > MAX_PATH_BYTES || text.contains(|c: char| c.is_control()) {
+        return Err("must be the absolute path of a file, such as /dev/stdout".to_owned());
+    }
+    Ok(())
+}
+
+fn is_hostname(text: &str) -> bool {
+    let is_label = |label: &str| {
+        let is_valid = |c: u8| c.is_ascii_alphanumeric() || b"-_".contains(&c);
+        (1..=63).contains(&label.len()) && label.bytes().all(is_valid) && !label.starts_with('-')
+    };
+    text.len() <= 253 && text.split('.').all(is_label) && text.parse::<IpAddr>().is_err()
+}
+
+/// Parses `HOST:PORT` or, if there is a `default` port, `HOST`. An IPv6 address is in brackets.
+pub(crate) fn host_port(text: &str, default: Option<u16>) -> Option<(&str, u16)> {
+    let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
+        Some((host, port)) if !port.starts_with('+') => (host, port.parse().ok()?),
+        _ => (text, default?),
+    };
+    let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        Some(ip) => ip.parse::<Ipv6Addr>().is_ok().then_some(ip)?,
+        None => {
+            (is_hostname(host) || host.parse::<std::net::Ipv4Addr>().is_ok()).then_some(host)?
+        }
+    };
+    (port != 0).then_some((host, port))
+}
+
+/// A percentage: an integer, or a decimal number in a string.
+#[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
+#[schemars(extend("type" = ["integer", "string"], "format" = "percent", "examples" = [10, "0.5"]))]
+pub(crate) struct Percent(Value);
+
+impl Percent {
+    /// Returns the share in parts per million.
+    pub(crate) fn per_million(&self) -> u32 {
+        (to_percent(&self.0).unwrap_or_default() * 10_000.0).round() as u32
+    }
+}
+
+fn to_percent(value: &Value) -> Option<f64> {
+    let number = match value {
+        Value::String(text) => text.parse().ok()?,
+        other => f64::from(u8::try_from(other.as_u64()?).ok()?),
+    };
+    (0.0..=100.0).contains(&number).then_some(number)
+}
+
+pub(super) fn percent(value: &Value) -> Result<Value, String> {
+    let reason = "must be from 0 to 100: an integer, or a decimal number in quotes";
+    to_percent(value).map(|_| value.clone()).ok_or_else(|| reason.to_owned())
+}

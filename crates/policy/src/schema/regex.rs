@@ -1,0 +1,176 @@
+//! Validation of regular expressions for Envoy, which uses RE2. Only the syntax that RE2 and the
+//! `regex` crate have in common is accepted.
+
+use regex_syntax::ast::parse::ParserBuilder;
+use regex_syntax::ast::{
+    AssertionKind, Ast, ClassSet, ClassSetItem, ClassUnicode, ClassUnicodeKind, Flag, Flags,
+    FlagsItemKind, GroupKind, Literal, LiteralKind, RepetitionKind, RepetitionRange,
+};
+use regex_syntax::ast::{HexLiteralKind, Span};
+use regex_syntax::hir::translate::Translator;
+
+const MAX_BYTES: usize = 1024;
+const MAX_DEPTH: u32 = 32;
+/// RE2's limit for a counted repetition, and for the product of nested ones.
+const MAX_REPEAT: u32 = 1000;
+/// An upper estimate of RE2's program size. The bootstrap raises Envoy's limit above it.
+const MAX_PROGRAM_SIZE: u64 = 20_000;
+/// The general categories that RE2 knows.
+const CATEGORIES: &str = "C Cc Cf Co L Ll Lm Lo Lt Lu M Mc Me Mn N Nd Nl No P Pc Pd Pe Pf Pi Po Ps \
+    S Sc Sk Sm So Z Zl Zp Zs";
+
+/// The part of a pattern that RE2 does not support.
+type Unsupported = Span;
+
+pub(crate) fn check(pattern: &str) -> Result<(), String> {
+    if pattern.is_empty() || pattern.len() > MAX_BYTES {
+        return Err(format!("must be a regular expression of 1 to {MAX_BYTES} bytes"));
+    }
+    let invalid = |reason: String| format!("is not a valid regular expression: {reason}");
+    let mut parser = ParserBuilder::new().nest_limit(MAX_DEPTH).build();
+    let ast = parser.parse(pattern).map_err(|error| invalid(error.kind().to_string()))?;
+    let size = size(&ast, 1).map_err(|span| {
+        invalid(format!("RE2 does not support {:?}", &pattern[span.start.offset..span.end.offset]))
+    })?;
+    if size > MAX_PROGRAM_SIZE {
+        return Err("is too complex for Envoy: use fewer or smaller repetitions".to_owned());
+    }
+    let translated = Translator::new().translate(pattern, &ast);
+    translated.map(drop).map_err(|error| invalid(error.kind().to_string()))
+}
+
+/// Estimates the program size. `repeats` is the product of the enclosing counted repetitions.
+fn size(ast: &Ast, repeats: u32) -> Result<u64, Unsupported> {
+    let sum = |parts: &[Ast]| parts.iter().map(|part| Ok(size(part, repeats)? + 1)).sum();
+    match ast {
+        Ast::Empty(_) => Ok(1),
+        Ast::Flags(set) => flags(&set.flags).map(|()| 0),
+        Ast::Literal(literal) => literal_size(literal),
+        Ast::Dot(_) | Ast::ClassPerl(_) => Ok(16),
+        Ast::Assertion(assertion) => {
+            use AssertionKind::{
+                EndLine, EndText, NotWordBoundary, StartLine, StartText, WordBoundary,
+            };
+            let is_common = matches!(
+                assertion.kind,
+                StartLine | EndLine | StartText | EndText | WordBoundary | NotWordBoundary
+            );
+            is_common.then_some(1).ok_or(assertion.span)
+        }
+        Ast::ClassUnicode(class) => unicode_size(class),
+        Ast::ClassBracketed(class) => match &class.kind {
+            ClassSet::Item(item) => Ok(class_size(item)? + if class.negated { 12 } else { 0 }),
+            ClassSet::BinaryOp(operation) => Err(operation.span),
+        },
+        Ast::Repetition(repetition) => {
+            let count = match repetition.op.kind {
+                RepetitionKind::Range(
+                    RepetitionRange::Exactly(count)
+                    | RepetitionRange::AtLeast(count)
+                    | RepetitionRange::Bounded(_, count),
+                ) => count.max(1),
+                _ => 1,
+            };
+            let repeats = repeats.saturating_mul(count);
+            if repeats > MAX_REPEAT || matches!(*repetition.ast, Ast::Repetition(_)) {
+                return Err(repetition.span);
+            }
+            Ok((size(&repetition.ast, repeats)? + 1) * u64::from(count) + 1)
+        }
+        Ast::Group(group) => {
+            match &group.kind {
+                GroupKind::NonCapturing(set) => flags(set)?,
+                GroupKind::CaptureName { name, .. }
+                    if !name.name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'_') =>
+                {
+                    return Err(name.span);
+                }
+                _ => {}
+            }
+            Ok(size(&group.ast, repeats)? + 2)
+        }
+        Ast::Alternation(alternation) => sum(&alternation.asts),
+        Ast::Concat(concat) => sum(&concat.asts),
+    }
+}
+
+fn flags(flags: &Flags) -> Result<(), Unsupported> {
+    let unsupported = flags.items.iter().find(|item| {
+        matches!(
+            item.kind,
+            FlagsItemKind::Flag(Flag::Unicode | Flag::CRLF | Flag::IgnoreWhitespace)
+        )
+    });
+    unsupported.map_or(Ok(()), |item| Err(item.span))
+}
+
+fn literal_size(literal: &Literal) -> Result<u64, Unsupported> {
+    match &literal.kind {
+        LiteralKind::HexFixed(kind) | LiteralKind::HexBrace(kind) if *kind != HexLiteralKind::X => {
+            Err(literal.span)
+        }
+        // Case folding can add alternatives.
+        _ => Ok(2 * literal.c.len_utf8() as u64),
+    }
+}
+
+fn unicode_size(class: &ClassUnicode) -> Result<u64, Unsupported> {
+    let name = match &class.kind {
+        ClassUnicodeKind::OneLetter(letter) => letter.to_string(),
+        ClassUnicodeKind::Named(name) => name.clone(),
+        ClassUnicodeKind::NamedValue { .. } => return Err(class.span),
+    };
+    CATEGORIES.split_whitespace().any(|known| known == name).then_some(2_000).ok_or(class.span)
+}
+
+fn class_size(item: &ClassSetItem) -> Result<u64, Unsupported> {
+    match item {
+        ClassSetItem::Empty(_) => Ok(0),
+        ClassSetItem::Literal(literal) => literal_size(literal),
+        ClassSetItem::Range(range) => {
+            let ends = literal_size(&range.start)? + literal_size(&range.end)?;
+            Ok(if range.end.c.is_ascii() { 2 } else { 4 * ends })
+        }
+        ClassSetItem::Ascii(_) | ClassSetItem::Perl(_) => Ok(16),
+        ClassSetItem::Unicode(class) => unicode_size(class),
+        ClassSetItem::Bracketed(nested) => Err(nested.span),
+        ClassSetItem::Union(union) => union.items.iter().map(class_size).sum(),
+    }
+}
+
+/// Returns the number of capture groups in a valid pattern.
+pub(crate) fn groups(pattern: &str) -> usize {
+    regex_syntax::parse(pattern).map_or(0, |hir| hir.properties().explicit_captures_len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_what_re2_rejects() {
+        for valid in
+            ["/a/[0-9]+", r"^/t/(\w+)/(?P<rest>.*)$", r"(?i)\pL{2}|\x{e9}", "[a-f0-9-]{36}"]
+        {
+            assert_eq!(check(valid), Ok(()), "{valid}");
+        }
+        for invalid in [
+            "",
+            "(open",
+            "(?=a)b",
+            r"(a)\1",
+            "a{1001}",
+            "(a{100}){11}",
+            "a**",
+            "(?x)a",
+            r"\u00e9",
+            "[a&&b]",
+            "[[a]]",
+            r"\p{Emoji}",
+            r"\b{start}",
+            r"\pL{100}",
+        ] {
+            assert!(check(invalid).is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The access logs that policies ask for.
+
+use std::sync::Arc;
+
+use envoy_types::pb::envoy::config::accesslog::v3 as pb;
+use envoy_types::pb::envoy::config::accesslog::v3::access_log_filter::FilterSpecifier;
+use envoy_types::pb::envoy::config::core::v3 as core;
+use envoy_types::pb::envoy::extensions::access_loggers::file::v3::FileAccessLog;
+use envoy_types::pb::envoy::extensions::access_loggers::grpc::v3::CommonGrpcAccessLogConfig;
+use envoy_types::pb::envoy::extensions::access_loggers::open_telemetry::v3::OpenTelemetryAccessLogConfig;
+use envoy_types::pb::google::protobuf::Any;
+use envoy_types::pb::opentelemetry::proto::common::v1 as otel;
+use higuma_policy::plan::{
+    AccessLog, Client, HeaderMatch, LogFilter, LogFormat, LogSink, LogValue,
+};
+use prost::Message as _;
+
+use super::failures::{any_of, cel, filter};
+use super::message::{header_matcher, pack, text_format, text_value};
+use crate::names;
+
+/// The pipe from which the agent (`dp`) forwards lines to TCP collectors. A line is `ADDRESS TEXT`,
+/// or a JSON object with `address` and `message`.
+const ACCESS_LOG_PIPE: &str = "/dev/fd/3";
+
+/// Builds the log of an HTTP connection manager.
+pub(super) fn http(plan: &AccessLog) -> pb::AccessLog {
+    log(plan, |client| {
+        let header = HeaderMatch::client(client).as_ref().map(header_matcher);
+        filter(FilterSpecifier::HeaderFilter(pb::HeaderFilter { header }))
+    })
+}
+
+/// Builds the log of a TCP proxy, which sees only the first URI of a client's certificate.
+pub(super) fn tcp(plan: &AccessLog) -> pb::AccessLog {
+    const PEER: &str = "connection.uri_san_peer_certificate";
+    log(plan, |client| {
+        cel(match client {
+            Client::Spiffe { id, is_prefix: false } => format!("{PEER} == '{id}'"),
+            Client::Spiffe { id, .. } => format!("{PEER} == '{id}' || {PEER}.startsWith('{id}/')"),
+            Client::Any | Client::Tagged(_) => "true".to_owned(),
+        })
+    })
+}
+
+/// Returns the clusters that `logs` refer to.
+pub(super) fn clusters(logs: &[AccessLog]) -> impl Iterator<Item = Arc<str>> {
+    logs.iter().filter_map(|log| match &log.sink {
+        LogSink::OpenTelemetry { host, port, .. } => Some(names::collector(host, *port).into()),
+        LogSink::File(..) | LogSink::Tcp(..) => None,
+    })
+}
+
+/// Returns the log file that Envoy could not open, if that is why it rejected a resource.
+pub fn unwritable_log(error: &str) -> Option<&str> {
+    let (_, rest) = error.split_once("unable to open file '")?;
+    rest.split_once("': ").map(|(path, _)| path)
+}
+
+fn log(plan: &AccessLog, by_client: impl Fn(&Client) -> pb::AccessLogFilter) -> pb::AccessLog {
+    // Route names consist of a resource name and a hash, so they need no escaping.
+    let on_routes = |names: &[String]| format!("xds.route_name in ['{}']", names.join("', '"));
+    let filter = match &plan.filter {
+        LogFilter::All => None,
+        LogFilter::Routes(names) => Some(cel(on_routes(names))),
+        LogFilter::OtherRoutes(names) => Some(cel(format!("!({})", on_routes(names)))),
+        LogFilter::Clients(clients) => Some(any_of(clients.iter().map(by_client).collect())),
+    };
+    let (name, config) = match &plan.sink {
+        LogSink::File(path, format) => ("file", file(path, format)),
+        LogSink::Tcp(address, format) => {
+            let value = match &format.value {
+                LogValue::Text(text) => LogValue::Text(format!(
+                    "{address} {}",
+                    text.replace('\n', &format!("\n{address} "))
+                )),
+                message => LogValue::Map(vec![
+                    ("address".to_owned(), LogValue::Text(address.clone())),
+                    ("message".to_owned(), message.clone()),
+                ]),
+            };
+            ("file", file(ACCESS_LOG_PIPE, &LogFormat { value, ..*format }))
+        }
+        LogSink::OpenTelemetry { host, port, body, attributes } => {
+            ("open_telemetry", open_telemetry(names::collector(host, *port), body, attributes))
+        }
+    };
+    let config_type = Some(pb::access_log::ConfigType::TypedConfig(config));
+    pb::AccessLog { name: format!("envoy.access_loggers.{name}"), filter, config_type }
+}
+
+/// The generated `Struct` is a hash map, whose encoding is not deterministic, so JSON formats are
+/// appended to their messages field by field.
+fn file(path: &str, LogFormat { value, omit_empty_values }: &LogFormat) -> Any {
+    const LOG_FORMAT: u32 = 5;
+    const JSON_FORMAT: u32 = 2;
+    let (format, json) = match value {
+        LogValue::Map(entries) => (Default::default(), field(JSON_FORMAT, &json_object(entries))),
+        LogValue::Text(text) => (text_format(format!("{text}\n")), Vec::new()),
+        LogValue::List(_) => Default::default(),
+    };
+    let format = core::SubstitutionFormatString { omit_empty_values: *omit_empty_values, ..format };
+    let mut config = pack(FileAccessLog { path: path.to_owned(), ..Default::default() });
+    config.value.extend(field(LOG_FORMAT, &[json, format.encode_to_vec()].concat()));
+    config
+}
+
+/// Encodes a `google.protobuf.Struct`.
+fn json_object(entries: &[(String, LogValue)]) -> Vec<u8> {
+    const STRUCT_VALUE: u32 = 5;
+    let entries = entries.iter().flat_map(|(key, value)| {
+        let value = match value {
+            LogValue::Text(text) => text_value(text.clone()).encode_to_vec(),
+            LogValue::Map(entries) => field(STRUCT_VALUE, &json_object(entries)),
+            LogValue::List(_) => Vec::new(),
+        };
+        field(1, &[field(1, key.as_bytes()), field(2, &value)].concat())
+    });
+    entries.collect()
+}
+
+/// Encodes a length-delimited protobuf field.
+fn field(number: u32, content: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    prost::encoding::bytes::encode(number, &content.to_vec(), &mut bytes);
+    bytes
+}
+
+fn open_telemetry(cluster_name: String, body: &LogValue, attributes: &[(String, LogValue)]) -> Any {
+    use core::grpc_service::{EnvoyGrpc, TargetSpecifier};
+    // The default authority is the cluster's name, which is not a valid one.
+    let target =
+        EnvoyGrpc { cluster_name, authority: "opentelemetry".to_owned(), ..Default::default() };
+    let service = core::GrpcService {
+        target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
+        ..Default::default()
+    };
+    #[expect(deprecated, reason = "older supported Envoys lack the replacement")]
+    pack(OpenTelemetryAccessLogConfig {
+        common_config: Some(CommonGrpcAccessLogConfig {
+            log_name: "MeshAccessLog".to_owned(),
+            grpc_service: Some(service),
+            transport_api_version: core::ApiVersion::V3.into(),
+            ..Default::default()
+        }),
+        body: Some(any_value(body)),
+        attributes: Some(key_values(attributes)),
+        ..Default::default()
+    })
+}
+
+fn any_value(value: &LogValue) -> otel::AnyValue {
+    use otel::any_value::Value;
+    let value = match value {
+        LogValue::Text(text) => Value::StringValue(text.clone()),
+        LogValue::Map(entries) => Value::KvlistValue(key_values(entries)),
+        LogValue::List(values) => {
+            Value::ArrayValue(otel::ArrayValue { values: values.iter().map(any_value).collect() })
+        }
+    };
+    otel::AnyValue { value: Some(value) }
+}
+
+fn key_values(entries: &[(String, LogValue)]) -> otel::KeyValueList {
+    let entry = |(key, value): &(String, LogValue)| otel::KeyValue {
+        key: key.clone(),
+        value: Some(any_value(value)),
+        ..Default::default()
+    };
+    otel::KeyValueList { values: entries.iter().map(entry).collect() }
+}

@@ -1,0 +1,103 @@
+//! Network filters for TCP.
+
+use std::sync::Arc;
+
+use envoy_types::pb::envoy::config::core::v3::{
+    ConfigSource, ExtensionConfigSource, TypedExtensionConfig,
+};
+use envoy_types::pb::envoy::config::listener::v3::{Filter, filter::ConfigType};
+use envoy_types::pb::envoy::extensions::filters::network::rbac::v3::Rbac;
+use envoy_types::pb::envoy::extensions::filters::network::tcp_proxy::v3::{TcpProxy, tcp_proxy};
+use envoy_types::pb::google::protobuf::Any;
+use higuma_policy::plan::Limit;
+
+use super::message::{ads, limit, pack, seconds, uint32};
+use super::rbac::{self, RbacRules};
+use super::{access_log, failures};
+use crate::config::{Encoded, NamedResource, References};
+use crate::names;
+use crate::plan::{FilterKind, FilterPlan};
+
+/// Builds the ECDS resource of a filter.
+pub(super) fn encode(plan: &FilterPlan) -> NamedResource {
+    let (config, refs) = config(plan);
+    let resource = TypedExtensionConfig { name: plan.name.to_string(), typed_config: Some(config) };
+    (plan.name.clone(), Encoded::new(resource, refs))
+}
+
+/// Builds a listener's filter and adds what it refers to. With `ecds`, the configuration is a
+/// separate resource, and open connections keep their initial one.
+pub(super) fn in_listener(plan: &FilterPlan, ecds: bool, refs: &mut References) -> Filter {
+    let (config, own) = config(plan);
+    if !ecds {
+        refs.clusters.extend(own.clusters);
+        let is_rbac = matches!(plan.kind, FilterKind::Rbac(_));
+        return inline(if is_rbac { names::RBAC_FILTER } else { names::TCP_PROXY_FILTER }, config);
+    }
+    refs.filters.push(plan.name.clone());
+    let source = ExtensionConfigSource {
+        // The listener keeps warming until the configuration arrives.
+        config_source: Some(ConfigSource { initial_fetch_timeout: seconds(0), ..ads() }),
+        type_urls: vec![config.type_url],
+        ..Default::default()
+    };
+    Filter { name: plan.name.to_string(), config_type: Some(ConfigType::ConfigDiscovery(source)) }
+}
+
+pub(super) fn inline(name: &str, config: Any) -> Filter {
+    Filter { name: name.to_owned(), config_type: Some(ConfigType::TypedConfig(config)) }
+}
+
+fn config(plan: &FilterPlan) -> (Any, References) {
+    match &plan.kind {
+        FilterKind::Rbac(authorization) => {
+            let RbacRules { rules, shadow } = rbac::build_rules(authorization);
+            let stat_prefix = format!("{}.", names::stat(&plan.stat_prefix));
+            let rbac = Rbac {
+                rules: Some(rules),
+                shadow_rules: shadow,
+                stat_prefix,
+                ..Default::default()
+            };
+            (pack(rbac), References::default())
+        }
+        FilterKind::TcpProxy { clusters, connection, logs_failures, logs } => {
+            let mut proxy =
+                proxy(&plan.stat_prefix, clusters, connection.idle, connection.connect_attempts);
+            proxy.access_log.extend(logs_failures.then(failures::tcp_outbound));
+            proxy.access_log.extend(logs.iter().map(access_log::tcp));
+            let used = clusters.iter().map(|(name, _)| name.clone());
+            (pack(proxy), References::clusters(used.chain(access_log::clusters(logs))))
+        }
+    }
+}
+
+/// Splits connections across one or more clusters with positive weights. Without an idle timeout,
+/// idle connections stay open and keepalive detects dead peers.
+pub(super) fn proxy(
+    stat_prefix: &str,
+    clusters: &[(Arc<str>, u32)],
+    idle: Limit,
+    connect_attempts: u32,
+) -> TcpProxy {
+    use tcp_proxy::weighted_cluster::ClusterWeight;
+    use tcp_proxy::{ClusterSpecifier, WeightedCluster};
+    let weight = |(name, weight): &(Arc<str>, u32)| ClusterWeight {
+        name: name.to_string(),
+        weight: *weight,
+        ..Default::default()
+    };
+    let specifier = match clusters {
+        [(only, _)] => ClusterSpecifier::Cluster(only.to_string()),
+        several => ClusterSpecifier::WeightedClusters(WeightedCluster {
+            clusters: several.iter().map(weight).collect(),
+        }),
+    };
+    TcpProxy {
+        stat_prefix: names::stat(stat_prefix),
+        idle_timeout: limit(idle),
+        max_connect_attempts: uint32(connect_attempts),
+        cluster_specifier: Some(specifier),
+        ..Default::default()
+    }
+}

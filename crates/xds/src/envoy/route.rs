@@ -1,0 +1,220 @@
+//! HTTP route configurations, which are delivered through RDS.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use envoy_types::pb::envoy::config::core::v3 as core;
+use envoy_types::pb::envoy::config::route::v3 as pb;
+use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::{Rbac, RbacPerRoute};
+use envoy_types::pb::envoy::r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher};
+use envoy_types::pb::envoy::r#type::v3::FractionalPercent;
+use envoy_types::pb::envoy::r#type::v3::fractional_percent::DenominatorType;
+use higuma_policy::plan::{
+    Action, Backend, Forward, HeaderChanges, HostRewrite, Limit, Mirror, PathMatch, PathRewrite,
+    RETRY_POLICY_HEADER, Redirect, RegexReplace, RequestMatch, RequestTimeouts, RetryRule,
+    RoutePlan,
+};
+
+use super::http::RBAC_FILTER;
+use super::message::{
+    header, header_matcher, inline_text, pack, string_matcher, uint32, unless_default,
+};
+use super::rbac::{self, RbacRules};
+use super::retries;
+use crate::config::{Encoded, NamedResource, References};
+use crate::names;
+use crate::plan::RouteTable;
+
+/// Envoy's default.
+const DEFAULT_TIMEOUT: Limit = Limit::After(Duration::from_secs(15));
+
+pub(super) fn encode(plan: &RouteTable) -> NamedResource {
+    let mut host = pb::VirtualHost {
+        name: plan.host.to_string(),
+        domains: vec!["*".to_owned()],
+        routes: plan.routes.iter().flat_map(routes).collect(),
+        ..Default::default()
+    };
+    if let Some(RbacRules { rules, shadow }) = plan.authorization.as_ref().map(rbac::build_rules) {
+        let rbac = Some(Rbac { rules: Some(rules), shadow_rules: shadow, ..Default::default() });
+        host.typed_per_filter_config =
+            [(RBAC_FILTER.to_owned(), pack(RbacPerRoute { rbac }))].into();
+    }
+    let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
+    let configuration = pb::RouteConfiguration {
+        name: plan.name.to_string(),
+        virtual_hosts: vec![host],
+        request_headers_to_remove: names(plan.remove_from_requests),
+        response_headers_to_remove: names(plan.remove_from_responses),
+        ..Default::default()
+    };
+    let destinations = plan.routes.iter().flat_map(RoutePlan::destinations);
+    let clusters = destinations.map(|destination| Arc::from(names::backend(Some(destination))));
+    (plan.name.clone(), Encoded::new(configuration, References::clusters(clusters)))
+}
+
+/// Builds one Envoy route for each retry rule of `plan`.
+fn routes(plan: &RoutePlan) -> Vec<pb::Route> {
+    let updates = |changes: &HeaderChanges| {
+        changes
+            .update
+            .iter()
+            .map(|update| header(&update.name, &update.value, update.append))
+            .collect()
+    };
+    let route = pb::Route {
+        name: plan.name().unwrap_or_default(),
+        r#match: Some(route_match(&plan.matches)),
+        action: Some(action(plan)),
+        request_headers_to_add: updates(&plan.request_headers),
+        request_headers_to_remove: plan.request_headers.remove.clone(),
+        response_headers_to_add: updates(&plan.response_headers),
+        response_headers_to_remove: plan.response_headers.remove.clone(),
+        ..Default::default()
+    };
+    if plan.retries.is_empty() || !matches!(plan.action, Action::Forward(_)) {
+        return vec![route];
+    }
+    let with_retries = |RetryRule { when, retry, is_from_policy }: &RetryRule| {
+        let mut route = route.clone();
+        route.r#match.get_or_insert_default().headers.extend(when.iter().map(header_matcher));
+        route
+            .request_headers_to_add
+            .extend(is_from_policy.then(|| header(RETRY_POLICY_HEADER, "true", false)));
+        if let Some(pb::route::Action::Route(action)) = &mut route.action {
+            action.retry_policy = Some(retries::policy(retry));
+        }
+        route
+    };
+    plan.retries.iter().map(with_retries).collect()
+}
+
+fn route_match(RequestMatch { path, headers, query }: &RequestMatch) -> pb::RouteMatch {
+    use pb::query_parameter_matcher::QueryParameterMatchSpecifier;
+    use pb::route_match::PathSpecifier;
+    let path = match path.clone() {
+        PathMatch::Any => PathSpecifier::Prefix("/".to_owned()),
+        PathMatch::Exact(path) => PathSpecifier::Path(path),
+        PathMatch::Prefix(prefix) => PathSpecifier::Prefix(prefix),
+        PathMatch::Segments(prefix) => PathSpecifier::PathSeparatedPrefix(prefix),
+        PathMatch::Regex(regex) => {
+            PathSpecifier::SafeRegex(RegexMatcher { regex, ..Default::default() })
+        }
+    };
+    let query = query.iter().map(|(name, value)| pb::QueryParameterMatcher {
+        name: name.clone(),
+        query_parameter_match_specifier: string_matcher(value)
+            .map(QueryParameterMatchSpecifier::StringMatch),
+    });
+    pb::RouteMatch {
+        path_specifier: Some(path),
+        headers: headers.iter().map(header_matcher).collect(),
+        query_parameters: query.collect(),
+        ..Default::default()
+    }
+}
+
+fn action(plan: &RoutePlan) -> pb::route::Action {
+    match &plan.action {
+        Action::Forward(conf) => pb::route::Action::Route(forward(conf, &plan.timeouts)),
+        Action::Redirect(conf) => pb::route::Action::Redirect(redirect(conf)),
+        Action::Respond(status, body) => {
+            pb::route::Action::DirectResponse(pb::DirectResponseAction {
+                status: u32::from(*status),
+                body: Some(inline_text(body.clone())),
+                ..Default::default()
+            })
+        }
+    }
+}
+
+/// Request timeouts are set on the route, so that changes also apply to open connections.
+fn forward(plan: &Forward, timeouts: &RequestTimeouts) -> pb::RouteAction {
+    use pb::route_action::{ClusterNotFoundResponseCode, HostRewriteSpecifier, MaxStreamDuration};
+    let max_duration = unless_default(timeouts.stream, Limit::Never);
+    let mut action = pb::RouteAction {
+        cluster_specifier: Some(clusters(&plan.backends)),
+        timeout: unless_default(timeouts.request, DEFAULT_TIMEOUT),
+        idle_timeout: unless_default(timeouts.stream_idle, Limit::Never),
+        max_stream_duration: max_duration.map(|time| MaxStreamDuration {
+            max_stream_duration: Some(time),
+            ..Default::default()
+        }),
+        host_rewrite_specifier: plan.host.as_ref().map(|host| match host {
+            HostRewrite::Literal(host) => HostRewriteSpecifier::HostRewriteLiteral(host.clone()),
+            HostRewrite::FromPath(regex) => {
+                HostRewriteSpecifier::HostRewritePathRegex(substitute(regex))
+            }
+        }),
+        request_mirror_policies: plan.mirrors.iter().map(mirror).collect(),
+        ..Default::default()
+    };
+    if plan.backends.iter().any(|backend| backend.destination.is_none()) {
+        action.cluster_not_found_response_code =
+            ClusterNotFoundResponseCode::InternalServerError.into();
+    }
+    match &plan.path {
+        Some(PathRewrite::Prefix(prefix)) => action.prefix_rewrite.clone_from(prefix),
+        Some(PathRewrite::Regex(regex)) => action.regex_rewrite = Some(substitute(regex)),
+        None => {}
+    }
+    action
+}
+
+fn clusters(backends: &[Backend]) -> pb::route_action::ClusterSpecifier {
+    use pb::route_action::ClusterSpecifier;
+    let weight = |backend: &Backend| pb::weighted_cluster::ClusterWeight {
+        name: names::backend(backend.destination.as_ref()),
+        weight: uint32(backend.weight),
+        ..Default::default()
+    };
+    match backends {
+        [only] => ClusterSpecifier::Cluster(names::backend(only.destination.as_ref())),
+        several => ClusterSpecifier::WeightedClusters(pb::WeightedCluster {
+            clusters: several.iter().map(weight).collect(),
+            ..Default::default()
+        }),
+    }
+}
+
+fn mirror(Mirror { destination, per_million }: &Mirror) -> pb::route_action::RequestMirrorPolicy {
+    let share =
+        FractionalPercent { numerator: *per_million, denominator: DenominatorType::Million.into() };
+    pb::route_action::RequestMirrorPolicy {
+        cluster: names::backend(Some(destination)),
+        runtime_fraction: Some(core::RuntimeFractionalPercent {
+            default_value: Some(share),
+            ..Default::default()
+        }),
+        ..Default::default()
+    }
+}
+
+fn redirect(plan: &Redirect) -> pb::RedirectAction {
+    use pb::redirect_action::{PathRewriteSpecifier, RedirectResponseCode, SchemeRewriteSpecifier};
+    let code = match plan.status {
+        301 => RedirectResponseCode::MovedPermanently,
+        303 => RedirectResponseCode::SeeOther,
+        307 => RedirectResponseCode::TemporaryRedirect,
+        308 => RedirectResponseCode::PermanentRedirect,
+        _ => RedirectResponseCode::Found,
+    };
+    pb::RedirectAction {
+        scheme_rewrite_specifier: plan
+            .scheme
+            .map(|scheme| SchemeRewriteSpecifier::SchemeRedirect(scheme.to_owned())),
+        host_redirect: plan.host.clone().unwrap_or_default(),
+        port_redirect: plan.port.map_or(0, u32::from),
+        path_rewrite_specifier: plan.path.as_ref().map(|path| match path {
+            PathRewrite::Prefix(prefix) => PathRewriteSpecifier::PrefixRewrite(prefix.clone()),
+            PathRewrite::Regex(regex) => PathRewriteSpecifier::RegexRewrite(substitute(regex)),
+        }),
+        response_code: code.into(),
+        ..Default::default()
+    }
+}
+
+fn substitute(RegexReplace { pattern, substitution }: &RegexReplace) -> RegexMatchAndSubstitute {
+    let pattern = Some(RegexMatcher { regex: pattern.clone(), ..Default::default() });
+    RegexMatchAndSubstitute { pattern, substitution: substitution.clone() }
+}

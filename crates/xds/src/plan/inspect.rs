@@ -1,0 +1,99 @@
+//! The effective policies of a proxy, from the evaluation that also configures its Envoy.
+
+use std::collections::BTreeSet;
+
+use higuma_model::Key;
+use higuma_model::spec::METRICS_SERVICE;
+use higuma_policy::{Context, Destination, Protocol, Report, Tags};
+
+use super::find;
+use crate::proxy::{Problem, Proxy};
+use crate::world::World;
+
+/// The policies in effect at one sidecar.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Inspection {
+    /// The Dataplane's inbounds in order, then its metrics listener if it has one.
+    pub inbounds: Vec<InboundInspection>,
+    /// The Dataplane's outbounds in order, then the mesh's other services.
+    pub outbounds: Vec<OutboundInspection>,
+    /// Policies of the mesh that are not enforced as written at any proxy.
+    pub problems: Vec<Problem>,
+}
+
+/// The policies in effect at an inbound.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InboundInspection {
+    pub port: u16,
+    /// Empty if the inbound is unnamed.
+    pub name: String,
+    pub service: String,
+    pub tags: Tags,
+    pub protocol: Protocol,
+    /// Whether the inbound accepts mTLS, without which permissions are not enforced.
+    pub accepts_mtls: bool,
+    pub report: Report,
+}
+
+/// The policies in effect for traffic to a destination.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OutboundInspection {
+    pub destination: Destination,
+    /// Whether the Dataplane lists it. The proxy reaches other services only by their host names.
+    pub is_declared: bool,
+    /// `None` while no backend has an instance.
+    pub protocol: Option<Protocol>,
+    pub report: Report,
+}
+
+impl World {
+    /// Evaluates the policies of the Dataplane with this key, and records the origin of each setting.
+    ///
+    /// # Errors
+    /// Fails if this zone has no such Dataplane, or its mesh does not exist.
+    pub fn inspect(&self, key: &Key) -> Result<Inspection, Problem> {
+        let (mesh, dataplane) = find(self, &Proxy::new(key.clone(), self.zone().into()))?;
+        let target = mesh.proxy(self.zone(), key, dataplane);
+        let policies = mesh.policies.selector(&target);
+        let cx = Context { mesh: &mesh.context, services: mesh };
+
+        let declared = dataplane.networking.inbound.iter().enumerate();
+        let declared = declared.map(|(i, at)| (i, at.port, at.service(), at.protocol(), true));
+        let metrics = mesh.metrics(dataplane).map(|conf| {
+            (
+                target.inbounds.len() - 1,
+                conf.port(),
+                METRICS_SERVICE,
+                Protocol::Http,
+                !conf.skips_mtls(),
+            )
+        });
+        let inbounds =
+            declared.chain(metrics).map(|(index, port, service, protocol, uses_mtls)| {
+                let (mut report, inbound) = (Report::detailed(), target.inbounds[index]);
+                policies.inbound(index).inbound(service, protocol, cx, &mut report);
+                let (name, service, tags) =
+                    (inbound.name.into(), service.into(), inbound.tags.clone());
+                let accepts_mtls = uses_mtls && mesh.mtls.takes_tls;
+                InboundInspection { port, name, service, tags, protocol, accepts_mtls, report }
+            });
+
+        let declared = dataplane.networking.outbound.iter();
+        let declared = declared.map(|outbound| (Destination::from_tags(&outbound.tags), true));
+        let others = mesh.services().map(|service| service.name.clone());
+        let others = others.map(|service| (Destination { service, tags: Tags::new() }, false));
+        let mut seen = BTreeSet::new();
+        let destinations = declared.chain(others).filter(|(to, _)| seen.insert(to.clone()));
+        let outbounds = destinations.map(|(destination, is_declared)| {
+            let (mut report, selection) =
+                (Report::detailed(), policies.outbound(&destination.service, mesh));
+            let protocol = selection.outbound(&destination, cx, &mut report).protocol;
+            OutboundInspection { destination, is_declared, protocol, report }
+        });
+        Ok(Inspection {
+            inbounds: inbounds.collect(),
+            outbounds: outbounds.collect(),
+            problems: self.policy_problems(key.mesh()).cloned().collect(),
+        })
+    }
+}
