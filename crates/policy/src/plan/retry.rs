@@ -127,7 +127,7 @@ impl RetryRule {
             hosts: HostSelection::default(),
             ..Retry::undelivered()
         };
-        Self::defaults(retry, None)
+        Self::defaults(retry, Some(HeaderMatch::new(RETRY_POLICY_HEADER, ValueMatch::Absent)))
     }
 
     /// Extends `retry` for safe methods, which are retried even if they may have been received.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use higuma_model::spec::Inbound;
 use higuma_policy::plan::{
-    Action, Backend, Forward, HeaderMatch, InboundPlan, RequestMatch, RoutePlan, UNDELIVERED_HEADER,
+    Action, Backend, Forward, HeaderMatch, InboundPlan, RETRY_POLICY_HEADER, RequestMatch,
+    RoutePlan, UNDELIVERED_HEADER,
 };
 use higuma_policy::{Destination, Protocol, Report, Tags};
 
@@ -17,7 +18,7 @@ use crate::cache::Shared;
 use crate::names;
 
 /// Kuma's proxies send their tags in the first header, for inbound policies only.
-const PROXY_REQUEST_HEADERS: &[&str] = &["x-kuma-tags"];
+const PROXY_REQUEST_HEADERS: &[&str] = &["x-kuma-tags", RETRY_POLICY_HEADER];
 
 /// A local server that a listener forwards to.
 #[derive(Debug, Clone, Copy)]

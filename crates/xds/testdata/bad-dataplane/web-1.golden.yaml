@@ -601,6 +601,7 @@ routes:
     name: inbound:10.0.0.1:8081
     requestHeadersToRemove:
     - x-kuma-tags
+    - x-higuma-retry-policy
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -614,6 +615,8 @@ routes:
             stringMatch:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
+          - name: x-higuma-retry-policy
+            presentMatch: false
           prefix: /
         route:
           cluster: application|127.0.0.1:8081|http
@@ -648,6 +651,7 @@ routes:
     name: inbound:fd00::1:8083
     requestHeadersToRemove:
     - x-kuma-tags
+    - x-higuma-retry-policy
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -661,6 +665,8 @@ routes:
             stringMatch:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
+          - name: x-higuma-retry-policy
+            presentMatch: false
           prefix: /
         route:
           cluster: application|[::1]:8081|http

@@ -1147,6 +1147,7 @@ routes:
     name: inbound:10.0.0.2:8080
     requestHeadersToRemove:
     - x-kuma-tags
+    - x-higuma-retry-policy
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -1160,6 +1161,8 @@ routes:
             stringMatch:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
+          - name: x-higuma-retry-policy
+            presentMatch: false
           prefix: /
         route:
           cluster: application|10.0.0.2:8081|http
@@ -1188,6 +1191,7 @@ routes:
     name: inbound:10.0.0.2:8090
     requestHeadersToRemove:
     - x-kuma-tags
+    - x-higuma-retry-policy
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -1201,6 +1205,8 @@ routes:
             stringMatch:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
+          - name: x-higuma-retry-policy
+            presentMatch: false
           prefix: /
         route:
           cluster: application|10.0.0.2:8091|http

@@ -451,6 +451,7 @@ routes:
     name: inbound:10.0.0.1:5670
     requestHeadersToRemove:
     - x-kuma-tags
+    - x-higuma-retry-policy
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -464,6 +465,8 @@ routes:
             stringMatch:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
+          - name: x-higuma-retry-policy
+            presentMatch: false
           path: /metrics
         requestHeadersToAdd:
         - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
@@ -514,6 +517,7 @@ routes:
     name: inbound:10.0.0.1:80
     requestHeadersToRemove:
     - x-kuma-tags
+    - x-higuma-retry-policy
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -527,6 +531,8 @@ routes:
             stringMatch:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
+          - name: x-higuma-retry-policy
+            presentMatch: false
           prefix: /
         route:
           cluster: application|10.0.0.1:8080|http

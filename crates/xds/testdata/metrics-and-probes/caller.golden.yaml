@@ -338,6 +338,7 @@ routes:
     name: inbound:10.0.0.2:1234
     requestHeadersToRemove:
     - x-kuma-tags
+    - x-higuma-retry-policy
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -351,6 +352,8 @@ routes:
             stringMatch:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
+          - name: x-higuma-retry-policy
+            presentMatch: false
           path: /stats
         requestHeadersToAdd:
         - appendAction: OVERWRITE_IF_EXISTS_OR_ADD

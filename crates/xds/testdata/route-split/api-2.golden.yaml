@@ -198,6 +198,7 @@ routes:
     name: inbound:10.0.0.3:8080
     requestHeadersToRemove:
     - x-kuma-tags
+    - x-higuma-retry-policy
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -211,6 +212,8 @@ routes:
             stringMatch:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
+          - name: x-higuma-retry-policy
+            presentMatch: false
           prefix: /
         route:
           cluster: application|10.0.0.3:8081|http

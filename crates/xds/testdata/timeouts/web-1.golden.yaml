@@ -407,6 +407,7 @@ routes:
     name: inbound:10.0.0.1:8080
     requestHeadersToRemove:
     - x-kuma-tags
+    - x-higuma-retry-policy
     responseHeadersToRemove:
     - x-higuma-undelivered
     virtualHosts:
@@ -420,6 +421,8 @@ routes:
             stringMatch:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
+          - name: x-higuma-retry-policy
+            presentMatch: false
           prefix: /
         route:
           cluster: application|10.0.0.1:8081|http
