@@ -109,7 +109,8 @@ pub(crate) fn canonical(kind: Kind, spec: Value) -> Result<Spec, SpecError> {
         let details = violations.iter().map(|v| format!("{} {}", v.field, v.reason));
         invalid(details.collect::<Vec<_>>().join("; "))
     })?;
-    let is_verbatim = kind.info().policy.is_some() && !parsed.unknown.is_empty();
+    // The owner's text is kept, because its version may know more fields or another canonical form.
+    let is_verbatim = kind.info().policy.is_some() && kind.info().wire == WireFormat::Json;
     let spec = if is_verbatim { Value::Object(fields) } else { parsed.spec };
     Ok(Spec::Json(spec.to_string().into()))
 }

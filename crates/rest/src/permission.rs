@@ -174,25 +174,14 @@ mod tests {
         let permissions =
             |list: &[(Access, Kind, MeshScope)]| RequiredPermission::All(list.to_vec());
         let read = |kind, scope: MeshScope| permissions(&[(Read, kind, scope)]);
-        let all_of_mesh = |access, name: &str| {
-            [
-                Kind::Mesh,
-                Kind::TrafficPermission,
-                Kind::TrafficRoute,
-                Kind::MeshTrafficPermission,
-                Kind::MeshTimeout,
-            ]
-            .map(|kind| (access, kind, mesh(name)))
-            .to_vec()
+        let and_policies = |kinds: &[Kind], access, scope: MeshScope| {
+            let policies = Kind::ALL.into_iter().filter(|kind| kind.info().policy.is_some());
+            let kinds = kinds.iter().copied().chain(policies);
+            kinds.map(|kind| (access, kind, scope.clone())).collect::<Vec<_>>()
         };
-        let everything = permissions(&[
-            (Read, Kind::Mesh, MeshScope::All),
-            (Read, Kind::Zone, MeshScope::All),
-            (Read, Kind::TrafficPermission, MeshScope::All),
-            (Read, Kind::TrafficRoute, MeshScope::All),
-            (Read, Kind::MeshTrafficPermission, MeshScope::All),
-            (Read, Kind::MeshTimeout, MeshScope::All),
-        ]);
+        let all_of_mesh = |access, name: &str| and_policies(&[Kind::Mesh], access, mesh(name));
+        let everything =
+            permissions(&and_policies(&[Kind::Mesh, Kind::Zone], Read, MeshScope::All));
         let route = "/meshes/m/traffic-routes";
         for (method, path, expected) in [
             ("GET", "/", RequiredPermission::Public),

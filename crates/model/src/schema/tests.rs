@@ -59,12 +59,6 @@ fn canonical_json() {
             r#"{"networking":{"inbound":[{"tags":{"a":"1","b":"2"},"port":80,"servicePort":80}],"gateway":{},"address":"10.0.0.1"}}"#,
         ),
         case(
-            Kind::TrafficRoute,
-            json!({"conf": {"split": [{"weight": 0, "destination": {}}, {}],
-                "loadBalancer": {"roundRobin": {}}}}),
-            r#"{"conf":{"split":[{"weight":0},{}],"loadBalancer":{"roundRobin":{}}}}"#,
-        ),
-        case(
             Kind::ZoneInsight,
             json!({"subscriptions": [{
                 "connect_time": "2026-01-01T01:00:00.500+01:00",
@@ -164,18 +158,6 @@ fn rejects_wrong_types_in_other_kinds() {
             "must be a string, not a number; put it in quotes",
         ),
         Case(
-            Kind::TrafficRoute,
-            json!({"conf": {"split": [{"weight": -1}]}}),
-            "conf.split[0].weight",
-            "must be an integer from 0 to 4294967295, not -1",
-        ),
-        Case(
-            Kind::TrafficRoute,
-            json!({"conf": {"split": [{"weight": 1.5}]}}),
-            "conf.split[0].weight",
-            "must be an integer from 0 to 4294967295, not 1.5",
-        ),
-        Case(
             Kind::DataplaneInsight,
             json!({"mTLS": {"certificateExpirationTime": "soon"}}),
             "mTLS.certificateExpirationTime",
@@ -239,7 +221,7 @@ fn rejects_unsupported_ca_fields() {
 }
 
 #[test]
-fn rejects_unsupported_dataplane_and_route_fields() {
+fn rejects_unsupported_dataplane_fields() {
     assert_unsupported([
         Case(
             Kind::Dataplane,
@@ -265,13 +247,6 @@ fn rejects_unsupported_dataplane_and_route_fields() {
             "networking.outbound[0].backendRef",
             UNSUPPORTED_FIELD,
         ),
-        Case(
-            Kind::TrafficRoute,
-            json!({"conf": {"loadBalancer": {"leastRequest": {"choiceCount": 2}}}}),
-            "conf.loadBalancer.leastRequest",
-            UNSUPPORTED_FIELD,
-        ),
-        Case(Kind::TrafficRoute, json!({"conf": {"http": [{}]}}), "conf.http", UNSUPPORTED_FIELD),
     ]);
 }
 

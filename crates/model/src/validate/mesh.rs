@@ -253,6 +253,7 @@ mod tests {
         let ca =
             |conf| json!({"mtls": {"backends": [{"name": "c", "type": "builtin", "conf": conf}]}});
         let logs = |logging| json!({"logging": logging});
+        let tcp = |address, format| json!({"name": "f", "type": "tcp", "format": format, "conf": {"address": address}});
         for (sections, expected) in [
             (ca(json!({"caCert": {"RSAbits": 1024}})), "conf.caCert.RSAbits: must be one of"),
             (
@@ -274,11 +275,11 @@ mod tests {
                 "logging.backends[0].type: must be one of file, tcp, not \"files\"",
             ),
             (
-                logs(
-                    json!({"backends": [{"name": "f", "type": "tcp"}, {"name": "f", "type": "tcp"}]}),
-                ),
+                logs(json!({"backends": [tcp("logs:5140", ""), tcp("logs:5141", "")]})),
                 "logging.backends[1].name: \"f\" name is already used",
             ),
+            (logs(json!({"backends": [tcp(":5140", "")]})), "backends[0].conf.address: must be"),
+            (logs(json!({"backends": [tcp("logs:1", "%OTHER%")]})), "backends[0].format: has an"),
         ] {
             let violations = mesh(sections.clone()).unwrap_err();
             assert!(

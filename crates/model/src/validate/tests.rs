@@ -68,9 +68,9 @@ fn violations_explain_problem_and_fix() {
             &[&*format!("mtls.enabled: {kuma_0}"), &*format!("mtls.ca: {kuma_0}")],
         ),
         (
-            other_type("MeshRetry"),
-            &["type: Higuma does not support Kuma's MeshRetry yet; requests that never \
-                 reached an application are retried by default"],
+            other_type("MeshTLS"),
+            &["type: Higuma does not support Kuma's MeshTLS yet; set the mTLS mode in the Mesh \
+                 instead"],
         ),
         (
             other_type("OPAPolicy"),
@@ -80,7 +80,8 @@ fn violations_explain_problem_and_fix() {
             other_type("mesh"),
             &["type: unknown type \"mesh\" (did you mean Mesh?); expected one of Mesh, \
                  Secret, Zone, ZoneIngress, Dataplane, TrafficPermission, TrafficRoute, \
-                 MeshTrafficPermission, MeshTimeout"],
+                 MeshTrafficPermission, MeshTimeout, MeshHTTPRoute, MeshTCPRoute, MeshRetry, \
+                 MeshAccessLog, Retry, Timeout, TrafficLog"],
         ),
     ] {
         for strict in [true, false] {
@@ -266,6 +267,10 @@ fn traffic_route() {
                 {"weight": 0, "destination": web()}, {"weight": 1, "destination": web()}]})),
                 &[],
             ),
+            case(
+                route(json!({"split": [{"weight": -1, "destination": web()}]})),
+                &[("conf.split[0].weight", "must be an integer from 0 to 4294967295")],
+            ),
             case(route(json!({})), &[("conf", "requires either \"destination\" or \"split\"")]),
             case(
                 route(
@@ -303,9 +308,9 @@ fn traffic_route() {
                     ("sources[0].match[\"kuma.io/service\"]", "tag has to exist"),
                     (
                         "destinations[0].match[\"version\"]",
-                        "only the kuma.io/service tag is allowed in route destinations",
+                        "only the kuma.io/service tag is allowed in destinations",
                     ),
-                    ("conf", "cannot be empty"),
+                    ("conf", "requires either \"destination\" or \"split\""),
                 ],
             ),
         ],

@@ -320,6 +320,20 @@ impl Grpc {
     }
 }
 
+impl MeshRetry {
+    /// Converts the section for the requests of a protocol, if there is one.
+    fn for_requests(
+        &self,
+        protocol: Protocol,
+    ) -> Result<Option<(Retry, Vec<HeaderMatch>)>, String> {
+        match (protocol, &self.http, &self.grpc) {
+            (Protocol::Grpc, _, Some(grpc)) => Ok(Some((grpc.to_plan()?, Vec::new()))),
+            (Protocol::Http | Protocol::Http2, Some(http), _) => http.to_plan().map(Some),
+            _ => Ok(None),
+        }
+    }
+}
+
 impl PolicyType for MeshRetry {
     const NAME: &'static str = "MeshRetry";
     const ABOUT: &'static str = "Retries failed requests and connections at the client's proxy.";
@@ -333,7 +347,8 @@ impl PolicyType for MeshRetry {
     type Outbound = Self;
     type Inbound = Unused;
 
-    fn outbound(conf: &Self, _: &mut Apply<'_>, plan: &mut OutboundPlan) -> Applied {
+    fn outbound(conf: &Self, cx: &mut Apply<'_>, plan: &mut OutboundPlan) -> Applied {
+        conf.for_requests(cx.protocol)?;
         if let Some(tcp) = conf.tcp.as_ref().filter(|_| !plan.is_http()) {
             plan.connection.connect_attempts = tcp.max_connect_attempt;
         }
@@ -341,11 +356,7 @@ impl PolicyType for MeshRetry {
     }
 
     fn route(conf: &Self, cx: &mut Apply<'_>, route: &mut RoutePlan) -> Applied {
-        let (retry, conditions) = match (cx.protocol, &conf.http, &conf.grpc) {
-            (Protocol::Grpc, _, Some(grpc)) => (grpc.to_plan()?, Vec::new()),
-            (Protocol::Http | Protocol::Http2, Some(http), _) => http.to_plan()?,
-            _ => return Ok(()),
-        };
+        let Some((retry, conditions)) = conf.for_requests(cx.protocol)? else { return Ok(()) };
         let rule = |when, retry| RetryRule { when, retry, is_from_policy: true };
         let mut rules = Vec::new();
         let mut others = Retry { per_try_timeout: retry.per_try_timeout, ..Retry::undelivered() };

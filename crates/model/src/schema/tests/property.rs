@@ -102,8 +102,10 @@ fn equivalent_form(shape: &Shape, value: &Value) -> Value {
 }
 
 fn any_spec() -> impl Strategy<Value = (Kind, Value)> {
+    // Policies have their own schemas.
+    let kinds = Kind::ALL.into_iter().filter(|kind| kind.info().policy.is_none());
     Union::new(
-        Kind::ALL.map(|kind| message(schema_for(kind)).prop_map(move |spec| (kind, spec)).boxed()),
+        kinds.map(|kind| message(schema_for(kind)).prop_map(move |spec| (kind, spec)).boxed()),
     )
 }
 
