@@ -152,12 +152,17 @@ impl Section {
             required.push("default");
         }
         let items = schema::object(fields, &required);
-        json!({"description": description, "type": "array", "items": items, "default": []})
+        let mut list =
+            json!({"description": description, "type": "array", "items": items, "default": []});
+        if self.has_matches {
+            list["maxItems"] = MAX_MATCHES.into();
+        }
+        list
     }
 }
 
-/// Each entry of `matches` adds routes to an inbound.
-const MAX_MATCHES: usize = 64;
+/// Limits `rules` and the `matches` of each, because every match adds routes to an inbound.
+const MAX_MATCHES: usize = 32;
 
 /// Where a spec comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

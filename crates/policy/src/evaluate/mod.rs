@@ -85,6 +85,13 @@ impl<'a> Apply<'a> {
         self.origin(field).role == PolicyRole::Producer
     }
 
+    /// Returns whether the policy that set `field` may send traffic to `service`. A producer may use
+    /// only its own services, or it could call any other with the identity of its clients.
+    pub(crate) fn may_route(&self, field: &str, service: &str) -> bool {
+        !self.is_set_by_producer(field)
+            || select::owns(self.origin(field), service, self.cx.services)
+    }
+
     /// Reports that `field` does not have its intended effect.
     pub(crate) fn note(&mut self, field: &str, severity: Severity, message: String) {
         self.notes.push((self.origin(field), severity, message));

@@ -89,7 +89,7 @@ impl Selector<'_> {
 }
 
 /// Returns whether a producer policy comes from a namespace and zone that run the service.
-fn owns(policy: &Policy, service: &str, services: &dyn Services) -> bool {
+pub(super) fn owns(policy: &Policy, service: &str, services: &dyn Services) -> bool {
     let Some(namespace) = policy.namespace() else { return false };
     let zone = match &policy.id.origin {
         Origin::Global => None,

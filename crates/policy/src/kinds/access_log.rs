@@ -266,8 +266,8 @@ impl MeshAccessLog {
             .collect::<Vec<_>>()
         {
             if cx.is_set_by_producer("backends") && accesses_host(&mut sink) {
-                let message = "a backend is skipped: a producer policy cannot write files other \
-                    than /dev/stdout, or read the environment, at its clients";
+                let message = "a backend is skipped: at its clients, a producer policy may only \
+                    log to /dev/stdout, and cannot read the environment";
                 cx.note("backends", Severity::Skipped, message.to_owned());
                 continue;
             }
@@ -277,9 +277,9 @@ impl MeshAccessLog {
     }
 }
 
-/// Returns whether a log writes to the proxy's file system or reads its environment.
+/// Returns whether a log uses the proxy's file system, network or environment.
 fn accesses_host(sink: &mut LogSink) -> bool {
-    let mut found = matches!(sink, LogSink::File(path, _) if path != "/dev/stdout");
+    let mut found = !matches!(sink, LogSink::File(path, _) if path == "/dev/stdout");
     sink.for_each_text(&mut |text| found |= log_format::reads_environment(text));
     found
 }

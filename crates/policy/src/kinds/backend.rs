@@ -12,6 +12,9 @@ use crate::tags::{Tags, subset_tags};
 use crate::target::TargetKind;
 use crate::violation::Field;
 
+/// Why a producer policy cannot use a backend.
+pub(super) const FOREIGN: &str = "does not run in the namespace and zone of this producer policy";
+
 /// A service, or a subset of its instances, in any zone.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct BackendRef {

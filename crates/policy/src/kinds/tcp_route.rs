@@ -6,7 +6,7 @@ use serde::Deserialize;
 use super::backend::{self, BackendRef};
 use super::{PROXIES, SERVICES, Unused};
 use crate::destination::Protocol;
-use crate::evaluate::Apply;
+use crate::evaluate::{Apply, Severity};
 use crate::kind::{Applied, Conf, Phase, PolicyType, Section, Shape, Usage};
 use crate::plan::OutboundPlan;
 use crate::policy::References;
@@ -63,8 +63,18 @@ impl PolicyType for MeshTcpRoute {
     type Outbound = Self;
     type Inbound = Unused;
 
-    fn outbound(conf: &Self, _: &mut Apply<'_>, plan: &mut OutboundPlan) -> Applied {
-        let shares = conf.backends().map(|backend| (Some(backend.destination()), backend.weight()));
+    fn outbound(conf: &Self, cx: &mut Apply<'_>, plan: &mut OutboundPlan) -> Applied {
+        const FIELD: &str = "rules[0].default.backendRefs";
+        let shares = conf.backends().filter(|backend| backend.weight() > 0).map(|backend| {
+            let destination = backend.destination();
+            if cx.may_route(FIELD, &destination.service) {
+                return (Some(destination), backend.weight());
+            }
+            let (service, reason) = (destination.service, backend::FOREIGN);
+            let message = format!("backend {service:?} {reason}, so its connections are closed");
+            cx.note(FIELD, Severity::Skipped, message);
+            (None, backend.weight())
+        });
         plan.backends = backend::combine(shares);
         plan.protocol = Some(Protocol::Tcp);
         Ok(())

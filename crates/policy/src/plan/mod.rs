@@ -181,7 +181,7 @@ impl OutboundPlan {
         let common = backends.filter_map(|backend| protocol_of(&backend.service)).min();
         self.protocol = self.protocol.or(common);
         self.connection = ConnectionSettings::new(self.is_http(), IDLE_TIMEOUT);
-        if self.routes.iter().any(|route| route.matches.path != PathMatch::Any) {
+        if self.routes.iter().any(RoutePlan::depends_on_path) {
             self.routes.insert(0, RoutePlan::reject_dot_segments());
         }
         if self.routes.last().is_none_or(|route| route.matches != RequestMatch::default()) {

@@ -61,8 +61,14 @@ impl RoutePlan {
     /// reach an application that resolves it to `/private`.
     pub(super) fn reject_dot_segments() -> Self {
         let path = PathMatch::Regex(DOT_SEGMENT.to_owned());
-        let body = "dot segments are not allowed in the path: a route matches on it\n".to_owned();
+        let body = "dot segments are not allowed in the path: a route depends on it\n".to_owned();
         Self::new(RequestMatch { path, ..RequestMatch::default() }, Action::Respond(400, body))
+    }
+
+    /// Returns whether the route matches on the path or rewrites it.
+    pub(super) fn depends_on_path(&self) -> bool {
+        self.matches.path != PathMatch::Any
+            || matches!(self.action, Action::Forward(Forward { path: Some(_), .. }))
     }
 
     /// Returns the name in access logs, `POLICY/HASH`.

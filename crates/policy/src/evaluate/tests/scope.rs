@@ -75,6 +75,7 @@ fn producer_cannot_access_client_hosts() {
     let backends = [
         file("/etc/profile", "a"),
         file("/dev/stdout", "%ENVIRONMENT(KEY)%"),
+        "{type: Tcp, tcp: {address: '127.0.0.1:6379'}}".to_owned(),
         file("/dev/stdout", "b"),
     ];
     let policy = format!(
@@ -84,4 +85,24 @@ fn producer_cannot_access_client_hosts() {
     );
     let (plan, report) = client(&[&policy], "west", "shop").outbound("backend");
     assert_eq!((plan.logs.len(), report.notes.len()), (1, 1));
+}
+
+#[test]
+fn producer_cannot_send_clients_to_foreign_service() {
+    let backends =
+        "backendRefs: [{kind: MeshService, name: billing}, {kind: MeshService, name: evil}]";
+    let mirror =
+        "{type: RequestMirror, requestMirror: {backendRef: {kind: MeshService, name: billing}}}";
+    for (kind, rule) in [
+        ("MeshTCPRoute", format!("default: {{{backends}}}")),
+        ("MeshHTTPRoute", format!("matches: [{{}}], default: {{{backends}, filters: [{mirror}]}}")),
+    ] {
+        let policy = format!(
+            "{kind} a zone=east namespace=evil: {{to: [{{targetRef: {{kind: MeshService, name: evil}}, \
+             rules: [{{{rule}}}]}}]}}"
+        );
+        let (plan, report) = client(&[&policy], "east", "shop").outbound("evil");
+        assert!(plan.destinations().map(|to| &*to.service).eq(["evil"]), "{plan:?}");
+        assert!(notes(&report)[0].contains("does not run in the namespace"));
+    }
 }

@@ -116,13 +116,15 @@ impl Rule {
     fn forward(&self, own: &Destination, at: &str, cx: &mut Apply<'_>) -> Forward {
         let mut resolve = |backend: &BackendRef, field: &str, effect: &str| {
             let destination = backend.destination();
+            let field = format!("{at}.default.{field}");
             let reason = match cx.cx.services.protocol(&destination.service) {
+                Some(_) if !cx.may_route(&field, &destination.service) => backend::FOREIGN,
                 Some(protocol) if protocol.is_http() => return Some(destination),
                 Some(_) => "is not an HTTP service (see its kuma.io/protocol tag)",
                 None => "has no instances",
             };
             let message = format!("backend {:?} {reason}, so {effect}", destination.service);
-            cx.note(&format!("{at}.default.{field}"), Severity::Skipped, message);
+            cx.note(&field, Severity::Skipped, message);
             None
         };
         let shares = self.backends().iter().filter(|backend| backend.weight() > 0).map(|backend| {
