@@ -9,7 +9,7 @@ mod tuning;
 
 use std::fmt;
 use std::fs::Permissions;
-use std::io::Write as _;
+use std::io::{PipeWriter, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -40,7 +40,7 @@ const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const LOG_FORMAT: &str = "[%l][%n] %v";
 
 /// Options for starting Envoy.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub struct StartOptions<'a> {
     pub binary: &'a Binary,
     pub launcher: &'a Launcher,
@@ -53,6 +53,9 @@ pub struct StartOptions<'a> {
     pub log_level: &'a str,
     /// Parent of the private runtime directory. Defaults to the system's temporary directory.
     pub work_dir: Option<&'a Path>,
+    /// The pipe that Envoy opens as `/proc/self/fd/0`. It takes the place of the unused standard
+    /// input, because passing any other descriptor requires unsafe code.
+    pub access_logs: PipeWriter,
 }
 
 /// A failure to start Envoy.
@@ -108,8 +111,8 @@ impl Envoy {
     ///
     /// # Errors
     /// Fails if setup or spawning fails. No files are leaked.
-    pub fn start(options: &StartOptions<'_>) -> Result<Self, StartError> {
-        let (dir, config) = write_bootstrap(options)?;
+    pub fn start(options: StartOptions<'_>) -> Result<Self, StartError> {
+        let (dir, config) = write_bootstrap(&options)?;
         let admin = Admin::new(options.admin).map_err(StartError::Admin)?;
         let mut command = Command::from(options.launcher.command(&options.binary.path));
         command
@@ -128,8 +131,8 @@ impl Envoy {
             .args(["--file-flush-interval-msec", "1000"])
             .args(["--log-level", options.log_level])
             .args(["--log-format", LOG_FORMAT, "--log-format-escaped"])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
+            .stdin(options.access_logs)
+            .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .process_group(0)
             .kill_on_drop(true);
@@ -137,11 +140,13 @@ impl Envoy {
         let spawn_error = |source| StartError::Spawn { path: path(), source };
         let mut child = command.spawn().map_err(spawn_error)?;
         let stderr = child.stderr.take().expect("invariant: stderr is piped");
+        let stdout = child.stdout.take().expect("invariant: stdout is piped");
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let pid = pid.expect("invariant: an unreaped child has a PID");
         let tail = Tail::default();
         let mut log = JoinSet::new();
         log.spawn(log::forward(stderr, tail.clone()));
+        log.spawn(log::copy_output(stdout));
         let dynamic = options.bootstrap.pointer("/dynamic_resources").is_some()
             || options.bootstrap.pointer("/dynamicResources").is_some();
         Ok(Self { child, pid, admin, dynamic, tail, log, _dir: dir })
@@ -168,10 +173,14 @@ impl Envoy {
     /// Fails if waiting for the process fails.
     pub async fn exited(&mut self) -> std::io::Result<Exit> {
         let status = self.child.wait().await?;
-        // Later lines are still logged, but are missing from the report.
-        let closed = timeout(LOG_FLUSH_TIMEOUT, self.log.join_next());
-        drop(closed.await);
+        self.flush_output().await;
         Ok(Exit { status, last_lines: self.tail.lines() })
+    }
+
+    /// Waits for the last output of an Envoy that has exited.
+    async fn flush_output(&mut self) {
+        let closed = async { while self.log.join_next().await.is_some() {} };
+        drop(timeout(LOG_FLUSH_TIMEOUT, closed).await);
     }
 
     /// Fails health checks, drains the listeners and waits for `drain_time`. Returns early only if
@@ -206,6 +215,7 @@ impl Envoy {
         }
         kill_process(self.pid, Signal::TERM)?;
         if let Ok(status) = timeout(STOP_TIMEOUT, self.child.wait()).await {
+            self.flush_output().await;
             return status;
         }
         tracing::warn!("Envoy did not exit within {STOP_TIMEOUT:?} of SIGTERM; killing it");

@@ -8,9 +8,11 @@
 //! ```text
 //! file ──ProxyDocument──► POST /bootstrap ──► Envoy (child) ──ADS──► relay ──► control plane
 //! application ──health check──► POST /health
+//! Envoy ──access log pipe──► TCP collectors
 //! SIGTERM ──► POST /leave ──► healthcheck/fail, drain_listeners ──► SIGTERM to Envoy
 //! ```
 
+mod access_log;
 mod admin;
 mod args;
 pub mod bootstrap;

@@ -6,6 +6,7 @@ mod leave;
 mod metrics;
 
 use std::convert::Infallible;
+use std::io::PipeWriter;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::access_log::AccessLogs;
 use crate::bootstrap::{Progress, Request};
 use crate::envoy::{Binary, STOP_TIMEOUT, StartOptions};
 use crate::ports::{Ports, ReservedPort, listeners};
@@ -158,7 +160,7 @@ impl Proxy {
         let run = async {
             let _stopped = stopped.clone().drop_guard();
             tokio::select! {
-                result = self.start(ports, &request) => result,
+                result = self.start(ports, &request, &metrics) => result,
                 error = self.agent.maintain(&request, &self.readiness, &metrics) => Err(error),
             }
         };
@@ -166,7 +168,12 @@ impl Proxy {
     }
 
     /// Obtains the bootstrap, then runs Envoy and the relay.
-    async fn start(&self, ports: Ports, request: &Request) -> anyhow::Result<()> {
+    async fn start(
+        &self,
+        ports: Ports,
+        request: &Request,
+        metrics: &Metrics,
+    ) -> anyhow::Result<()> {
         let progress = |progress| match progress {
             Progress::Requesting => {
                 self.metrics.bootstrap_requests.inc();
@@ -180,20 +187,30 @@ impl Proxy {
             // The proxy is not registered yet, so there is nothing to clean up.
             () = self.stop.cancelled() => return Ok(()),
         };
-        tokio::select! {
-            result = self.supervise(&ports, &bootstrap) => result,
+        let (mut access_logs, pipe) =
+            AccessLogs::start(metrics).context("failed to create the access log pipe")?;
+        let result = tokio::select! {
+            result = self.supervise(&ports, &bootstrap, pipe) => result,
             never = self.agent.relay(request, &ports, cached, &self.stop) => match never {},
-        }
+            panic = access_logs.failed() => Err(panic).context("failed to forward access logs"),
+        };
+        access_logs.flush().await;
+        result
     }
 
-    async fn supervise(&self, ports: &Ports, bootstrap: &Value) -> anyhow::Result<()> {
+    async fn supervise(
+        &self,
+        ports: &Ports,
+        bootstrap: &Value,
+        access_logs: PipeWriter,
+    ) -> anyhow::Result<()> {
         self.set_not_ready("starting");
         // Start before Envoy, so that the proxy's health is known when it registers.
         let mut health_checks = self
             .sidecar
             .health_checks
             .then(|| health::spawn(&self.document, &self.instance, &self.settings.control_plane));
-        let mut envoy = Envoy::start(&StartOptions {
+        let mut envoy = Envoy::start(StartOptions {
             binary: &self.binary,
             launcher: &self.launcher,
             bootstrap,
@@ -202,6 +219,7 @@ impl Proxy {
             drain_time: self.args.drain_time,
             log_level: &self.args.envoy_log_level,
             work_dir: self.args.work_dir.as_deref(),
+            access_logs,
         })?;
         self.metrics.up.set(1);
         tracing::info!(pid = envoy.id(), admin = %self.agent.admin, "Envoy started");

@@ -38,6 +38,7 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
     if let Some(Value::Object(metadata)) = config.pointer_mut("/node/metadata") {
         metadata.insert("higuma.instance".to_owned(), json!(request.instance));
         metadata.insert("version".to_owned(), json!(request.version).to_string().into());
+        metadata.insert("higuma.access-logs".to_owned(), json!("true"));
         metadata.extend(request.metrics.map(|addr| ("higuma.metrics".to_owned(), json!(addr))));
     }
     let Some(services) = config.pointer_mut("/dynamicResources/adsConfig/grpcServices") else {

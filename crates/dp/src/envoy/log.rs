@@ -1,9 +1,10 @@
 //! Forwarding of Envoy's stderr to the agent's log. The last lines are kept for the exit report.
+//! Its stdout carries only access logs, and is copied unchanged.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader, copy};
 use tokio::time::Instant;
 
 use super::calls::{self, LogRateLimiter};
@@ -53,6 +54,15 @@ pub(super) async fn forward(stderr: impl AsyncRead + Unpin, tail: Tail) {
             tail.push(line);
             emit(&Line::parse(line));
         }
+    }
+}
+
+/// Copies the access logs for the path `/dev/stdout`. Envoy cannot inherit the agent's stdout: it
+/// opens the path, which fails if that is a socket, as it is under systemd.
+pub(super) async fn copy_output(mut stdout: impl AsyncRead + Unpin) {
+    if let Err(error) = copy(&mut stdout, &mut tokio::io::stdout()).await {
+        tracing::warn!(%error, "failed to write access logs to standard output; discarding them");
+        drop(copy(&mut stdout, &mut tokio::io::sink()).await);
     }
 }
 

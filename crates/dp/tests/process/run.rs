@@ -18,11 +18,15 @@ use higuma_testkit::{free_addr, loopback, poll_until, wait_for};
 use http::StatusCode;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+
+/// The path that the control plane configures for TCP access logs.
+const PIPE: &str = "/proc/self/fd/0";
 
 /// Subprocess entry point for the tests below. Does nothing in a normal test run.
 #[test]
@@ -144,7 +148,7 @@ impl Run {
             ],
         );
         let mut process = Command::from(process);
-        let process = process.stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+        let process = process.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let process = process.spawn().expect("spawn");
         let listener = free_addr();
         Self { fake, process, dir, admin, listener, diagnostics, _server: server }
@@ -247,6 +251,49 @@ async fn waits_for_mesh_serves_and_leaves_gracefully() {
     assert_eq!(leaves, [want]);
     let (status, stderr) = run.wait_for_exit(Some(envoy)).await;
     assert!(status.success(), "{stderr}");
+}
+
+#[tokio::test]
+async fn forwards_access_logs_until_exit() {
+    let mut run = Run::start(Some(StatusCode::NO_CONTENT)).await;
+    let collector = TcpListener::bind((loopback(), 0)).await.expect("bind");
+    let address = collector.local_addr().expect("address");
+    let logger = |path: &str, format: Value| {
+        json!({"name": "file", "typed_config": {
+            "@type": "type.googleapis.com/envoy.extensions.access_loggers.file.v3.FileAccessLog",
+            "path": path,
+            "log_format": format,
+        }})
+    };
+    let text = |format: &str| json!({"text_format_source": {"inline_string": format}});
+    let record = json!({"address": address, "message": {"path": "%REQ(:PATH)%"}});
+    let mut config = static_bootstrap(run.admin, run.listener);
+    let filter = &mut config["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0];
+    filter["typed_config"]["access_log"] = json!([
+        logger(PIPE, text(&format!("{address} plain %REQ(:PATH)%\n"))),
+        logger(PIPE, json!({"json_format": record})),
+        logger(PIPE, text("no collector\n")),
+        logger("/dev/stdout", text("output %REQ(:PATH)%\n")),
+    ]);
+    run.fake.bootstrap.send_replace((StatusCode::OK, config));
+    run.wait_for_ready(|(status, _)| *status == 200).await;
+    get(run.listener, "/first").await.expect("response");
+    let metrics = || async { get(run.diagnostics, "/metrics").await.expect("metrics").1 };
+    let dropped = "higuma_dp_access_log_dropped_lines_total{reason=\"malformed\"} 1\n";
+    poll_until(dropped, TIMEOUT, metrics, |body| body.contains(dropped)).await.expect("counted");
+
+    get(run.listener, "/last").await.expect("response");
+    let mut stdout = run.process.stdout.take().expect("piped");
+    run.signal("TERM");
+    let (status, stderr) = run.wait_for_exit(None).await;
+    assert!(status.success(), "{stderr}");
+    let (mut received, mut output) = (String::new(), String::new());
+    let accepted = tokio::time::timeout(TIMEOUT, collector.accept()).await.expect("a connection");
+    accepted.expect("accept").0.read_to_string(&mut received).await.expect("read");
+    let expected = ["plain /first", r#"{"path":"/first"}"#, "plain /last", r#"{"path":"/last"}"#];
+    assert_eq!(received.lines().collect::<Vec<_>>(), expected);
+    stdout.read_to_string(&mut output).await.expect("read");
+    assert!(output.contains("output /first\noutput /last\n"), "{output}");
 }
 
 #[tokio::test]

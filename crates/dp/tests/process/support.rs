@@ -73,8 +73,9 @@ pub(crate) fn start(
         drain_time,
         log_level: "warning",
         work_dir,
+        access_logs: std::io::pipe().expect("pipe").1,
     };
-    Envoy::start(&options).expect("started")
+    Envoy::start(options).expect("started")
 }
 
 /// Returns a bootstrap with a listener that responds directly to every request.
