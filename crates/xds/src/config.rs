@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use envoy_types::pb::envoy::config::cluster::v3::Cluster;
 use envoy_types::pb::envoy::config::core::v3::TypedExtensionConfig;
@@ -50,7 +50,9 @@ impl ResourceType {
     }
 
     pub fn from_url(url: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.url() == url)
+        static URLS: LazyLock<[String; ResourceType::ALL.len()]> =
+            LazyLock::new(|| ResourceType::ALL.map(ResourceType::url));
+        Self::ALL.into_iter().find(|kind| URLS[*kind as usize] == url)
     }
 }
 

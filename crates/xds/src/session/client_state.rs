@@ -19,6 +19,13 @@ impl ClientState {
         }
     }
 
+    /// Returns whether the client has exactly this resource. A placeholder may have the client's
+    /// version without its content.
+    pub(super) fn matches(&self, encoded: &Encoded) -> bool {
+        self.version() == encoded.version()
+            && (self.encoded().is_some() || !encoded.refs().is_placeholder)
+    }
+
     pub(super) fn encoded(&self) -> Option<&Arc<Encoded>> {
         match self {
             Self::Bytes(encoded) => Some(encoded),

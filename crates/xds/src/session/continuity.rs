@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use super::{Session, Target};
-use crate::config::{Encoded, ResourceType, Resources};
+use super::Session;
+use crate::config::{Config, Encoded, ResourceType, Resources};
 use crate::envoy::chains;
 
 impl Session {
-    /// Replaces each desired listener with the successor of the one in `previous`, or else the client's.
-    pub(super) fn continue_listeners(&self, listeners: &mut Resources, previous: &Resources) {
+    /// Replaces each listener with the successor of the previously desired one, or else the client's.
+    pub(super) fn continue_listeners(&self, listeners: &mut Resources, has_previous: bool) {
         let client = self.subscription(ResourceType::Listener);
         if !client.is_subscribed() {
             return;
         }
         for (name, listener) in listeners {
             let client_version = client.version(name);
-            let previous = previous.get(name);
+            let previous = client.table().get(name).filter(|_| has_previous);
             if !listener.refs().is_placeholder {
                 if let Some(earlier) =
                     previous.map(|listener| listener.version()).or(client_version)
@@ -36,14 +36,20 @@ impl Session {
     }
 
     /// Adds the routes and filters that retained listeners subscribe to.
-    pub(super) fn add_standby(&mut self, target: &mut Target) {
-        for (kind, (name, encoded)) in
-            target.placeholders.iter().flat_map(|listener| &listener.refs().standby)
-        {
-            let resources = target.config.resources_mut(*kind);
-            if self.subscription(*kind).wants(name) && !resources.contains_key(name) {
-                resources.insert(name.clone(), encoded.clone());
-                self.subscription_mut(*kind).mark_dirty([name.clone()]);
+    pub(super) fn add_standby(&self, config: &mut Config) {
+        for (kind, (name, encoded)) in &self.standby {
+            if self.subscription(*kind).wants(name) {
+                config.resources_mut(*kind).entry(name.clone()).or_insert_with(|| encoded.clone());
+            }
+        }
+    }
+
+    /// Adds the standby resources that the client has subscribed to since the last configuration.
+    pub(super) fn add_subscribed_standby(&mut self) {
+        for (kind, (name, encoded)) in &self.standby {
+            let subscription = &mut self.subscriptions[*kind as usize];
+            if subscription.wants(name) && !subscription.table().is_desired(name) {
+                subscription.set(name.clone(), encoded.clone());
             }
         }
     }

@@ -11,8 +11,10 @@
 
 mod client_state;
 mod continuity;
+mod in_flight;
 mod order;
 mod subscription;
+mod table;
 #[cfg(test)]
 mod tests;
 
@@ -24,7 +26,8 @@ use envoy_types::pb::envoy::service::discovery::v3::{
 
 use crate::config::{Config, Encoded, NamedResource, ResourceType, ResourceUpdate, Resources};
 use crate::world::Versions;
-use subscription::{AckStatus, InFlight, Subscription};
+use in_flight::{AckStatus, InFlight};
+use subscription::Subscription;
 
 pub use subscription::MAX_NAMES;
 use subscription::MAX_NAMES_BYTES;
@@ -62,19 +65,13 @@ pub struct Nack {
 /// The protocol state of one client stream.
 #[derive(Debug, Default)]
 pub struct Session {
-    target: Option<Target>,
+    /// The versions of the desired configuration, once there is one.
+    target: Option<Versions>,
+    /// The routes and filters of the desired listeners whose service has no endpoints.
+    standby: Vec<(ResourceType, NamedResource)>,
     subscriptions: [Subscription; ResourceType::ALL.len()],
     acked: Option<Versions>,
     last_nonce: u64,
-}
-
-/// The desired configuration.
-#[derive(Debug)]
-struct Target {
-    config: Config,
-    versions: Versions,
-    /// The desired listeners whose service has no endpoints.
-    placeholders: Vec<Arc<Encoded>>,
 }
 
 impl Session {
@@ -93,19 +90,17 @@ impl Session {
         let ack = self.subscription_mut(kind).handle_ack(request);
         self.on_ack(kind, &ack);
         let is_first = !self.subscription(kind).is_subscribed();
-        let mut target = self.target.take();
-        let empty = Resources::new();
-        let resources = target.as_ref().map_or(&empty, |target| target.config.resources(kind));
-        let within_limits = self.subscription_mut(kind).subscribe(kind, request, resources);
-        if let Some(target) = &mut target {
-            if is_first && kind == ResourceType::Listener {
-                self.continue_listeners(&mut target.config.listeners, &empty);
-            }
-            if !request.resource_names_subscribe.is_empty() {
-                self.add_standby(target);
-            }
+        let within_limits = self.subscription_mut(kind).subscribe(kind, request);
+        if is_first && kind == ResourceType::Listener {
+            let desired = self.subscription(kind).table().desired();
+            let mut listeners: Resources =
+                desired.map(|(name, listener)| (name.clone(), listener.clone())).collect();
+            self.continue_listeners(&mut listeners, false);
+            self.subscription_mut(kind).replace(listeners);
         }
-        self.target = target;
+        if !request.resource_names_subscribe.is_empty() {
+            self.add_subscribed_standby();
+        }
         if !within_limits {
             return Err(RequestError::TooManyNames(kind.url()));
         }
@@ -113,24 +108,19 @@ impl Session {
     }
 
     /// Sets the desired configuration and returns the responses to send.
-    pub fn on_config(&mut self, config: Config, versions: Versions) -> Vec<DeltaDiscoveryResponse> {
-        let before = self.target.take().map(|target| target.config).unwrap_or_default();
-        let placeholders = config
-            .listeners
-            .values()
-            .filter(|listener| listener.refs().is_placeholder)
-            .cloned()
-            .collect();
-        let mut target = Target { config, versions, placeholders };
-        self.continue_listeners(&mut target.config.listeners, &before.listeners);
-        self.add_standby(&mut target);
+    pub fn on_config(
+        &mut self,
+        mut config: Config,
+        versions: Versions,
+    ) -> Vec<DeltaDiscoveryResponse> {
+        let standby = config.listeners.values().flat_map(|listener| &listener.refs().standby);
+        self.standby = standby.cloned().collect();
+        self.continue_listeners(&mut config.listeners, true);
+        self.add_standby(&mut config);
         for kind in ResourceType::ALL {
-            let (old, new) = (before.resources(kind), target.config.resources(kind));
-            let subscription = self.subscription_mut(kind);
-            subscription.prune_rejected(new);
-            subscription.mark_dirty(changed_names(old, new));
+            self.subscription_mut(kind).replace(std::mem::take(config.resources_mut(kind)));
         }
-        self.target = Some(target);
+        self.target = Some(versions);
         self.next_responses()
     }
 
@@ -141,17 +131,13 @@ impl Session {
         changed: impl IntoIterator<Item = ResourceUpdate>,
         versions: Versions,
     ) -> Vec<DeltaDiscoveryResponse> {
-        let Some(mut target) = self.target.take() else { return Vec::new() };
+        let Some(target) = self.target else { return Vec::new() };
         for (kind, (name, encoded)) in changed {
-            if let Some(before) = target.config.resources_mut(kind).get_mut(&name)
-                && *before != encoded
-            {
-                *before = encoded;
-                self.subscription_mut(kind).mark_dirty([name]);
+            if self.subscription(kind).table().is_desired(&name) {
+                self.subscription_mut(kind).set(name, encoded);
             }
         }
-        target.versions = target.versions.max(versions);
-        self.target = Some(target);
+        self.target = Some(target.max(versions));
         self.next_responses()
     }
 
@@ -164,32 +150,23 @@ impl Session {
     /// Estimates the bytes held for client-supplied names and versions that are not part of the
     /// configuration. Takes time linear in the number of names.
     pub fn unmatched_bytes(&self) -> usize {
-        let empty = Resources::new();
-        let target =
-            |kind| self.target.as_ref().map_or(&empty, |target| target.config.resources(kind));
-        ResourceType::ALL
-            .into_iter()
-            .map(|kind| self.subscription(kind).unmatched_bytes(target(kind)))
-            .sum()
+        self.subscriptions.iter().map(Subscription::unmatched_bytes).sum()
     }
 
     /// Returns whether the client has acknowledged the entire desired configuration.
     pub fn is_current(&self) -> bool {
-        self.target.as_ref().is_some_and(|target| self.acked == Some(target.versions))
+        self.target.is_some() && self.acked == self.target
     }
 
     /// Returns the rejected resources that have not changed since, ordered by type and name.
     pub fn nacks(&self) -> Vec<Nack> {
-        let Some(Target { config, .. }) = &self.target else { return Vec::new() };
         let rejected = |kind: ResourceType| {
-            self.subscription(kind).rejected(config.resources(kind)).map(
-                move |(name, version, error)| Nack {
-                    kind,
-                    name: name.clone(),
-                    version: version.to_owned(),
-                    error: error.to_owned(),
-                },
-            )
+            self.subscription(kind).rejected().map(move |(name, version, error)| Nack {
+                kind,
+                name: name.clone(),
+                version: version.to_owned(),
+                error: error.to_owned(),
+            })
         };
         ResourceType::ALL.into_iter().flat_map(rejected).collect()
     }
@@ -230,28 +207,26 @@ impl Session {
 
     /// Returns at most one response per type, in send order.
     fn next_responses(&mut self) -> Vec<DeltaDiscoveryResponse> {
-        let Some(target) = self.target.take() else { return Vec::new() };
+        let Some(target) = self.target else { return Vec::new() };
         let mut responses = Vec::new();
         for kind in ResourceType::ALL {
-            responses.extend(self.next_response(kind, &target));
+            responses.extend(self.next_response(kind, target));
         }
-        if order::is_synced(self, &target.config) {
-            self.acked = Some(target.versions);
+        if order::is_synced(self) {
+            self.acked = Some(target);
         }
-        self.target = Some(target);
         responses
     }
 
     fn next_response(
         &mut self,
         kind: ResourceType,
-        target: &Target,
+        versions: Versions,
     ) -> Option<DeltaDiscoveryResponse> {
-        let Target { config, versions, .. } = target;
         if !self.subscription(kind).can_send() {
             return None;
         }
-        let (upserts, removed) = match order::next_update(self, config, kind) {
+        let (upserts, removed) = match order::next_update(self, kind) {
             order::Update::Nothing => return None,
             order::Update::Upserts(upserts) => (upserts, Vec::new()),
             order::Update::Removed(names) => (Vec::new(), names),
@@ -270,16 +245,6 @@ impl Session {
         self.subscription_mut(kind).mark_sent(InFlight { nonce, upserts, removed });
         Some(response)
     }
-}
-
-/// Returns the names that were added, changed or removed between `old` and `new`.
-fn changed_names(old: &Resources, new: &Resources) -> Vec<Arc<str>> {
-    let is_unchanged = |(name, encoded): &(&Arc<str>, &Arc<Encoded>)| {
-        old.get(*name).is_some_and(|old| Arc::ptr_eq(old, encoded) || old == *encoded)
-    };
-    let changed = new.iter().filter(|entry| !is_unchanged(entry)).map(|(name, _)| name);
-    let removed = old.keys().filter(|name| !new.contains_key(*name));
-    changed.chain(removed).cloned().collect()
 }
 
 fn resource(name: &str, encoded: &Encoded) -> Resource {

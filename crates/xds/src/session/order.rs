@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{MAX_RESPONSE_BYTES, Session};
-use crate::config::{Config, Encoded, NamedResource, ResourceType};
+use crate::config::{Encoded, NamedResource, ResourceType};
 use crate::envoy::chains;
 
 /// The next response of a type.
@@ -25,63 +25,64 @@ enum Readiness {
     Blocked,
 }
 
-pub(super) fn next_update(session: &mut Session, config: &Config, kind: ResourceType) -> Update {
-    let target = config.resources(kind);
-    session.subscription_mut(kind).prune_dirty(target);
-    if let Some(batch) = session.subscription_mut(kind).next_bisect_batch(target) {
+pub(super) fn next_update(session: &mut Session, kind: ResourceType) -> Update {
+    session.subscription_mut(kind).prune_dirty();
+    if let Some(batch) = session.subscription_mut(kind).next_bisect_batch() {
         return Update::Upserts(batch);
     }
     let subscription = session.subscription(kind);
-    let pending: Vec<NamedResource> = subscription.pending(target).collect();
-    let readiness = |resource: &NamedResource| match readiness(session, config, &resource.1) {
-        Readiness::Ready
-            if kind == ResourceType::Listener && awaits_rules(session, config, resource) =>
-        {
+    let mut pending: Vec<NamedResource> = subscription.pending().collect();
+    let readiness = |resource: &NamedResource| match readiness(session, &resource.1) {
+        Readiness::Ready if kind == ResourceType::Listener && awaits_rules(session, resource) => {
             Readiness::Waiting
         }
         readiness => readiness,
     };
-    let waiting = pending.iter().any(|resource| readiness(resource) == Readiness::Waiting);
+    let mut waiting = false;
+    pending.retain(|resource| {
+        let readiness = readiness(resource);
+        waiting |= readiness == Readiness::Waiting;
+        readiness == Readiness::Ready
+    });
     let awaits_first = subscription.awaits_first();
     if waiting && awaits_first {
         // Envoy treats the initial response as complete, and would report readiness too early.
         return Update::Nothing;
     }
-    let ready =
-        take_batch(pending.into_iter().filter(|resource| readiness(resource) == Readiness::Ready));
+    let ready = take_batch(pending.into_iter());
     if !ready.is_empty() || awaits_first {
         return Update::Upserts(ready);
     }
-    let missing = subscription.missing(target);
+    let missing = subscription.missing();
     if !missing.is_empty() {
         return Update::Removed(missing);
     }
-    let stale = if waiting { Vec::new() } else { stale(session, config, kind) };
+    let stale = if waiting { Vec::new() } else { stale(session, kind) };
     if stale.is_empty() { Update::Nothing } else { Update::Removed(stale) }
 }
 
-/// Returns whether the client has all of `config` and no other listeners.
-pub(super) fn is_synced(session: &Session, config: &Config) -> bool {
+/// Returns whether the client has all desired resources and no other listeners.
+pub(super) fn is_synced(session: &Session) -> bool {
     let subscribed = session.subscription(ResourceType::Cluster).is_subscribed()
         && session.subscription(ResourceType::Listener).is_subscribed();
     let has_all = |kind: ResourceType| {
         let subscription = session.subscription(kind);
         let exact = kind == ResourceType::Listener;
-        !subscription.awaits_ack() && subscription.has_all(config.resources(kind), exact)
+        !subscription.awaits_ack() && subscription.has_all(exact)
     };
     subscribed && ResourceType::ALL.into_iter().all(has_all)
 }
 
 /// Returns whether a listener that disconnects callers must wait for the rules that deny them.
 /// Otherwise they could reconnect in between.
-fn awaits_rules(session: &Session, config: &Config, (name, listener): &NamedResource) -> bool {
+fn awaits_rules(session: &Session, (name, listener): &NamedResource) -> bool {
     let is_outdated = |kind: ResourceType, name: &Arc<str>| {
         let client = session.subscription(kind);
-        config.resources(kind).get(name).is_some_and(|rules| {
+        client.table().get(name).is_some_and(|rules| {
             let is_acked = client.has_version(name, rules.version()) && !client.awaits_ack();
             !is_acked
                 && !client.has_rejected(name, rules.version())
-                && readiness(session, config, rules) != Readiness::Blocked
+                && readiness(session, rules) != Readiness::Blocked
         })
     };
     let (current, refs) =
@@ -91,7 +92,7 @@ fn awaits_rules(session: &Session, config: &Config, (name, listener): &NamedReso
             || refs.filters.iter().any(|name| is_outdated(ResourceType::Filter, name)))
 }
 
-fn readiness(session: &Session, config: &Config, encoded: &Encoded) -> Readiness {
+fn readiness(session: &Session, encoded: &Encoded) -> Readiness {
     let refs = encoded.refs();
     if refs.clusters.is_empty() && refs.routes.is_empty() && refs.filters.is_empty() {
         return Readiness::Ready;
@@ -103,12 +104,12 @@ fn readiness(session: &Session, config: &Config, encoded: &Encoded) -> Readiness
     for name in &refs.clusters {
         let known = clusters.has(name);
         let rejected =
-            config.clusters.get(name).is_none_or(|c| clusters.has_rejected(name, c.version()));
-        if !known && rejected {
+            || clusters.table().get(name).is_none_or(|c| clusters.has_rejected(name, c.version()));
+        if !known && rejected() {
             return Readiness::Blocked;
         }
         // Rejected endpoints leave the cluster in place, so they do not block its users.
-        let warm = config.endpoints.get(name).is_none_or(|encoded| {
+        let warm = endpoints.table().get(name).is_none_or(|encoded| {
             endpoints.has(name) || endpoints.has_rejected(name, encoded.version())
         });
         if !known || !warm {
@@ -116,19 +117,19 @@ fn readiness(session: &Session, config: &Config, encoded: &Encoded) -> Readiness
         }
     }
     let secrets_pending =
-        secrets.in_flight().next().is_some() || secrets.pending(&config.secrets).next().is_some();
+        secrets.in_flight().next().is_some() || secrets.pending().next().is_some();
     if secrets_pending { Readiness::Waiting } else { readiness }
 }
 
 /// Returns the obsolete resources that are safe to remove. Envoy drops unused endpoints, routes and
 /// secrets automatically, routes only after their connections drain.
-fn stale(session: &Session, config: &Config, kind: ResourceType) -> Vec<Arc<str>> {
+fn stale(session: &Session, kind: ResourceType) -> Vec<Arc<str>> {
     if !matches!(kind, ResourceType::Listener | ResourceType::Cluster) {
         return Vec::new();
     }
-    let mut stale = session.subscription(kind).stale(config.resources(kind));
+    let mut stale = session.subscription(kind).stale();
     if kind == ResourceType::Cluster && !stale.is_empty() {
-        match used_clusters(session, config) {
+        match used_clusters(session) {
             Some(used) => stale.retain(|name| !used.contains(name)),
             None => stale.clear(),
         }
@@ -138,7 +139,7 @@ fn stale(session: &Session, config: &Config, kind: ResourceType) -> Vec<Arc<str>
 
 /// Returns the clusters that the client's listeners, routes and filters refer to, or `None` if any
 /// of those is unknown.
-fn used_clusters(session: &Session, config: &Config) -> Option<BTreeSet<Arc<str>>> {
+fn used_clusters(session: &Session) -> Option<BTreeSet<Arc<str>>> {
     let (listeners, routes) =
         (session.subscription(ResourceType::Listener), session.subscription(ResourceType::Route));
     let filters = session.subscription(ResourceType::Filter);
@@ -146,7 +147,7 @@ fn used_clusters(session: &Session, config: &Config) -> Option<BTreeSet<Arc<str>
         return None;
     }
     let mut used = BTreeSet::new();
-    for (_, encoded) in listeners.client_resources(&config.listeners) {
+    for encoded in listeners.client_resources() {
         let refs = encoded?.refs();
         if refs.routes.iter().any(|route| !routes.has(route))
             || refs.filters.iter().any(|filter| !filters.has(filter))
@@ -155,9 +156,7 @@ fn used_clusters(session: &Session, config: &Config) -> Option<BTreeSet<Arc<str>
         }
         used.extend(refs.clusters.iter().cloned());
     }
-    for (_, encoded) in
-        routes.client_resources(&config.routes).chain(filters.client_resources(&config.filters))
-    {
+    for encoded in routes.client_resources().chain(filters.client_resources()) {
         used.extend(encoded?.refs().clusters.iter().cloned());
     }
     for (_, encoded) in listeners.in_flight().chain(routes.in_flight()).chain(filters.in_flight()) {

@@ -1,4 +1,4 @@
-//! Per-type state of a stream: subscribed, acknowledged, in-flight and rejected resources.
+//! Per-type state of a stream: desired, subscribed, acknowledged, in-flight and rejected resources.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -6,6 +6,8 @@ use std::sync::Arc;
 use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 
 use super::client_state::ClientState;
+use super::in_flight::{AckStatus, InFlight};
+use super::table::Table;
 use crate::config::{Encoded, NamedResource, ResourceType, Resources};
 
 /// Maximum subscribed names per stream and type, far more than a proxy has services.
@@ -25,8 +27,7 @@ pub(super) struct Subscription {
     /// Whether the first request for this type has arrived.
     subscribed: bool,
     wildcard: bool,
-    names: BTreeSet<Arc<str>>,
-    acked: BTreeMap<Arc<str>, ClientState>,
+    table: Table,
     /// Names that may be out of sync. An update examines only these, which bounds its cost.
     dirty: BTreeSet<Arc<str>>,
     in_flight: Option<InFlight>,
@@ -42,22 +43,22 @@ pub(super) struct Subscription {
     responded: bool,
 }
 
-/// A response that awaits an ACK or NACK.
-#[derive(Debug)]
-pub(super) struct InFlight {
-    pub(super) nonce: String,
-    pub(super) upserts: Vec<NamedResource>,
-    pub(super) removed: Vec<Arc<str>>,
-}
-
-/// The effect of a request on the in-flight response: `None` if its nonce is missing or stale.
-pub(super) enum AckStatus {
-    None,
-    Accepted { removed: bool },
-    Rejected,
-}
-
 impl Subscription {
+    pub(super) fn table(&self) -> &Table {
+        &self.table
+    }
+
+    /// Replaces the desired resources.
+    pub(super) fn replace(&mut self, resources: Resources) {
+        self.dirty.extend(self.table.replace(resources));
+        self.prune_rejected();
+    }
+
+    /// Sets one desired resource.
+    pub(super) fn set(&mut self, name: Arc<str>, encoded: Arc<Encoded>) {
+        self.dirty.extend(self.table.set(name, encoded));
+    }
+
     /// Handles an ACK or NACK of the in-flight response.
     pub(super) fn handle_ack(&mut self, request: &DeltaDiscoveryRequest) -> AckStatus {
         let current = |in_flight: &mut InFlight| in_flight.nonce == request.response_nonce;
@@ -72,20 +73,15 @@ impl Subscription {
     }
 
     fn accept(&mut self, in_flight: InFlight) -> AckStatus {
-        self.dirty.extend(in_flight.upserts.iter().map(|(name, _)| name.clone()));
-        let wanted = in_flight.upserts.into_iter().filter(|(name, _)| self.wants(name));
-        let mut accepted: BTreeMap<_, _> =
-            wanted.map(|(name, encoded)| (name, ClientState::Bytes(encoded))).collect();
-        if accepted.len() > self.acked.len() {
-            // `append` rebuilds the map with full nodes. Inserting one by one uses twice the
-            // memory.
-            self.acked.append(&mut accepted);
-        } else {
-            self.acked.extend(accepted);
+        for (name, encoded) in in_flight.upserts {
+            if self.wants(&name) {
+                self.table.set_acked(&name, Some(ClientState::Bytes(encoded)));
+            }
+            self.dirty.insert(name);
         }
         let removed = !in_flight.removed.is_empty();
         for name in in_flight.removed {
-            self.acked.remove(&name);
+            self.table.set_acked(&name, None);
             self.dirty.insert(name);
         }
         AckStatus::Accepted { removed }
@@ -94,7 +90,7 @@ impl Subscription {
     fn reject(&mut self, mut in_flight: InFlight, error: &str) {
         // A removal has no content to reject, so it is not resent.
         for name in &in_flight.removed {
-            self.acked.remove(name);
+            self.table.set_acked(name, None);
         }
         self.dirty.extend(in_flight.removed.iter().cloned());
         self.dirty.extend(in_flight.upserts.iter().map(|(name, _)| name.clone()));
@@ -118,46 +114,46 @@ impl Subscription {
         &mut self,
         kind: ResourceType,
         request: &DeltaDiscoveryRequest,
-        target: &Resources,
     ) -> bool {
         let first = !std::mem::replace(&mut self.subscribed, true);
         if first {
             let allows_wildcard = matches!(kind, ResourceType::Cluster | ResourceType::Listener);
             self.wildcard = allows_wildcard && request.resource_names_subscribe.is_empty();
-            self.load_initial_versions(request, target);
+            self.load_initial_versions(request);
         }
         for name in &request.resource_names_subscribe {
             if name == "*" {
                 self.wildcard = true;
-                self.dirty.extend(target.keys().cloned());
+                self.dirty.extend(self.table.desired().map(|(name, _)| name.clone()));
                 continue;
             }
-            let name = intern(name, target);
-            if !first && (self.acked.contains_key(&name) || self.is_in_flight(&name)) {
+            let name = self.table.intern(name);
+            if !first && (self.is_acked(&name) || self.is_in_flight(&name)) {
                 self.resend.insert(name.clone());
             }
             self.reported_missing.remove(&name);
-            self.dirty.insert(name.clone());
-            self.names.insert(name);
+            self.table.set_subscribed(&name, true);
+            self.dirty.insert(name);
         }
         for name in &request.resource_names_unsubscribe {
             if name == "*" {
                 self.wildcard = false;
             }
-            self.names.remove(&**name);
+            self.table.set_subscribed(&self.table.intern(name), false);
         }
         // A plain ACK does not change the subscription.
         if first || !request.resource_names_unsubscribe.is_empty() {
             self.drop_unwanted();
         }
-        let bytes = || self.names.iter().map(|name| name.len()).sum::<usize>();
+        let names = || self.table.subscribed();
+        let bytes = || names().map(|name| name.len()).sum::<usize>();
         request.resource_names_subscribe.is_empty()
-            || self.names.len() <= MAX_NAMES && bytes() <= MAX_NAMES_BYTES
+            || names().count() <= MAX_NAMES && bytes() <= MAX_NAMES_BYTES
     }
 
     /// Records the versions that the client has from an earlier stream. Resources over the limits
     /// are resent.
-    fn load_initial_versions(&mut self, request: &DeltaDiscoveryRequest, target: &Resources) {
+    fn load_initial_versions(&mut self, request: &DeltaDiscoveryRequest) {
         let mut budget = MAX_NAMES_BYTES;
         let known = request.initial_resource_versions.iter().take(MAX_NAMES);
         let known = known.take_while(|(name, version)| {
@@ -165,41 +161,47 @@ impl Subscription {
             budget = remaining.unwrap_or_default();
             remaining.is_some()
         });
-        let to_entry = |(name, version): (&String, &String)| {
-            (intern(name, target), ClientState::Version(version.as_str().into()))
-        };
-        self.acked = known.map(to_entry).collect();
-        self.dirty = self.acked.keys().chain(target.keys()).cloned().collect();
+        for (name, version) in known {
+            let name = self.table.intern(name);
+            self.table.set_acked(&name, Some(ClientState::Version(version.as_str().into())));
+            self.dirty.insert(name);
+        }
+        self.dirty.extend(self.table.desired().map(|(name, _)| name.clone()));
     }
 
-    pub(super) fn unmatched_bytes(&self, target: &Resources) -> usize {
+    pub(super) fn unmatched_bytes(&self) -> usize {
         // The overhead of a map entry.
         const ENTRY_OVERHEAD: usize = 64;
+        let table = &self.table;
         let removed = self.in_flight.iter().flat_map(|in_flight| &in_flight.removed);
         let others =
             self.dirty.iter().chain(&self.resend).chain(&self.reported_missing).chain(removed);
-        let others = others.filter(|name| !self.acked.contains_key(*name)).chain(self.acked.keys());
-        let all = others.filter(|name| !self.names.contains(*name)).chain(&self.names);
+        let others =
+            others.filter(|name| !self.is_acked(name)).chain(table.acked().map(|(name, ..)| name));
+        let all = others.filter(|name| !table.is_subscribed(name)).chain(table.subscribed());
         let names =
-            all.filter(|name| !target.contains_key(*name)).map(|name| name.len() + ENTRY_OVERHEAD);
-        let stale = self.acked.iter().filter(|(name, state)| {
-            target.get(*name).is_none_or(|encoded| encoded.version() != state.version())
+            all.filter(|name| !table.is_desired(name)).map(|name| name.len() + ENTRY_OVERHEAD);
+        let stale = table.acked().filter(|(name, version, _)| {
+            table.get(name).is_none_or(|encoded| encoded.version() != *version)
         });
-        names.chain(stale.map(|(_, state)| state.version().len())).sum()
+        names.chain(stale.map(|(_, version, _)| version.len())).sum()
     }
 
     fn drop_unwanted(&mut self) {
         if self.wildcard {
             return;
         }
-        let names = &self.names;
-        self.acked.retain(|name, _| names.contains(name));
-        self.resend.retain(|name| names.contains(name));
-        self.reported_missing.retain(|name| names.contains(name));
+        self.table.forget_unsubscribed();
+        self.resend.retain(|name| self.table.is_subscribed(name));
+        self.reported_missing.retain(|name| self.table.is_subscribed(name));
+    }
+
+    fn is_acked(&self, name: &str) -> bool {
+        self.table.acked_version(name).is_some()
     }
 
     pub(super) fn wants(&self, name: &str) -> bool {
-        self.wildcard || self.names.contains(name)
+        self.wildcard || self.table.is_subscribed(name)
     }
 
     pub(super) fn can_send(&self) -> bool {
@@ -212,12 +214,12 @@ impl Subscription {
 
     /// Returns whether the client has any version of the resource and no removal is in flight.
     pub(super) fn has(&self, name: &str) -> bool {
-        self.acked.contains_key(name) && !self.is_being_removed(name)
+        self.is_acked(name) && !self.is_being_removed(name)
     }
 
     /// Returns the client's version, unless a removal is in flight.
     pub(super) fn version(&self, name: &str) -> Option<&str> {
-        self.acked.get(name).filter(|_| !self.is_being_removed(name)).map(ClientState::version)
+        self.table.acked_version(name).filter(|_| !self.is_being_removed(name))
     }
 
     pub(super) fn has_version(&self, name: &str, version: &str) -> bool {
@@ -225,9 +227,7 @@ impl Subscription {
     }
 
     fn is_being_removed(&self, name: &str) -> bool {
-        self.in_flight
-            .iter()
-            .any(|in_flight| in_flight.removed.iter().any(|removed| **removed == *name))
+        self.in_flight.as_ref().is_some_and(|in_flight| in_flight.removes(name))
     }
 
     pub(super) fn has_rejected(&self, name: &str, version: &str) -> bool {
@@ -235,7 +235,7 @@ impl Subscription {
     }
 
     fn is_in_flight(&self, name: &str) -> bool {
-        self.in_flight().any(|(sent, _)| **sent == *name)
+        self.in_flight.as_ref().is_some_and(|in_flight| in_flight.contains(name))
     }
 
     /// Returns whether a response other than a removal is unacknowledged.
@@ -250,76 +250,70 @@ impl Subscription {
     }
 
     /// Returns the client's resources, with their content if known. If the client reported only a
-    /// version, the content comes from the matching resource in `target`.
-    pub(super) fn client_resources<'a>(
-        &'a self,
-        target: &'a Resources,
-    ) -> impl Iterator<Item = (&'a Arc<str>, Option<&'a Arc<Encoded>>)> {
-        self.acked.iter().map(|(name, state)| {
-            let same = target.get(name).filter(|encoded| encoded.version() == state.version());
-            (name, same.or_else(|| state.encoded()))
+    /// version, the content comes from the matching desired resource.
+    pub(super) fn client_resources(&self) -> impl Iterator<Item = Option<&Arc<Encoded>>> {
+        self.table.acked().map(|(name, version, content)| {
+            self.table.get(name).filter(|encoded| encoded.version() == version).or(content)
         })
     }
 
     /// Returns the resources to send, in order: subscribed, not rejected, and outdated or marked
     /// for resend.
-    pub(super) fn pending<'a>(
-        &'a self,
-        target: &'a Resources,
-    ) -> impl Iterator<Item = NamedResource> + 'a {
+    pub(super) fn pending(&self) -> impl Iterator<Item = NamedResource> {
         let is_pending = |(name, encoded): &(&Arc<str>, &Arc<Encoded>)| {
             self.subscribed
                 && self.wants(name)
                 && !self.has_rejected(name, encoded.version())
                 && (self.resend.contains(*name) || !self.has_version(name, encoded.version()))
         };
-        let dirty = self.dirty.iter().filter_map(|name| target.get_key_value(name));
+        let dirty = self.dirty.iter().filter_map(|name| self.table.get_named(name));
         dirty.filter(is_pending).map(|(name, encoded)| (name.clone(), encoded.clone()))
     }
 
-    /// Marks resources as changed or removed.
-    pub(super) fn mark_dirty(&mut self, names: impl IntoIterator<Item = Arc<str>>) {
-        self.dirty.extend(names);
-    }
-
     /// Removes the names that are in sync from the dirty set.
-    pub(super) fn prune_dirty(&mut self, target: &Resources) {
-        let dirty = std::mem::take(&mut self.dirty);
-        self.dirty = dirty.into_iter().filter(|name| !self.is_in_sync(name, target)).collect();
+    pub(super) fn prune_dirty(&mut self) {
+        let mut dirty = std::mem::take(&mut self.dirty);
+        dirty.retain(|name| !self.is_in_sync(name));
+        // An emptied set would keep its root node.
+        if !dirty.is_empty() {
+            self.dirty = dirty;
+        }
     }
 
-    fn is_in_sync(&self, name: &Arc<str>, target: &Resources) -> bool {
-        match target.get(name) {
+    fn is_in_sync(&self, name: &Arc<str>) -> bool {
+        match self.table.get(name) {
             Some(encoded) => {
                 self.has_version(name, encoded.version()) && !self.resend.contains(name)
             }
             None => {
-                let is_awaited = self.names.contains(name) && !self.reported_missing.contains(name);
-                !self.acked.contains_key(name) && !is_awaited
+                let is_awaited =
+                    self.table.is_subscribed(name) && !self.reported_missing.contains(name);
+                !self.is_acked(name) && !is_awaited
             }
         }
     }
 
-    /// Returns whether the client has every resource in `target` and, if `exact`, no others.
-    pub(super) fn has_all(&self, target: &Resources, exact: bool) -> bool {
+    /// Returns whether the client has every desired resource and, if `exact`, no others.
+    pub(super) fn has_all(&self, exact: bool) -> bool {
         let differs = |name: &Arc<str>| {
-            let is_extra = || exact && self.acked.contains_key(name);
-            !self.is_in_sync(name, target) && (target.contains_key(name) || is_extra())
+            let is_extra = || exact && self.is_acked(name);
+            !self.is_in_sync(name) && (self.table.is_desired(name) || is_extra())
         };
         !self.dirty.iter().any(differs)
     }
 
-    /// Returns the client's resources that are not in `target`.
-    pub(super) fn stale(&self, target: &Resources) -> Vec<Arc<str>> {
-        let stale =
-            |name: &&Arc<str>| self.acked.contains_key(*name) && !target.contains_key(*name);
+    /// Returns the client's resources that are not desired.
+    pub(super) fn stale(&self) -> Vec<Arc<str>> {
+        let stale = |name: &&Arc<str>| self.is_acked(name) && !self.table.is_desired(name);
         self.dirty.iter().filter(stale).cloned().collect()
     }
 
     /// Returns the next part of a rejected response to retry, without obsolete resources.
-    pub(super) fn next_bisect_batch(&mut self, target: &Resources) -> Option<Vec<NamedResource>> {
+    pub(super) fn next_bisect_batch(&mut self) -> Option<Vec<NamedResource>> {
         while let Some(mut group) = self.bisect_queue.pop_front() {
-            group.retain(|(name, encoded)| target.get(name) == Some(encoded) && self.wants(name));
+            group.retain(|(name, encoded)| {
+                self.table.get(name) == Some(encoded) && self.wants(name)
+            });
             if !group.is_empty() {
                 return Some(group);
             }
@@ -328,11 +322,13 @@ impl Subscription {
     }
 
     /// Returns the subscribed names that do not exist and have not been reported yet.
-    pub(super) fn missing(&self, target: &Resources) -> Vec<Arc<str>> {
+    pub(super) fn missing(&self) -> Vec<Arc<str>> {
         let unknown = |name: &&Arc<str>| {
-            !target.contains_key(*name) && !self.has(name) && !self.reported_missing.contains(*name)
+            !self.table.is_desired(name)
+                && !self.has(name)
+                && !self.reported_missing.contains(*name)
         };
-        let dirty = self.dirty.iter().filter(|name| self.names.contains(*name));
+        let dirty = self.dirty.iter().filter(|name| self.table.is_subscribed(name));
         dirty.filter(unknown).cloned().collect()
     }
 
@@ -346,7 +342,7 @@ impl Subscription {
             self.resend.remove(name);
             self.reported_missing.remove(name);
         }
-        let missing = in_flight.removed.iter().filter(|name| self.names.contains(*name));
+        let missing = in_flight.removed.iter().filter(|name| self.table.is_subscribed(name));
         self.reported_missing.extend(missing.cloned());
         self.responded = true;
         self.in_flight = Some(in_flight);
@@ -366,12 +362,12 @@ impl Subscription {
         self.rejected.values().map(BTreeMap::len).sum()
     }
 
-    /// Drops NACKs of versions that are not in `target`, if more than [`MAX_REJECTED`] are
+    /// Drops NACKs of versions that are not desired, if more than [`MAX_REJECTED`] are
     /// recorded.
-    pub(super) fn prune_rejected(&mut self, target: &Resources) {
+    fn prune_rejected(&mut self) {
         if self.rejected_count() > MAX_REJECTED {
             self.rejected.retain(|name, versions| {
-                let Some(encoded) = target.get(name) else { return false };
+                let Some(encoded) = self.table.get(name) else { return false };
                 versions.retain(|version, _| version == encoded.version());
                 !versions.is_empty()
             });
@@ -382,19 +378,11 @@ impl Subscription {
         self.dirty.extend(std::mem::take(&mut self.rejected).into_keys());
     }
 
-    /// Returns the name, version and error message of each rejected resource in `target`.
-    pub(super) fn rejected<'a>(
-        &'a self,
-        target: &'a Resources,
-    ) -> impl Iterator<Item = (&'a Arc<str>, &'a str, &'a str)> {
+    /// Returns the name, version and error message of each rejected, desired resource.
+    pub(super) fn rejected(&self) -> impl Iterator<Item = (&Arc<str>, &str, &str)> {
         self.rejected.iter().filter_map(|(name, versions)| {
-            let (version, error) = versions.get_key_value(target.get(name)?.version())?;
+            let (version, error) = versions.get_key_value(self.table.get(name)?.version())?;
             Some((name, &**version, &**error))
         })
     }
-}
-
-/// Reuses the name's allocation from `target`, so that streams do not keep their own copies.
-fn intern(name: &str, target: &Resources) -> Arc<str> {
-    target.get_key_value(name).map_or_else(|| Arc::from(name), |(name, _)| name.clone())
 }
