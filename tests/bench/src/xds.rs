@@ -1,6 +1,7 @@
 //! The latency and cost of xDS updates from one zone control plane to a fleet of fake Envoys.
 
 mod fleet;
+mod policies;
 
 use std::num::NonZero;
 use std::time::{Duration, Instant};
@@ -21,8 +22,10 @@ const ZONE: &str = "east";
 /// The cases with performance targets, and those that show scaling.
 const CASES: [&str; 5] =
     ["100,10,3", "1000,100,3", "10000,1000,3", "1000,100,100", "10000,1000,100"];
-/// Number of mesh-wide policy changes. It is small because each one updates every proxy.
-const MESH_WIDE_CHANGES: u16 = 5;
+/// Number of changes of each policy. It is small because each one may update every proxy.
+const POLICY_CHANGES: u16 = 5;
+/// The index of the service whose route changes.
+const ROUTED_SERVICE: usize = 0;
 /// File descriptors needed beyond one socket per proxy, including the control plane's reserve.
 const EXTRA_FDS: u64 = 6_000;
 
@@ -73,7 +76,7 @@ impl Case {
     /// Returns the Dataplane of a proxy that provides service `id % services` and calls the next
     /// `outbounds` services.
     fn dataplane(self, id: usize, outbounds: usize) -> Value {
-        let service = |offset: usize| format!("s-{:04}", (id + offset) % self.services);
+        let service = |offset: usize| service((id + offset) % self.services);
         let outbound = |n| json!({"port": 10_000 + n, "tags": {"kuma.io/service": service(n)}});
         json!({"type": "Dataplane", "mesh": MESH, "name": format!("p-{id:05}"), "networking": {
             "address": format!("10.{}.{}.{}", id >> 14, (id >> 7) & 0x7f, (id & 0x7f) + 1),
@@ -84,6 +87,10 @@ impl Case {
             "outbound": (1..=outbounds).map(outbound).collect::<Vec<_>>(),
         }})
     }
+}
+
+fn service(index: usize) -> String {
+    format!("s-{index:04}")
 }
 
 struct CaseResult {
@@ -130,6 +137,9 @@ async fn run_case(case: Case, changes: u16, earlier: &[CaseResult]) -> Result<Ca
         Settings::new().flag("--dataplane-auth", "required").flag("--state-quota", "4GiB");
     let lab = Lab::loopback(Topology::new().zone(ZONE, 1).configure(ZONE, settings)).await?;
     let (api, pid, fleet) = (Api::new(&lab, ZONE)?, lab.pid(ZONE)?, Fleet::new(&lab, case).await?);
+    for policy in (0..case.services.min(policies::SERVICES)).flat_map(policies::for_service) {
+        api.put(&policy).await?;
+    }
     let baseline = unrelated_write_cpu(&api, pid, changes).await?;
     let empty = memory(pid, "VmRSS")?;
 
@@ -138,9 +148,11 @@ async fn run_case(case: Case, changes: u16, earlier: &[CaseResult]) -> Result<Ca
     let synced = fleet.wait_quiet().await?;
     let initial_sync = (synced.last_ack - started).as_secs_f64();
     let memory = (memory(pid, "VmRSS")? - empty) / case.proxies as f64 / 1e3;
+    progress(format!("synced in {initial_sync:.1} s with {memory:.1} kB per proxy"));
     let unrelated_cpu = unrelated_write_cpu(&api, pid, changes).await?.saturating_sub(baseline);
     let unrelated_responses = fleet.counters()?.responses - synced.responses;
     let [latency, cpu, client_cpu] = endpoint_changes(&api, pid, &fleet, changes).await?;
+    let (route, extra_resources) = route_changes(&api, &fleet).await?;
     let policy = mesh_wide_changes(&api, &fleet).await?;
     let idle = idle_cpu(pid).await?;
 
@@ -170,7 +182,9 @@ async fn run_case(case: Case, changes: u16, earlier: &[CaseResult]) -> Result<Ca
         ("endpoint added: client CPU, ms", client_cpu, None),
         ("unrelated write: extra CPU, ms", millis(unrelated_cpu), Some(1.0)),
         ("unrelated write: responses", unrelated_responses as f64, Some(0.0)),
-        ("mesh-wide MeshTimeout: last ACK, ms", millis(policy), dense.then_some(2_000.0)),
+        ("one service's route changes: last ACK, ms", millis(route), dense.then_some(250.0)),
+        ("one service's route changes: other resources sent", extra_resources as f64, Some(0.0)),
+        ("mesh-wide MeshTimeout: last ACK, ms", millis(policy), dense.then_some(1_000.0)),
         ("initial sync, s", initial_sync, large.then_some(60.0)),
         ("initial sync: sent, MB", synced.bytes as f64 / 1e6, None),
         ("reconnect after restart, s", restart, large.then_some(20.0)),
@@ -213,17 +227,30 @@ async fn endpoint_changes(api: &Api, pid: u32, fleet: &Fleet, changes: u16) -> R
     Ok([percentile(&latencies, 99), mean(cpu), mean(client_cpu)])
 }
 
+/// Changes one service's MeshHTTPRoute repeatedly. Returns the longest time until the last ACK, and
+/// the number of resources sent other than that route, once, to each caller.
+async fn route_changes(api: &Api, fleet: &Fleet) -> Result<(Duration, usize)> {
+    let (mut longest, mut extra) = (Duration::ZERO, 0);
+    let callers = fleet.case.callers_per_service();
+    for revision in 1..=POLICY_CHANGES {
+        let before = fleet.start_round().await?;
+        let started = Instant::now();
+        api.put(&policies::route(ROUTED_SERVICE, revision)).await?;
+        fleet.wait("all callers have the route", |now| now.routed >= callers).await?;
+        let after = fleet.wait_quiet().await?;
+        longest = longest.max(after.last_ack - started);
+        extra += after.resources - before.resources - callers;
+    }
+    Ok((longest, extra))
+}
+
 /// Returns the longest time until the last ACK of a mesh-wide MeshTimeout change.
 async fn mesh_wide_changes(api: &Api, fleet: &Fleet) -> Result<Duration> {
     let mut longest = Duration::ZERO;
-    for minutes in 1..=MESH_WIDE_CHANGES {
-        let policy = json!({"type": "MeshTimeout", "mesh": MESH, "name": "all", "spec": {"to": [{
-            "targetRef": {"kind": "Mesh"},
-            "default": {"http": {"requestTimeout": format!("{minutes}m")}},
-        }]}});
+    for minutes in 1..=POLICY_CHANGES {
         let (started, expected) =
             (Instant::now(), fleet.counters()?.responses + fleet.case.proxies);
-        api.put(&policy).await?;
+        api.put(&policies::mesh_wide_timeout(minutes)).await?;
         fleet.wait("all proxies have the policy", |now| now.responses >= expected).await?;
         longest = longest.max(fleet.wait_quiet().await?.last_ack - started);
     }

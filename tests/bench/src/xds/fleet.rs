@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tonic::transport::{ClientTlsConfig, Endpoint};
 
-use super::{Case, MESH, ZONE};
+use super::{Case, MESH, ROUTED_SERVICE, ZONE, service};
 use crate::report::progress;
 use crate::support::client_tls;
 
@@ -32,6 +32,11 @@ pub(super) struct Counters {
     /// Number of proxies that have received listeners on their current stream.
     pub(super) configured: usize,
     pub(super) responses: usize,
+    /// Number of resources that were sent or removed.
+    pub(super) resources: usize,
+    /// Number of proxies that have received the route of [`ROUTED_SERVICE`] in this round.
+    pub(super) routed: usize,
+    round: usize,
     pub(super) bytes: usize,
     pub(super) last_ack: Instant,
     disconnects: usize,
@@ -55,8 +60,17 @@ impl Fleet {
         let token = eventually("the zone issues a token", issue).await?.body;
         let (server, tls) = ((lab.address(ZONE)?, port::ADS).into(), client_tls(lab)?);
         let last_ack = Instant::now();
-        let counters =
-            Counters { configured: 0, responses: 0, bytes: 0, last_ack, disconnects: 0 }.into();
+        let counters = Counters {
+            configured: 0,
+            responses: 0,
+            resources: 0,
+            routed: 0,
+            round: 0,
+            bytes: 0,
+            last_ack,
+            disconnects: 0,
+        }
+        .into();
         Ok(Arc::new(Self { case, server, tls, token, counters, violation: OnceLock::new() }))
     }
 
@@ -88,6 +102,14 @@ impl Fleet {
 
     pub(super) async fn wait_quiet(&self) -> Result<Counters> {
         self.wait("responses stop", |now| now.last_ack.elapsed() >= QUIET_PERIOD).await
+    }
+
+    /// Waits until responses stop, then resets [`Counters::routed`].
+    pub(super) async fn start_round(&self) -> Result<Counters> {
+        self.wait_quiet().await?;
+        let mut counters = self.lock();
+        (counters.round, counters.routed) = (counters.round + 1, 0);
+        Ok(*counters)
     }
 
     fn lock(&self) -> MutexGuard<'_, Counters> {
@@ -139,16 +161,23 @@ impl Fleet {
             .connect()
             .await?;
         let mut stream = AdsStream::open(channel, Some(&self.token), client.connect()).await?;
+        let (routed_service, mut routed_in) = (service(ROUTED_SERVICE), None);
         loop {
             let response = stream.receive().await?;
             stream.send(client.accept(&response).inspect_err(|error| {
                 self.violation.get_or_init(|| format!("proxy {id}: {error}"));
             })?);
-            let is_listeners = XdsType::from_url(&response.type_url) == Some(XdsType::Listener);
+            let kind = XdsType::from_url(&response.type_url);
+            let is_listeners = kind == Some(XdsType::Listener);
+            let has_route = kind == Some(XdsType::Route)
+                && response.resources.iter().any(|route| route.name.contains(&routed_service));
             let (bytes, mut counters) = (response.encoded_len(), self.lock());
             counters.configured +=
                 usize::from(is_listeners && !std::mem::replace(configured, true));
             counters.responses += 1;
+            counters.resources += response.resources.len() + response.removed_resources.len();
+            let round = counters.round;
+            counters.routed += usize::from(has_route && routed_in.replace(round) != Some(round));
             counters.bytes += bytes;
             counters.last_ack = Instant::now();
         }
