@@ -117,8 +117,8 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     let routes = ads::router(zone.clone()).merge(bootstrap::router(zone.clone()));
     let server =
         HttpServer::new(proxies, routes).tls(transport.rustls_server(ClientAuth::Optional));
-    let server = server.primary().small_buffers().pings(PING_INTERVAL, PING_TIMEOUT);
-    tasks.spawn("ADS", server.run(tasks.token()));
+    let server = server.primary().small_buffers().inline_streams();
+    tasks.spawn("ADS", server.pings(PING_INTERVAL, PING_TIMEOUT).run(tasks.token()));
     let (sync_state_tx, sync_state) = watch::channel(None);
     let api = api(&zone, sync_state, &args, (roles, credentials), (&metrics, &mut tasks));
     tasks.spawn("REST", rest.run(api, tasks.token()));

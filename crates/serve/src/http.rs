@@ -4,6 +4,7 @@
 
 mod body;
 mod connection;
+mod executor;
 mod tls;
 
 use std::net::SocketAddr;
@@ -98,6 +99,7 @@ struct Limits {
     ping_timeout: Duration,
     streams: u32,
     small_buffers: bool,
+    inline_streams: bool,
     transport_authenticates: bool,
 }
 
@@ -112,6 +114,7 @@ impl Default for Limits {
             ping_timeout: PING_TIMEOUT,
             streams: MAX_STREAMS,
             small_buffers: false,
+            inline_streams: false,
             transport_authenticates: false,
         }
     }
@@ -182,6 +185,15 @@ impl HttpServer {
     #[must_use]
     pub fn small_buffers(mut self) -> Self {
         self.limits.small_buffers = true;
+        self
+    }
+
+    /// Runs each HTTP/2 connection and its streams in one task, so that a message is written as soon
+    /// as it is produced. Otherwise, when thousands of streams respond at once, all their messages
+    /// are in memory until the connections are scheduled. A panicking handler closes its connection.
+    #[must_use]
+    pub fn inline_streams(mut self) -> Self {
+        self.limits.inline_streams = true;
         self
     }
 

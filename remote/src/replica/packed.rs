@@ -3,20 +3,25 @@
 use std::sync::Arc;
 
 use higuma_model::Document;
+use miniz_oxide::deflate::compress_to_vec;
+use miniz_oxide::inflate::decompress_to_vec;
 use serde_json::{Map, Value};
 
-/// A document with its spec as JSON text, which needs a tenth of the memory of parsed values.
+/// The fastest compression level, which suffices for repetitive lists of outbounds.
+const LEVEL: u8 = 1;
+
+/// A document with its spec as compressed JSON. 100 outbounds take less than 1 kB.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct PackedDocument {
     /// The document without its spec.
     envelope: Document,
-    spec: Arc<str>,
+    spec: Arc<[u8]>,
 }
 
 impl From<Document> for PackedDocument {
     fn from(mut document: Document) -> Self {
-        let spec = Value::Object(std::mem::take(&mut document.spec)).to_string().into();
-        Self { envelope: document, spec }
+        let spec = Value::Object(std::mem::take(&mut document.spec)).to_string();
+        Self { envelope: document, spec: compress_to_vec(spec.as_bytes(), LEVEL).into() }
     }
 }
 
@@ -26,7 +31,8 @@ impl PackedDocument {
     }
 
     pub(crate) fn unpack(&self) -> Document {
-        let spec = serde_json::from_str::<Map<String, Value>>(&self.spec);
+        let json = decompress_to_vec(&self.spec).expect("invariant: the spec was compressed");
+        let spec = serde_json::from_slice::<Map<String, Value>>(&json);
         let spec = spec.expect("invariant: the spec was serialized from a map");
         Document { spec, ..self.envelope.clone() }
     }

@@ -13,7 +13,7 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse as _;
 use hyper::Request;
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
 use super::body::{StallDetector, TrackedBody};
+use super::executor::{Executor, InlineStreams};
 use super::{HEADER_TIMEOUT, Limits, Peer};
 use crate::slots::Slot;
 
@@ -115,11 +116,12 @@ impl Connection {
                 )
             }
         });
-        let builder = protocol(&start, &limits);
+        let (executor, mut streams) = InlineStreams::new(limits.inline_streams);
+        let builder = protocol(&start, &limits, executor);
         let connection = builder.serve_connection(TokioIo::new(stream), service);
         tokio::pin!(connection);
         tokio::select! {
-            result = connection.as_mut() => {
+            result = streams.drive(connection.as_mut()) => {
                 return result.map_err(|error| anyhow::anyhow!(error));
             }
             () = detector.stalled(limits.unread) => bail!("client stopped reading the response"),
@@ -127,9 +129,8 @@ impl Connection {
             () = stop.cancelled() => {}
         }
         connection.as_mut().graceful_shutdown();
-        let result =
-            timeout(limits.drain, connection).await.context("graceful shutdown timed out")?;
-        result.map_err(|error| anyhow::anyhow!(error))
+        let result = timeout(limits.drain, streams.drive(connection)).await;
+        result.context("graceful shutdown timed out")?.map_err(|error| anyhow::anyhow!(error))
     }
 }
 
@@ -142,8 +143,8 @@ fn keep_alive(stream: &TcpStream) -> std::io::Result<()> {
     Ok(())
 }
 
-fn protocol(start: &[u8; 3], limits: &Limits) -> Builder<TokioExecutor> {
-    let builder = Builder::new(TokioExecutor::new());
+fn protocol(start: &[u8; 3], limits: &Limits, executor: Executor) -> Builder<Executor> {
+    let builder = Builder::new(executor);
     let mut builder = if start == b"PRI" { builder.http2_only() } else { builder.http1_only() };
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     builder

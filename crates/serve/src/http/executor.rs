@@ -1,0 +1,58 @@
+//! Scheduling of the streams of an HTTP/2 connection.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use hyper_util::rt::TokioExecutor;
+use tokio::sync::mpsc;
+
+/// The executor that hyper passes each new stream to.
+#[derive(Clone)]
+pub(super) enum Executor {
+    /// Each stream is a task.
+    Spawn,
+    /// The streams run in the connection's task.
+    Inline(mpsc::UnboundedSender<BoxFuture<'static, ()>>),
+}
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
+    fn execute(&self, stream: F) {
+        match self {
+            Self::Spawn => TokioExecutor::new().execute(stream),
+            // Fails only if the connection has closed.
+            Self::Inline(streams) => drop(streams.send(Box::pin(stream))),
+        }
+    }
+}
+
+/// The streams of [`Executor::Inline`]. HTTP/2's limit of concurrent streams bounds their number.
+pub(super) struct InlineStreams {
+    new: mpsc::UnboundedReceiver<BoxFuture<'static, ()>>,
+    running: FuturesUnordered<BoxFuture<'static, ()>>,
+}
+
+impl InlineStreams {
+    /// Returns an executor and its streams, of which there are none unless `inline` is set.
+    pub(super) fn new(inline: bool) -> (Executor, Self) {
+        let (sender, new) = mpsc::unbounded_channel();
+        let executor = if inline { Executor::Inline(sender) } else { Executor::Spawn };
+        (executor, Self { new, running: FuturesUnordered::new() })
+    }
+
+    /// Runs the streams until `connection` ends. The connection is polled last, so that it writes
+    /// what they have produced before the task yields. Cancel safe.
+    pub(super) async fn drive<C: Future>(&mut self, mut connection: Pin<&mut C>) -> C::Output {
+        poll_fn(|cx| {
+            while let Poll::Ready(Some(stream)) = self.new.poll_recv(cx) {
+                self.running.push(stream);
+            }
+            while self.running.poll_next_unpin(cx) == Poll::Ready(Some(())) {}
+            connection.as_mut().poll(cx)
+        })
+        .await
+    }
+}
