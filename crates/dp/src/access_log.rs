@@ -1,13 +1,17 @@
 //! Forwarding of access logs to TCP collectors, which Envoy cannot log to itself.
 //!
-//! Envoy writes one record per line to a pipe, either `HOST:PORT MESSAGE` or
-//! `{"address":"HOST:PORT","message":MESSAGE}`. Envoy buffers without limit while the pipe is full,
-//! so reading never waits for a collector: a line that cannot be queued is dropped and counted.
+//! Envoy writes one record per line to a pipe: `{"address":"HOST:PORT","message":MESSAGE}`. The
+//! message is a JSON object, or a string for a plain format. Envoy escapes it, so a line break in a
+//! request cannot start a record with another address.
+//!
+//! Envoy buffers without limit while the pipe is full, so reading never waits for a collector: a
+//! line that cannot be queued is dropped and counted.
 
 mod collector;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io::{self, PipeWriter};
@@ -202,13 +206,13 @@ impl Collectors {
         };
         if let Some(entry) = self.by_address.get_mut(address) {
             entry.last_record = Instant::now();
-            return entry.collector.push(message);
+            return entry.collector.push(message.as_bytes());
         }
         if self.by_address.len() == MAX_COLLECTORS {
             return self.losses.record(Loss::TooManyCollectors, Some(address), 1);
         }
         let collector = Arc::new(Collector::new(address, self.losses.clone()));
-        collector.push(message);
+        collector.push(message.as_bytes());
         let task = self.tasks.spawn(collector.clone().run());
         let entry = Entry { collector, task, last_record: Instant::now() };
         self.by_address.insert(address.to_owned(), entry);
@@ -231,22 +235,26 @@ impl Collectors {
 }
 
 /// Splits a record into the collector's address and the message.
-fn parse(line: &[u8]) -> Option<(&str, &[u8])> {
+fn parse(line: &[u8]) -> Option<(&str, Cow<'_, str>)> {
     #[derive(Deserialize)]
     struct Record<'a> {
         address: &'a str,
+        /// Absent if the format omits empty values and all of them are empty.
         #[serde(borrow)]
-        message: &'a RawValue,
+        message: Option<&'a RawValue>,
     }
-    let (address, message) = if line.starts_with(b"{") {
-        let record: Record<'_> = serde_json::from_slice(line).ok()?;
-        (record.address, record.message.get().as_bytes())
-    } else {
-        let space = line.iter().position(|byte| *byte == b' ')?;
-        (str::from_utf8(&line[..space]).ok()?, &line[space + 1..])
-    };
+    let Record { address, message } = serde_json::from_slice(line).ok()?;
     let (host, port) = address.rsplit_once(':')?;
-    let is_valid =
-        !host.is_empty() && port.parse::<u16>().is_ok() && address.len() <= MAX_ADDRESS_BYTES;
-    is_valid.then_some((address, message))
+    if host.is_empty() || port.parse::<u16>().is_err() || address.len() > MAX_ADDRESS_BYTES {
+        return None;
+    }
+    let message = message.map_or("{}", RawValue::get);
+    if !message.starts_with('"') {
+        return Some((address, message.into()));
+    }
+    let mut text: String = serde_json::from_str(message).ok()?;
+    if text.ends_with('\n') {
+        text.pop();
+    }
+    Some((address, text.into()))
 }

@@ -37,6 +37,10 @@ impl Forwarder {
     }
 }
 
+fn record(address: impl ToString, message: &str) -> String {
+    serde_json::json!({"address": address.to_string(), "message": message}).to_string()
+}
+
 fn lost(losses: &Losses, loss: Loss) -> u64 {
     losses.lines.get_or_create(&loss.label()).get()
 }
@@ -66,22 +70,24 @@ impl Connection {
 }
 
 #[test]
-fn parses_plain_and_json_records() {
-    let long = format!("{}:80 a", "x".repeat(MAX_ADDRESS_BYTES));
+fn parses_plain_and_json_messages() {
+    let long = record(format!("{}:80", "x".repeat(MAX_ADDRESS_BYTES)), "a");
     for (line, expected) in [
-        ("logs.example:5000 GET / 200", Some(("logs.example:5000", "GET / 200"))),
-        ("[::1]:5000 {a}", Some(("[::1]:5000", "{a}"))),
-        ("a:1 ", Some(("a:1", ""))),
+        (
+            r#"{"address":"a.example:1","message":"\"GET\" 200\n"}"#,
+            Some(("a.example:1", "\"GET\" 200")),
+        ),
+        (r#"{"address":"[::1]:1","message":"a\nb:2 c\n"}"#, Some(("[::1]:1", "a\nb:2 c"))),
         (r#"{"address":"a:1","message":{"b":"\n"}}"#, Some(("a:1", r#"{"b":"\n"}"#))),
         (r#"{"message":{"b":1.50},"address":"a:1"}"#, Some(("a:1", r#"{"b":1.50}"#))),
-        (r#"{"address":"a:1"}"#, None),
+        (r#"{"address":"a:1"}"#, Some(("a:1", "{}"))),
         (r#"{"address":"a","message":{}}"#, None),
-        ("GET / 200", None),
-        (":80 a", None),
-        ("a:65536 b", None),
+        (r#"{"address":":80","message":{}}"#, None),
+        (r#"{"address":"a:65536","message":{}}"#, None),
+        ("a:1 unescaped", None),
         (&long, None),
     ] {
-        let expected = expected.map(|(address, message)| (address, message.as_bytes()));
+        let expected = expected.map(|(address, message)| (address, message.into()));
         assert_eq!(parse(line.as_bytes()), expected, "{line}");
     }
 }
@@ -92,10 +98,10 @@ async fn skips_invalid_lines_and_flushes_on_exit() {
     let name = format!("localhost:{}", address.port());
     // The excess of a long line must not be parsed as a record.
     let padding = "x".repeat(usize::try_from(MAX_LINE_BYTES).unwrap());
-    for line in [format!("{padding}{name} long"), "nonsense".into(), format!("{name} valid")] {
+    for line in [padding + &record(&name, "long"), "nonsense".into(), record(&name, "valid")] {
         forwarder.write(&line).await;
     }
-    forwarder.pipe.write_all(format!("{name} unterminated").as_bytes()).await.unwrap();
+    forwarder.pipe.write_all(record(&name, "unterminated").as_bytes()).await.unwrap();
     let losses = forwarder.stop().await;
     let mut connection = Connection::accept(&listener).await;
     assert_eq!(
@@ -111,7 +117,7 @@ async fn queues_lines_until_collector_returns() {
     // Each line takes 1 KiB with its line break.
     let (message, capacity) = (|number| format!("{number:01023}"), MAX_QUEUE_BYTES >> 10);
     for number in 0..capacity + 7 {
-        forwarder.write(&format!("{address} {}", message(number))).await;
+        forwarder.write(&record(address, &message(number))).await;
     }
     wait_for_loss(&forwarder.losses, Loss::QueueFull, 7).await;
     let listener = TcpListener::bind(address).await.unwrap();
@@ -123,7 +129,7 @@ async fn queues_lines_until_collector_returns() {
     // The agent notices that the collector has closed, so it loses no line to that connection.
     connection.0.get_mut().shutdown().await.unwrap();
     assert_eq!(connection.line().await, None);
-    forwarder.write(&format!("{address} next")).await;
+    forwarder.write(&record(address, "next")).await;
     assert_eq!(Connection::accept(&listener).await.line().await.as_deref(), Some("next"));
 }
 
@@ -134,15 +140,15 @@ async fn reconnects_to_hung_collector_without_delaying_others() {
     // An odd length, so that the socket's buffer ends within a line.
     let message = |number: usize| format!("{number:09973}");
     for number in 0..1_000 {
-        forwarder.write(&format!("{hung_address} {}", message(number))).await;
+        forwarder.write(&record(hung_address, &message(number))).await;
     }
     let _never_read = Connection::accept(&hung).await;
-    forwarder.write(&format!("{address} unaffected")).await;
+    forwarder.write(&record(address, "unaffected")).await;
     assert_eq!(Connection::accept(&healthy).await.line().await.as_deref(), Some("unaffected"));
     assert!(lost(&forwarder.losses, Loss::QueueFull) > 0);
 
     let mut connection = Connection::accept(&hung).await;
-    forwarder.write(&format!("{hung_address} resumed")).await;
+    forwarder.write(&record(hung_address, "resumed")).await;
     let mut lines = 0;
     while let Some(line) = connection.line().await.filter(|line| line != "resumed") {
         assert_eq!(line.len(), message(0).len(), "a torn line");
@@ -155,23 +161,23 @@ async fn reconnects_to_hung_collector_without_delaying_others() {
 async fn limits_collectors_and_releases_idle_ones() {
     let ((listener, address), mut forwarder) = (listen().await, Forwarder::start());
     for _ in 0..MAX_COLLECTORS {
-        forwarder.write(&format!("{} unreachable", free_addr())).await;
+        forwarder.write(&record(free_addr(), "unreachable")).await;
     }
-    forwarder.write(&format!("{address} dropped")).await;
+    forwarder.write(&record(address, "dropped")).await;
     wait_for_loss(&forwarder.losses, Loss::TooManyCollectors, 1).await;
 
     tokio::time::pause();
     tokio::time::advance(IDLE_TIMEOUT * 2).await;
     tokio::time::resume();
     wait_for_loss(&forwarder.losses, Loss::Undelivered, MAX_COLLECTORS as u64).await;
-    forwarder.write(&format!("{address} sent")).await;
+    forwarder.write(&record(address, "sent")).await;
     assert_eq!(Connection::accept(&listener).await.line().await.as_deref(), Some("sent"));
 }
 
 #[tokio::test]
 async fn stops_although_collector_is_unreachable() {
     let mut forwarder = Forwarder::start();
-    forwarder.write(&format!("{} unreachable", free_addr())).await;
+    forwarder.write(&record(free_addr(), "unreachable")).await;
     let losses = timeout(TIMEOUT, forwarder.stop()).await.expect("flushing is bounded");
     wait_for_loss(&losses, Loss::Undelivered, 1).await;
 }

@@ -266,12 +266,12 @@ async fn forwards_access_logs_until_exit() {
         }})
     };
     let text = |format: &str| json!({"text_format_source": {"inline_string": format}});
-    let record = json!({"address": address, "message": {"path": "%REQ(:PATH)%"}});
+    let record = |message| json!({"json_format": {"address": address, "message": message}});
     let mut config = static_bootstrap(run.admin, run.listener);
     let filter = &mut config["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0];
     filter["typed_config"]["access_log"] = json!([
-        logger(PIPE, text(&format!("{address} plain %REQ(:PATH)%\n"))),
-        logger(PIPE, json!({"json_format": record})),
+        logger(PIPE, record(json!("plain %REQ(:PATH)%\n"))),
+        logger(PIPE, record(json!({"path": "%REQ(:PATH)%"}))),
         logger(PIPE, text("no collector\n")),
         logger("/dev/stdout", text("output %REQ(:PATH)%\n")),
     ]);
