@@ -69,7 +69,8 @@ fn responses(
     let opening =
         stream::once(Box::pin(async move { ProxyStream::open(zone, inbound?, auth).await }));
     let responses = opening.flat_map(move |opened| match opened {
-        Ok(proxy) => stream::unfold(proxy, |mut proxy| async move {
+        // Boxed, because the future would otherwise hold two copies.
+        Ok(proxy) => stream::unfold(Box::new(proxy), |mut proxy| async move {
             let response = proxy.next().await?;
             Some((response, proxy))
         })

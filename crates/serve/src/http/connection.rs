@@ -56,8 +56,11 @@ impl Connection {
                 self.http(stream, peer).await
             }
             Some(tls) => {
-                let accepted = timeout(self.limits.first_bytes, tls.acceptor.accept(stream));
-                let stream = accepted.await.context("TLS handshake")?.context("TLS handshake")?;
+                // Boxed, so that the TLS state takes no second place in this long-lived future.
+                let accept = Box::pin(tls.acceptor.accept(stream));
+                let accepted = timeout(self.limits.first_bytes, accept);
+                let stream =
+                    Box::new(accepted.await.context("TLS handshake")?.context("TLS handshake")?);
                 let presented = stream.get_ref().1.peer_certificates();
                 let certificate =
                     presented.and_then(|chain| chain.first()).map(|c| c.clone().into_owned());
@@ -66,7 +69,7 @@ impl Connection {
                 tokio::select! {
                     biased;
                     () = revoked => bail!("the client certificate is revoked"),
-                    result = self.http(Box::new(stream), peer) => result,
+                    result = self.http(stream, peer) => result,
                 }
             }
         }
