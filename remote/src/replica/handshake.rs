@@ -19,6 +19,8 @@ pub(crate) const BIND_OUTBOUNDS_KEY: &str = "higuma.bind-outbounds";
 
 /// Node metadata key for the agent's local metrics address.
 pub(crate) const METRICS_KEY: &str = "higuma.metrics";
+/// Node metadata key, set to `true` by an agent that forwards access logs to TCP collectors.
+pub(crate) const ACCESS_LOGS_KEY: &str = "higuma.access-logs";
 
 /// Extracts the document and the instance ID from a node's metadata.
 pub(crate) fn parse_node(node: &Node) -> Result<(Document, String), Status> {

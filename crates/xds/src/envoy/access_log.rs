@@ -19,9 +19,10 @@ use super::failures::{any_of, cel, filter};
 use super::message::{header_matcher, pack, text_format, text_value};
 use crate::names;
 
-/// The pipe from which the agent (`dp`) forwards lines to TCP collectors. A line is `ADDRESS TEXT`,
-/// or a JSON object with `address` and `message`.
-const ACCESS_LOG_PIPE: &str = "/dev/fd/3";
+/// The pipe from which the agent (`dp`) forwards lines to TCP collectors. Each line is a JSON object
+/// with `address` and `message`. Text is also sent as JSON, because a line break in a request could
+/// otherwise start a line with another address.
+const ACCESS_LOG_PIPE: &str = "/proc/self/fd/0";
 
 /// Builds the log of an HTTP connection manager.
 pub(super) fn http(plan: &AccessLog) -> pb::AccessLog {
@@ -69,16 +70,13 @@ fn log(plan: &AccessLog, by_client: impl Fn(&Client) -> pb::AccessLogFilter) -> 
     let (name, config) = match &plan.sink {
         LogSink::File(path, format) => ("file", file(path, format)),
         LogSink::Tcp(address, format) => {
-            let value = match &format.value {
-                LogValue::Text(text) => LogValue::Text(format!(
-                    "{address} {}",
-                    text.replace('\n', &format!("\n{address} "))
-                )),
-                message => LogValue::Map(vec![
-                    ("address".to_owned(), LogValue::Text(address.clone())),
-                    ("message".to_owned(), message.clone()),
-                ]),
+            let message = match &format.value {
+                // With the line break, even a lone operator yields a string.
+                LogValue::Text(text) => LogValue::Text(format!("{text}\n")),
+                message => message.clone(),
             };
+            let address = ("address".to_owned(), LogValue::Text(address.clone()));
+            let value = LogValue::Map(vec![address, ("message".to_owned(), message)]);
             ("file", file(ACCESS_LOG_PIPE, &LogFormat { value, ..*format }))
         }
         LogSink::OpenTelemetry { host, port, body, attributes } => {
