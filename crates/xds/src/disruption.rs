@@ -84,15 +84,13 @@ pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
 }
 
 /// Returns what policies can select a proxy by, besides its name, if it declares no outbounds.
-fn by_name<'a>(
-    world: &World,
-    proxy: &'a Resource,
-) -> Option<(Vec<(&'a String, &'a String)>, Vec<Tags>)> {
-    let networking = &world.mesh(proxy.key.mesh())?.dataplanes.get(&proxy.key)?.networking;
+fn by_name<'a>(world: &World, proxy: &'a Resource) -> Option<(Vec<(&'a String, &'a String)>, Vec<Tags>)> {
+    let mesh = world.mesh(proxy.key.mesh())?;
+    let networking = &mesh.dataplanes.get(&proxy.key)?.networking;
     let labels = proxy.labels.iter().filter(|(key, _)| *key != labels::DISPLAY_NAME);
     let tags = networking.inbound.iter().map(|inbound| inbound.tags.clone());
     let tags = tags.chain(networking.gateway.iter().map(|gateway| gateway.tags.clone()));
-    networking.outbound.is_empty().then(|| (labels.collect(), tags.collect()))
+    mesh.outbounds(&proxy.key).is_empty().then(|| (labels.collect(), tags.collect()))
 }
 
 /// Returns the resources visible to a zone, with all mTLS transitions completed.

@@ -78,7 +78,7 @@ impl World {
                 InboundInspection { port, name, service, tags, protocol, accepts_mtls, report }
             });
 
-        let declared = dataplane.networking.outbound.iter();
+        let declared = mesh.outbounds(key).into_iter();
         let declared = declared.map(|outbound| (Destination::from_tags(&outbound.tags), true));
         let others = mesh.services().map(|service| service.name.clone());
         let others = others.map(|service| (Destination { service, tags: Tags::new() }, false));

@@ -92,7 +92,7 @@ impl Services for Recorder<'_> {
 
 impl Sidecar<'_> {
     pub(super) fn add_declared_outbounds(&mut self) {
-        for outbound in &self.dataplane.networking.outbound {
+        for outbound in self.mesh.outbounds(&self.proxy.key) {
             let text = outbound.bind_address();
             let address = match text.parse::<IpAddr>() {
                 Err(_) => Err(SkipReason::InvalidBindAddress(text.to_owned())),

@@ -78,8 +78,8 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
         Kind::Dataplane => {
             let lookup = |mesh: Option<&MeshWorld>| {
                 let mesh = mesh?;
-                let labels = mesh.labels.get(key).map(|resource| resource.labels.clone());
-                Some((mesh.dataplanes.get(key)?.clone(), labels))
+                let stored = mesh.labels.get(key)?;
+                Some((mesh.dataplanes.get(key)?.clone(), stored.labels.clone(), stored.spec.clone()))
             };
             if lookup(meshes.0) != lookup(meshes.1)
                 || before.problems_for(key) != after.problems_for(key)

@@ -24,7 +24,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use higuma_model::spec::Vip;
-use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Prometheus, Tags};
+use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Outbound, Prometheus, Tags};
 use higuma_model::spec::{ZoneIngress, ZoneStatus};
 use higuma_model::{ClusterVersion, Delta, Key, Kind, Loopback, Resource, Snapshot, vip};
 use higuma_policy::{Labels, MeshContext, Policies, Protocol, Proxy, Services};
@@ -103,8 +103,9 @@ pub(crate) struct MeshWorld {
     pub(crate) mtls: Arc<MtlsProgress>,
     /// Tags by which permissions select the metrics endpoint, or `None` if metrics are disabled.
     metrics_tags: Option<Arc<Tags>>,
+    /// The Dataplanes without their outbounds. See [`Self::outbounds`].
     pub(crate) dataplanes: OrdMap<Key, Arc<Dataplane>>,
-    /// The Dataplane resources, kept for their labels.
+    /// The Dataplane resources, kept for their labels and outbounds.
     labels: OrdMap<Key, Arc<Resource>>,
     /// Index of Dataplanes by service.
     by_service: OrdSet<(Arc<str>, Key)>,
@@ -324,6 +325,13 @@ impl MeshWorld {
         let name = resource.map_or_else(|| key.name(), |resource| resource.name_at_owner());
         let labels = resource.map_or(&NO_LABELS, |resource| &resource.labels);
         dataplane.to_proxy(name, zone, labels, self.metrics_tags.as_deref())
+    }
+
+    /// Decodes a Dataplane's outbounds. Decoded, they take four times the memory of the stored JSON,
+    /// and only that proxy's plan needs them.
+    pub(crate) fn outbounds(&self, key: &Key) -> Vec<Outbound> {
+        let dataplane = self.labels.get(key).and_then(|stored| stored.decode::<Dataplane>().ok());
+        dataplane.map(|dataplane| dataplane.networking.outbound).unwrap_or_default()
     }
 
     /// Returns the Dataplanes of a service.

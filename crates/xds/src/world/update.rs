@@ -119,6 +119,7 @@ impl World {
         if let Ok(resolved) = self.resolve_address(address) {
             *address = resolved[0].to_string();
         }
+        dataplane.networking.outbound = Vec::new();
         let dataplane = Arc::new(dataplane);
         self.add_instances(resource, &dataplane, stale);
         let world = self.meshes.entry(mesh).or_default();
