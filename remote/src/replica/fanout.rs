@@ -1,7 +1,9 @@
 //! Change fan-out. Each stream has a mailbox, and a change wakes only the proxies that it may
 //! affect.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use higuma_model::{Key, Kind};
@@ -100,7 +102,8 @@ impl Mailbox {
 /// The services that a proxy's configuration depends on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Interest {
-    Services(BTreeSet<ServiceKey>),
+    /// Sorted. A list takes half the memory of a set.
+    Services(Box<[ServiceKey]>),
     /// All services of its mesh, by their host names.
     Names,
     /// All services of the zone.
@@ -115,7 +118,8 @@ pub(crate) struct Fanout(Arc<Mutex<Subscribers>>);
 struct Subscribers {
     by_key: HashMap<Key, Subscriber>,
     by_mesh: HashMap<Arc<str>, HashSet<Key>>,
-    clients: HashMap<ServiceKey, HashSet<Key>>,
+    /// A proxy is in one set per service, so the sets share its key.
+    clients: HashMap<ServiceKey, HashSet<Arc<Key>>>,
     /// Proxies that depend on all services of a mesh, by mesh.
     names: HashMap<Arc<str>, HashSet<Key>>,
     ingresses: HashSet<Key>,
@@ -132,7 +136,7 @@ impl Fanout {
     pub(crate) fn join(&self, key: &Key, stream: u64) -> Arc<Mailbox> {
         let mailbox = Arc::<Mailbox>::default();
         mailbox.plan();
-        let interest = Interest::Services(BTreeSet::new());
+        let interest = Interest::Services(Box::default());
         let mut subscribers = self.subscribers();
         subscribers.remove(key);
         subscribers.by_mesh.entry(key.mesh().into()).or_default().insert(key.clone());
@@ -161,7 +165,7 @@ impl Fanout {
         subscribers.add_interest(key, &interest);
         match (previous, interest) {
             (Interest::Services(previous), Interest::Services(current)) => {
-                !current.is_subset(&previous)
+                current.iter().any(|service| previous.binary_search(service).is_err())
             }
             _ => true,
         }
@@ -181,7 +185,7 @@ impl Fanout {
         for (index, services) in [&affected.endpoints, &affected.outbounds].into_iter().enumerate()
         {
             for service in services {
-                let clients = subscribers.clients.get(service).into_iter().flatten();
+                let clients = subscribers.clients(service);
                 let names = subscribers.names.get(&service.0).into_iter().flatten();
                 let ingresses = subscribers.ingresses.iter().filter(|_| index == 0);
                 for key in clients.chain(names).chain(ingresses).filter(|key| !plan.contains(key)) {
@@ -205,13 +209,17 @@ impl Fanout {
 }
 
 impl Subscribers {
+    fn clients(&self, service: &ServiceKey) -> impl Iterator<Item = &Key> {
+        self.clients.get(service).into_iter().flatten().map(Arc::as_ref)
+    }
+
     fn to_plan<'a>(&'a self, affected: &'a Affected) -> HashSet<&'a Key> {
         let mut plan = HashSet::new();
         plan.extend(affected.proxies.iter().filter(|key| self.by_key.contains_key(*key)));
         plan.extend(affected.meshes.iter().filter_map(|mesh| self.by_mesh.get(mesh)).flatten());
         plan.extend(affected.vip_meshes.iter().filter_map(|mesh| self.names.get(mesh)).flatten());
         for service in &affected.services {
-            plan.extend(self.clients.get(service).into_iter().flatten());
+            plan.extend(self.clients(service));
             plan.extend(self.names.get(&service.0).into_iter().flatten());
         }
         if affected.ingresses || !affected.services.is_empty() || !affected.meshes.is_empty() {
@@ -230,6 +238,7 @@ impl Subscribers {
     fn add_interest(&mut self, key: &Key, interest: &Interest) {
         match interest {
             Interest::Services(services) => {
+                let key = Arc::new(key.clone());
                 for service in services {
                     self.clients.entry(service.clone()).or_default().insert(key.clone());
                 }
@@ -253,7 +262,7 @@ impl Subscribers {
 }
 
 /// Removes a key from a set, and the set from the map if it is empty.
-fn take<K: std::hash::Hash + Eq>(sets: &mut HashMap<K, HashSet<Key>>, index: &K, key: &Key) {
+fn take<K: Hash + Eq, T: Borrow<Key> + Hash + Eq>(sets: &mut HashMap<K, HashSet<T>>, index: &K, key: &Key) {
     if let Some(set) = sets.get_mut(index) {
         set.remove(key);
         if set.is_empty() {
@@ -267,7 +276,7 @@ pub(crate) fn interest(key: &Key, names: bool, services: BTreeSet<ServiceKey>) -
     match key.kind() {
         Kind::ZoneIngress => Interest::Zone,
         _ if names => Interest::Names,
-        _ => Interest::Services(services),
+        _ => Interest::Services(services.into_iter().collect()),
     }
 }
 

@@ -51,7 +51,7 @@ async fn change_wakes_only_affected_proxies() {
     assert_eq!(woken(&Affected { ingresses: true, ..affected() }), "---p");
 
     assert!(
-        !fanout.set_interest(&caller, 1, Interest::Services(BTreeSet::new())),
+        !fanout.set_interest(&caller, 1, Interest::Services(Box::default())),
         "interest shrank"
     );
     assert_eq!(woken(&Affected { endpoints: api(), ..affected() }), "--ee");
