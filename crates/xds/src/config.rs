@@ -11,9 +11,11 @@ use envoy_types::pb::envoy::config::listener::v3::Listener;
 use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::Secret;
 use envoy_types::pb::google::protobuf::Any;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 use prost::{Message, Name};
 use sha2::{Digest, Sha256};
 
+use crate::cache::WeakSet;
 use crate::envoy::chains::Variants;
 use crate::envoy::pack;
 use crate::names;
@@ -61,7 +63,10 @@ impl ResourceType {
 /// Encoding is deterministic: protobuf maps are unordered, so generators put at most one entry in
 /// each. A test checks this for all golden files.
 pub struct Encoded {
-    any: Any,
+    /// The encoding, except for `shared`.
+    head: Any,
+    /// The end of a listener's encoding. See [`split_listener`].
+    shared: Option<Arc<Vec<u8>>>,
     version: String,
     refs: References,
     variants: Variants,
@@ -106,16 +111,31 @@ impl Encoded {
         Self::with_version(any, version, refs)
     }
 
-    pub(crate) fn with_version(any: Any, version: String, refs: References) -> Arc<Self> {
-        Arc::new(Self { any, version, refs, variants: Variants::default() })
+    pub(crate) fn with_version(
+        mut any: Any,
+        version: String,
+        refs: References,
+    ) -> Arc<Self> {
+        let shared = split_listener(&mut any);
+        Arc::new(Self { head: any, shared, version, refs, variants: Variants::default() })
     }
 
     pub(crate) fn variants(&self) -> &Variants {
         &self.variants
     }
 
-    pub fn any(&self) -> &Any {
-        &self.any
+    /// Returns a copy of the encoded resource.
+    pub fn any(&self) -> Any {
+        Any { type_url: self.head.type_url.clone(), value: self.parts().concat() }
+    }
+
+    /// Returns the size of the encoded resource in bytes.
+    pub(crate) fn size(&self) -> usize {
+        self.parts().iter().map(|part| part.len()).sum()
+    }
+
+    fn parts(&self) -> [&[u8]; 2] {
+        [&self.head.value, self.shared.as_deref().map_or(&[], Vec::as_slice)]
     }
 
     /// Returns the content hash, which is the same on every replica. For a sidecar listener, it is
@@ -129,9 +149,27 @@ impl Encoded {
     }
 }
 
+/// Removes and returns what follows a listener's name and address. Proxies call one service on many
+/// different ports, and these listeners differ in nothing else, so the rest is stored once.
+fn split_listener(any: &mut Any) -> Option<Arc<Vec<u8>>> {
+    const ADDRESS_FIELD: u32 = 2;
+    static SHARED: LazyLock<WeakSet<Vec<u8>>> = LazyLock::new(WeakSet::default);
+    if ResourceType::from_url(&any.type_url) != Some(ResourceType::Listener) {
+        return None;
+    }
+    let (mut rest, mut next) = (&*any.value, &*any.value);
+    while let Ok((number @ ..=ADDRESS_FIELD, wire_type)) = decode_key(&mut next) {
+        skip_field(wire_type, number, &mut next, DecodeContext::default()).ok()?;
+        rest = next;
+    }
+    let shared = SHARED.get_or_insert_with(rest, |known| known == rest, || rest.to_vec());
+    any.value = any.value[..any.value.len() - shared.len()].to_vec();
+    Some(shared)
+}
+
 impl PartialEq for Encoded {
     fn eq(&self, other: &Self) -> bool {
-        self.version == other.version && self.any.type_url == other.any.type_url
+        self.version == other.version && self.head.type_url == other.head.type_url
     }
 }
 
@@ -140,7 +178,7 @@ impl Eq for Encoded {}
 /// Omits the content, which may be a private key.
 impl fmt::Debug for Encoded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Encoded({}, {} bytes)", self.version, self.any.value.len())
+        write!(f, "Encoded({}, {} bytes)", self.version, self.size())
     }
 }
 
@@ -183,5 +221,23 @@ impl Config {
 
     pub fn is_empty(&self) -> bool {
         ResourceType::ALL.into_iter().all(|kind| self.resources(kind).is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listeners_share_all_but_name_and_address() {
+        let [a, b] = ["a", "b"].map(|name| {
+            let (name, stat_prefix) = (name.to_owned(), "shared".to_owned());
+            let address = Some(Default::default());
+            let listener = Listener { name, address, stat_prefix, ..Listener::default() };
+            let encoded = Encoded::new(listener.clone(), References::default());
+            assert_eq!(encoded.any(), pack(listener));
+            encoded.shared.clone().unwrap()
+        });
+        assert!(Arc::ptr_eq(&a, &b) && !a.is_empty());
     }
 }

@@ -57,6 +57,6 @@ impl Session {
 
 /// Stands in for a listener from an earlier stream. It has the client's version, so it is not sent.
 fn relabeled(listener: &Encoded, version: &str) -> Arc<Encoded> {
-    let (any, uses) = (listener.any().clone(), listener.refs().clone());
+    let (any, uses) = (listener.any(), listener.refs().clone());
     Encoded::with_version(any, version.to_owned(), uses)
 }

@@ -251,7 +251,7 @@ fn resource(name: &str, encoded: &Encoded) -> Resource {
     Resource {
         name: name.to_owned(),
         version: encoded.version().to_owned(),
-        resource: Some(encoded.any().clone()),
+        resource: Some(encoded.any()),
         ..Default::default()
     }
 }

@@ -169,8 +169,8 @@ fn used_clusters(session: &Session) -> Option<BTreeSet<Arc<str>>> {
 fn take_batch(resources: impl Iterator<Item = NamedResource>) -> Vec<NamedResource> {
     let mut bytes = 0;
     let fits = |(_, encoded): &NamedResource| {
-        let fits = bytes == 0 || bytes + encoded.any().value.len() <= MAX_RESPONSE_BYTES;
-        bytes += encoded.any().value.len();
+        let fits = bytes == 0 || bytes + encoded.size() <= MAX_RESPONSE_BYTES;
+        bytes += encoded.size();
         fits
     };
     resources.take_while(fits).collect()

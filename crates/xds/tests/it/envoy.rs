@@ -91,7 +91,7 @@ fn envoy_accepts_golden_files() {
                 json.as_object_mut().unwrap().shift_remove("@type");
                 json
             };
-            let secrets = config.secrets.values().map(|encoded| secret(encoded.any())).collect();
+            let secrets = config.secrets.values().map(|encoded| secret(&encoded.any())).collect();
             let name = proxy.key.name();
             let bootstrap = bootstrap(&golden(&case, name), secrets);
             validate(&format!("{}/{name}", case.name()), &bootstrap);

@@ -19,7 +19,7 @@ fn config_is_deterministic() {
                     config
                         .resources(kind)
                         .values()
-                        .map(|encoded| encoded.any().value.clone())
+                        .map(|encoded| encoded.any().value)
                         .collect()
                 };
                 assert_eq!(bytes(&first), bytes(&second), "{} {kind:?}", case.name());

@@ -77,7 +77,7 @@ fn endpoints_and_problems(view: &View, service: &str) -> (Vec<u8>, String) {
     let zone = "east".into();
     let proxy = Proxy::new(key, zone);
     let configured = configure(&view.world, &proxy, &Identity::default());
-    let endpoints = configured.config.endpoints.get(service).map(|found| found.any().value.clone());
+    let endpoints = configured.config.endpoints.get(service).map(|found| found.any().value);
     (endpoints.unwrap_or_default(), configured.problems.iter().map(ToString::to_string).collect())
 }
 
