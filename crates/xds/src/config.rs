@@ -111,11 +111,7 @@ impl Encoded {
         Self::with_version(any, version, refs)
     }
 
-    pub(crate) fn with_version(
-        mut any: Any,
-        version: String,
-        refs: References,
-    ) -> Arc<Self> {
+    pub(crate) fn with_version(mut any: Any, version: String, refs: References) -> Arc<Self> {
         let shared = split_listener(&mut any);
         Arc::new(Self { head: any, shared, version, refs, variants: Variants::default() })
     }

@@ -84,7 +84,10 @@ pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
 }
 
 /// Returns what policies can select a proxy by, besides its name, if it declares no outbounds.
-fn by_name<'a>(world: &World, proxy: &'a Resource) -> Option<(Vec<(&'a String, &'a String)>, Vec<Tags>)> {
+fn by_name<'a>(
+    world: &World,
+    proxy: &'a Resource,
+) -> Option<(Vec<(&'a String, &'a String)>, Vec<Tags>)> {
     let mesh = world.mesh(proxy.key.mesh())?;
     let networking = &mesh.dataplanes.get(&proxy.key)?.networking;
     let labels = proxy.labels.iter().filter(|(key, _)| *key != labels::DISPLAY_NAME);

@@ -262,7 +262,11 @@ impl Subscribers {
 }
 
 /// Removes a key from a set, and the set from the map if it is empty.
-fn take<K: Hash + Eq, T: Borrow<Key> + Hash + Eq>(sets: &mut HashMap<K, HashSet<T>>, index: &K, key: &Key) {
+fn take<K: Hash + Eq, T: Borrow<Key> + Hash + Eq>(
+    sets: &mut HashMap<K, HashSet<T>>,
+    index: &K,
+    key: &Key,
+) {
     if let Some(set) = sets.get_mut(index) {
         set.remove(key);
         if set.is_empty() {

@@ -22,7 +22,9 @@ use crate::replica::authn::{AuthnError, DataplaneAuth, RequestAuth};
 use crate::replica::connected::{ConnectedProxy, ConnectionGuard, RegisterError};
 use crate::replica::credential::Credential;
 use crate::replica::fanout::{Interest, Mailbox, Work, interest};
-use crate::replica::handshake::{ACCESS_LOGS_KEY, BIND_OUTBOUNDS_KEY, METRICS_KEY, admit, metadata_str, parse_node};
+use crate::replica::handshake::{
+    ACCESS_LOGS_KEY, BIND_OUTBOUNDS_KEY, METRICS_KEY, admit, metadata_str, parse_node,
+};
 use crate::replica::limits::Requests;
 use crate::replica::verified::{VerifiedProxy, VerifyError};
 use crate::view::View;
@@ -101,8 +103,8 @@ impl ProxyStream {
         let node = node.ok_or_else(|| Status::invalid_argument("the first request has no node"))?;
         let (document, instance) = parse_node(node)?;
         inbound.caller().record_rejection(&zone, &document);
-        let [bind_outbounds, forwards_logs] =
-            [BIND_OUTBOUNDS_KEY, ACCESS_LOGS_KEY].map(|key| metadata_str(node, key) == Some("true"));
+        let [bind_outbounds, forwards_logs] = [BIND_OUTBOUNDS_KEY, ACCESS_LOGS_KEY]
+            .map(|key| metadata_str(node, key) == Some("true"));
         // Envoy connects to this address, so it must be on the proxy's own host.
         let metrics =
             metadata_str(node, METRICS_KEY).and_then(|address| address.parse::<SocketAddr>().ok());
@@ -126,7 +128,12 @@ impl ProxyStream {
         inbound.connected(&key);
         let mut stream = Self {
             mailbox: zone.fanout.join(&key, connection.stream()),
-            proxy: Proxy { bind_outbounds, metrics, forwards_logs, ..Proxy::new(key, zone.name.clone()) },
+            proxy: Proxy {
+                bind_outbounds,
+                metrics,
+                forwards_logs,
+                ..Proxy::new(key, zone.name.clone())
+            },
             zone,
             connection,
             inbound,

@@ -79,7 +79,11 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
             let lookup = |mesh: Option<&MeshWorld>| {
                 let mesh = mesh?;
                 let stored = mesh.labels.get(key)?;
-                Some((mesh.dataplanes.get(key)?.clone(), stored.labels.clone(), stored.spec.clone()))
+                Some((
+                    mesh.dataplanes.get(key)?.clone(),
+                    stored.labels.clone(),
+                    stored.spec.clone(),
+                ))
             };
             if lookup(meshes.0) != lookup(meshes.1)
                 || before.problems_for(key) != after.problems_for(key)

@@ -18,7 +18,10 @@ pub(crate) fn document(config: &Config, problems: &[Problem]) -> Json {
             json.as_object_mut().unwrap().shift_remove("@type");
             json
         };
-        resources.iter().map(|(name, encoded)| (name.to_string(), to_json(&encoded.any()))).collect()
+        resources
+            .iter()
+            .map(|(name, encoded)| (name.to_string(), to_json(&encoded.any())))
+            .collect()
     };
     let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
     let secrets: Vec<&str> = config.secrets.keys().map(|name| &**name).collect();

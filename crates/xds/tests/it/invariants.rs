@@ -16,11 +16,7 @@ fn config_is_deterministic() {
             let (second, problems): (_, Vec<Problem>) = case.config(&proxy);
             for kind in ResourceType::ALL {
                 let bytes = |config: &Config| -> Vec<Vec<u8>> {
-                    config
-                        .resources(kind)
-                        .values()
-                        .map(|encoded| encoded.any().value)
-                        .collect()
+                    config.resources(kind).values().map(|encoded| encoded.any().value).collect()
                 };
                 assert_eq!(bytes(&first), bytes(&second), "{} {kind:?}", case.name());
             }
