@@ -117,6 +117,7 @@ impl Api {
         let path = match kind {
             "Mesh" => name.to_owned(),
             "TrafficPermission" => format!("{mesh}/traffic-permissions/{name}"),
+            "MeshRetry" => format!("{mesh}/meshretries/{name}"),
             _ => format!("{mesh}/{}s/{name}", kind.to_lowercase()),
         };
         self.client.request(method, format!("{}/meshes/{path}", self.base))
