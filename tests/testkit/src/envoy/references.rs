@@ -29,8 +29,9 @@ pub(super) fn references<'a>(
         Filter => visit(body, &[2], &mut |any| found.typed_config(any))?,
         Endpoints | Secret => {}
     }
-    // An ingress closes unmatched connections by sending them to a cluster that never exists.
-    found.0.retain(|reference| *reference != (Cluster, "unknown-sni"));
+    // Unmatched connections at an ingress, and traffic without a backend, are sent to clusters that
+    // never exist.
+    found.0.retain(|reference| !matches!(reference, (Cluster, "unknown-sni" | "no-backend|")));
     Ok(found.0)
 }
 
