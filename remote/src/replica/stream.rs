@@ -183,6 +183,10 @@ impl ProxyStream {
                         return Some(Err(status));
                     }
                     self.handle_work(&work);
+                    // Constant changes must not starve the connection, which runs in this task.
+                    if self.out.is_empty() {
+                        tokio::task::yield_now().await;
+                    }
                 }
                 _ = self.credential_timer.tick() => {
                     if let Err(status) = self.reauthenticate().and_then(|()| self.renew()) {
