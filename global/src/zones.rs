@@ -34,8 +34,9 @@ use higuma_kds::{Hello, StreamState};
 use higuma_model::spec::Zone;
 use higuma_model::{
     Admission, ApplyRejection, Check, ClusterId, DEFAULT_QUOTA_BYTES, Document, Key, Kind, Labels,
-    Loopback, Operation, Owner, Precondition, Rejection, RequestId, Resource, Role, Snapshot,
-    SyncBatch, Timestamp, Transaction, WriteOptions, ZoneRevocations, owned_by,
+    Loopback, MAX_ZONE_POLICY_BYTES, Operation, Owner, Precondition, Rejection, RequestId,
+    Resource, Role, Snapshot, SyncBatch, Timestamp, Transaction, WriteOptions, ZoneRevocations,
+    owned_by,
 };
 use higuma_store::{Consistency, Store, WriteError};
 use serde_json::{Map, Value};
@@ -87,7 +88,7 @@ impl ZoneRegistry {
         }
         Err(InboxError::Rejected(format!(
             "zone {zone} would store more than {share} bytes at the global, half of its \
-             --state-quota: remove proxies from the zone, or raise the quota"
+             --state-quota: remove proxies or policies from the zone, or raise the quota"
         )))
     }
 
@@ -154,6 +155,7 @@ impl Inbox for ZoneRegistry {
         let zone = batch.zone().clone();
         let (received, rejected) = batch.into_received();
         self.check_quota(&zone, &received)?;
+        check_policy_quota(&self.store.snapshot(), &zone, &received)?;
         for verdict in rejected.iter().take(MAX_VERDICTS) {
             let (kind, name, reason) = (&verdict.r#type, &verdict.name, &verdict.reason);
             tracing::warn!(%zone, kind, name, reason, "rejected resource from zone");
@@ -297,6 +299,23 @@ impl Zones for ZoneRegistry {
     fn report(&self, report: ZoneReport) {
         self.reports.record(report);
     }
+}
+
+/// Rejects a batch that takes a zone's policies beyond what its own admission allows. A copy is
+/// less than twice the size of the original.
+fn check_policy_quota(state: &Snapshot, zone: &str, batch: &SyncBatch) -> Result<(), InboxError> {
+    let added: usize =
+        batch.upserts.iter().filter(|r| r.is_zone_policy()).map(Resource::size).sum();
+    let keys = batch.upserts.iter().map(|resource| &resource.key).chain(&batch.removed);
+    let replaced = BTreeSet::from_iter(keys).into_iter().filter_map(|key| state.get(key));
+    let replaced = replaced.filter(|r| r.is_zone_policy()).map(|r| r.size());
+    let growth = added.saturating_sub(replaced.sum());
+    if growth == 0 || state.zone_policy_bytes(zone) + growth <= 2 * MAX_ZONE_POLICY_BYTES {
+        return Ok(());
+    }
+    Err(InboxError::Rejected(format!(
+        "the policies of zone {zone} exceed {MAX_ZONE_POLICY_BYTES} bytes: delete some in the zone"
+    )))
 }
 
 /// Returns an error message if `store` may not act as the store of `zone`.

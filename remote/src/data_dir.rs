@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use higuma_model::{Author, Key, Kind, Owner, Resource, Role, Snapshot};
+use higuma_model::{Author, Key, Kind, Owner, Resource, Role, Snapshot, unhashed_name};
 
 /// The data directory belongs to another zone or mode. It was not modified.
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +50,8 @@ pub(crate) fn check(role: &Role, snapshot: &Snapshot, dir: &Path) -> Result<(), 
         },
         Role::Zone(_) | Role::Global => {
             let is_local = |key: &Key, owner: &Owner| {
-                key.kind().info().author == Author::Operator && *owner != Owner::Global
+                let info = key.kind().info();
+                info.author == Author::Operator && !info.syncs_to_global && *owner != Owner::Global
             };
             let mut resources = snapshot.iter();
             match resources.find(|resource| is_local(&resource.key, &resource.owner)) {
@@ -61,15 +62,19 @@ pub(crate) fn check(role: &Role, snapshot: &Snapshot, dir: &Path) -> Result<(), 
     }
 }
 
-/// Finds a resource that was written locally under another zone name. Skips ingresses in a
-/// federated zone, which receives those of other zones from the global.
+/// Finds a resource that was written locally under another zone name. Skips the ingresses and
+/// policies that a federated zone receives from other zones.
 fn find_foreign_resource<'a>(
     role: &Role,
     snapshot: &'a Snapshot,
 ) -> Option<(&'a Resource, &'a str)> {
     let own_zone = role.zone()?;
     let has_upstream = snapshot.upstream().is_some();
-    let local = snapshot.iter().filter(|r| !has_upstream || r.key.kind() != Kind::ZoneIngress);
+    let is_copy = |resource: &Resource| {
+        resource.key.kind() == Kind::ZoneIngress
+            || resource.is_zone_policy() && unhashed_name(resource.key.name()).is_some()
+    };
+    let local = snapshot.iter().filter(|resource| !has_upstream || !is_copy(resource));
     local.into_iter().find_map(|resource| match &resource.owner {
         Owner::Zone(owner) if owner != own_zone => Some((&**resource, &**owner)),
         _ => None,
@@ -109,6 +114,23 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn accepts_own_policies_and_copies_from_other_zones() {
+        let policy = |key: Key, zone: &str, version| Resource {
+            key,
+            ..mesh("default").resource(Owner::zone(zone), version)
+        };
+        let key = Key::new(Kind::MeshTimeout, "default", "slow");
+        let copy = higuma_model::zone_copy_key(&key, "west");
+        let mut state = snapshot([policy(key, "east", 1), policy(copy, "west", 2)]);
+        state.set_upstream(Upstream { cluster: ClusterId(7), epoch: 1, version: 1 }, 3);
+        let check = |zone: &str| check(&Role::Zone(zone.into()), &state, Path::new("/data"));
+        assert!(check("east").is_ok());
+        assert!(
+            matches!(check("north"), Err(DataDirError::OtherZone { owner, .. }) if owner == "east")
+        );
     }
 
     #[test]

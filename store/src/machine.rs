@@ -252,7 +252,7 @@ fn delete_mesh(
     delete(next, version, writer, &Key::mesh_resource(mesh))
 }
 
-/// Applies a synced batch. A batch that does not advance the position is a replay and is ignored.
+/// Applies a synced batch. A batch behind the position is a replay and is ignored.
 fn receive(
     next: &mut Snapshot,
     version: u64,
@@ -272,7 +272,10 @@ fn receive(
             let (sender, bound) = (position.cluster, cursor.cluster);
             return Err(ApplyRejection::StoreMismatch { sender, bound });
         }
-        if position.version <= cursor.version {
+        // A zone backfills its policies, and sends the parts of a large version, without advancing.
+        let may_repeat =
+            received.zone.is_some() && next.cluster_version() >= ClusterVersion::ZONE_POLICIES;
+        if position.version < cursor.version || position.version == cursor.version && !may_repeat {
             return Ok(());
         }
     }

@@ -2,7 +2,7 @@
 //! command, resource or secret encoding gets a version here and is not proposed below it.
 
 use higuma_model::{
-    Audience, Check, ClusterVersion, Draft, Key, Operation, Resource, Snapshot, Transaction,
+    Audience, Check, ClusterVersion, Draft, Key, Operation, Resource, Snapshot, Transaction, labels,
 };
 
 /// The range of cluster versions that a binary supports.
@@ -81,8 +81,15 @@ pub enum UnsupportedVersion {
 /// Returns the cluster version that a transaction requires. Kinds already in `state` need no
 /// upgrade.
 pub(crate) fn required_version(transaction: &Transaction, state: &Snapshot) -> ClusterVersion {
+    // The policies of a global or a standalone zone have no zone label.
+    let is_zone_policy = |draft: &Draft| {
+        draft.key.kind().info().is_target_ref_policy() && draft.labels.contains_key(labels::ZONE)
+    };
     let for_operation = |operation: &Operation| match operation {
         Operation::Put(Draft { audience: Audience::Only(_), .. }) => ZONE_AUDIENCES,
+        Operation::Put(draft) if is_zone_policy(draft) => {
+            ClusterVersion::ZONE_POLICIES.max(required_for_key(&draft.key, state))
+        }
         Operation::Put(draft) => required_for_key(&draft.key, state),
         Operation::Delete(_) | Operation::DeleteMesh(_) => ClusterVersion::FIRST,
         Operation::DeleteZone(_) | Operation::ReplaceStore(_) => ZONE_OPERATIONS,
@@ -99,7 +106,10 @@ pub(crate) fn required_version(transaction: &Transaction, state: &Snapshot) -> C
 }
 
 fn required_for_all(resources: &[Resource], state: &Snapshot) -> ClusterVersion {
-    let required = resources.iter().map(|resource| required_for_key(&resource.key, state));
+    let required = resources.iter().map(|resource| match resource.is_zone_policy() {
+        true => ClusterVersion::ZONE_POLICIES.max(required_for_key(&resource.key, state)),
+        false => required_for_key(&resource.key, state),
+    });
     required.max().unwrap_or(ClusterVersion::FIRST)
 }
 
@@ -173,6 +183,16 @@ mod tests {
             status: None,
         }));
         assert_eq!(required_version(&put(Kind::GlobalSecret), &state), ClusterVersion::FIRST);
+    }
+
+    #[test]
+    fn zone_policy_requires_upgrade() {
+        let state = Snapshot::new(ClusterId(1));
+        let mut transaction = put(Kind::MeshTimeout);
+        assert_eq!(required_version(&transaction, &state), Kind::MeshTimeout.info().since);
+        let Operation::Put(draft) = &mut transaction.operations[1] else { panic!() };
+        draft.labels.insert(labels::ZONE.to_owned(), "east".to_owned());
+        assert_eq!(required_version(&transaction, &state), ClusterVersion::ZONE_POLICIES);
     }
 
     #[test]

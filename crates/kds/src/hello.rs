@@ -17,6 +17,8 @@ pub const CERTIFICATE: &str = "higuma-certificate";
 const FEATURES: &str = "features";
 /// Feature flag: the zone signs with zone CAs when it has them.
 const ZONE_CAS: &str = "higuma-zone-cas";
+/// Feature flag: the zone limits the policies of other zones to their scope.
+const ZONE_POLICIES: &str = "higuma-zone-policies";
 const COMMIT: &str = "higuma-commit";
 const RESUME: &str = "higuma-resume";
 /// The zone's revoked certificates: `BEFORE,SERIAL,SERIAL,...`.
@@ -44,6 +46,8 @@ pub struct Hello {
     pub version: String,
     /// Whether the zone can use zone CAs instead of the mesh CA keys.
     pub supports_zone_cas: bool,
+    /// Whether the zone may be sent the policies of other zones.
+    pub supports_zone_policies: bool,
     /// The client certificate, if TLS required one.
     pub certificate: Option<Certificate>,
 }
@@ -112,10 +116,16 @@ impl Hello {
         let kinds = |list: &str| list.split(',').filter_map(|kind| kind.parse().ok()).collect();
         let synced_kinds = text(metadata, SYNCED_KINDS).map(kinds);
         let version = text(metadata, VERSION).unwrap_or_default().chars().take(64).collect();
-        let supports_zone_cas = has_feature(metadata, ZONE_CAS);
-        let certificate = text(metadata, CERTIFICATE).and_then(Certificate::parse);
-        let zone = zone.into();
-        Ok(Self { zone, position, store, synced_kinds, version, supports_zone_cas, certificate })
+        Ok(Self {
+            zone: zone.into(),
+            position,
+            store,
+            synced_kinds,
+            version,
+            supports_zone_cas: has_feature(metadata, ZONE_CAS),
+            supports_zone_policies: has_feature(metadata, ZONE_POLICIES),
+            certificate: text(metadata, CERTIFICATE).and_then(Certificate::parse),
+        })
     }
 
     pub(crate) fn write(
@@ -129,6 +139,7 @@ impl Hello {
         metadata.insert(VERSION, ascii(env!("CARGO_PKG_VERSION")));
         metadata.append(FEATURES, ascii("hash-suffix"));
         metadata.append(FEATURES, ascii(ZONE_CAS));
+        metadata.append(FEATURES, ascii(ZONE_POLICIES));
         if let Some(store) = store {
             metadata.insert(STORE, ascii(&store.to_string()));
         }

@@ -4,6 +4,7 @@ mod adoption;
 mod kinds;
 mod large_batches;
 mod malformed;
+mod policies;
 mod rejected;
 mod store;
 mod tls;

@@ -128,21 +128,15 @@ impl Receiver {
         synced_kinds: &BTreeSet<Kind>,
         local: &Snapshot,
     ) -> Vec<Request> {
-        let mut requests = self.subscriptions();
-        if self.position.is_some() {
-            for (kind, request) in self.direction.kinds().iter().zip(&mut requests) {
-                if synced_kinds.contains(kind) {
-                    continue;
-                }
-                // Include digests: an older binary may have stored a version without some of its
-                // fields.
-                let inventory = staging::inventory_of(&self.direction, *kind, local, true);
-                if inventory.encoded_len() <= MAX_INVENTORY_BYTES {
-                    *request = inventory;
-                }
-            }
-        }
-        requests
+        let subscribe = |kind: Kind| {
+            // Include digests: an older binary may have stored a version without some of its
+            // fields.
+            (self.position.is_some() && !synced_kinds.contains(&kind))
+                .then(|| staging::inventory_of(&self.direction, kind, local, true))
+                .filter(|inventory| inventory.encoded_len() <= MAX_INVENTORY_BYTES)
+                .unwrap_or_else(|| messages::subscription(&self.direction, kind.name()))
+        };
+        self.direction.subscribed_kinds(local).map(subscribe).collect()
     }
 
     /// Returns the kinds that the sender advertised.

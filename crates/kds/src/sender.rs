@@ -57,6 +57,8 @@ pub struct Sender {
     /// Kinds that the receiver has fully synced up to its position. `None` means all kinds, and
     /// that the receiver does not support partial versions.
     synced_kinds: Option<BTreeSet<Kind>>,
+    /// Whether the receiver supports zone-owned policies.
+    zone_policies: bool,
     /// The receiver's inventory of unsynced kinds, or of all kinds after a long disconnect.
     inventory: Inventory,
     phase: Phase,
@@ -70,13 +72,18 @@ pub struct Sender {
 impl Sender {
     /// Creates a sender. `peer` is the position from the receiver's handshake.
     pub fn new(direction: Direction, snapshot: Arc<Snapshot>, peer: Option<Position>) -> Self {
+        // A global may have advanced past policies before it supported them, so they are compared
+        // with its inventory on every stream.
+        let to_global = matches!(direction, Direction::ToGlobal(_));
+        let synced_kinds = to_global.then(|| direction.kinds_except_policies());
         Self {
             direction,
             snapshot,
             peer,
             read_index: None,
             kinds: BTreeSet::new(),
-            synced_kinds: None,
+            synced_kinds,
+            zone_policies: true,
             inventory: Inventory::default(),
             phase: Phase::Deciding,
             comparison: Comparison::None,
@@ -89,6 +96,10 @@ impl Sender {
     /// Sets the kinds that the receiver has fully synced.
     pub(crate) fn with_synced_kinds(self, synced_kinds: Option<BTreeSet<Kind>>) -> Self {
         Self { synced_kinds, ..self }
+    }
+
+    pub(crate) fn with_zone_policies(self, zone_policies: bool) -> Self {
+        Self { zone_policies, ..self }
     }
 
     #[cfg(test)]
@@ -227,8 +238,8 @@ impl Sender {
         if let Some(synced_kinds) =
             self.synced_kinds.as_mut().filter(|_| mode != ResumeMode::Resume)
         {
-            // A full list or inventory sync covers every kind.
-            synced_kinds.extend(self.direction.kinds());
+            // A full list or inventory sync covers every subscribed kind.
+            synced_kinds.extend(&self.kinds);
         }
         let at = self.peer.map_or(0, |peer| peer.version);
         self.phase = match mode {
@@ -276,7 +287,7 @@ impl Sender {
     }
 
     fn scope(&self) -> Scope<'_> {
-        Scope { direction: &self.direction, kinds: &self.kinds }
+        Scope { direction: &self.direction, kinds: &self.kinds, zone_policies: self.zone_policies }
     }
 
     /// Requests the receiver's inventory at `at`, its last acknowledged version. Used for
@@ -296,14 +307,15 @@ impl Sender {
         if announced && self.comparison.start_if_requested() {
             return Ok(vec![self.request_inventory(at)]);
         }
-        if announced && at == self.snapshot.version() {
+        let unsynced = self.synced_kinds.as_ref().map(|synced_kinds| &self.kinds - synced_kinds);
+        let unsynced = unsynced.filter(|kinds| !kinds.is_empty());
+        if announced && at == self.snapshot.version() && unsynced.is_none() {
             return Ok(Vec::new());
         }
         let Ok(changes) = self.snapshot.changes_since(at) else {
             return Ok(vec![self.request_inventory(at)]);
         };
-        let unsynced = self.synced_kinds.as_ref().map(|synced_kinds| &self.kinds - synced_kinds);
-        let diff = match unsynced.filter(|kinds| !kinds.is_empty()) {
+        let diff = match unsynced {
             None => self.scope().incremental_diff(&self.snapshot, &changes, before.as_deref()),
             Some(kinds) => {
                 let backfill = (&kinds, std::mem::take(&mut self.inventory));
@@ -323,7 +335,10 @@ impl Sender {
     /// Sends as much of a diff as fits in one batch.
     fn batch(&mut self, unsent: PendingDiff) -> Result<Vec<Response>, SendError> {
         let PendingDiff { from, diff, state, listed } = unsent;
-        let allow_split = self.synced_kinds.is_some();
+        // A global accepts partial versions since it subscribes to policies.
+        let allow_split = self.synced_kinds.is_some()
+            && (matches!(self.direction, Direction::ToZone(_))
+                || self.kinds.iter().any(|kind| kind.info().is_target_ref_policy()));
         let (contents, remainder) = diff.take_batch(&self.direction, self.batch_limit, allow_split);
         let (to, next) = match remainder {
             Remainder::Empty => (state.version(), synced_phase(state)),

@@ -239,7 +239,11 @@ impl Planner<'_> {
             }],
             "outbound": outbounds.collect::<Vec<_>>(),
         }});
-        let token = format!("{token} --tag kuma.io/service={service}");
+        let mut token = format!("{token} --tag kuma.io/service={service}");
+        // A proxy is in a namespace only if its credential binds this tag.
+        if let Some((tag, namespace)) = workload.tags.get_key_value("k8s.kuma.io/namespace") {
+            token = format!("{token} --tag {tag}={namespace}");
+        }
         self.agent(Role::Proxy, format!("{document:#}"), token)
     }
 

@@ -15,6 +15,9 @@ impl ClusterVersion {
     /// The first version in which each zone gets its own CAs, which are synced only to that zone.
     pub const ZONE_CAS: Self = Self(6);
 
+    /// The first version in which a zone's policies are written and synced.
+    pub const ZONE_POLICIES: Self = Self(10);
+
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)

@@ -18,7 +18,7 @@ pub enum Scope {
 /// The writer of a kind's resources. This corresponds to Kuma's per-type KDS flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Author {
-    /// Operators, on the global control plane.
+    /// Operators, on the global control plane. Zones also accept targetRef policies.
     Operator,
     /// Operators, and the control plane under reserved names. Previous values are not retained.
     Both,
@@ -102,7 +102,8 @@ const ZONE_DEFAULTS: KindInfo =
 /// Describes a policy that was introduced in cluster version `since`.
 const fn policy(kind: &'static PolicyKind, since: u32) -> KindInfo {
     let since = ClusterVersion(since);
-    KindInfo { wire: WireFormat::Json, policy: Some(kind), since, ..OPERATOR_DEFAULTS }
+    let (wire, policy) = (WireFormat::Json, Some(kind));
+    KindInfo { wire, policy, since, syncs_to_global: true, ..OPERATOR_DEFAULTS }
 }
 
 /// Generates [`Kind`] and its accessors from one table.

@@ -22,6 +22,7 @@ mod key;
 mod kind;
 mod names;
 mod origin;
+mod policy_scope;
 mod printable;
 mod reserved;
 pub mod resource;
@@ -52,13 +53,14 @@ pub use document::{
     DEFAULT_MESH, Document, ExpectedKey, parse_rfc3339, render, render_secret, rfc3339,
 };
 pub use fair::fair_order;
-pub use higuma_policy::duration;
 use higuma_policy::violation;
+pub use higuma_policy::{SYSTEM_NAMESPACES, duration};
 pub use json::UniqueKeys;
 pub use key::Key;
 pub use kind::{Author, Kind, KindInfo, Scope, SyncScope, UnknownKind, WireFormat};
 pub use names::{hashed_name, unhashed_name};
 pub use origin::{InvalidReason, MAX_REASON_BYTES, Origin};
+pub use policy_scope::{MAX_ZONE_POLICY_BYTES, zone_copy_key};
 pub use printable::{MAX_PRINTABLE_BYTES, is_unprintable, printable, printable_lines};
 pub use reserved::ReservedSecret;
 pub use resource::labels;

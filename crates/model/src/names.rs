@@ -3,7 +3,7 @@
 use crate::resource::{Labels, labels};
 
 /// Maximum length of the display name in a hashed name, so that the result fits in 253 bytes.
-const MAX_PREFIX_BYTES: usize = 236;
+pub(crate) const MAX_PREFIX_BYTES: usize = 236;
 
 /// The alphabet of Kubernetes' safe encoding, used for the suffix.
 const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
@@ -14,7 +14,7 @@ pub fn hashed_name(mesh: &str, name: &str, labels: &Labels) -> String {
     let label = |key: &str| labels.get(key).map(String::as_str);
     let base = label(labels::DISPLAY_NAME).unwrap_or(name);
     let zone = label(labels::ZONE).unwrap_or_default();
-    let namespace = label("k8s.kuma.io/namespace").unwrap_or_default();
+    let namespace = label(labels::NAMESPACE).unwrap_or_default();
     let hash = fnv1a([mesh, base, zone, namespace].iter().flat_map(|part| part.bytes()));
     let hex = format!("{hash:016x}");
     let suffix = hex.bytes().map(|c| char::from(ALPHABET[usize::from(c) % ALPHABET.len()]));

@@ -198,7 +198,9 @@ pub mod labels {
     pub const EFFECT: &str = "kuma.io/effect";
     pub const ENV: &str = "kuma.io/env";
     pub const MESH: &str = "kuma.io/mesh";
+    pub const NAMESPACE: &str = higuma_policy::NAMESPACE_LABEL;
     pub const ORIGIN: &str = "kuma.io/origin";
+    pub const POLICY_ROLE: &str = higuma_policy::ROLE_LABEL;
     pub const PROXY_TYPE: &str = "kuma.io/proxy-type";
     /// Set by a zone on a Dataplane or ZoneIngress that disconnected without deregistering. Its
     /// endpoints are tried last.

@@ -94,7 +94,15 @@ async fn difference(api: &Api, request: &Parts) -> Result<ApiResponse, ApiError>
     let from = query.from.unwrap_or(PointInTime::Version(now)).version(history).await?;
     let to = query.to.unwrap_or(PointInTime::Version(now)).version(history).await?;
     let edits = history.diff(from, to, query.filter).await?;
-    let changes: Vec<Value> = edits.iter().map(edit).collect();
+    let local = api.role.owner();
+    let render = |change: &Edit| {
+        let mut body = edit(change);
+        if change.before.iter().chain(&change.after).any(|resource| resource.owner != local) {
+            body["readOnly"] = true.into();
+        }
+        body
+    };
+    let changes: Vec<Value> = edits.iter().map(render).collect();
     let body = json!({"from": from, "to": to, "changes": changes});
     Ok(ApiResponse {
         status: StatusCode::OK,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use higuma_model::labels::NAMESPACE;
 use higuma_model::spec::{Dataplane, PROTOCOL_TAG, ZONE_TAG};
 use higuma_model::{Key, Labels};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -70,6 +71,11 @@ pub enum ClaimMismatch {
     Scope(Vec<String>),
     #[error("the credential is for workload {0:?}, but the proxy's {WORKLOAD} label is {1:?}")]
     Workload(String, String),
+    #[error(
+        "the credential is not for namespace {0:?}: remove the label {NAMESPACE}, or issue the \
+         credential with --tag {NAMESPACE}={0}"
+    )]
+    Namespace(String),
 }
 
 impl DataplaneClaims {
@@ -123,6 +129,10 @@ impl DataplaneClaims {
             if let Some(tag) = self.tags.keys().find(|tag| !tags.contains_key(*tag)) {
                 return Err(ClaimMismatch::PartlyTagged(tag.clone()));
             }
+        }
+        let is_bound = |name| self.tags.get(NAMESPACE).is_some_and(|bound| bound.contains(name));
+        if let Some(namespace) = labels.get(NAMESPACE).filter(|name| !is_bound(name)) {
+            return Err(ClaimMismatch::Namespace(namespace.clone()));
         }
         let workload = labels.get(WORKLOAD).map_or("", String::as_str);
         if !self.workload.is_empty() && self.workload != workload {

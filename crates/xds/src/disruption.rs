@@ -103,6 +103,10 @@ fn visible(state: &Snapshot, zone: &str) -> Snapshot {
         let is_visible = match resource.key.kind() {
             Kind::MtlsProgress | Kind::Secret => false,
             Kind::ZoneIngress => true,
+            _ if resource.is_zone_policy() && resource.owner != owner => {
+                // A zone stores only the copies that it was sent.
+                state.upstream().is_some() || resource.audience.includes(zone)
+            }
             _ => resource.owner == owner || resource.owner == Owner::Global,
         };
         if is_visible {

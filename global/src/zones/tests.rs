@@ -447,6 +447,7 @@ async fn rejected_zones_receive_reason() {
         synced_kinds: None,
         version: String::new(),
         supports_zone_cas: true,
+        supports_zone_policies: true,
         certificate: None,
     };
     let denied = global.registry.admit(Flow::ToZone, &nameless).await.unwrap_err();

@@ -214,6 +214,18 @@ impl Principal {
         }
     }
 
+    /// Returns whether the proxy's namespace tag is bound by its credential, or no credential is
+    /// required.
+    pub(super) fn may_claim_namespace(&self) -> bool {
+        match &self.grant {
+            Grant::Dataplane(_, claims) => {
+                claims.tags.contains_key(higuma_model::labels::NAMESPACE)
+            }
+            Grant::Unrestricted | Grant::Tolerated(_) => true,
+            Grant::Ingress(_) => false,
+        }
+    }
+
     /// Returns whether the name is unused, or the credential covers the Dataplane stored under it.
     pub(crate) fn covers_stored(&self, snapshot: &Snapshot) -> bool {
         let (Grant::Dataplane(..), Some(stored)) = (&self.grant, snapshot.get(&self.key)) else {

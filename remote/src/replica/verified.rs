@@ -11,8 +11,6 @@ use crate::replica::authn::{AuthnError, Principal, RequestAuth};
 use crate::replica::packed::PackedDocument;
 use crate::zone::Zone;
 
-/// Part of the name under which the global stores a proxy, so it could produce the name of another zone's proxy.
-const NAMESPACE_LABEL: &str = "k8s.kuma.io/namespace";
 /// Prefix of labels that only control planes set.
 const RESERVED_LABELS: &str = "higuma.io/";
 
@@ -50,7 +48,13 @@ impl VerifiedProxy {
             return Err(VerifyError::Invalid(violations));
         }
         let (role, uris) = (zone.role.clone(), uris(principal.key(), &dataplane));
-        Ok(Arc::new(Self { principal, document: document.clone().into(), role, uris }))
+        let mut document = document.clone();
+        // Otherwise a proxy could escape the policies of its namespace by omitting the label.
+        let namespace = tags(&dataplane).into_iter().find(|(tag, _)| *tag == labels::NAMESPACE);
+        if let Some((label, namespace)) = namespace.filter(|_| principal.may_claim_namespace()) {
+            document.labels.entry(label.clone()).or_insert_with(|| namespace.clone());
+        }
+        Ok(Arc::new(Self { principal, document: document.into(), role, uris }))
     }
 
     pub(crate) fn principal(&self) -> &Principal {
@@ -113,7 +117,7 @@ fn impersonations(document: &Document, dataplane: &Dataplane) -> Vec<Violation> 
     let labels = document.labels.iter().filter_map(|(label, value)| {
         let reason = if label == labels::DISPLAY_NAME && *value != document.name {
             "must be the proxy's own name; remove the label"
-        } else if label == NAMESPACE_LABEL || label.starts_with(RESERVED_LABELS) {
+        } else if label.starts_with(RESERVED_LABELS) {
             "is reserved for the control plane; remove the label"
         } else {
             return None;

@@ -205,6 +205,24 @@ async fn tags_and_labels_cannot_impersonate_another_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_credential_assigns_namespace() {
+    const NAMESPACE: &str = "k8s.kuma.io/namespace";
+    let zone = zone().await;
+    let unbound = Client::new(&zone, "web-1", "web", 18001).await.with_tag(NAMESPACE, "bank");
+    let _unbound = unbound.connect(&zone).await.unwrap();
+    let mut bound = Client::new(&zone, "pay-1", "pay", 18002).await.with_tag(NAMESPACE, "shop");
+    bound.token = zone.token(&json!({"mesh": "default", "tags": {NAMESPACE: ["shop"]}})).await;
+    let _bound = bound.connect(&zone).await.unwrap();
+    for (name, expected) in [("web-1", None), ("pay-1", Some("shop"))] {
+        let dataplane = zone.rest(&format!("/meshes/default/dataplanes/{name}")).await;
+        assert_eq!(dataplane["name"], name);
+        assert_eq!(dataplane["labels"][NAMESPACE].as_str(), expected, "{dataplane}");
+    }
+    bound.document["labels"] = json!({NAMESPACE: "bank"});
+    bound.assert_rejected(&zone, "not for namespace").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn clock_skew_is_reported_and_does_not_extend_a_certificate() {
     let zone = zone().await;
     let pay = Client { skew: 2 * 3600, ..Client::new(&zone, "pay-1", "pay", 18001).await };

@@ -300,6 +300,19 @@ fn applies_batch_once_in_order_from_one_store() {
 }
 
 #[test]
+fn upgraded_global_applies_zone_batch_at_current_position() {
+    let mut machine = machine();
+    (3..=ClusterVersion::ZONE_POLICIES.0).for_each(|to| machine.upgrade(ClusterVersion(to)));
+    for (index, version, name, stored) in [(1, 5, "a", true), (2, 5, "b", true), (3, 4, "c", false)]
+    {
+        let resource = resource(name, Owner::zone("east"), 1);
+        let batch = received(version, vec![resource.clone()], vec![]);
+        machine.apply(index, &transaction(index, vec![Operation::Receive(batch)]));
+        assert_eq!(machine.snapshot().get(&resource.key).is_some(), stored, "{name}");
+    }
+}
+
+#[test]
 fn adoption_replaces_only_expected_position() {
     let zone = |random, operation| Transaction {
         writer: Owner::zone("east"),

@@ -127,6 +127,12 @@ pub(crate) struct ImportArgs {
     /// Defaults to the system trust store.
     #[arg(long, value_name = "FILE")]
     pub(crate) kuma_ca_file: Option<PathBuf>,
+    /// Import only the policies created in this Kuma zone, into its Higuma zone control plane
+    #[arg(long, value_name = "ZONE")]
+    pub(crate) zone: Option<String>,
+    /// Skip the policies created in zones, to import them afterward with --zone
+    #[arg(long, conflicts_with = "zone")]
+    pub(crate) skip_zone_policies: bool,
     /// Import even if the export seems to lack policies
     #[arg(long)]
     pub(crate) assume_complete: bool,

@@ -68,9 +68,10 @@ async fn get_one(client: &Client, args: &GetArgs, mesh: &str, name: &str) -> Res
     match args.output {
         DocumentFormat::Table => {
             let version = response.modified_at.map_or_else(|| "-".to_owned(), |v| v.to_string());
-            let mut row = row(args.kind, &response.body, OffsetDateTime::now_utc());
+            let zones = has_zone_column(args.kind, std::slice::from_ref(&response.body));
+            let mut row = row(args.kind, &response.body, zones, OffsetDateTime::now_utc());
             row.push(version);
-            let mut header = header(args.kind);
+            let mut header = header(args.kind, zones);
             header.push("VERSION");
             print(output::table(&header, &[row]))
         }
@@ -102,7 +103,7 @@ async fn find_by_display_name(
     key: &Key,
 ) -> Result<Option<Key>, Failure> {
     let (kind, mesh, name) = (args.kind, key.mesh(), key.name());
-    if !is_zone_owned(kind) || args.at.is_some() {
+    if !kind.info().syncs_to_global || args.at.is_some() {
         return Ok(None);
     }
     let request = with_consistency(Request::list(kind, Some(mesh)).query("name", name), args.stale);
@@ -113,8 +114,10 @@ async fn find_by_display_name(
         [] => Ok(None),
         [item] => Ok(Some(Key::new(kind, mesh, &stored_name(item)))),
         matches => {
-            let candidates =
-                matches.iter().map(|item| format!("{} in zone {}", stored_name(item), zone(item)));
+            let candidates = matches.iter().map(|item| match label(item, labels::ZONE) {
+                Some(zone) => format!("{} in zone {zone}", stored_name(item)),
+                None => format!("{} from the global", stored_name(item)),
+            });
             let candidates = candidates.collect::<Vec<_>>().join(", ");
             Err(Failure::error(format!("name {name} is ambiguous; specify one of: {candidates}")))
         }
@@ -169,8 +172,9 @@ fn show_all(kind: Kind, items: Vec<Value>, format: DocumentFormat) -> Result<(),
         }
         DocumentFormat::Table => {
             let now = OffsetDateTime::now_utc();
-            let rows: Vec<_> = items.iter().map(|item| row(kind, item, now)).collect();
-            print(output::table(&header(kind), &rows))
+            let zones = has_zone_column(kind, &items);
+            let rows: Vec<_> = items.iter().map(|item| row(kind, item, zones, now)).collect();
+            print(output::table(&header(kind, zones), &rows))
         }
         DocumentFormat::Json => {
             let total = items.len();
@@ -191,12 +195,12 @@ pub(super) fn documents(items: &[Value]) -> Result<String, Failure> {
     Ok(texts?.iter().map(|text| format!("---\n{}\n", text.trim_end())).collect())
 }
 
-fn header(kind: Kind) -> Vec<&'static str> {
+fn header(kind: Kind, zones: bool) -> Vec<&'static str> {
     let mut header = match kind.scope() {
         Scope::Mesh => vec!["MESH", "NAME"],
         Scope::Global => vec!["NAME"],
     };
-    if is_zone_owned(kind) {
+    if zones {
         header.push("ZONE");
     }
     if kind == Kind::Zone {
@@ -206,14 +210,14 @@ fn header(kind: Kind) -> Vec<&'static str> {
     header
 }
 
-fn row(kind: Kind, item: &Value, now: OffsetDateTime) -> Vec<String> {
+fn row(kind: Kind, item: &Value, zones: bool, now: OffsetDateTime) -> Vec<String> {
     let text = |name: &str| item.get(name).and_then(Value::as_str).unwrap_or("-").to_owned();
     let mut row = Vec::new();
     if kind.scope() == Scope::Mesh {
         row.push(text("mesh"));
     }
     row.push(display_name(item));
-    if is_zone_owned(kind) {
+    if zones {
         row.push(zone(item));
     }
     if kind == Kind::Zone {
@@ -224,16 +228,20 @@ fn row(kind: Kind, item: &Value, now: OffsetDateTime) -> Vec<String> {
     row
 }
 
-fn is_zone_owned(kind: Kind) -> bool {
+fn has_zone_column(kind: Kind, items: &[Value]) -> bool {
     matches!(kind, Kind::Dataplane | Kind::DataplaneInsight | Kind::ZoneIngress)
+        || items.iter().any(|item| label(item, labels::ZONE).is_some())
 }
 
 /// Returns the original name of a resource instead of the hashed name of a synced copy.
 pub(super) fn display_name(item: &Value) -> String {
-    label(item, labels::DISPLAY_NAME)
-        .or_else(|| item.get("name")?.as_str())
-        .unwrap_or("-")
-        .to_owned()
+    let name = item["name"].as_str();
+    // At its owner, the label of a namespaced policy lacks the namespace.
+    let is_whole = |short: &&str| {
+        label(item, labels::NAMESPACE)
+            .is_none_or(|namespace| name != Some(&format!("{short}.{namespace}")))
+    };
+    label(item, labels::DISPLAY_NAME).filter(is_whole).or(name).unwrap_or("-").to_owned()
 }
 
 /// Returns the zone that a resource originates from.
@@ -259,14 +267,19 @@ mod tests {
             "creationTime": "2026-01-02T23:59:50Z",
             "labels": {"kuma.io/display-name": "web-1", "kuma.io/zone": "east"},
         });
-        assert_eq!(header(Kind::Dataplane), ["MESH", "NAME", "ZONE", "AGE"]);
-        assert_eq!(row(Kind::Dataplane, &item, now), ["default", "web-1", "east", "10s"]);
+        assert_eq!(header(Kind::Dataplane, true), ["MESH", "NAME", "ZONE", "AGE"]);
+        assert_eq!(row(Kind::Dataplane, &item, true, now), ["default", "web-1", "east", "10s"]);
         let item = json!({"type": "Mesh", "name": "default"});
-        assert_eq!(header(Kind::Mesh), ["NAME", "AGE"]);
-        assert_eq!(row(Kind::Mesh, &item, now), ["default", "-"]);
+        assert_eq!(header(Kind::Mesh, false), ["NAME", "AGE"]);
+        assert_eq!(row(Kind::Mesh, &item, false, now), ["default", "-"]);
         let item = json!({"name": "east", "higuma": {"status": "Draining"}});
-        assert_eq!(header(Kind::Zone), ["NAME", "STATUS", "AGE"]);
-        assert_eq!(row(Kind::Zone, &item, now), ["east", "Draining", "-"]);
+        assert_eq!(header(Kind::Zone, false), ["NAME", "STATUS", "AGE"]);
+        assert_eq!(row(Kind::Zone, &item, false, now), ["east", "Draining", "-"]);
+        let labels = json!({"kuma.io/display-name": "callers", "k8s.kuma.io/namespace": "shop"});
+        assert_eq!(
+            display_name(&json!({"name": "callers.shop", "labels": labels})),
+            "callers.shop"
+        );
     }
 
     #[test]

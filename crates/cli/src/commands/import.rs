@@ -26,6 +26,7 @@ use crate::manifest;
 use crate::output::{self, Format, confirm, note, print};
 use entry::{Entry, Outcome};
 use plan::{Plan, withhold};
+use policies::ZonePolicies;
 
 /// Prefix of the output of `kumactl export`.
 const EXPORT_HEADER: &str = "# Product: ";
@@ -92,7 +93,12 @@ async fn read(args: &ImportArgs) -> Result<Plan, Failure> {
     let sources = manifest::sources(inputs).map_err(to_failure)?;
     let is_export = sources.iter().any(|source| source.text.starts_with(EXPORT_HEADER));
     let documents = manifest::unvalidated(sources).map_err(to_failure)?;
-    Ok(Plan::new(documents, is_export && !args.assume_complete))
+    let zones = match &args.zone {
+        Some(zone) => ZonePolicies::Only(zone),
+        None if args.skip_zone_policies => ZonePolicies::Skip,
+        None => ZonePolicies::Merge,
+    };
+    Ok(Plan::new(documents, is_export && !args.assume_complete, zones))
 }
 
 /// Sends one mesh as one transaction and returns the response. Returns `None` if there is nothing

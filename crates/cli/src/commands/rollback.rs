@@ -26,7 +26,7 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
         format => print(output::value(result, format)?),
     };
     let mut result = fetch_diff(&session, args, &key).await?;
-    let edits = result["changes"].as_array().cloned().unwrap_or_default();
+    let edits = writable_edits(&mut result)?;
     let to = result["to"].clone();
     if edits.is_empty() {
         let when = format!("at the current version or version {to}");
@@ -73,6 +73,30 @@ pub(crate) async fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
     result["version"] = json!(version);
     report(&result, format!("rolled back {target} to version {to}{}", at_version(version)))?;
     args.waiting.until_propagated(&session, version, edits.iter().any(is_zone)).await
+}
+
+/// Removes the edits to synced copies from a diff, and returns the rest.
+///
+/// # Errors
+/// Fails if only synced copies differ.
+fn writable_edits(diff: &mut Value) -> Result<Vec<Value>, Failure> {
+    let edits = diff["changes"].as_array().cloned().unwrap_or_default();
+    let (copies, edits): (Vec<_>, Vec<_>) =
+        edits.into_iter().partition(|edit| edit["readOnly"] == true);
+    if let Some(first) = copies.first() {
+        let text = format!(
+            "{} changed resource(s), such as {}, belong to another control plane: roll them back \
+             there",
+            copies.len(),
+            changes::describe(first)
+        );
+        if edits.is_empty() {
+            return Err(Failure::error(text));
+        }
+        note(format!("warning: {text}"));
+        diff["changes"] = json!(edits);
+    }
+    Ok(edits)
 }
 
 /// Prints a non-empty list of edits.

@@ -3,7 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use higuma_model::{Kind, labels};
+use higuma_model::{Kind, SYSTEM_NAMESPACES, labels};
 use serde_json::{Map, Value, json};
 
 use super::tree::{Content, Node};
@@ -14,7 +14,10 @@ const GROUP: &str = "kuma.io";
 /// Kuma's Kubernetes Secret types and default system namespace.
 const SECRET: &str = "system.kuma.io/secret";
 pub(crate) const GLOBAL_SECRET: &str = "system.kuma.io/global-secret";
-pub(crate) const SYSTEM_NAMESPACE: &str = "kuma-system";
+const SYSTEM_NAMESPACE: &str = "kuma-system";
+
+/// The Kubernetes limit for a label value.
+const MAX_LABEL_BYTES: usize = 63;
 
 /// A document, classified by format.
 #[derive(Debug, PartialEq)]
@@ -87,6 +90,10 @@ pub(crate) fn read(value: Value) -> Form {
     ] {
         universal.extend(value.map(|value| (name.to_owned(), value)));
     }
+    if let Some(namespace) = metadata.get("namespace").and_then(Value::as_str).filter(|_| has_spec)
+    {
+        move_to_namespace(&mut universal, namespace);
+    }
     // Leave a non-object spec in place so that validation rejects it.
     match fields.remove("spec") {
         Some(Value::Object(spec)) if !has_spec => universal.extend(spec),
@@ -96,6 +103,36 @@ pub(crate) fn read(value: Value) -> Form {
     ["apiVersion", "kind", "status"].iter().for_each(|name| drop(fields.remove(*name)));
     universal.extend(fields);
     Form::Kubernetes(Value::Object(universal))
+}
+
+/// Renames a policy in an application's namespace to `NAME.NAMESPACE` and labels it. Policies in a
+/// system namespace keep their name. Malformed fields are left for validation to reject.
+pub(crate) fn move_to_namespace(policy: &mut Map<String, Value>, namespace: &str) {
+    let Some(name) = policy.get("name").and_then(Value::as_str).map(str::to_owned) else { return };
+    if namespace.is_empty() || SYSTEM_NAMESPACES.contains(&namespace) {
+        return;
+    }
+    policy.insert("name".to_owned(), format!("{name}.{namespace}").into());
+    let labels = policy.entry("labels").or_insert(Value::Null);
+    if labels.is_null() || labels.is_object() {
+        labels[labels::NAMESPACE] = namespace.into();
+        if name.len() <= MAX_LABEL_BYTES && labels.get(labels::DISPLAY_NAME).is_none() {
+            labels[labels::DISPLAY_NAME] = name.into();
+        }
+    }
+}
+
+/// Reverses [`move_to_namespace`]: returns the name and namespace, and removes their labels.
+fn split_namespace(name: &str, labels: &mut Map<String, Value>) -> Option<(String, String)> {
+    let namespace = labels.get(labels::NAMESPACE)?.as_str()?.to_owned();
+    let name = name.strip_suffix(&namespace)?.strip_suffix('.')?;
+    if SYSTEM_NAMESPACES.contains(&&*namespace) {
+        return None;
+    }
+    labels.retain(|label, value| {
+        label != labels::NAMESPACE && (label != labels::DISPLAY_NAME || *value != *name)
+    });
+    Some((name.to_owned(), namespace))
 }
 
 /// Converts a Kuma secret, which on Kubernetes is a native Secret with a Kuma type.
@@ -122,16 +159,24 @@ pub(crate) fn to_kubernetes(universal: &Value) -> Value {
         _ => Map::new(),
     };
     ["creationTime", "modificationTime", "status"].iter().for_each(|name| drop(take(name)));
-    // Labels set by the control plane.
-    let computed = [labels::ENV, labels::MESH, labels::ORIGIN, labels::PROXY_TYPE, labels::ZONE];
-    user_labels.retain(|label, _| !computed.contains(&label.as_str()));
     let kind = kind.unwrap_or_default();
     let known = kind.as_str().and_then(|kind| kind.parse::<Kind>().ok());
     let has_spec = known.is_some_and(|kind| kind.info().is_target_ref_policy());
     let is_secret = known == Some(Kind::Secret);
-    let mut metadata = Map::from_iter([("name".to_owned(), name.unwrap_or_default())]);
+    // Labels set by the control plane. A zone's policy keeps its zone, so that applying it
+    // elsewhere fails instead of widening its scope.
+    let computed = [labels::ENV, labels::MESH, labels::ORIGIN, labels::PROXY_TYPE, labels::ZONE];
+    user_labels.retain(|label, _| {
+        !computed.contains(&label.as_str()) || has_spec && label == labels::ZONE
+    });
+    let name = name.as_ref().and_then(Value::as_str).unwrap_or_default();
+    let (name, namespace) = has_spec
+        .then(|| split_namespace(name, &mut user_labels))
+        .flatten()
+        .unwrap_or_else(|| (name.to_owned(), SYSTEM_NAMESPACE.to_owned()));
+    let mut metadata = Map::from_iter([("name".to_owned(), name.into())]);
     if has_spec || is_secret {
-        metadata.insert("namespace".to_owned(), SYSTEM_NAMESPACE.into());
+        metadata.insert("namespace".to_owned(), namespace.into());
         user_labels.extend(mesh.clone().map(|mesh| (labels::MESH.to_owned(), mesh)));
     }
     if !user_labels.is_empty() {
@@ -215,6 +260,21 @@ mod tests {
     }
 
     #[test]
+    fn application_namespace_becomes_part_of_policy_name() {
+        let policy = |namespace: &str| {
+            let metadata = json!({"name": "t", "namespace": namespace});
+            json!({"apiVersion": "kuma.io/v1alpha1", "kind": "MeshTimeout", "metadata": metadata,
+                "spec": {"to": []}})
+        };
+        let Form::Kubernetes(shop) = read(policy("shop")) else { panic!() };
+        assert_eq!(shop["name"], "t.shop");
+        assert_eq!(shop["labels"], json!({labels::NAMESPACE: "shop", labels::DISPLAY_NAME: "t"}));
+        assert_eq!(to_kubernetes(&shop), policy("shop"));
+        let system = json!({"type": "MeshTimeout", "name": "t", "spec": {"to": []}});
+        assert_eq!(read(policy("kuma-system")), Form::Kubernetes(system));
+    }
+
+    #[test]
     fn kubernetes_format_round_trips() {
         let spec =
             json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1s"}}]});
@@ -225,6 +285,10 @@ mod tests {
                 "sources": [{"match": {"kuma.io/service": "*"}}]}),
             json!({"type": "MeshTimeout", "mesh": "m", "name": "t", "spec": spec,
                 "labels": {"kuma.io/effect": "shadow"}}),
+            json!({"type": "MeshTimeout", "mesh": "m", "name": "t.shop", "spec": spec, "labels":
+                {"k8s.kuma.io/namespace": "shop", "kuma.io/display-name": "t", "kuma.io/zone": "east"}}),
+            json!({"type": "MeshTimeout", "mesh": "m", "name": "t", "spec": spec,
+                "labels": {"k8s.kuma.io/namespace": "shop"}}),
             json!({"type": "Secret", "mesh": "m", "name": "s", "data": "YQ=="}),
         ] {
             let mut stored = universal.clone();

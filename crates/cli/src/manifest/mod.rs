@@ -19,7 +19,7 @@ use higuma_model::{Author, Document, Key, Scope, Violation, check};
 use serde_json::Value;
 
 pub(crate) use fetch::{Input, inputs};
-pub(crate) use forms::{Form, GLOBAL_SECRET, SYSTEM_NAMESPACE, read as read_form, to_kubernetes};
+pub(crate) use forms::{Form, GLOBAL_SECRET, move_to_namespace, read as read_form, to_kubernetes};
 pub(crate) use kuma::fetch_from_kuma;
 pub(crate) use location::{Location, Source};
 pub(crate) use read::sources;

@@ -47,8 +47,8 @@ pub(crate) enum PruneMode {
 /// Builds subscriptions that list every synced resource with its owner's version and, if `digests`
 /// is set, a digest of its spec.
 pub(crate) fn inventory(direction: &Direction, local: &Snapshot, digests: bool) -> Vec<Request> {
-    let kinds = direction.kinds().iter();
-    kinds.map(|kind| inventory_of(direction, *kind, local, digests)).collect()
+    let kinds = direction.subscribed_kinds(local);
+    kinds.map(|kind| inventory_of(direction, kind, local, digests)).collect()
 }
 
 /// Builds the inventory subscription for one kind.
@@ -176,6 +176,9 @@ fn validate_entry(
             "entry name {:?} does not match resource name {expected_name:?}",
             entry.name
         ));
+    }
+    if let (Direction::ToGlobal(zone), true) = (direction, resource.is_zone_policy()) {
+        resource.check_zone_copy_name(zone).map_err(|violation| violation.to_string())?;
     }
     match local.get(&resource.key) {
         Some(existing) if !direction.may_write(&existing.owner) => {

@@ -62,6 +62,8 @@ pub(super) struct Inventory(BTreeMap<Kind, BTreeMap<String, String>>);
 pub(super) struct Scope<'a> {
     pub(super) direction: &'a Direction,
     pub(super) kinds: &'a BTreeSet<Kind>,
+    /// Whether the receiver limits a zone's policy to its scope. Older ones apply it everywhere.
+    pub(super) zone_policies: bool,
 }
 
 impl Inventory {
@@ -247,10 +249,14 @@ impl Item {
 }
 
 impl Scope<'_> {
+    fn sends(self, resource: &Resource, state: &Snapshot) -> bool {
+        self.direction.sends(resource, state) && (self.zone_policies || !resource.is_zone_policy())
+    }
+
     /// Returns the number of resources in the view.
     pub(super) fn count(self, snapshot: &Snapshot) -> usize {
         let resources = self.kinds.iter().flat_map(|kind| snapshot.of_kind(*kind));
-        resources.filter(|resource| self.direction.sends(resource, snapshot)).count()
+        resources.filter(|resource| self.sends(resource, snapshot)).count()
     }
 
     /// Returns the diff that applies `changes` to the receiver's view. `before` is the state that
@@ -278,7 +284,7 @@ impl Scope<'_> {
         let kinds = unsynced.intersection(self.kinds);
         for resource in kinds.flat_map(|kind| snapshot.of_kind(*kind)) {
             let name = entry_name(self.direction, &resource.key, &resource.owner);
-            let sends = resource.modified_at <= at && self.direction.sends(resource, snapshot);
+            let sends = resource.modified_at <= at && self.sends(resource, snapshot);
             if sends && !inventory.take_if_current(self.direction, &name, resource) {
                 items.push((at, Item::Put(wire::filter_ingress(resource, snapshot))));
             }
@@ -292,10 +298,10 @@ impl Scope<'_> {
         changes: &Changes,
         before: Option<&Snapshot>,
     ) -> Vec<(u64, Item)> {
-        let Self { direction, kinds } = self;
+        let Self { direction, kinds, .. } = self;
         let mut items = Vec::new();
         let was_sent = |key: &Key| {
-            let sent = |state: &Snapshot| state.get(key).is_some_and(|r| direction.sends(r, state));
+            let sent = |state: &Snapshot| state.get(key).is_some_and(|r| self.sends(r, state));
             before.is_none_or(sent)
         };
         let mut change = |resource: &Arc<Resource>, version: u64| {
@@ -303,7 +309,7 @@ impl Scope<'_> {
             if !kinds.contains(&key.kind()) || !direction.is_relevant(key.kind(), owner) {
                 return;
             }
-            if direction.sends(resource, snapshot) {
+            if self.sends(resource, snapshot) {
                 items.push((version, Item::Put(wire::filter_ingress(resource, snapshot))));
             } else if was_sent(key) {
                 items.push((version, Item::Remove(key.kind(), entry_name(direction, key, owner))));
@@ -330,7 +336,7 @@ impl Scope<'_> {
                 && before.is_none_or(meshes_changed)
             {
                 let all = kinds.iter().flat_map(|kind| snapshot.of_kind(*kind));
-                let all = all.filter(|r| r.owner == Owner::Global);
+                let all = all.filter(|r| wire::mesh_of(&r.key).is_some());
                 all.for_each(|item| change(item, resource.modified_at));
             }
         }
@@ -354,7 +360,7 @@ impl Scope<'_> {
     ) -> Diff {
         let mut items = Vec::new();
         for kind in self.kinds {
-            for resource in snapshot.of_kind(*kind).filter(|r| self.direction.sends(r, snapshot)) {
+            for resource in snapshot.of_kind(*kind).filter(|r| self.sends(r, snapshot)) {
                 let name = entry_name(self.direction, &resource.key, &resource.owner);
                 let filtered = wire::filter_ingress(resource, snapshot);
                 if !inventory.take_if_current(self.direction, &name, &filtered) {
@@ -378,7 +384,7 @@ impl Scope<'_> {
     ) -> Diff {
         let resources = self.kinds.iter().flat_map(|kind| snapshot.of_kind(*kind));
         let unsent = resources.filter(|r| r.modified_at > from && r.modified_at <= listed);
-        let unsent = unsent.filter(|r| self.direction.sends(r, snapshot));
+        let unsent = unsent.filter(|r| self.sends(r, snapshot));
         let mut items = self.changes(snapshot, since, None);
         items.extend(unsent.map(|r| (r.modified_at, Item::Put(wire::filter_ingress(r, snapshot)))));
         Diff::new(items)

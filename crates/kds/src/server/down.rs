@@ -42,8 +42,9 @@ pub(super) fn stream(
 ) -> BoxStream<'static, Result<Response, Status>> {
     let direction = Direction::ToZone(hello.zone);
     let snapshot = global.snapshots.borrow_and_update().clone();
-    let sender =
-        Sender::new(direction, snapshot, hello.position).with_synced_kinds(hello.synced_kinds);
+    let sender = Sender::new(direction, snapshot, hello.position)
+        .with_synced_kinds(hello.synced_kinds)
+        .with_zone_policies(hello.supports_zone_policies);
     let (out, compare) = (VecDeque::new(), CompareTrigger::default());
     guard.emit(StreamEvent::Comparable(compare.clone()));
     let down = ToZoneStream {

@@ -17,6 +17,9 @@ struct ToGlobalStream {
     guard: StreamGuard,
     responses: Streaming<Response>,
     receiver: Receiver,
+    direction: Direction,
+    /// The number of kinds subscribed to so far.
+    subscribed: usize,
     out: VecDeque<Request>,
     /// The status that closes the stream once `out` is flushed.
     final_status: Option<Status>,
@@ -31,21 +34,34 @@ pub(super) fn stream(
     responses: Streaming<Response>,
 ) -> BoxStream<'static, Result<Request, Status>> {
     let direction = Direction::ToGlobal(hello.zone);
-    let receiver = Receiver::new(direction, cursor, None);
-    let out = receiver.subscriptions().into();
-    let up = ToGlobalStream {
+    let receiver = Receiver::new(direction.clone(), cursor, None);
+    let mut up = ToGlobalStream {
         global,
         guard,
         responses,
         receiver,
-        out,
+        direction,
+        subscribed: 0,
+        out: VecDeque::new(),
         final_status: None,
         closed: false,
     };
+    up.subscribe();
     stream::unfold(up, ToGlobalStream::next).boxed()
 }
 
 impl ToGlobalStream {
+    /// Subscribes to every kind that this cluster can store, when the stream opens and again if an
+    /// upgrade adds kinds. Policies come with an inventory, so the zone sends any that are missing.
+    fn subscribe(&mut self) {
+        let local = self.global.snapshots.borrow().clone();
+        let kinds = self.direction.subscribed_kinds(&local).count();
+        if std::mem::replace(&mut self.subscribed, kinds) < kinds {
+            let synced = self.direction.kinds_except_policies();
+            self.out.extend(self.receiver.resume_subscriptions(&synced, &local));
+        }
+    }
+
     async fn next(mut self) -> Option<(Result<Request, Status>, Self)> {
         while !self.closed {
             if let Some(request) = self.out.pop_front() {
@@ -77,6 +93,7 @@ impl ToGlobalStream {
         let response = tokio::select! {
             () = self.global.stop.cancelled() => return Err(shutting_down()),
             changed = self.global.snapshots.changed() => {
+                self.subscribe();
                 return changed.map(|()| true).map_err(|_| shutting_down());
             }
             response = self.responses.message() => response?,

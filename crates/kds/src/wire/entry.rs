@@ -36,8 +36,8 @@ pub(crate) fn encode(
         set_label(labels::DISPLAY_NAME, key.name());
     }
     match direction {
-        Direction::ToZone(_) => set_label(labels::ORIGIN, "global"),
-        Direction::ToGlobal(_) => set_label(labels::ORIGIN, "zone"),
+        Direction::ToZone(_) if !resource.is_zone_policy() => set_label(labels::ORIGIN, "global"),
+        _ => set_label(labels::ORIGIN, "zone"),
     };
     if let Owner::Zone(zone) = &resource.owner {
         set_label(labels::ZONE, zone);
@@ -118,7 +118,7 @@ pub(crate) fn decode(
         _ => None,
     };
     let time = |field| Timestamp(number(entry, field).unwrap_or_default());
-    let resource = Resource {
+    let mut resource = Resource {
         audience: direction.audience(kind, &owner),
         version: entry.version.parse().unwrap_or_default(),
         modified_at: 0,
@@ -131,6 +131,9 @@ pub(crate) fn decode(
         status,
     };
     check_typed(&resource).map_err(|error| error.reason)?;
+    if let (Direction::ToGlobal(zone), true) = (direction, resource.is_zone_policy()) {
+        resource.enforce_zone_policy(zone).map_err(|violation| violation.to_string())?;
+    }
     Ok(resource)
 }
 

@@ -1,11 +1,12 @@
 //! Rules for which resources sync in each direction, and under which names.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use higuma_model::resource::labels;
 use higuma_model::{
-    Audience, Changes, Key, Kind, KindInfo, Labels, Owner, Resource, Scope, Snapshot, SyncScope,
-    hashed_name,
+    Audience, Changes, ClusterVersion, Key, Kind, KindInfo, Labels, Owner, Resource, Scope,
+    Snapshot, SyncScope, hashed_name,
 };
 
 /// Maximum name length. As in Kuma, this is the DNS name limit.
@@ -34,6 +35,20 @@ impl Direction {
         }
     }
 
+    /// Returns the kinds that a receiver with the `local` state subscribes to. A global asks for
+    /// policies only once all its nodes can store them.
+    pub(crate) fn subscribed_kinds(&self, local: &Snapshot) -> impl Iterator<Item = Kind> + use<> {
+        let with_policies = matches!(self, Self::ToZone(_))
+            || local.cluster_version() >= ClusterVersion::ZONE_POLICIES;
+        let kinds = self.kinds().iter().copied();
+        kinds.filter(move |kind| with_policies || !kind.info().is_target_ref_policy())
+    }
+
+    /// Returns the kinds of this direction that are not targetRef policies.
+    pub(crate) fn kinds_except_policies(&self) -> BTreeSet<Kind> {
+        self.kinds().iter().copied().filter(|kind| !kind.info().is_target_ref_policy()).collect()
+    }
+
     pub fn zone(&self) -> &Arc<str> {
         match self {
             Self::ToZone(zone) | Self::ToGlobal(zone) => zone,
@@ -52,7 +67,7 @@ impl Direction {
     }
 
     /// Returns whether the receiver should get this resource. A disabled zone's resources are not
-    /// sent to other zones, and a zone receives only the meshes that it may serve.
+    /// sent to other zones, and zones exchange only the meshes that they may serve.
     pub fn sends(&self, resource: &Resource, state: &Snapshot) -> bool {
         let synced = resource.labels.get(KDS_SYNC).is_none_or(|value| value != "disabled");
         let audience = match self {
@@ -61,12 +76,14 @@ impl Direction {
         };
         let is_relevant =
             synced && audience && self.is_relevant(resource.key.kind(), &resource.owner);
+        let serves =
+            |zone: &str| mesh_of(&resource.key).is_none_or(|mesh| state.zone(zone).may_serve(mesh));
         is_relevant
             && match (self, &resource.owner) {
-                (Self::ToZone(_), Owner::Zone(owner)) => !state.is_disabled(owner),
-                (Self::ToZone(zone), Owner::Global) => {
-                    mesh_of(&resource.key).is_none_or(|mesh| state.zone(zone).may_serve(mesh))
+                (Self::ToZone(zone), Owner::Zone(owner)) => {
+                    !state.is_disabled(owner) && serves(owner) && serves(zone)
                 }
+                (Self::ToZone(zone), Owner::Global) => serves(zone),
                 _ => true,
             }
     }

@@ -20,6 +20,7 @@ impl Admission<'_> {
             check_not_reserved(key)?;
         }
         self.check_precondition(key, precondition)?;
+        self.check_not_synced_policy(key)?;
         self.check_exists(key)?;
         self.check_owner(key)?;
         let mut transaction = self.transaction(precondition.map(|p| (key, p)));
@@ -61,6 +62,7 @@ impl Admission<'_> {
             );
             return Err(Rejection::invalid("mesh", reason));
         }
+        self.check_no_zone_policies(key.name())?;
         let empty = Check::Empty { kind: Kind::Dataplane, mesh: key.name().into() };
         Ok((empty, Operation::DeleteMesh(key.name().into())))
     }

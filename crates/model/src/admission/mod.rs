@@ -7,6 +7,7 @@
 mod batch;
 mod ca;
 mod delete;
+mod policy;
 mod put;
 mod role;
 mod secret;

@@ -44,12 +44,12 @@ impl Admission<'_> {
         let key = document.key();
         let mut checks = self.require_mesh(&key)?;
         let stored = self.snapshot.get(&key);
+        self.check_owner(&key)?;
         let validation = validate::run(&document, self.strict);
         let mut violations = validation.violations;
         self.role.check(&key, &document.labels, &mut violations);
         self.check_addresses(key.kind(), &validation.spec, &mut violations);
         violations.into_result().map_err(Rejection::Invalid)?;
-        self.check_owner(&key)?;
         if let (Kind::Secret, Spec::Secret(new)) = (key.kind(), &validation.spec) {
             self.check_secret(&key, new)?;
         }
@@ -64,6 +64,7 @@ impl Admission<'_> {
             // User Secrets are not synced. Zones receive CA certificates in separate Secrets.
             draft.audience = Audience::None;
         }
+        self.check_policy(&draft)?;
         let labels_use_stored = check_immutable_labels(&draft.labels, stored)?;
         if spec_uses_stored || labels_use_stored {
             checks.push(self.unchanged_check(&key));
@@ -224,7 +225,12 @@ fn check_immutable_labels(
     stored: Option<&Arc<Resource>>,
 ) -> Result<bool, Rejection> {
     let mut violations = Violations::default();
-    for label in IMMUTABLE_LABELS {
+    // Only the Kubernetes format gives a namespaced policy a display name, and a zone recovers its
+    // policies from the global without one.
+    let is_scoped = stored.is_some_and(|stored| stored.key.kind().info().is_target_ref_policy())
+        && [labels::NAMESPACE, labels::ZONE].iter().any(|label| computed.contains_key(*label));
+    let is_exempt = |label: &&str| is_scoped && *label == labels::DISPLAY_NAME;
+    for label in IMMUTABLE_LABELS.into_iter().filter(|label| !is_exempt(label)) {
         let before = stored.map(|stored| stored.labels.get(label));
         if before.is_some_and(|before| before != computed.get(label)) {
             violations.add(path::key("labels", label), "cannot be changed");

@@ -10,7 +10,7 @@ use crate::resource::{Audience, Labels, Owner, labels};
 use crate::schema::canonical_spec;
 use crate::spec::{Dataplane, SERVICE_TAG, Tags, ZONE_TAG, ZoneIngress};
 use crate::violation::{Violation, Violations, path};
-use crate::{Draft, Key, Kind, KindSpec, Spec};
+use crate::{Draft, Key, Kind, KindSpec, Spec, policy_scope};
 
 /// The role of a control plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,8 +51,11 @@ impl Role {
     }
 
     pub(crate) fn draft_with(&self, key: Key, user_labels: &Labels, spec: Spec) -> Draft {
-        let audience = self.audience(key.kind());
         let labels = self.labels(&key, user_labels, &spec);
+        let audience = match self.is_zone_policy(key.kind()) {
+            true => policy_scope::audience(&self.owner(), key.kind(), &labels, &spec),
+            false => self.audience(key.kind()),
+        };
         Draft { key, audience, labels, spec, status: None }
     }
 
@@ -64,6 +67,7 @@ impl Role {
                 reject(format!("{kind} is read-only and managed by the control plane"))
             }
             (Self::Global, Author::Zone) => reject(zone_only_message(kind)),
+            _ if self.is_zone_policy(kind) => Ok(()),
             (Self::Zone(zone), Author::Operator | Author::Both) => reject(format!(
                 "{kind} is managed on the global control plane: apply it there and it will \
                  sync to zone {zone}"
@@ -73,6 +77,17 @@ impl Role {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether `kind` is a policy that this zone syncs to a global control plane. A
+    /// standalone zone's policies get no origin, so their manifests can be applied anywhere.
+    fn is_zone_policy(&self, kind: Kind) -> bool {
+        matches!(self, Self::Zone(_)) && kind.info().is_target_ref_policy()
+    }
+
+    /// Returns the zone to record as the origin of a resource that is written here.
+    fn origin_zone(&self, kind: Kind) -> Option<&Arc<str>> {
+        self.zone().filter(|_| is_zone_owned(kind) || self.is_zone_policy(kind))
     }
 
     fn audience(&self, kind: Kind) -> Audience {
@@ -90,9 +105,7 @@ impl Role {
         if key.kind().scope() == Scope::Mesh {
             set(labels::MESH, key.mesh());
         }
-        if let Some(zone) = self.zone()
-            && is_zone_owned(key.kind())
-        {
+        if let Some(zone) = self.origin_zone(key.kind()) {
             set(labels::ORIGIN, "zone");
             set(labels::ZONE, zone);
             set(labels::ENV, "universal");
@@ -100,13 +113,16 @@ impl Role {
         if let Some(proxy_type) = proxy_type(key.kind(), spec) {
             set(labels::PROXY_TYPE, proxy_type);
         }
+        if key.kind().info().is_target_ref_policy() {
+            policy_scope::set_role_label(&mut all, spec);
+        }
         all
     }
 
     /// Validates the label and name rules that depend on the role.
     pub(super) fn check(&self, key: &Key, user_labels: &Labels, violations: &mut Violations) {
         let field = |label: &str| path::key("labels", label);
-        let origin_zone = self.zone().filter(|_| is_zone_owned(key.kind()));
+        let origin_zone = self.origin_zone(key.kind());
         if let Some(origin) = user_labels.get(labels::ORIGIN) {
             let allowed: &[&str] = match self {
                 Self::Global => &["global"],
@@ -135,7 +151,11 @@ impl Role {
                 format!("must match the resource's mesh ({})", key.mesh()),
             );
         }
-        if let Some(zone) = origin_zone
+        if self.is_zone_policy(key.kind())
+            && let Err(violation) = policy_scope::check_zone_metadata(key.name(), user_labels)
+        {
+            violations.add(violation.field, violation.reason);
+        } else if let Some(zone) = origin_zone
             && zone.len() + 1 + key.name().len() >= MAX_SYNCED_NAME_BYTES
         {
             violations.add("name", "the length of the name must be shorter");

@@ -1,5 +1,6 @@
 mod ca;
 mod delete;
+mod policy;
 
 use serde_json::{Value, json};
 

@@ -57,6 +57,9 @@ pub(crate) fn run(document: &Document, strict: bool) -> Validation {
         (Kind::Secret | Kind::GlobalSecret, _) => check_secret(document, &mut report.violations),
         _ => check_json(document, strict, &mut report),
     };
+    if document.kind.info().is_target_ref_policy() {
+        check_role(document, &mut report);
+    }
     Validation { violations: report.violations, warnings: report.warnings, spec }
 }
 
@@ -139,6 +142,14 @@ fn check_policy(document: &Document, kind: &PolicyKind, strict: bool, report: &m
         report.reject(path::join(root, &violation.field), violation.reason);
     }
     Spec::Json(parsed.canonical.to_string().into())
+}
+
+fn check_role(document: &Document, report: &mut Report) {
+    let (labels, spec) = (&document.labels, Value::Object(document.spec.clone()));
+    match crate::policy_scope::role(labels, &spec) {
+        Ok(_) => report.warnings.extend(crate::policy_scope::role_warning(labels, &spec)),
+        Err(violation) => report.reject(violation.field, violation.reason),
+    }
 }
 
 fn check_secret(document: &Document, violations: &mut Violations) -> Spec {

@@ -1,22 +1,24 @@
 //! Warnings about policies that protect less than they appear to.
 
+use higuma_policy::PolicyRole;
 use serde_json::Value;
 
 use crate::spec::{Mesh, MtlsMode, ZONE_TAG};
-use crate::{Key, Kind, Resource, Snapshot, Spec};
+use crate::{Key, Kind, Labels, Owner, Resource, Snapshot, Spec, hashed_name, labels};
 
 pub(super) const BOTH_FORMS: &str =
     "both apply and a denial in either wins, whereas Kuma ignores `from` there";
 
 /// Returns warnings about the `written` resources, which `state` already contains.
-pub(super) fn policy_warnings(state: &Snapshot, written: &[Key]) -> [Vec<String>; 4] {
-    [shadow, unenforced, trusts_zone_tag, denies_by_prefix].map(|warning| {
-        let line = |key: &Key| {
-            let text = warning(state, state.get(key)?)?;
-            Some(format!("{} {}: {text}", key.kind(), key.name()))
-        };
-        written.iter().filter_map(line).collect()
-    })
+pub(super) fn policy_warnings(state: &Snapshot, written: &[Key]) -> [Vec<String>; 6] {
+    [shadow, unenforced, trusts_zone_tag, denies_by_prefix, empty_namespace, same_name_as_global]
+        .map(|warning| {
+            let line = |key: &Key| {
+                let text = warning(state, state.get(key)?)?;
+                Some(format!("{} {}: {text}", key.kind(), key.name()))
+            };
+            written.iter().filter_map(line).collect()
+        })
 }
 
 fn shadow(_: &Snapshot, policy: &Resource) -> Option<String> {
@@ -28,6 +30,41 @@ fn shadow(_: &Snapshot, policy: &Resource) -> Option<String> {
         }
     };
     policy.has_shadow_label().then(|| text.to_owned())
+}
+
+fn empty_namespace(state: &Snapshot, policy: &Resource) -> Option<String> {
+    let namespace = policy.key.kind().info().policy.and(policy.labels.get(labels::NAMESPACE))?;
+    if PolicyRole::from_policy(&policy.labels, &spec(policy)).ok()? == PolicyRole::System {
+        return None;
+    }
+    let is_global = policy.owner == Owner::Global;
+    let mut proxies = state.in_mesh(Kind::Dataplane, policy.key.mesh());
+    let is_used = proxies.any(|proxy| {
+        (is_global || proxy.owner == policy.owner)
+            && proxy.labels.get(labels::NAMESPACE) == Some(namespace)
+    });
+    let place = if is_global { String::new() } else { format!(" in {}", policy.owner) };
+    (!is_used).then(|| {
+        format!(
+            "is limited to namespace {namespace}, but no proxy{place} has the label {}: \
+             {namespace} yet",
+            labels::NAMESPACE
+        )
+    })
+}
+
+/// A manifest that was meant for the global control plane creates a second policy in a zone.
+fn same_name_as_global(state: &Snapshot, policy: &Resource) -> Option<String> {
+    let key = policy.is_zone_policy().then_some(&policy.key)?;
+    let name = hashed_name(key.mesh(), key.name(), &Labels::new());
+    let copy = state.get(&Key::new(key.kind(), key.mesh(), &name))?;
+    (copy.owner == Owner::Global).then(|| {
+        format!(
+            "belongs to {}, and does not replace the global control plane's policy of the same \
+             name",
+            policy.owner
+        )
+    })
 }
 
 fn is_permission(policy: &Resource) -> bool {

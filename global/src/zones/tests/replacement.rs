@@ -120,6 +120,7 @@ async fn rejects_data_dir_of_another_zone() {
         synced_kinds: None,
         version: String::new(),
         supports_zone_cas: true,
+        supports_zone_policies: true,
         certificate: None,
     };
     let denied = global.registry.admit(Flow::ToZone, &hello).await.unwrap_err();

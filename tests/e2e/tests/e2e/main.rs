@@ -26,3 +26,4 @@ mod support;
 mod transactions;
 mod unauthenticated;
 mod upgrade;
+mod zone_policies;

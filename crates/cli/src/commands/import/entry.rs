@@ -40,20 +40,25 @@ pub(super) struct Entry {
     pub(super) body: Value,
     /// The Kubernetes namespace.
     pub(super) namespace: Option<String>,
+    /// Whether `namespace` comes from Kubernetes metadata instead of a label.
+    pub(super) is_kubernetes: bool,
     pub(super) created: Option<Timestamp>,
     pub(super) outcome: Outcome,
     pub(super) reasons: Vec<String>,
 }
 
 impl Entry {
-    pub(super) fn new(document: Value) -> Self {
+    pub(super) fn new(mut document: Value) -> Self {
+        // The plan applies the namespace once it knows the original name and the system namespace.
+        let metadata = document.get_mut("metadata").and_then(Value::as_object_mut);
+        let declared = metadata.and_then(|metadata| metadata.remove("namespace"));
         let metadata = &document["metadata"];
-        let namespace =
-            metadata.get("namespace").or_else(|| document["labels"].get("k8s.kuma.io/namespace"));
+        let namespace = declared.as_ref().or_else(|| document["labels"].get(labels::NAMESPACE));
         let created = metadata.get("creationTimestamp").or_else(|| document.get("creationTime"));
         let mut entry = Self {
             body: json!({"type": document["kind"], "name": metadata["name"]}),
             namespace: namespace.and_then(Value::as_str).map(str::to_owned),
+            is_kubernetes: declared.is_some(),
             created: created.and_then(Value::as_str).and_then(parse_rfc3339),
             outcome: Outcome::Imported,
             reasons: Vec::new(),
@@ -98,6 +103,14 @@ impl Entry {
 
     pub(super) fn label(&self, key: &str) -> Option<&str> {
         self.body["labels"][key].as_str()
+    }
+
+    /// Sets a label. Malformed labels are left for validation to reject.
+    pub(super) fn set_label(&mut self, key: &str, value: &str) {
+        let labels = &mut self.body["labels"];
+        if labels.is_null() || labels.is_object() {
+            labels[key] = value.into();
+        }
     }
 
     /// Returns whether this is a targetRef policy, even of an unsupported kind.

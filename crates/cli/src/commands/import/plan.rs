@@ -6,6 +6,7 @@ use higuma_model::{Author, Document, Kind, UnknownKind, check, is_internal_secre
 use serde_json::Value;
 
 use super::entry::{Entry, Outcome};
+use super::policies::ZonePolicies;
 use super::{ca, generated, policies};
 use crate::failure::Failure;
 
@@ -23,7 +24,7 @@ pub(super) struct Plan {
 impl Plan {
     /// Builds the plan. With `check_export`, also detects resources that `kumactl export` silently
     /// omits.
-    pub(super) fn new(documents: Vec<Value>, check_export: bool) -> Self {
+    pub(super) fn new(documents: Vec<Value>, check_export: bool, zones: ZonePolicies<'_>) -> Self {
         let mut plan = Self { meshes: BTreeMap::new(), warnings: Vec::new(), truncated: false };
         if check_export && documents.iter().any(|document| document.get("apiVersion").is_some()) {
             let warning = "kumactl's Kubernetes format drops labels, so shadow policies will be \
@@ -31,7 +32,10 @@ impl Plan {
             plan.warnings.push(warning.to_owned());
         }
         let mut entries: Vec<_> = documents.into_iter().map(Entry::new).collect();
-        if entries.iter().any(Entry::is_from_global) {
+        if let Some(warning) = policies::resolve_namespaces(&mut entries) {
+            plan.warnings.push(warning.to_owned());
+        }
+        if zones == ZonePolicies::Merge && entries.iter().any(Entry::is_from_global) {
             let warning = "the source is a federated zone, which lacks the policies of other \
                 zones: import from Kuma's global control plane instead";
             plan.warnings.push(warning.to_owned());
@@ -42,7 +46,7 @@ impl Plan {
             plan.meshes.entry(entry.mesh().to_owned()).or_default().push(entry);
         }
         for entries in plan.meshes.values_mut() {
-            plan_mesh(entries, standalone);
+            plan_mesh(entries, standalone, zones);
         }
         if check_export {
             plan.check_export();
@@ -114,20 +118,25 @@ impl Plan {
     }
 }
 
-fn plan_mesh(entries: &mut [Entry], standalone: bool) {
+fn plan_mesh(entries: &mut [Entry], standalone: bool, zones: ZonePolicies<'_>) {
     ca::preserve(entries);
+    policies::select(entries, zones);
     for entry in entries.iter_mut().filter(|entry| entry.is_written()) {
         match generated::skip_reason(entry) {
             Some(reason) => entry.mark(Outcome::Skipped, reason),
             None => validate(entry),
         }
     }
-    policies::preserve(entries, standalone);
+    policies::preserve(entries, standalone, zones);
     let mut seen = BTreeSet::new();
     for entry in entries.iter_mut().filter(|entry| entry.is_written()) {
         if let Some(Value::Object(entry_labels)) = entry.body.get_mut("labels") {
             let computed = [labels::DISPLAY_NAME, labels::ENV, labels::ORIGIN, labels::ZONE];
             entry_labels.retain(|key, _| !computed.contains(&key.as_str()));
+        }
+        if let ZonePolicies::Only(zone) = zones {
+            // Any other control plane rejects this label.
+            entry.set_label(labels::ZONE, zone);
         }
         if !seen.insert(entry.to_string()) {
             entry.mark(Outcome::Rejected, "duplicate name in this mesh: rename one");

@@ -1,23 +1,36 @@
-//! Preserves the scope and precedence of policies. In Kuma, both depend on metadata that an import
-//! cannot set: the zone, namespace and creation time.
+//! Preserves the scope and precedence of policies. In Kuma, both depend on metadata that a manifest
+//! alone does not carry: the zone, namespace and creation time.
 
 use std::collections::BTreeSet;
 
 use higuma_model::spec::{Selector, Selectors};
-use higuma_model::{Kind, Labels, hashed_name, labels, unhashed_name};
+use higuma_model::{Kind, Labels, SYSTEM_NAMESPACES, hashed_name, labels, unhashed_name};
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::entry::{Entry, Outcome};
-use crate::manifest::SYSTEM_NAMESPACE;
+use crate::manifest::move_to_namespace;
 
-const ROLE: &str = "kuma.io/policy-role";
+/// The default system namespace of Kong Mesh.
+const KONG_NAMESPACE: &str = "kong-mesh-system";
+
+/// The treatment of policies that were created in a zone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ZonePolicies<'a> {
+    /// Import them for the whole mesh where that is safe, and reject the rest.
+    Merge,
+    Skip,
+    /// Import those of this zone, and nothing else.
+    Only(&'a str),
+}
 
 impl Entry {
     /// Returns the name without the namespace that Kuma's REST API appends on Kubernetes.
     fn local_name(&self) -> &str {
         let stripped = |namespace: &str| self.name().strip_suffix(namespace)?.strip_suffix('.');
-        self.namespace.as_deref().and_then(stripped).unwrap_or_else(|| self.name())
+        // A synced copy is stored in the system namespace, whatever its label says.
+        let mut namespaces = self.namespace.as_deref().into_iter().chain(SYSTEM_NAMESPACES);
+        namespaces.find_map(stripped).unwrap_or_else(|| self.name())
     }
 
     /// Returns the user-assigned name, which determines policy order.
@@ -68,17 +81,93 @@ pub(super) fn is_standalone(entries: &[Entry]) -> bool {
     zones.len() <= 1 && !entries.iter().any(federated)
 }
 
-/// Restores the original names in one mesh and rejects policies whose meaning would change.
-pub(super) fn preserve(entries: &mut [Entry], standalone: bool) {
+/// Leaves a namespace label on exactly the policies that are limited to their namespace. Returns a
+/// warning if there are any.
+pub(super) fn resolve_namespaces(entries: &mut [Entry]) -> Option<&'static str> {
+    // Kuma keeps its secrets in its system namespace, which can have any name.
+    let secrets = entries.iter().filter(|e| e.is(Kind::Secret) || e.is(Kind::GlobalSecret));
+    let mut system: BTreeSet<String> = secrets.filter_map(|e| e.namespace.clone()).collect();
+    system.extend(SYSTEM_NAMESPACES.into_iter().chain([KONG_NAMESPACE]).map(str::to_owned));
+    let mut warning = None;
+    for policy in entries.iter_mut().filter(|entry| entry.is_written() && entry.has_target_ref()) {
+        // A synced copy is stored in the system namespace, and has its own in the label.
+        let namespaces = [policy.namespace.as_deref(), policy.label(labels::NAMESPACE)];
+        let namespace = namespaces.into_iter().flatten().find(|name| !system.contains(*name));
+        match (namespace.map(str::to_owned), policy.label(labels::POLICY_ROLE)) {
+            (None, _) | (_, Some("system")) => {
+                let is_system = policy.label(labels::POLICY_ROLE) == Some("system");
+                if let Some(Value::Object(all)) = policy.body.get_mut("labels") {
+                    all.retain(|key, _| {
+                        key != labels::NAMESPACE && (key != labels::POLICY_ROLE || !is_system)
+                    });
+                }
+            }
+            (Some(namespace), None) if !policy.is_kubernetes => {
+                let reason = format!(
+                    "without {}, Kuma applies it outside namespace {namespace} too: add that \
+                     label, or remove {}",
+                    labels::POLICY_ROLE,
+                    labels::NAMESPACE
+                );
+                policy.mark(Outcome::Rejected, reason);
+            }
+            (Some(namespace), _) => {
+                policy.set_label(labels::NAMESPACE, &namespace);
+                warning = Some(
+                    "policies in an application's namespace depend on the proxies' \
+                     k8s.kuma.io/namespace label: see docs/guides/zone-policies.md",
+                );
+            }
+        }
+    }
+    warning
+}
+
+/// Returns, for each entry of one mesh, whether it was created in a zone.
+fn zonal(entries: &[Entry]) -> Vec<bool> {
     // In a federated zone, every resource that is not a synced copy is local, even without labels.
     let at_zone = entries.iter().any(Entry::is_from_global);
     let from_zone = |entry: &Entry| entry.is_from_zone() || at_zone && !entry.is_synced_copy();
-    let zonal: Vec<bool> = entries.iter().map(from_zone).collect();
+    entries.iter().map(from_zone).collect()
+}
+
+/// Skips the entries of one mesh that belong on another control plane.
+pub(super) fn select(entries: &mut [Entry], zones: ZonePolicies<'_>) {
+    let zonal = zonal(entries);
+    for (entry, zonal) in entries.iter_mut().zip(zonal) {
+        match (zones, zonal && entry.has_target_ref()) {
+            (ZonePolicies::Merge, _) | (ZonePolicies::Skip, false) => {}
+            (ZonePolicies::Skip, true) => {
+                entry.mark(Outcome::Skipped, "created in a zone: import it there with --zone");
+            }
+            (ZonePolicies::Only(_), false) => entry.mark(Outcome::Skipped, "not a zone's policy"),
+            (ZonePolicies::Only(zone), true) => match entry.label(labels::ZONE) {
+                Some(other) if other != zone => {
+                    entry.mark(Outcome::Skipped, format!("created in zone {other}"));
+                }
+                None if entry.is_synced_copy() => {
+                    let reason = "its zone is unknown: export with --format universal";
+                    entry.mark(Outcome::Rejected, reason);
+                }
+                _ => {}
+            },
+        }
+    }
+}
+
+/// Restores the original names in one mesh and rejects policies whose meaning would change.
+pub(super) fn preserve(entries: &mut [Entry], standalone: bool, zones: ZonePolicies<'_>) {
+    let (zonal, is_merged) = (zonal(entries), zones == ZonePolicies::Merge);
     for (entry, zonal) in entries.iter_mut().zip(&zonal) {
         let is_legacy = entry.is(Kind::TrafficPermission) || entry.is(Kind::TrafficRoute);
-        // Zones may use the same name, so their copies keep the hash.
-        if (is_legacy || entry.has_target_ref()) && (standalone || !zonal) {
+        // Zones may use the same name, so their merged copies keep the hash.
+        if (is_legacy || entry.has_target_ref()) && (standalone || !zonal || !is_merged) {
             entry.body["name"] = entry.original_name().into();
+            let namespace =
+                entry.label(labels::NAMESPACE).filter(|_| !is_legacy).map(str::to_owned);
+            if let (Some(namespace), Value::Object(policy)) = (namespace, &mut entry.body) {
+                move_to_namespace(policy, &namespace);
+            }
         }
     }
     let mut marks = ties(entries);
@@ -87,9 +176,8 @@ pub(super) fn preserve(entries: &mut [Entry], standalone: bool) {
     for (index, entry) in entries.iter().enumerate().filter(|(_, entry)| enforced(entry)) {
         let global =
             entries.iter().zip(&zonal).filter(|(other, zonal)| !**zonal && enforced(other));
-        if let Some(reason) = check_namespace_scope(entry) {
-            marks.push((index, Outcome::Rejected, reason));
-        } else if zonal[index]
+        if is_merged
+            && zonal[index]
             && let Some((outcome, reason)) =
                 check_zone_scope(entry, global.map(|(other, _)| other), standalone)
         {
@@ -97,18 +185,6 @@ pub(super) fn preserve(entries: &mut [Entry], standalone: bool) {
         }
     }
     marks.into_iter().for_each(|(index, outcome, reason)| entries[index].mark(outcome, reason));
-}
-
-fn check_namespace_scope(policy: &Entry) -> Option<String> {
-    let namespace = policy.namespace.as_deref()?;
-    let is_system =
-        policy.label(ROLE).map_or(namespace == SYSTEM_NAMESPACE, |role| role == "system");
-    (!is_system).then(|| {
-        format!(
-            "it belongs to namespace {namespace}, and would apply to the whole mesh here: narrow \
-             its targetRef, and label it {ROLE}: system"
-        )
-    })
 }
 
 fn check_zone_scope<'a>(
@@ -121,8 +197,8 @@ fn check_zone_scope<'a>(
         .map_or_else(|| "one zone".to_owned(), |zone| format!("zone {zone}"));
     if !standalone && !policy.only_denies() {
         let reason = format!(
-            "it applies only in {zone}, and would apply everywhere here: rewrite it as a global \
-             policy whose targetRef selects kuma.io/zone"
+            "it applies only in {zone}, and would apply everywhere here: pass \
+             --skip-zone-policies, then import into each zone with --zone"
         );
         return Some((Outcome::Rejected, reason));
     }

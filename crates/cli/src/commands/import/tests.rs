@@ -28,7 +28,7 @@ fn legacy(name: &str, source: &str, year: u32) -> Value {
 }
 
 fn plan(documents: &[Value], check_export: bool) -> Plan {
-    Plan::new([&[mesh("STRICT")], documents].concat(), check_export)
+    Plan::new([&[mesh("STRICT")], documents].concat(), check_export, ZonePolicies::Merge)
 }
 
 /// Returns the outcome of the Mesh, followed by those of the documents.
@@ -61,8 +61,7 @@ fn zone_scoped_policy_never_widens_access() {
 
 #[test]
 fn withholds_mesh_that_would_lose_denial_or_mtls() {
-    let namespace =
-        json!({"k8s.kuma.io/namespace": "shop", "kuma.io/policy-role": "workload-owner"});
+    let namespace = json!({"k8s.kuma.io/namespace": "shop"});
     for lost in [
         permission("b", "Forbid", json!({})),
         permission("a", "Deny", json!({})),
@@ -74,7 +73,11 @@ fn withholds_mesh_that_would_lose_denial_or_mtls() {
         assert_eq!(outcomes(&documents), [Withheld, Withheld, Rejected], "{lost}");
     }
     for (mode, expected) in [("STRICT", Imported), ("PERMISSIVE", Withheld)] {
-        let plan = Plan::new(vec![mesh(mode), resource("MeshTLS", "strict", json!({}))], false);
+        let plan = Plan::new(
+            vec![mesh(mode), resource("MeshTLS", "strict", json!({}))],
+            false,
+            ZonePolicies::Merge,
+        );
         assert!(
             plan.meshes["m"][0].outcome == expected && plan.check_complete().is_err(),
             "{mode}"
@@ -96,7 +99,10 @@ fn only_unmodified_defaults_are_skipped() {
     let mut limits =
         resource("MeshCircuitBreaker", "mesh-circuit-breaker-all-m", generated::default_limits());
     assert_eq!(outcomes(&[limits.clone()]), [Imported, Skipped]);
-    assert!(Plan::new(vec![limits.clone()], false).check_complete().is_err(), "nothing was found");
+    assert!(
+        Plan::new(vec![limits.clone()], false, ZonePolicies::Merge).check_complete().is_err(),
+        "nothing was found"
+    );
     let kubernetes = json!({"apiVersion": "kuma.io/v1alpha1", "kind": limits["type"], "mesh": "m",
         "metadata": {"name": limits["name"]}, "spec": limits["spec"]});
     assert_eq!(outcomes(&[kubernetes]), [Imported, Skipped]);
@@ -112,4 +118,56 @@ fn withholds_export_that_may_lack_permissions() {
         assert_eq!(plan(&documents, true).count(Withheld), documents.len() + 1);
         assert!(plan(&documents, false).check_complete().is_ok());
     }
+}
+
+fn written(plan: &Plan) -> Vec<(&str, Option<&str>)> {
+    let written = plan.entries().filter(|entry| entry.is_written() && entry.has_target_ref());
+    written.map(|entry| (entry.name(), entry.label("k8s.kuma.io/namespace"))).collect()
+}
+
+#[test]
+fn keeps_policies_in_their_namespaces() {
+    let kubernetes = |name: &str, namespace: &str| {
+        json!({"apiVersion": "kuma.io/v1alpha1", "kind": "MeshTrafficPermission", "mesh": "m",
+            "metadata": {"name": name, "namespace": namespace},
+            "spec": permission(name, "Deny", json!({}))["spec"]})
+    };
+    let labels = json!({"k8s.kuma.io/namespace": "pay", "kuma.io/policy-role": "workload-owner"});
+    let key = json!({"apiVersion": "v1", "kind": "Secret", "type": "system.kuma.io/global-secret",
+        "metadata": {"name": "inter-cp-ca", "namespace": "mesh"}});
+    let documents = [
+        kubernetes("callers", "shop"),
+        kubernetes("callers", "bank"),
+        permission("callers.pay", "Allow", labels),
+        kubernetes("default", "kuma-system"),
+        kubernetes("custom", "mesh"),
+        key,
+    ];
+    let plan = plan(&documents, false);
+    assert!(plan.check_complete().is_ok());
+    let expected = [
+        ("callers.shop", Some("shop")),
+        ("callers.bank", Some("bank")),
+        ("callers.pay", Some("pay")),
+        ("default", None),
+        ("custom", None),
+    ];
+    assert_eq!(written(&plan), expected);
+}
+
+#[test]
+fn imports_zone_policies_into_their_own_zone() {
+    let copy = |name: &str, zone: &str| {
+        let labels = Labels::from([("kuma.io/zone".into(), zone.into())]);
+        permission(&hashed_name("m", name, &labels), "Allow", json!(labels))
+    };
+    let documents =
+        [mesh("STRICT"), permission("a", "Deny", json!({})), copy("e", "east"), copy("w", "west")];
+    let global = Plan::new(documents.to_vec(), false, ZonePolicies::Skip);
+    assert!(global.check_complete().is_ok() && global.meshes["m"][0].is_written());
+    assert_eq!(written(&global), [("a", None)]);
+    let east = Plan::new(documents.to_vec(), false, ZonePolicies::Only("east"));
+    assert!(east.check_complete().is_ok() && east.count(Skipped) == 3);
+    assert_eq!(written(&east), [("e", None)]);
+    assert_eq!(east.meshes["m"][2].label("kuma.io/zone"), Some("east"));
 }

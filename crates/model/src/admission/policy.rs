@@ -1,0 +1,84 @@
+//! Admission rules for targetRef policies that depend on which control plane owns them.
+
+use super::{Admission, Rejection, Role};
+use crate::policy_scope::{MAX_ZONE_POLICY_BYTES, zone_copy_key};
+use crate::{Draft, Key, Kind, Owner, Resource, Spec, unhashed_name};
+
+/// Maximum number of policies listed in an error message.
+const MAX_LISTED_POLICIES: usize = 5;
+
+impl Admission<'_> {
+    /// Rejects a policy that would take the name of a zone's copy or exceed its zone's limit.
+    pub(super) fn check_policy(&self, draft: &Draft) -> Result<(), Rejection> {
+        match self.role {
+            _ if !draft.key.kind().info().is_target_ref_policy() => Ok(()),
+            Role::Global => self.check_not_zone_copy(&draft.key),
+            Role::Zone(zone) => self.check_policy_quota(zone, draft),
+            Role::Standalone(_) => Ok(()),
+        }
+    }
+
+    fn check_not_zone_copy(&self, key: &Key) -> Result<(), Rejection> {
+        let is_new = self.snapshot.get(key).is_none();
+        let Some(name) = unhashed_name(key.name()).filter(|_| is_new) else { return Ok(()) };
+        let original = Key::new(key.kind(), key.mesh(), name);
+        let mut zones = self.snapshot.of_kind(Kind::Zone).map(|zone| zone.key.name());
+        match zones.find(|zone| zone_copy_key(&original, zone) == *key) {
+            Some(zone) => Err(Rejection::NotOwner { key: original, owner: Owner::zone(zone) }),
+            None => Ok(()),
+        }
+    }
+
+    fn check_policy_quota(&self, zone: &str, draft: &Draft) -> Result<(), Rejection> {
+        let Draft { key, labels, spec: Spec::Json(spec), .. } = draft else { return Ok(()) };
+        let labels: usize = labels.iter().map(|(key, value)| key.len() + value.len()).sum();
+        let size = key.mesh().len() + key.name().len() + labels + spec.len();
+        let growth = size.saturating_sub(self.snapshot.get(key).map_or(0, |stored| stored.size()));
+        if growth == 0 || self.snapshot.zone_policy_bytes(zone) + growth <= MAX_ZONE_POLICY_BYTES {
+            return Ok(());
+        }
+        let reason = format!(
+            "the policies of zone {zone} would exceed {MAX_ZONE_POLICY_BYTES} bytes: delete \
+             unused ones, or apply this one on the global control plane"
+        );
+        Err(Rejection::invalid("", reason))
+    }
+
+    /// Names the owner if `key` is missing here, but is the original name of a synced policy.
+    pub(super) fn check_not_synced_policy(&self, key: &Key) -> Result<(), Rejection> {
+        if !key.kind().info().is_target_ref_policy() || self.snapshot.get(key).is_some() {
+            return Ok(());
+        }
+        let mut policies = self.snapshot.in_mesh(key.kind(), key.mesh());
+        let local = self.role.owner();
+        match policies.find(|policy| policy.owner != local && policy.display_name() == key.name()) {
+            Some(copy) => Err(Rejection::NotOwner { key: key.clone(), owner: copy.owner.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Rejects the deletion of a mesh in which zones own policies. Only those zones can delete
+    /// them, and they would take effect again in a new mesh of the same name.
+    pub(super) fn check_no_zone_policies(&self, mesh: &str) -> Result<(), Rejection> {
+        let is_blocking = |policy: &&Resource| match (self.role, &policy.owner) {
+            (Role::Global, Owner::Zone(zone)) if policy.key.mesh() == mesh => {
+                self.snapshot.zone(zone).may_serve(mesh)
+            }
+            _ => false,
+        };
+        let mut policies = self.snapshot.zone_policies().filter(is_blocking);
+        let describe = |policy: &Resource| {
+            format!("{} {} in {}", policy.key.kind(), policy.display_name(), policy.owner)
+        };
+        let mut names: Vec<_> = policies.by_ref().take(MAX_LISTED_POLICIES).map(describe).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        names.extend(Some(policies.count()).filter(|n| *n > 0).map(|n| format!("and {n} more")));
+        let reason = format!(
+            "zones still own policies in this mesh: {}. Delete them in their zones first",
+            names.join(", ")
+        );
+        Err(Rejection::invalid("mesh", reason))
+    }
+}

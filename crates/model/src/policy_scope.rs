@@ -1,0 +1,184 @@
+//! The rules for namespaced and zone-owned targetRef policies. Admission applies them to a user's
+//! write, and the global control plane applies them again to what a zone sends.
+
+use higuma_policy::{NAMESPACE_LABEL, PolicyRole, ROLE_LABEL, RoleError};
+use serde_json::Value;
+
+use crate::names::MAX_PREFIX_BYTES;
+use crate::violation::path;
+use crate::{
+    Audience, Key, Kind, Labels, MAX_RESOURCE_BYTES, Owner, Resource, Snapshot, Spec, Violation,
+    hashed_name, labels, unhashed_name,
+};
+
+/// Maximum total size of one zone's policies. Other zones may have to store them, so this is far
+/// below the state quota. It fits about 10,000 typical policies.
+pub const MAX_ZONE_POLICY_BYTES: usize = 8 << 20;
+
+/// Maximum number of labels on a zone's policy. Each takes more space in KDS than in the store, and
+/// a policy must fit in one batch.
+const MAX_LABELS: usize = 256;
+
+/// Allowance for the labels and the name suffix that control planes add to a policy.
+const COMPUTED_BYTES: usize = 2048;
+
+/// Returns the role of a policy.
+///
+/// # Errors
+/// Fails if the labels and the spec fit no role.
+pub(crate) fn role(labels: &Labels, spec: &Value) -> Result<PolicyRole, Violation> {
+    let role = PolicyRole::from_policy(labels, spec).map_err(|error| {
+        let field = match error {
+            RoleError::BothDirections | RoleError::MixedDestinations => "spec.to".to_owned(),
+            _ => path::key("labels", ROLE_LABEL),
+        };
+        Violation::new(field, error.to_string())
+    })?;
+    if role != PolicyRole::System && spec["targetRef"]["kind"] == "MeshHTTPRoute" {
+        let reason = "MeshHTTPRoute is allowed here only in a policy with the role system: name \
+            the route in spec.to[].targetRef instead";
+        return Err(Violation::new("spec.targetRef.kind", reason));
+    }
+    Ok(role)
+}
+
+/// Returns a warning if the role label overrides the role that the policy would otherwise have, as
+/// it does in an export whose namespace or spec was edited.
+pub(crate) fn role_warning(labels: &Labels, spec: &Value) -> Option<String> {
+    let mut labels = labels.clone();
+    let labeled = labels.remove(ROLE_LABEL)?;
+    let implied = match PolicyRole::from_policy(&labels, spec) {
+        Ok(role) if role.as_str() == labeled => return None,
+        Ok(role) => format!("imply {}", role.as_str()),
+        Err(_) => "fit no single role".to_owned(),
+    };
+    Some(format!(
+        "{}: the policy has the role {labeled}, although its namespace and spec {implied}; remove \
+         the label unless that is intended",
+        path::key("labels", ROLE_LABEL)
+    ))
+}
+
+/// Adds the role label to a policy in an application's namespace. A system policy gets none, so
+/// that an export that is moved to such a namespace does not keep reaching the whole mesh.
+pub(crate) fn set_role_label(labels: &mut Labels, spec: &Spec) {
+    if labels.contains_key(NAMESPACE_LABEL)
+        && let Ok(role) = PolicyRole::from_policy(labels, &to_value(spec))
+        && role != PolicyRole::System
+    {
+        labels.insert(ROLE_LABEL.to_owned(), role.as_str().to_owned());
+    }
+}
+
+/// Returns the other zones that need a zone's policy: all of them if it configures their clients,
+/// or if it routes to a subset that their ingresses must expose.
+pub(crate) fn audience(owner: &Owner, kind: Kind, labels: &Labels, spec: &Spec) -> Audience {
+    let spec = to_value(spec);
+    let is_producer = PolicyRole::from_policy(labels, &spec) == Ok(PolicyRole::Producer);
+    let is_route = matches!(kind.name(), "MeshHTTPRoute" | "MeshTCPRoute");
+    if is_producer || is_route && has_subset(&spec["to"]) {
+        Audience::AllExcept(owner.clone())
+    } else {
+        Audience::None
+    }
+}
+
+/// Returns whether a backend or mirror selects instances by a tag in addition to the service.
+fn has_subset(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(has_subset),
+        Value::Object(fields) => fields.iter().any(|(name, value)| match (&**name, value) {
+            ("targetRef", _) => false,
+            ("tags", Value::Object(tags)) => !tags.is_empty(),
+            _ => has_subset(value),
+        }),
+        _ => false,
+    }
+}
+
+fn to_value(spec: &Spec) -> Value {
+    match spec {
+        Spec::Json(json) => serde_json::from_str(json).unwrap_or_default(),
+        Spec::Secret(_) => Value::Null,
+    }
+}
+
+/// Checks the name and labels that a policy has in its own zone. The name rules ensure that it can
+/// never collide with a synced copy, in that zone or elsewhere.
+pub(crate) fn check_zone_metadata(name: &str, labels: &Labels) -> Result<(), Violation> {
+    if unhashed_name(name).is_some() {
+        let reason = "ends with a hash suffix, which is reserved for synced copies: remove it";
+        return Err(Violation::new("name", reason));
+    }
+    if name.len() > MAX_PREFIX_BYTES {
+        let reason = format!("cannot be longer than {MAX_PREFIX_BYTES} characters in a zone");
+        return Err(Violation::new("name", reason));
+    }
+    let is_computed = |label: &str| {
+        let computed = [labels::DISPLAY_NAME, labels::ENV, labels::MESH, labels::ORIGIN];
+        computed.contains(&label) || label == labels::ZONE || label == ROLE_LABEL
+    };
+    if labels.keys().filter(|label| !is_computed(label)).count() > MAX_LABELS {
+        return Err(Violation::new("labels", format!("at most {MAX_LABELS} are allowed")));
+    }
+    Ok(())
+}
+
+/// Returns the key under which other control planes store the policy `key` of `zone`.
+pub fn zone_copy_key(key: &Key, zone: &str) -> Key {
+    let labels = Labels::from([(labels::ZONE.to_owned(), zone.to_owned())]);
+    Key::new(key.kind(), key.mesh(), &hashed_name(key.mesh(), key.name(), &labels))
+}
+
+impl Resource {
+    /// Returns whether this is a targetRef policy that a zone owns.
+    pub fn is_zone_policy(&self) -> bool {
+        self.key.kind().info().is_target_ref_policy() && self.owner != Owner::Global
+    }
+
+    /// Validates a policy that `zone` sent, and recomputes everything that determines its reach.
+    ///
+    /// # Errors
+    /// Fails if admission in that zone would have rejected the policy's size or role.
+    pub fn enforce_zone_policy(&mut self, zone: &str) -> Result<(), Violation> {
+        self.owner = Owner::zone(zone);
+        self.status = None;
+        let computed =
+            [(labels::ORIGIN, "zone"), (labels::ZONE, zone), (labels::MESH, self.key.mesh())];
+        self.labels.extend(computed.map(|(label, value)| (label.to_owned(), value.to_owned())));
+        if self.size() > MAX_RESOURCE_BYTES + COMPUTED_BYTES {
+            return Err(Violation::new("spec", format!("exceeds {MAX_RESOURCE_BYTES} bytes")));
+        }
+        role(&self.labels, &to_value(&self.spec))?;
+        set_role_label(&mut self.labels, &self.spec);
+        self.audience = audience(&self.owner, self.key.kind(), &self.labels, &self.spec);
+        Ok(())
+    }
+
+    /// Checks that the copy of a policy of `zone` has a name that no other owner can use.
+    ///
+    /// # Errors
+    /// Fails unless the name is derived from the display name and the zone.
+    pub fn check_zone_copy_name(&self, zone: &str) -> Result<(), Violation> {
+        let original = Key::new(self.key.kind(), self.key.mesh(), self.display_name());
+        check_zone_metadata(original.name(), &self.labels)?;
+        if zone_copy_key(&original, zone) != self.key {
+            return Err(Violation::new("name", format!("is not a name of zone {zone}")));
+        }
+        Ok(())
+    }
+}
+
+impl Snapshot {
+    /// Iterates over the targetRef policies that zones own.
+    pub fn zone_policies(&self) -> impl Iterator<Item = &Resource> {
+        let kinds = Kind::ALL.into_iter().filter(|kind| kind.info().is_target_ref_policy());
+        kinds.flat_map(|kind| self.of_kind(kind)).map(AsRef::as_ref).filter(|r| r.is_zone_policy())
+    }
+
+    /// Returns the total size of the policies that `zone` owns.
+    pub fn zone_policy_bytes(&self, zone: &str) -> usize {
+        let owner = Owner::zone(zone);
+        self.zone_policies().filter(|policy| policy.owner == owner).map(Resource::size).sum()
+    }
+}
