@@ -226,6 +226,11 @@ async fn lost_zone_is_replaced_or_deleted() -> Result<()> {
     for (zone, starts_first) in [("west", true), ("east", false)] {
         let remote = format!("remote-{zone}");
         wait_eq("the proxy status", [true], || proxies_online(&lab, zone)).await?;
+        let to = json!({"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "2h"}});
+        let policy = json!({"type": "MeshTimeout", "name": zone, "spec": {"to": [to]}}).to_string();
+        let apply_policy = || lab.cli_at(zone, "apply -f - --yes").stdin(&policy);
+        apply_policy().prints("created").await?;
+        wait_output(&lab, "get meshtimeouts", zone).await?;
         wipe(&lab, &remote).await?;
         wait_zone(&lab, zone, "Offline").await?;
         if starts_first {
@@ -237,6 +242,7 @@ async fn lost_zone_is_replaced_or_deleted() -> Result<()> {
         lab.start(&remote).await?;
         wait_zone(&lab, zone, "Online").await?;
         wait_eq("the proxy status", [true], || proxies_online(&lab, zone)).await?;
+        apply_policy().prints("unchanged").await?;
     }
     apply(&lab, &allow("second", "*"), "").ok().await?;
     wait_policies(&lab, &["allow-all", "second"]).await?;
@@ -251,5 +257,6 @@ async fn lost_zone_is_replaced_or_deleted() -> Result<()> {
     assert_eq!(proxies_online(&lab, "west").await?.len(), 1);
     lab.cli("delete zone west --yes").prints("deleted Zone west").await?;
     assert_eq!(proxies_online(&lab, "west").await?.len(), 0);
+    assert_omits(&lab.cli("get meshtimeouts").prints("east").await?.stdout, "west");
     lab.finish()
 }
