@@ -69,7 +69,8 @@ impl Plan {
             let lost = self
                 .meshes
                 .iter()
-                .filter(|(mesh, group)| !mesh.is_empty() && !group.iter().any(Entry::is_written));
+                .filter(|(mesh, group)| !mesh.is_empty() && !group.iter().any(Entry::is_written))
+                .filter(|(_, group)| group.iter().any(|entry| entry.outcome != Outcome::Skipped));
             let lost: String =
                 lost.map(|(mesh, _)| format!("\nMesh {mesh} was not imported.")).collect();
             Err(Failure::error(format!(
