@@ -102,8 +102,8 @@ const ZONE_DEFAULTS: KindInfo =
 /// Describes a policy that was introduced in cluster version `since`.
 const fn policy(kind: &'static PolicyKind, since: u32) -> KindInfo {
     let since = ClusterVersion(since);
-    let (wire, policy) = (WireFormat::Json, Some(kind));
-    KindInfo { wire, policy, since, syncs_to_global: true, ..OPERATOR_DEFAULTS }
+    let (wire, syncs_to_global) = (WireFormat::Json, !kind.is_legacy());
+    KindInfo { wire, policy: Some(kind), since, syncs_to_global, ..OPERATOR_DEFAULTS }
 }
 
 /// Generates [`Kind`] and its accessors from one table.

@@ -75,7 +75,7 @@ pub(crate) fn set_role_label(labels: &mut Labels, spec: &Spec) {
 pub(crate) fn audience(owner: &Owner, kind: Kind, labels: &Labels, spec: &Spec) -> Audience {
     let spec = to_value(spec);
     let is_producer = PolicyRole::from_policy(labels, &spec) == Ok(PolicyRole::Producer);
-    let is_route = matches!(kind.name(), "MeshHTTPRoute" | "MeshTCPRoute");
+    let is_route = matches!(kind, Kind::MeshHTTPRoute | Kind::MeshTCPRoute);
     if is_producer || is_route && has_subset(&spec["to"]) {
         Audience::AllExcept(owner.clone())
     } else {

@@ -2,7 +2,8 @@
 
 use super::{Admission, Rejection, Role};
 use crate::policy_scope::{MAX_ZONE_POLICY_BYTES, zone_copy_key};
-use crate::{Draft, Key, Kind, Owner, Resource, Spec, unhashed_name};
+use crate::violation::path;
+use crate::{Draft, Key, Kind, Owner, Resource, Spec, labels, unhashed_name};
 
 /// Maximum number of policies listed in an error message.
 const MAX_LISTED_POLICIES: usize = 5;
@@ -13,7 +14,10 @@ impl Admission<'_> {
         match self.role {
             _ if !draft.key.kind().info().is_target_ref_policy() => Ok(()),
             Role::Global => self.check_not_zone_copy(&draft.key),
-            Role::Zone(zone) => self.check_policy_quota(zone, draft),
+            Role::Zone(zone) => {
+                check_display_name(draft)?;
+                self.check_policy_quota(zone, draft)
+            }
             Role::Standalone(_) => Ok(()),
         }
     }
@@ -81,4 +85,17 @@ impl Admission<'_> {
         );
         Err(Rejection::invalid("mesh", reason))
     }
+}
+
+/// Rejects a display name that KDS would not preserve. It determines precedence, which must be the
+/// same in every zone.
+fn check_display_name(draft: &Draft) -> Result<(), Rejection> {
+    let (name, namespace) = (draft.key.name(), draft.labels.get(labels::NAMESPACE));
+    let short = namespace.and_then(|namespace| name.strip_suffix(namespace)?.strip_suffix('.'));
+    let expected = short.unwrap_or(name);
+    if draft.labels.get(labels::DISPLAY_NAME).is_none_or(|label| label == expected) {
+        return Ok(());
+    }
+    let reason = format!("must be {expected} in a zone; remove the label");
+    Err(Rejection::invalid(&path::key("labels", labels::DISPLAY_NAME), reason))
 }

@@ -33,7 +33,10 @@ fn shadow(_: &Snapshot, policy: &Resource) -> Option<String> {
 }
 
 fn empty_namespace(state: &Snapshot, policy: &Resource) -> Option<String> {
-    let namespace = policy.key.kind().info().policy.and(policy.labels.get(labels::NAMESPACE))?;
+    let namespace = policy
+        .labels
+        .get(labels::NAMESPACE)
+        .filter(|_| policy.key.kind().info().is_target_ref_policy())?;
     if PolicyRole::from_policy(&policy.labels, &spec(policy)).ok()? == PolicyRole::System {
         return None;
     }

@@ -31,6 +31,14 @@ pub fn undrained(global: &Snapshot, zone: &str) -> BTreeSet<UndrainedService> {
     for resource in global.iter() {
         match &resource.owner {
             Owner::Global => shared.push(resource.clone()),
+            // A forwarded policy affects the callers in other zones.
+            Owner::Zone(owner)
+                if resource.is_zone_policy()
+                    && resource.audience != higuma_model::Audience::None
+                    && !global.is_disabled(owner) =>
+            {
+                shared.push(resource.clone());
+            }
             Owner::Zone(owner) => owned.entry(owner).or_default().push(resource.clone()),
         }
     }

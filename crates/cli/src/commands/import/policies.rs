@@ -159,7 +159,10 @@ pub(super) fn select(entries: &mut [Entry], zones: ZonePolicies<'_>) {
 pub(super) fn preserve(entries: &mut [Entry], standalone: bool, zones: ZonePolicies<'_>) {
     let (zonal, is_merged) = (zonal(entries), zones == ZonePolicies::Merge);
     for (entry, zonal) in entries.iter_mut().zip(&zonal) {
-        let is_legacy = entry.is(Kind::TrafficPermission) || entry.is(Kind::TrafficRoute);
+        let is_legacy = entry
+            .kind()
+            .parse::<Kind>()
+            .is_ok_and(|kind| kind.info().policy.is_some_and(|policy| policy.is_legacy()));
         // Zones may use the same name, so their merged copies keep the hash.
         if (is_legacy || entry.has_target_ref()) && (standalone || !zonal || !is_merged) {
             entry.body["name"] = entry.original_name().into();

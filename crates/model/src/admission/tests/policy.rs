@@ -183,3 +183,31 @@ fn warns_about_empty_namespace_and_name_of_global_policy() {
     assert!(warnings(vec![copy(&Role::Global)], &[]).contains("does not replace"));
     assert_eq!(copy(&east()).key, zone_copy_key(&timeout("slow", &[], &[]).key(), "east"));
 }
+
+#[test]
+fn zone_shares_route_only_if_it_selects_a_subset() {
+    let whole = json!({"kind": "MeshService", "name": "api"});
+    let subset = json!({"kind": "MeshServiceSubset", "name": "api", "tags": {"version": "v2"}});
+    for (backend, is_shared) in [(&whole, false), (&subset, true)] {
+        let rules = json!([{"default": {"backendRefs": [backend]}}]);
+        let spec = json!({"to": [{"targetRef": whole, "rules": rules}]});
+        let route = json!({"type": "MeshTCPRoute", "name": "api", "spec": spec});
+        let route = stored(&east(), Document::parse(route).unwrap());
+        assert_eq!(route.audience.includes("west"), is_shared);
+    }
+}
+
+#[test]
+fn zone_rejects_legacy_policy_and_custom_display_name() {
+    let state = testing::snapshot([default_mesh()]);
+    for kind in Kind::ALL.into_iter().filter(|kind| kind.info().policy.is_some()) {
+        let is_allowed = kind.name().starts_with("Mesh");
+        assert_eq!(east().check_writable(kind).is_ok(), is_allowed, "{kind}");
+        assert_eq!(kind.info().syncs_to_global, is_allowed, "{kind}");
+    }
+    for (display_name, is_allowed) in [("slow", true), ("a", false)] {
+        let labels = [(labels::NAMESPACE, "shop"), (labels::DISPLAY_NAME, display_name)];
+        let result = put(&state, &east(), timeout("slow.shop", &labels, &[to_mesh()]));
+        assert_eq!(result.is_ok(), is_allowed, "{display_name}");
+    }
+}
