@@ -128,7 +128,7 @@ async fn check_lifecycle(lab: &Lab) -> Result<()> {
     })
     .await?;
     wait_output(lab, "get meshtrafficpermission callers.bank", "east").await?;
-    let before = lab.cli("history -o json").json().await?["items"][1]["version"].clone();
+    let before = lab.cli("history").json().await?["items"][1]["version"].clone();
     let rollback = lab.cli(&format!("rollback --mesh default --to {before} --yes"));
     rollback.fails(1, "belong to another control plane").await.map(drop)
 }
