@@ -303,7 +303,9 @@ impl World {
         let (east_changed, west_changed) = (changed_later("east"), changed_later("west"));
         let is_global = |name: &str| name.ends_with("-0") || name.contains("-0-");
         let is_known = |key: &Key| {
-            !(east_changed && key.name().ends_with("-2") || west_changed && is_global(key.name()))
+            // The meshes of west also limit what it receives from other zones.
+            let depends_on_west = is_global(key.name()) || !key.mesh().is_empty();
+            !(east_changed && key.name().ends_with("-2") || west_changed && depends_on_west)
         };
         newest.retain(|key, _| is_known(key));
         for (key, modified_at) in newest.iter().filter(|(_, modified_at)| **modified_at <= version)
