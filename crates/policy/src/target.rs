@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::SERVICE_TAG;
 use crate::plan::Client;
-use crate::role::{DISPLAY_NAME_LABEL, NAMESPACE_LABEL, split_service_tag};
+use crate::role::{DISPLAY_NAME_LABEL, NAMESPACE_LABEL, SYSTEM_NAMESPACES, split_service_tag};
 use crate::schema;
 use crate::tags::Tags;
 use crate::violation::Field;
@@ -213,6 +213,10 @@ impl TargetRef {
     /// Returns whether the reference selects a Dataplane or route. `namespace` is the policy's.
     pub(crate) fn selects_resource(&self, resource: Named<'_>, namespace: Option<&str>) -> bool {
         let has_name = |name: &String| match &self.namespace {
+            // Resources of a system namespace are stored without a namespace.
+            Some(named) if resource.namespace().is_none() => {
+                name == resource.name && SYSTEM_NAMESPACES.contains(&&**named)
+            }
             Some(named) => name == resource.short_name() && resource.namespace() == Some(named),
             None => {
                 name == resource.name

@@ -106,3 +106,14 @@ fn producer_cannot_send_clients_to_foreign_service() {
         assert!(notes(&report)[0].contains("does not run in the namespace"));
     }
 }
+
+#[test]
+fn reference_to_system_namespace_finds_route_without_namespace() {
+    let route = "MeshHTTPRoute api: {to: [{targetRef: {kind: MeshService, name: backend}, \
+                 rules: [{matches: [{}], default: {}}]}]}";
+    for (namespace, expected) in [("kuma-system", Some(1)), ("shop", None)] {
+        let to = format!("{{kind: MeshHTTPRoute, name: api, namespace: {namespace}}}");
+        let fixture = Fixture::new(&[route, &timeout("a", &to, 1)]);
+        assert_eq!(fixture.request_timeout("backend"), expected, "{namespace}");
+    }
+}
