@@ -65,6 +65,9 @@ fix: ## Format the code and apply Clippy's fixes
 	cargo clippy $(SELECT) --fix --allow-dirty --allow-staged
 	cargo fmt --all
 
+generate: ## Regenerate the resource reference and the JSON Schemas from the types
+	UPDATE_GOLDEN=1 cargo test $(SELECT) --quiet -- explain::reference
+
 test: ## Run everything that CI runs
 	@scripts/list-skipped $(MAKE) --no-print-directory -j1 test-steps
 

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod history;
+mod offline;
 mod recovery;
 mod resources;
 mod token;
@@ -18,6 +19,7 @@ pub(crate) use cluster::{
     AddArgs, ClusterCommand, RemoveArgs, ReplaceArgs, RotateArgs, StatusArgs, TransferArgs,
 };
 pub(crate) use history::{DiffArgs, HistoryArgs, ReasonFlag, RollbackArgs, WatchArgs};
+pub(crate) use offline::{ExplainArgs, ValidateArgs};
 pub(crate) use recovery::{BackupArgs, ForceNewArgs, RestoreArgs};
 pub(crate) use resources::{
     ApplyArgs, DeleteArgs, GetArgs, ImportArgs, InspectArgs, InspectTarget,
@@ -59,6 +61,10 @@ pub(crate) enum Command {
     Dev(dev::DevArgs),
     /// Create or update resources
     Apply(ApplyArgs),
+    /// Check manifests without a control plane
+    Validate(ValidateArgs),
+    /// Describe the fields of a resource type
+    Explain(ExplainArgs),
     /// Import resources from Kuma
     Import(ImportArgs),
     /// Display one or more resources

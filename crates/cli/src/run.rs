@@ -7,6 +7,8 @@ use crate::{commands, demo_app, dev, generate, lab};
 pub(crate) async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Apply(args) => commands::apply(&args).await,
+        Command::Validate(args) => commands::validate(&args),
+        Command::Explain(args) => commands::explain(&args),
         Command::Import(args) => commands::import(&args).await,
         Command::Get(args) => commands::get(&args).await,
         Command::Delete(args) => commands::delete(&args).await,

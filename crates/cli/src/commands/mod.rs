@@ -10,6 +10,7 @@ mod completion;
 mod config;
 mod delete;
 mod drain;
+mod explain;
 mod force_new;
 mod get;
 mod history;
@@ -20,6 +21,7 @@ mod restore;
 mod rollback;
 mod secrets;
 mod token;
+mod validate;
 mod version;
 mod wait;
 mod warnings;
@@ -40,6 +42,7 @@ pub(crate) use completion::completion;
 pub(crate) use config::config;
 pub(crate) use delete::delete;
 pub(crate) use drain::{drain as drain_zone, undrain as undrain_zone};
+pub(crate) use explain::explain;
 pub(crate) use force_new::force_new;
 pub(crate) use get::get;
 pub(crate) use history::{diff, history};
@@ -51,6 +54,7 @@ pub(crate) use token::{
     generate_dataplane_token, generate_user_token, generate_zone_token, token as user_tokens,
     validity,
 };
+pub(crate) use validate::validate;
 pub(crate) use version::version;
 pub(crate) use wait::wait;
 pub(crate) use watch::watch;

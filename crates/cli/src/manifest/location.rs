@@ -1,5 +1,7 @@
 //! Source locations and error snippets.
 
+use std::sync::Arc;
+
 /// A span within one line. Lines and columns are 1-based; columns count characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Location {
@@ -15,6 +17,42 @@ pub(crate) struct Source {
     /// The name as specified by the user.
     pub(crate) name: String,
     pub(crate) text: String,
+}
+
+/// A message about a place in a document.
+#[derive(Debug)]
+pub(crate) struct Diagnostic {
+    pub(crate) source: Arc<Source>,
+    pub(crate) location: Location,
+    /// The type and name of the document, if it declares them.
+    pub(crate) resource: Option<String>,
+    /// The field path, or empty for the whole document.
+    pub(crate) field: String,
+    pub(crate) reason: String,
+}
+
+impl Diagnostic {
+    pub(super) fn new(source: Arc<Source>, location: Location, reason: String) -> Self {
+        Self { source, location, resource: None, field: String::new(), reason }
+    }
+
+    /// Returns `field: reason`.
+    pub(crate) fn message(&self) -> String {
+        match &*self.field {
+            "" => self.reason.clone(),
+            field => format!("{field}: {}", self.reason),
+        }
+    }
+
+    /// Formats the position and the message.
+    pub(super) fn summary(&self) -> String {
+        format!("{}: {}", self.source.position(self.location), self.message())
+    }
+
+    /// Formats the position, the message and the source line.
+    pub(super) fn snippet(&self) -> String {
+        self.source.snippet(self.location, &self.message())
+    }
 }
 
 /// Maximum characters displayed per line. Minified JSON would otherwise fill the screen.

@@ -13,6 +13,7 @@ mod split;
 mod tree;
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use higuma_model::{Author, Document, Key, Scope, Violation, check};
@@ -21,7 +22,7 @@ use serde_json::Value;
 pub(crate) use fetch::{Input, inputs};
 pub(crate) use forms::{Form, GLOBAL_SECRET, move_to_namespace, read as read_form, to_kubernetes};
 pub(crate) use kuma::fetch_from_kuma;
-pub(crate) use location::{Location, Source};
+pub(crate) use location::{Diagnostic, Location, Source};
 pub(crate) use read::sources;
 use tree::Node;
 
@@ -59,6 +60,27 @@ struct Origin {
     tree: Option<Node>,
     /// Whether the document is in Kubernetes format, which has different field paths.
     kubernetes: bool,
+    /// The type and name that the document declares, such as `Mesh default`.
+    resource: Option<String>,
+}
+
+/// The result of checking all documents, valid or not.
+#[derive(Debug, Default)]
+pub(crate) struct Checked {
+    pub(crate) valid: Vec<Manifest>,
+    /// The number of documents that have errors.
+    pub(crate) invalid: usize,
+    pub(crate) errors: Vec<Diagnostic>,
+    /// Documents that are not applicable, with the reason.
+    pub(crate) skipped: Vec<Diagnostic>,
+}
+
+/// The validator of kinds that only some control planes accept, such as Dataplane.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Validator {
+    Local,
+    /// The server, which first checks that it accepts the kind.
+    Server,
 }
 
 /// Options for loading documents.
@@ -75,7 +97,15 @@ pub(crate) struct LoadOptions<'a> {
 impl Manifest {
     /// Formats an error about `field` (such as `mtls.backends[0].type`) with its source line.
     pub(crate) fn diagnostic(&self, field: &str, reason: &str) -> String {
-        self.origin.diagnostic(field, reason)
+        self.origin.diagnostic(field, reason).snippet()
+    }
+
+    /// Returns the warnings, each at the field that it names.
+    pub(crate) fn located_warnings(&self) -> impl Iterator<Item = Diagnostic> {
+        self.warnings.iter().map(|warning| {
+            let (field, reason) = warning.split_once(": ").unwrap_or(("", warning));
+            self.origin.diagnostic(field, reason)
+        })
     }
 
     /// Returns the start of the document as `file:line:column`.
@@ -85,15 +115,14 @@ impl Manifest {
 }
 
 impl Origin {
-    fn diagnostic(&self, field: &str, reason: &str) -> String {
+    fn diagnostic(&self, field: &str, reason: &str) -> Diagnostic {
         let path = if self.kubernetes { forms::kubernetes_path(field) } else { field.to_owned() };
-        let field = path.as_str();
         let location = self.tree.as_ref().map_or(self.start, |tree| {
-            let (key, value) = tree.locate(field);
+            let (key, value) = tree.locate(&path);
             if reason.starts_with(UNKNOWN_FIELD) { key } else { value }
         });
-        let text = if field.is_empty() { reason.to_owned() } else { format!("{field}: {reason}") };
-        self.source.snippet(location, &text)
+        let diagnostic = Diagnostic::new(self.source.clone(), location, reason.to_owned());
+        Diagnostic { resource: self.resource.clone(), field: path, ..diagnostic }
     }
 }
 
@@ -103,37 +132,57 @@ pub(crate) fn load(inputs: Vec<Input>, options: LoadOptions<'_>) -> Result<Manif
 }
 
 fn load_sources(sources: Vec<Source>, options: LoadOptions<'_>) -> Result<Manifests, Vec<String>> {
-    let mut loaded: Vec<Manifest> = Vec::new();
-    let (mut skipped, mut errors) = (Vec::new(), Vec::new());
-    for parsed in parse_all(sources)? {
-        let (value, origin) = match parsed.map(|(value, origin)| (read_form(value), origin)) {
-            Ok((Form::Universal(value), origin)) => (value, origin),
-            Ok((Form::Kubernetes(value), origin)) => (value, Origin { kubernetes: true, ..origin }),
-            Ok((Form::Foreign(reason), origin)) => {
-                skipped.push(format!("{}: {reason}", origin.source.position(origin.start)));
-                continue;
-            }
-            Err(diagnostic) => {
-                errors.push(diagnostic);
-                continue;
-            }
-        };
-        match validate(value, options) {
-            Ok((key, body, warnings)) => loaded.push(Manifest { key, body, warnings, origin }),
-            Err(violations) => {
-                errors.extend(violations.iter().map(|v| origin.diagnostic(&v.field, &v.reason)))
-            }
-        }
-    }
-    errors.extend(find_duplicates(&loaded));
-    match (errors.is_empty(), loaded.is_empty()) {
-        (true, false) => Ok(Manifests { documents: loaded, skipped }),
+    let checked = check_sources(sources, options, Validator::Server)?;
+    let mut skipped: Vec<_> = checked.skipped.iter().map(Diagnostic::summary).collect();
+    match (checked.errors.is_empty(), checked.valid.is_empty()) {
+        (true, false) => Ok(Manifests { documents: checked.valid, skipped }),
         (true, true) => {
             skipped.push("no documents to apply".to_owned());
             Err(skipped)
         }
-        (false, _) => Err(errors),
+        (false, _) => Err(checked.errors.iter().map(Diagnostic::snippet).collect()),
     }
+}
+
+/// Parses and validates every document.
+///
+/// # Errors
+/// Fails only if there are too many documents.
+pub(crate) fn check_sources(
+    sources: Vec<Source>,
+    options: LoadOptions<'_>,
+    validator: Validator,
+) -> Result<Checked, Vec<String>> {
+    let (mut checked, mut seen) = (Checked::default(), HashMap::new());
+    for parsed in parse_all(sources)? {
+        let (value, mut origin) = match parsed.map(|(value, origin)| (read_form(value), origin)) {
+            Ok((Form::Universal(value), origin)) => (value, origin),
+            Ok((Form::Kubernetes(value), origin)) => (value, Origin { kubernetes: true, ..origin }),
+            Ok((Form::Foreign(reason), origin)) => {
+                checked.skipped.push(Diagnostic::new(origin.source, origin.start, reason));
+                continue;
+            }
+            Err(diagnostic) => {
+                checked.invalid += 1;
+                checked.errors.push(diagnostic);
+                continue;
+            }
+        };
+        let declared = value["type"].as_str().zip(value["name"].as_str());
+        origin.resource = declared.map(|(kind, name)| format!("{kind:.64} {name:.253}"));
+        let mut body = value;
+        let (key, mut violations, warnings) = validate(&mut body, options, validator);
+        violations.extend(key.as_ref().and_then(|key| find_duplicate(&mut seen, key, &origin)));
+        match key.filter(|_| violations.is_empty()) {
+            Some(key) => checked.valid.push(Manifest { key, body, warnings, origin }),
+            None => {
+                checked.invalid += 1;
+                let errors = violations.iter().map(|v| origin.diagnostic(&v.field, &v.reason));
+                checked.errors.extend(errors);
+            }
+        }
+    }
+    Ok(checked)
 }
 
 /// Parses all documents without validating them.
@@ -142,13 +191,13 @@ fn load_sources(sources: Vec<Source>, options: LoadOptions<'_>) -> Result<Manife
 /// Fails if there are too many or one is malformed. The error omits the text, which may be a
 /// Secret.
 pub(crate) fn unvalidated(sources: Vec<Source>) -> Result<Vec<Value>, Vec<String>> {
-    let first_line = |diagnostic: String| diagnostic.lines().take(1).map(str::to_owned).collect();
+    let first_line = |diagnostic: Diagnostic| vec![diagnostic.summary()];
     let parsed = parse_all(sources)?.into_iter();
     parsed.map(|result| result.map(|(value, _)| value).map_err(first_line)).collect()
 }
 
 /// A document, or its syntax error.
-type ParseResult = Result<(Value, Origin), String>;
+type ParseResult = Result<(Value, Origin), Diagnostic>;
 
 fn parse_all(sources: Vec<Source>) -> Result<Vec<ParseResult>, Vec<String>> {
     let mut results = Vec::new();
@@ -164,11 +213,14 @@ fn parse_all(sources: Vec<Source>) -> Result<Vec<ParseResult>, Vec<String>> {
                     for (value, tree) in forms::documents(value, tree) {
                         let start = tree.as_ref().map_or(start, |tree| tree.location);
                         let source = source.clone();
-                        results
-                            .push(Ok((value, Origin { source, start, tree, kubernetes: false })));
+                        let origin =
+                            Origin { source, start, tree, kubernetes: false, resource: None };
+                        results.push(Ok((value, origin)));
                     }
                 }
-                Err(diagnostic) => results.push(Err(diagnostic)),
+                Err((location, reason)) => {
+                    results.push(Err(Diagnostic::new(source.clone(), location, reason)))
+                }
             }
             if results.len() > MAX_DOCUMENTS {
                 return Err(vec![format!("too many documents (maximum {MAX_DOCUMENTS})")]);
@@ -178,13 +230,17 @@ fn parse_all(sources: Vec<Source>) -> Result<Vec<ParseResult>, Vec<String>> {
     Ok(results)
 }
 
-/// Runs client-side validation. Returns the document's key, request body and warnings.
+/// Runs client-side validation and sets the default mesh in `body`. Returns the document's key, if
+/// its envelope is valid, and its errors and warnings.
 fn validate(
-    value: Value,
+    body: &mut Value,
     options: LoadOptions<'_>,
-) -> Result<(Key, Value, Vec<String>), Vec<Violation>> {
-    let mut body = value;
-    let mut document = Document::parse(body.clone())?;
+    validator: Validator,
+) -> (Option<Key>, Vec<Violation>, Vec<String>) {
+    let mut document = match Document::parse(body.clone()) {
+        Ok(document) => document,
+        Err(violations) => return (None, violations, Vec::new()),
+    };
     let mut errors = Vec::new();
     if document.kind.scope() == Scope::Mesh {
         let declared = body.get("mesh").and_then(Value::as_str).filter(|mesh| !mesh.is_empty());
@@ -201,32 +257,38 @@ fn validate(
             }
         }
     }
+    let is_proxy = document.kind.info().author == Author::Zone;
+    if validator == Validator::Local && document.kind.info().author == Author::ControlPlane {
+        let reason = format!("{} is managed by the control plane", document.kind);
+        errors.push(Violation::new("type", reason));
+    }
     let warnings = match check(&document, options.strict) {
-        // Zone-owned kinds are left to the server, which first checks that it accepts the kind.
-        _ if document.kind.info().author == Author::Zone => Vec::new(),
+        _ if is_proxy && validator == Validator::Server => Vec::new(),
         Ok(checked) => checked.warnings,
         Err(violations) => {
             errors.extend(violations);
             Vec::new()
         }
     };
-    if errors.is_empty() { Ok((document.key(), body, warnings)) } else { Err(errors) }
+    (Some(document.key()), errors, warnings)
 }
 
-/// Reports resources that are defined twice, since the last one would silently win.
-fn find_duplicates(loaded: &[Manifest]) -> Vec<String> {
-    let mut seen: HashMap<&Key, &Manifest> = HashMap::new();
-    let mut errors = Vec::new();
-    for document in loaded {
-        if let Some(earlier) = seen.get(&document.key) {
-            let (key, earlier) = (&document.key, earlier.location());
-            let reason = format!("{} {} is already defined at {earlier}", key.kind(), key.name());
-            errors.push(document.diagnostic("name", &reason));
-        } else {
-            seen.insert(&document.key, document);
+/// Reports a resource that is defined twice, since the last one would silently win.
+fn find_duplicate(
+    seen: &mut HashMap<Key, String>,
+    key: &Key,
+    origin: &Origin,
+) -> Option<Violation> {
+    match seen.entry(key.clone()) {
+        Entry::Occupied(earlier) => {
+            let (kind, name, earlier) = (key.kind(), key.name(), earlier.get());
+            Some(Violation::new("name", format!("{kind} {name} is already defined at {earlier}")))
+        }
+        Entry::Vacant(entry) => {
+            entry.insert(origin.source.position(origin.start));
+            None
         }
     }
-    errors
 }
 
 #[cfg(test)]

@@ -10,15 +10,18 @@ use super::{Location, Source};
 /// A value with its own and its fields' locations, or `None` for an empty document.
 type ParsedDocument = Option<(Value, Location, Option<Node>)>;
 
+/// The location and description of a syntax error.
+type SyntaxError = (Location, String);
+
 /// Parses one document that starts after `lines` lines of its file.
 pub(super) fn document(
     source: &Source,
     part: Part,
     lines: usize,
-) -> Result<ParsedDocument, String> {
+) -> Result<ParsedDocument, SyntaxError> {
     let (before, text) = (&source.text[..part.range.start], &source.text[part.range]);
     let offset = Offset { before: lines, column: column_after(before) };
-    let value = if part.json { json(source, text, offset)? } else { yaml(source, text, offset)? };
+    let value = if part.json { json(text, offset)? } else { yaml(source, text, offset)? };
     if value.is_null() {
         return Ok(None);
     }
@@ -81,17 +84,17 @@ impl Offset {
     }
 }
 
-fn json(source: &Source, text: &str, offset: Offset) -> Result<Value, String> {
+fn json(text: &str, offset: Offset) -> Result<Value, SyntaxError> {
     let parsed = serde_json::from_str(text).map(|UniqueKeys(value)| value);
     parsed.map_err(|error| {
         let location = offset.location(error.line(), error.column(), 1);
         let message = error.to_string();
         let message = message.split(" at line ").next().unwrap_or(&message).to_owned();
-        source.snippet(location, &format!("invalid JSON: {message}"))
+        (location, format!("invalid JSON: {message}"))
     })
 }
 
-fn yaml(source: &Source, text: &str, offset: Offset) -> Result<Value, String> {
+fn yaml(source: &Source, text: &str, offset: Offset) -> Result<Value, SyntaxError> {
     // YAML 1.2: only `true` and `false` are booleans, so that `zone: no` is Norway.
     let options = serde_saphyr::options! { strict_booleans: true, with_snippet: false };
     serde_saphyr::from_str_with_options(text, options).map_err(|error| {
@@ -106,10 +109,10 @@ fn yaml(source: &Source, text: &str, offset: Offset) -> Result<Value, String> {
         if line.contains("{{") {
             let reason =
                 "template variables are only supported by `higuma dp run`; use a literal value";
-            return source.snippet(location, reason);
+            return (location, reason.to_owned());
         }
         let message = error.to_string();
-        source.snippet(location, &format!("invalid YAML: {}", strip_location(&message)))
+        (location, format!("invalid YAML: {}", strip_location(&message)))
     })
 }
 

@@ -64,11 +64,12 @@ type: Pod
         "m.yaml:4:19: mtls.enabledBackend: ",
         "m.yaml:11:1: colour: is not a field of Mesh",
         "m.yaml:14:7: invalid YAML: unclosed",
+        "m.yaml:17:7: name: Mesh ok is already defined at m.yaml:9:1",
         "m.yaml:19:7: type: unknown type \"Pod\"",
     ]) {
         assert!(head.starts_with(expected), "{expected:?} is not the start of {heads:#?}");
     }
-    assert_eq!(errors.len(), 5, "{heads:#?}");
+    assert_eq!(errors.len(), 6, "{heads:#?}");
     assert!(errors[2].ends_with("\n 11 | colour: red\n    | ^^^^^^"), "{}", errors[2]);
 }
 

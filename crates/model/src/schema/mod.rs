@@ -4,6 +4,8 @@
 //! wrong types and unsupported fields, collects unknown fields, and emits proto3 JSON with fields
 //! ordered by number, maps ordered by key and defaults omitted. Semantic checks are in `validate`.
 
+mod json_schema;
+mod mesh;
 mod proxies;
 mod scalar;
 mod system;
@@ -53,6 +55,10 @@ pub(crate) struct Field {
     pub(crate) support: Support,
     /// The violation to report if the field is missing, or `None` if it is optional.
     pub(crate) required: Option<&'static str>,
+    /// The description in the JSON Schema.
+    doc: &'static str,
+    /// The documented fields of a [`Shape::Struct`], which `validate` checks.
+    contents: Option<&'static [Self]>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -182,22 +188,40 @@ impl Field {
         self.required = Some(reason);
         self
     }
+
+    const fn doc(mut self, description: &'static str) -> Self {
+        self.doc = description;
+        self
+    }
+
+    const fn contents(mut self, fields: &'static [Self]) -> Self {
+        self.contents = Some(fields);
+        self
+    }
 }
 
 const fn field(number: u32, name: &'static str, shape: Shape) -> Field {
-    Field { number, name, shape, support: Support::Supported, required: None }
+    Field {
+        number,
+        name,
+        shape,
+        support: Support::Supported,
+        required: None,
+        doc: "",
+        contents: None,
+    }
 }
 
 const fn unsupported(number: u32, name: &'static str, shape: Shape) -> Field {
-    Field { number, name, shape, support: Support::Unsupported, required: None }
+    Field { support: Support::Unsupported, ..field(number, name, shape) }
 }
 
 const fn unsupported_unless_blank(number: u32, name: &'static str, shape: Shape) -> Field {
-    Field { number, name, shape, support: Support::UnsupportedUnlessBlank, required: None }
+    Field { support: Support::UnsupportedUnlessBlank, ..field(number, name, shape) }
 }
 
 const fn computed(number: u32, name: &'static str, shape: Shape) -> Field {
-    Field { number, name, shape, support: Support::Computed, required: None }
+    Field { support: Support::Computed, ..field(number, name, shape) }
 }
 
 /// `map<string, string>`.
@@ -205,7 +229,7 @@ const TAGS: Shape = Shape::Map(&Shape::Text);
 
 fn schema_for(kind: Kind) -> &'static [Field] {
     match kind {
-        Kind::Mesh => system::MESH,
+        Kind::Mesh => mesh::MESH,
         Kind::Zone => system::ZONE,
         Kind::ZoneInsight => system::ZONE_INSIGHT,
         Kind::ZoneStatus => system::ZONE_STATUS,

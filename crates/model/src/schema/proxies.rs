@@ -4,56 +4,76 @@
 use super::Shape::{
     Bool, Duration, Enum, List, Message, Optional, Port, Struct, Text, Timestamp, Uint32,
 };
-use super::system::{METRICS_BACKEND, SERVICE_STATS};
-use super::{Field, TAGS, computed, field, unsupported};
+use super::mesh::METRICS_BACKEND;
+use super::system::SERVICE_STATS;
+use super::{Field, Shape, TAGS, computed, field, unsupported};
 
 pub(super) const DATAPLANE: &[Field] = &[
-    field(1, "networking", Message(NETWORKING)),
-    field(2, "metrics", METRICS_BACKEND),
-    field(3, "probes", Message(PROBES)),
+    field(1, "networking", Message(NETWORKING))
+        .doc("The proxy's addresses, the services that it offers and those that it calls."),
+    field(2, "metrics", METRICS_BACKEND).doc("Overrides for the Mesh's metrics backend."),
+    field(3, "probes", Message(PROBES))
+        .doc("Application paths that are exposed without mTLS, for a platform's health probes."),
 ];
 
 const NETWORKING: &[Field] = &[
-    field(1, "inbound", List(&Message(INBOUND))),
-    field(2, "outbound", List(&Message(OUTBOUND))),
-    field(3, "gateway", Message(GATEWAY)),
+    field(1, "inbound", List(&Message(INBOUND))).doc("The services that the application offers."),
+    field(2, "outbound", List(&Message(OUTBOUND)))
+        .doc("The services that the application calls, each on a local port."),
+    field(3, "gateway", Message(GATEWAY)).doc(
+        "Marks the application as a gateway, which receives traffic directly and has no \
+             inbounds.",
+    ),
     unsupported(4, "transparent_proxying", Message(TRANSPARENT_PROXYING)),
-    field(5, "address", Text),
-    field(7, "advertisedAddress", Text),
-    field(8, "admin", Message(ENVOY_ADMIN)),
+    field(5, "address", Text).doc(
+        "The IP address or hostname on which the proxy listens and other proxies reach \
+             it. Required.",
+    ),
+    field(7, "advertisedAddress", Text)
+        .doc("The address that other proxies use instead, such as that of a container's host."),
+    field(8, "admin", Message(ENVOY_ADMIN)).doc("Envoy's admin interface."),
 ];
 
 /// `EnvoyAdmin`.
-const ENVOY_ADMIN: &[Field] = &[field(1, "port", Port)];
+const ENVOY_ADMIN: &[Field] =
+    &[field(1, "port", Port).doc("The loopback port of the admin interface.")];
 
 const INBOUND: &[Field] = &[
-    field(2, "tags", TAGS),
-    field(3, "port", Port),
-    field(4, "servicePort", Port),
-    field(5, "address", Text),
-    field(6, "serviceAddress", Text),
-    field(7, "health", Message(&[field(1, "ready", Bool)])),
-    field(8, "serviceProbe", Message(SERVICE_PROBE)),
-    field(
-        9,
-        "state",
-        Enum { names: &["Ready", "NotReady", "Ignored"], unsupported: &["NotReady", "Ignored"] },
-    ),
-    field(10, "name", Text),
+    field(2, "tags", TAGS).doc("The tags by which policies select the inbound. kuma.io/service is required, \
+             and kuma.io/protocol defaults to tcp."),
+    field(3, "port", Port).doc("The port on which the proxy accepts connections for the service. Required."),
+    field(4, "servicePort", Port).doc("The port on which the application listens. Defaults to port."),
+    field(5, "address", Text).doc("The IP address of the listener. Defaults to networking.address."),
+    field(6, "serviceAddress", Text).doc("The IP address on which the application listens. Defaults to the listener's address, or to loopback if that is a wildcard or both use the same port."),
+    field(7, "health", Message(HEALTH)).doc("The health of the application. If absent, the inbound is ready."),
+    field(8, "serviceProbe", Message(SERVICE_PROBE)).doc("A periodic check of the application's port, which determines health."),
+    field(9, "state", INBOUND_STATE).doc("Must be Ready. To take the inbound out of service, set health."),
+    field(10, "name", Text).doc("The name that a policy's sectionName matches. An unnamed inbound is matched by \
+             its port."),
 ];
 
+const INBOUND_STATE: Shape =
+    Enum { names: &["Ready", "NotReady", "Ignored"], unsupported: &["NotReady", "Ignored"] };
+
+const HEALTH: &[Field] = &[field(1, "ready", Bool).doc("Whether the inbound receives traffic.")];
+
 const SERVICE_PROBE: &[Field] = &[
-    field(1, "interval", Duration),
-    field(2, "timeout", Duration),
-    field(3, "unhealthy_threshold", Optional(&Uint32)),
-    field(4, "healthy_threshold", Optional(&Uint32)),
-    field(5, "tcp", Message(&[])),
+    field(1, "interval", Duration)
+        .doc("The time between probes, from 0.1s to 3600s. Defaults to 1s."),
+    field(2, "timeout", Duration)
+        .doc("The time after which a probe fails, from 0.1s to 3600s. Defaults to 1s."),
+    field(3, "unhealthy_threshold", Optional(&Uint32)).doc(
+        "The number of consecutive failures that mark the inbound as not ready. Defaults to 2.",
+    ),
+    field(4, "healthy_threshold", Optional(&Uint32))
+        .doc("The number of consecutive successes that mark the inbound as ready. Defaults to 1."),
+    field(5, "tcp", Message(&[])).doc("Selects a TCP probe, which is the only type."),
 ];
 
 const OUTBOUND: &[Field] = &[
-    field(3, "address", Text),
-    field(4, "port", Port),
-    field(5, "tags", TAGS),
+    field(3, "address", Text).doc("The IP address of the local listener. Defaults to 127.0.0.1."),
+    field(4, "port", Port).doc("The local port to which the application connects. Required."),
+    field(5, "tags", TAGS).doc("The tags of the destination. kuma.io/service is required."),
     unsupported(6, "backendRef", Message(BACKEND_REF)),
 ];
 
@@ -65,8 +85,12 @@ const BACKEND_REF: &[Field] = &[
 ];
 
 const GATEWAY: &[Field] = &[
-    field(1, "tags", TAGS),
-    field(2, "type", Enum { names: &["DELEGATED", "BUILTIN"], unsupported: &["BUILTIN"] }),
+    field(1, "tags", TAGS)
+        .doc("The tags by which policies select the gateway. kuma.io/service is required."),
+    field(2, "type", Enum { names: &["DELEGATED", "BUILTIN"], unsupported: &["BUILTIN"] }).doc(
+        "Must be DELEGATED: you run the gateway, and the proxy carries its outbound \
+             traffic.",
+    ),
 ];
 
 const TRANSPARENT_PROXYING: &[Field] = &[
@@ -95,16 +119,14 @@ const REACHABLE_BACKEND_REF: &[Field] = &[
 ];
 
 const PROBES: &[Field] = &[
-    field(1, "port", Port),
-    field(
-        2,
-        "endpoints",
-        List(&Message(&[
-            field(1, "inbound_port", Port),
-            field(2, "inbound_path", Text),
-            field(3, "path", Text),
-        ])),
-    ),
+    field(1, "port", Port).doc("The port of the probe listener. Required."),
+    field(2, "endpoints", List(&Message(PROBE_ENDPOINT))).doc("The paths to expose."),
+];
+
+const PROBE_ENDPOINT: &[Field] = &[
+    field(1, "inbound_port", Port).doc("The application port that receives the probe."),
+    field(2, "inbound_path", Text).doc("The application path that receives the probe."),
+    field(3, "path", Text).doc("The path on the probe listener."),
 ];
 
 pub(super) const DATAPLANE_INSIGHT: &[Field] = &[
@@ -165,17 +187,19 @@ const VERSION: &[Field] = &[
 ];
 
 pub(super) const ZONE_INGRESS: &[Field] = &[
-    field(1, "zone", Text),
-    field(2, "networking", Message(INGRESS_NETWORKING)),
-    computed(3, "availableServices", List(&Message(AVAILABLE_SERVICE))),
+    field(1, "zone", Text).doc("The zone of the ingress, which its control plane sets."),
+    field(2, "networking", Message(INGRESS_NETWORKING)).doc("The addresses of the ingress."),
+    computed(3, "availableServices", List(&Message(AVAILABLE_SERVICE)))
+        .doc("The services that other zones can reach through the ingress."),
 ];
 
 const INGRESS_NETWORKING: &[Field] = &[
-    field(1, "address", Text),
-    field(2, "advertisedAddress", Text),
-    field(3, "port", Port),
-    field(4, "advertisedPort", Port),
-    field(5, "admin", Message(ENVOY_ADMIN)),
+    field(1, "address", Text).doc("The address on which the ingress listens."),
+    field(2, "advertisedAddress", Text)
+        .doc("The address to which other zones connect. They ignore an ingress without one."),
+    field(3, "port", Port).doc("The port on which the ingress listens. Required."),
+    field(4, "advertisedPort", Port).doc("The port to which other zones connect."),
+    field(5, "admin", Message(ENVOY_ADMIN)).doc("Envoy's admin interface."),
 ];
 
 const AVAILABLE_SERVICE: &[Field] = &[

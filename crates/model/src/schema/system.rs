@@ -1,110 +1,19 @@
-//! `mesh.proto` and `metrics.proto` of `kuma.mesh.v1alpha1`, `zone.proto` and
-//! `zone_insight.proto` of `kuma.system.v1alpha1`.
+//! `zone.proto` and `zone_insight.proto` of `kuma.system.v1alpha1`, and Higuma's own kinds.
 
-use super::Shape::{
-    Bool, Double, Duration, Enum, List, Map, Message, Optional, Plugin, Struct, Text, Timestamp,
-    Uint32, Uint64,
-};
-use super::{Field, Shape, TAGS, field, unsupported, unsupported_unless_blank};
-
-pub(super) const MESH: &[Field] = &[
-    field(1, "mtls", Message(MTLS)),
-    field(2, "tracing", Message(TRACING)),
-    field(3, "logging", Message(LOGGING)),
-    field(4, "metrics", Message(METRICS)),
-    field(5, "networking", Message(NETWORKING)),
-    field(6, "routing", Message(ROUTING)),
-    field(7, "constraints", Message(CONSTRAINTS)),
-    field(8, "skipCreatingInitialPolicies", List(&Text)),
-    field(9, "meshServices", Message(MESH_SERVICES)),
-];
-
-const MTLS: &[Field] = &[
-    field(1, "enabledBackend", Text),
-    field(2, "backends", List(&Message(CA_BACKEND))),
-    field(3, "skipValidation", Bool),
-];
-
-const CA_BACKEND: &[Field] = &[
-    field(1, "name", Text).required("cannot be empty"),
-    field(2, "type", CA_TYPE).required("is missing; expected builtin or provided"),
-    field(3, "dpCert", Message(DP_CERT)),
-    field(4, "conf", Struct),
-    field(5, "mode", Enum { names: &["STRICT", "PERMISSIVE"], unsupported: &[] }),
-    unsupported_unless_blank(6, "rootChain", Message(&[field(1, "requestTimeout", Duration)])),
-];
-
-const CA_TYPE: Shape =
-    Plugin { supported: &["builtin", "provided"], kong_only: &["acmpca", "certmanager", "vault"] };
-
-const DP_CERT: &[Field] = &[
-    field(1, "rotation", Message(&[field(1, "expiration", Text)])),
-    unsupported(2, "requestTimeout", Duration),
-];
-
-const TRACING: &[Field] = &[
-    field(1, "defaultBackend", Text),
-    field(
-        2,
-        "backends",
-        List(&Message(&[
-            field(1, "name", Text),
-            field(2, "sampling", Optional(&Double)),
-            field(3, "type", Text),
-            field(4, "conf", Struct),
-        ])),
-    ),
-];
-
-const LOGGING: &[Field] = &[
-    field(1, "defaultBackend", Text),
-    field(
-        2,
-        "backends",
-        List(&Message(&[
-            field(1, "name", Text),
-            field(2, "format", Text),
-            field(3, "type", Text),
-            field(4, "conf", Struct),
-        ])),
-    ),
-];
-
-const METRICS: &[Field] =
-    &[field(1, "enabledBackend", Text), field(2, "backends", List(&METRICS_BACKEND))];
-
-pub(super) const METRICS_BACKEND: Shape =
-    Message(&[field(1, "name", Text), field(2, "type", Text), field(3, "conf", Struct)]);
-
-const NETWORKING: &[Field] =
-    &[field(1, "outbound", Message(&[field(1, "passthrough", Optional(&Bool))]))];
-
-const ROUTING: &[Field] = &[
-    field(1, "localityAwareLoadBalancing", Bool),
-    unsupported(2, "zoneEgress", Bool),
-    unsupported(3, "defaultForbidMeshExternalServiceAccess", Bool),
-];
-
-const CONSTRAINTS: &[Field] = &[field(
-    1,
-    "dataplaneProxy",
-    Message(&[field(1, "requirements", TAG_RULES), field(2, "restrictions", TAG_RULES)]),
-)];
-
-const TAG_RULES: Shape = List(&Message(&[field(1, "tags", TAGS)]));
-
-const MESH_SERVICES: &[Field] = &[field(
-    1,
-    "mode",
-    Enum {
-        names: &["Disabled", "Everywhere", "ReachableBackends", "Exclusive"],
-        unsupported: &["Everywhere", "ReachableBackends", "Exclusive"],
-    },
-)];
+use super::Shape::{Bool, List, Map, Message, Optional, Text, Timestamp, Uint32, Uint64};
+use super::{Field, Shape, TAGS, field, unsupported};
 
 /// `meshes` is a Higuma extension. Its high field number avoids conflicts with Kuma's.
-pub(super) const ZONE: &[Field] =
-    &[field(1, "enabled", Optional(&Bool)), field(1001, "meshes", List(&Text))];
+pub(super) const ZONE: &[Field] = &[
+    field(1, "enabled", Optional(&Bool))
+        .doc("Whether the zone may connect to the global control plane. Defaults to true."),
+    field(1001, "meshes", List(&Text))
+        .doc("The meshes that the zone may serve. If empty, it may serve all."),
+];
+
+/// Only describes a Secret. Its data is never stored as JSON.
+pub(super) const SECRET: &[Field] =
+    &[field(1, "data", Text).required("cannot be empty").doc("The value, in base64.")];
 
 /// Specific to Higuma and never synced.
 pub(super) const VIP: &[Field] = &[field(1, "address", Text), field(2, "services", TAGS)];

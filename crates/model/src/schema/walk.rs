@@ -9,7 +9,7 @@ use crate::violation::{MAX_VIOLATIONS, Violations, excerpt, path};
 const UNSUPPORTED: &str = "Higuma does not support";
 
 /// Returns a message suffix that suggests an alternative to an unsupported field or value.
-fn alternative(name: &str) -> &'static str {
+pub(super) fn alternative(name: &str) -> &'static str {
     match name {
         "transparent_proxying" => {
             ": list the services that the application calls in networking.outbound, or pass \

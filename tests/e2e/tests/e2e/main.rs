@@ -18,6 +18,7 @@ mod lab_command;
 mod manifests;
 mod mtls;
 mod multizone;
+mod offline;
 mod outages;
 mod recovery;
 mod replicas;
