@@ -22,7 +22,9 @@ use crate::mutant::Mutant;
 use crate::progress::{self, Progress};
 use crate::response::VERSION_HEADER;
 use crate::roles::Roles;
-use crate::{admin, backup, cluster, expiry, guard, history, path, tokens, transaction, watch};
+use crate::{
+    admin, backup, cluster, expiry, guard, history, path, rules, tokens, transaction, watch,
+};
 
 /// Generator of the keys that admission requires. It keeps randomness out of the model.
 pub trait Authority: Send + Sync {
@@ -81,6 +83,7 @@ pub struct Api {
 /// Per-server limits on requests that hold a thread or a connection for a long time.
 pub struct Slots {
     pub(crate) backups: Arc<Semaphore>,
+    pub(crate) evaluations: Arc<Semaphore>,
     pub(crate) watches: Budget,
     /// Bytes of requests in progress.
     pub(crate) requests: Budget,
@@ -90,6 +93,7 @@ impl Default for Slots {
     fn default() -> Self {
         Self {
             backups: Arc::new(Semaphore::new(backup::MAX_BACKUPS)),
+            evaluations: Arc::new(Semaphore::new(rules::MAX_EVALUATIONS)),
             watches: Budget::new(watch::MAX_WATCHES),
             requests: Budget::new(guard::REQUEST_BUDGET),
         }

@@ -27,6 +27,7 @@ mod query;
 mod read;
 mod response;
 mod roles;
+mod rules;
 mod tokens;
 mod transaction;
 mod watch;

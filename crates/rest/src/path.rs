@@ -7,7 +7,7 @@ use http::Method;
 
 use crate::api::Shared;
 use crate::error::ApiError;
-use crate::{history, overview, read, write};
+use crate::{history, overview, read, rules, write};
 
 /// The resource or list that a path refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,6 +75,10 @@ pub(crate) async fn resource(State(api): Shared, request: Request) -> Response {
     if let Some(filter) = history::target(request.uri().path()) {
         let parts = request.into_parts().0;
         return history::handle(&api, filter, &parts).await.into_response();
+    }
+    if let Some(key) = rules::target(request.uri().path()) {
+        let parts = request.into_parts().0;
+        return rules::handle(&api, &key, &parts).await.into_response();
     }
     let Some(target) = Target::parse(request.uri().path()) else {
         return ApiError::no_route(request.uri().path()).into_response();

@@ -8,9 +8,9 @@ use http::{Method, Uri};
 
 use crate::caller::Caller;
 use crate::history::{self, HistoryQuery};
-use crate::overview;
 use crate::path::Target;
 use crate::roles::{Access, MeshScope};
+use crate::{overview, rules};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RequiredPermission {
@@ -53,6 +53,13 @@ impl RequiredPermission {
         }
         if let Some(filter) = history::target(path) {
             return if is_read { Self::for_history(filter, uri) } else { Self::Admin };
+        }
+        if let Some(key) = rules::target(path).filter(|_| is_read) {
+            // A policy of any kind can appear in the response, if only as the cause of an override.
+            let policies = Kind::ALL.into_iter().filter(|kind| kind.info().policy.is_some());
+            let kinds = [Kind::Dataplane].into_iter().chain(policies);
+            let read = |kind| (Access::Read, kind, MeshScope::from_key(&key));
+            return Self::All(kinds.map(read).collect());
         }
         Target::parse(path).map_or(Self::Admin, |target| Self::for_target(method, target))
     }

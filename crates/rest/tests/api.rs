@@ -7,6 +7,8 @@ mod backup;
 mod idempotency;
 #[path = "api/roles.rs"]
 mod roles;
+#[path = "api/rules.rs"]
+mod rules;
 #[path = "api/tokens.rs"]
 mod tokens;
 #[path = "api/transactions.rs"]
@@ -71,6 +73,10 @@ impl Server {
     }
 
     async fn start_with(roles: Roles) -> Self {
+        Self::start_as(Role::Global, roles).await
+    }
+
+    async fn start_as(role: Role, roles: Roles) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(Options {
             data_dir: dir.path().to_owned(),
@@ -84,17 +90,17 @@ impl Server {
         })
         .await
         .unwrap();
-        Self::new(store, Some(dir), roles)
+        Self::new(store, Some(dir), role, roles)
     }
 
     fn from_store(store: Store, dir: Option<tempfile::TempDir>) -> Self {
-        Self::new(store, dir, Roles::default())
+        Self::new(store, dir, Role::Global, Roles::default())
     }
 
-    fn new(store: Store, dir: Option<tempfile::TempDir>, roles: Roles) -> Self {
+    fn new(store: Store, dir: Option<tempfile::TempDir>, role: Role, roles: Roles) -> Self {
         let api = Api {
             store: store.clone(),
-            role: Role::Global,
+            role,
             authority: Arc::new(FakeAuthority),
             progress: Arc::new(NoProgress),
             quota: QUOTA,

@@ -98,8 +98,17 @@ fn by_name<'a>(
 
 /// Returns the resources visible to a zone, with all mTLS transitions completed.
 fn visible(state: &Snapshot, zone: &str) -> Snapshot {
+    visible_among(state, zone, state.iter())
+}
+
+/// Like [`visible`], but considers only some `resources` of the state.
+pub(crate) fn visible_among<'a>(
+    state: &Snapshot,
+    zone: &str,
+    resources: impl Iterator<Item = &'a Arc<Resource>>,
+) -> Snapshot {
     let (mut visible, owner) = (Snapshot::new(ClusterId(0)), Owner::zone(zone));
-    for resource in state.iter() {
+    for resource in resources {
         let is_visible = match resource.key.kind() {
             Kind::MtlsProgress | Kind::Secret => false,
             Kind::ZoneIngress => true,
@@ -119,7 +128,7 @@ fn visible(state: &Snapshot, zone: &str) -> Snapshot {
     visible
 }
 
-fn resolve(world: &mut World, state: &Snapshot) {
+pub(crate) fn resolve(world: &mut World, state: &Snapshot) {
     let hosts = world.dns_names().into_iter().map(|name| (name, vec![UNRESOLVED]));
     world.resolve(Arc::new(hosts.collect()), state);
 }

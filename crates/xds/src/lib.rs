@@ -17,6 +17,7 @@ mod envoy;
 mod names;
 mod plan;
 mod proxy;
+mod rules;
 mod session;
 mod world;
 
@@ -26,6 +27,7 @@ pub use disruption::disruptions;
 pub use envoy::{BootstrapRequest, bootstrap, unwritable_log};
 pub use plan::{InboundInspection, Inspection, OutboundInspection};
 pub use proxy::{Identity, Problem, Proxy, ProxyKind};
+pub use rules::rules;
 pub use session::{MAX_NAMES, MAX_RESPONSE_BYTES, Nack, RequestError, Session};
 pub use world::{
     Affected, AvailableServices, Hosts, ServiceKey, UndrainedService, Versions, World,

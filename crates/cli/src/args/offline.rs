@@ -30,7 +30,7 @@ pub(crate) struct ValidateArgs {
     /// Mesh for documents that do not specify one [default: "default"]
     #[arg(short, long)]
     pub(crate) mesh: Option<String>,
-    /// Ignore unknown fields with a warning, except in policies
+    /// Ignore unknown fields with a warning, except in targetRef policies
     #[arg(long)]
     pub(crate) lenient: bool,
     /// Exit with code 1 if there are warnings

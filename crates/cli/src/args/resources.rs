@@ -202,7 +202,11 @@ Examples:
   higuma inspect cluster   # leader and replication status
   higuma inspect zones -o json
   higuma inspect dataplanes -m default
+  higuma inspect dataplane web-1 --policies
   higuma inspect zone east --verify
+
+--policies lists the settings of each inbound, outbound and route with the policy that set them,
+and the policies that were skipped or overridden. Without --mesh, it uses the context's mesh.
 
 --verify compares the zone's meshes and policies with those on the global control plane. It
 counts the resources that differ, lists the first ones, and resends all of them.")]
@@ -215,6 +219,9 @@ pub(crate) struct InspectArgs {
     /// Check the zone's synced resources and repair any drift
     #[arg(long, requires = "name")]
     pub(crate) verify: bool,
+    /// Show the Dataplane's effective settings and their policies
+    #[arg(long, requires = "name", conflicts_with = "verify")]
+    pub(crate) policies: bool,
     #[command(flatten)]
     pub(crate) scope: InspectScope,
     /// Output format

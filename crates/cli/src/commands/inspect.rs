@@ -2,6 +2,7 @@
 
 mod credentials;
 mod overview;
+mod policies;
 
 use higuma_model::Kind;
 use serde_json::{Value, json};
@@ -19,6 +20,9 @@ pub(crate) async fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     let session = Session::open(&args.connection)?;
     if args.scope.mesh.is_some() && args.target != InspectTarget::Dataplanes {
         return Err(Failure::usage("--mesh is only valid with `inspect dataplanes`"));
+    }
+    if args.policies {
+        return policies::show(&session, args).await;
     }
     if args.verify {
         return verify(&session.client, args).await;

@@ -14,6 +14,7 @@ mod durability;
 mod examples;
 mod getting_started;
 mod harness;
+mod inspect;
 mod lab_command;
 mod manifests;
 mod mtls;

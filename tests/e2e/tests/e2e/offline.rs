@@ -121,6 +121,7 @@ async fn explain_describes_kinds_and_fields() -> Result<()> {
         higuma(&format!("explain {args}")).fails(1, error).await?;
     }
     let printed = higuma("explain mesh -o json").ok().await?.stdout;
-    assert_eq!(printed, include_str!("../../../../docs/reference/schemas/mesh.json"));
+    let published = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/schemas/mesh.json");
+    assert_eq!(printed, std::fs::read_to_string(published)?);
     Ok(())
 }

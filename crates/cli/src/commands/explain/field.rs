@@ -2,6 +2,8 @@
 
 use serde_json::Value;
 
+const UNSUPPORTED: &str = "Higuma does not support this field";
+
 /// A field of a manifest, or the manifest itself.
 #[derive(Debug, Clone)]
 pub(super) struct Field<'a> {
@@ -78,7 +80,12 @@ impl<'a> Field<'a> {
     /// Returns the description and the constraints, each paragraph on one line.
     pub(super) fn paragraphs(&self) -> Vec<String> {
         if let Some(reason) = self.unsupported() {
-            return vec![format!("{}.", reason.trim_end_matches('.'))];
+            let lead = if reason.starts_with(UNSUPPORTED) {
+                String::new()
+            } else {
+                format!("{UNSUPPORTED}. ")
+            };
+            return vec![format!("{lead}{}.", reason.trim_end_matches('.'))];
         }
         let unwrap = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
         let mut paragraphs: Vec<_> = self.description().split("\n\n").map(unwrap).collect();
@@ -92,7 +99,8 @@ impl<'a> Field<'a> {
         // The limits of the integer type are not worth mentioning.
         let minimum = element.get("minimum").filter(|_| element["minimum"] != 0);
         let maximum = element.get("maximum").filter(|_| element["maximum"] != u32::MAX);
-        let default = field.get("default").filter(|value| value.as_str().is_some_and(|s| !s.is_empty()));
+        let default =
+            field.get("default").filter(|value| value.as_str().is_some_and(|s| !s.is_empty()));
         let constraints = [
             ("Values", element.get("enum")),
             ("Default", default),

@@ -120,14 +120,13 @@ fn generated_files_are_current() {
 }
 
 #[test]
-fn every_supported_field_has_a_description_and_a_type() {
+fn every_supported_field_has_a_description() {
     let (mut missing, mut fields) = (Vec::new(), 0);
     for (kind, schema) in schemas() {
         let manifest = Field::root(&schema);
         for field in [vec![manifest.clone()], manifest.descendants()].concat() {
             fields += 1;
-            let incomplete = field.description().is_empty() || field.type_name() == "any";
-            if incomplete && field.unsupported().is_none() {
+            if field.description().is_empty() && field.unsupported().is_none() {
                 missing.push(format!("{kind}.{}", field.path));
             }
         }

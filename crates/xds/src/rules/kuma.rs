@@ -1,0 +1,135 @@
+//! The part of a `_rules` response that Kuma defines. It covers targetRef policies only.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use higuma_model::{Key, Kind, Resource, Snapshot};
+use higuma_policy::{Effective, Place, Report, SERVICE_TAG};
+use serde_json::{Value, json};
+
+use super::subsets::{Matcher, partition};
+use super::{applied, matches, spiffe_match, tagged_clients};
+use crate::{InboundInspection, Inspection};
+
+/// The tag by which Kuma refers to a rule of a MeshHTTPRoute.
+const ROUTE_TAG: &str = "__rule-matches-hash__";
+
+pub(super) fn response(state: &Snapshot, dataplane: &Resource, inspection: &Inspection) -> Value {
+    let kinds = Kind::ALL.into_iter().filter(|kind| kind.info().is_target_ref_policy());
+    let mesh = dataplane.key.mesh();
+    let rules = kinds.filter_map(|kind| KindRules { state, mesh, kind }.render(inspection));
+    let all = inspection.outbounds.iter().flat_map(|outbound| applied(&outbound.report));
+    let routes = all.filter_map(|effective| match &effective.place {
+        Place::Route(rule) => Some((rule.hash(), rule)),
+        _ => None,
+    });
+    let routes = routes.collect::<BTreeMap<_, _>>().into_iter();
+    let routes = routes.map(|(hash, rule)| json!({"hash": hash, "match": matches(rule)}));
+    json!({
+        "resource": meta(dataplane),
+        "httpMatches": routes.collect::<Value>(),
+        "rules": rules.collect::<Value>(),
+    })
+}
+
+fn meta(resource: &Resource) -> Value {
+    let key = &resource.key;
+    json!({"type": key.kind(), "mesh": key.mesh(), "name": key.name(), "labels": resource.labels})
+}
+
+/// The renderer of one kind's entry in `rules`.
+struct KindRules<'a> {
+    state: &'a Snapshot,
+    mesh: &'a str,
+    kind: Kind,
+}
+
+impl KindRules<'_> {
+    /// Returns `None` if no policy of the kind concerns the proxy.
+    fn render(&self, inspection: &Inspection) -> Option<Value> {
+        let inbounds = inspection.inbounds.iter().map(|inbound| &inbound.report);
+        let reports = inbounds.chain(inspection.outbounds.iter().map(|outbound| &outbound.report));
+        let notes = reports.flat_map(|report| &report.notes);
+        let mut warnings: BTreeSet<_> = notes
+            .filter(|note| note.policy.kind == self.kind.name())
+            .map(|note| format!("{}: {}", note.policy, note.message))
+            .collect();
+        let (mut by_tags, mut by_identity) = (Vec::new(), Vec::new());
+        for inbound in &inspection.inbounds {
+            let subsets = self.rules_by_tags(inbound).unwrap_or_else(|| {
+                let port = inbound.port;
+                warnings.insert(format!("fromRules omits port {port}, which has too many subsets"));
+                Vec::new()
+            });
+            let entry = |rules: Vec<Value>| {
+                let inbound = json!({"port": inbound.port, "tags": inbound.tags});
+                (!rules.is_empty()).then(|| json!({"inbound": inbound, "rules": rules}))
+            };
+            by_tags.extend(entry(subsets));
+            by_identity.extend(entry(self.rules_by_identity(inbound)));
+        }
+        let to = self.outbound_rules(inspection);
+        let is_empty = [&to, &by_tags, &by_identity].iter().all(|rules| rules.is_empty());
+        (!is_empty || !warnings.is_empty()).then(|| {
+            json!({"type": self.kind, "toRules": to, "toResourceRules": [], "fromRules": by_tags,
+                "inboundRules": by_identity, "warnings": warnings})
+        })
+    }
+
+    fn applied<'r>(&self, report: &'r Report) -> impl Iterator<Item = &'r Effective> {
+        applied(report).iter().filter(|effective| effective.kind == self.kind.name())
+    }
+
+    fn origins(&self, effective: &Effective) -> impl Iterator<Item = Value> {
+        let names = effective.policies.iter();
+        let keys = names.map(|policy| Key::new(self.kind, self.mesh, &policy.stored_name));
+        keys.filter_map(|key| self.state.get(&key).map(|policy| meta(policy)))
+    }
+
+    fn rule(&self, matchers: &[Matcher<'_>], effective: &Effective) -> Value {
+        let origin: Value = self.origins(effective).collect();
+        json!({"matchers": matchers, "conf": effective.conf, "origin": origin})
+    }
+
+    fn outbound_rules(&self, inspection: &Inspection) -> Vec<Value> {
+        let (mut rules, mut seen) = (Vec::new(), BTreeSet::new());
+        // Policies select whole services, so all subsets of one have the same rules.
+        for outbound in inspection.outbounds.iter().filter(|o| seen.insert(&o.destination.service))
+        {
+            let mut own: Vec<_> = self.applied(&outbound.report).collect();
+            // A client may take the first match, so the routes come before their service.
+            own.sort_by_key(|effective| effective.place == Place::Outbound);
+            for effective in own {
+                let hash = match &effective.place {
+                    Place::Route(rule) => Some(rule.hash()),
+                    _ => None,
+                };
+                let service = Some(&*outbound.destination.service);
+                let tags = [(ROUTE_TAG, hash.as_deref()), (SERVICE_TAG, service)].into_iter();
+                let tags = tags
+                    .filter_map(|(key, value)| Some(Matcher { key, value: value?, not: false }));
+                rules.push(self.rule(&tags.collect::<Vec<_>>(), effective));
+            }
+        }
+        rules
+    }
+
+    /// Returns `None` if there are too many subsets of clients.
+    fn rules_by_tags(&self, inbound: &InboundInspection) -> Option<Vec<Value>> {
+        let items = self.applied(&inbound.report);
+        let (items, selectors): (Vec<_>, Vec<_>) =
+            items.filter_map(|item| Some((item, tagged_clients(item)?))).unzip();
+        let subsets = partition(&selectors)?.into_iter();
+        Some(subsets.map(|(index, subset)| self.rule(&subset, items[index])).collect())
+    }
+
+    fn rules_by_identity(&self, inbound: &InboundInspection) -> Vec<Value> {
+        let items = self.applied(&inbound.report).filter(|item| tagged_clients(item).is_none());
+        let rule = |effective: &Effective| {
+            let Place::Inbound(client) = &effective.place else { return None };
+            let origin = self.origins(effective).map(|meta| json!({"resourceMeta": meta}));
+            let origin: Value = origin.collect();
+            Some(json!({"match": spiffe_match(client), "conf": [effective.conf], "origin": origin}))
+        };
+        items.filter_map(rule).collect()
+    }
+}
