@@ -66,7 +66,7 @@ fix: ## Format the code and apply Clippy's fixes
 	cargo fmt --all
 
 generate: ## Regenerate the resource reference and the JSON Schemas from the types
-	UPDATE_GOLDEN=1 cargo test $(SELECT) --quiet -- explain::reference
+	UPDATE_GOLDEN=1 cargo test $(SELECT) --quiet -- generated_files_are_current
 
 test: ## Run everything that CI runs
 	@scripts/list-skipped $(MAKE) --no-print-directory -j1 test-steps

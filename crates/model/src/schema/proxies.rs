@@ -39,17 +39,30 @@ const ENVOY_ADMIN: &[Field] =
     &[field(1, "port", Port).doc("The loopback port of the admin interface.")];
 
 const INBOUND: &[Field] = &[
-    field(2, "tags", TAGS).doc("The tags by which policies select the inbound. kuma.io/service is required, \
-             and kuma.io/protocol defaults to tcp."),
-    field(3, "port", Port).doc("The port on which the proxy accepts connections for the service. Required."),
-    field(4, "servicePort", Port).doc("The port on which the application listens. Defaults to port."),
-    field(5, "address", Text).doc("The IP address of the listener. Defaults to networking.address."),
-    field(6, "serviceAddress", Text).doc("The IP address on which the application listens. Defaults to the listener's address, or to loopback if that is a wildcard or both use the same port."),
-    field(7, "health", Message(HEALTH)).doc("The health of the application. If absent, the inbound is ready."),
-    field(8, "serviceProbe", Message(SERVICE_PROBE)).doc("A periodic check of the application's port, which determines health."),
-    field(9, "state", INBOUND_STATE).doc("Must be Ready. To take the inbound out of service, set health."),
-    field(10, "name", Text).doc("The name that a policy's sectionName matches. An unnamed inbound is matched by \
-             its port."),
+    field(2, "tags", TAGS).doc(
+        "The tags by which policies select the inbound. kuma.io/service is required, \
+             and kuma.io/protocol defaults to tcp.",
+    ),
+    field(3, "port", Port)
+        .doc("The port on which the proxy accepts connections for the service. Required."),
+    field(4, "servicePort", Port)
+        .doc("The port on which the application listens. Defaults to port."),
+    field(5, "address", Text)
+        .doc("The IP address of the listener. Defaults to networking.address."),
+    field(6, "serviceAddress", Text).doc(
+        "The IP address on which the application listens. Defaults to the listener's \
+             address, or to loopback if that is a wildcard or both use the same port.",
+    ),
+    field(7, "health", Message(HEALTH))
+        .doc("The health of the application. If absent, the inbound is ready."),
+    field(8, "serviceProbe", Message(SERVICE_PROBE))
+        .doc("A periodic check of the application's port, which determines health."),
+    field(9, "state", INBOUND_STATE)
+        .doc("Must be Ready. To take the inbound out of service, set health."),
+    field(10, "name", Text).doc(
+        "The name that a policy's sectionName matches. An unnamed inbound is matched by \
+             its port.",
+    ),
 ];
 
 const INBOUND_STATE: Shape =
@@ -65,8 +78,10 @@ const SERVICE_PROBE: &[Field] = &[
     field(3, "unhealthy_threshold", Optional(&Uint32)).doc(
         "The number of consecutive failures that mark the inbound as not ready. Defaults to 2.",
     ),
-    field(4, "healthy_threshold", Optional(&Uint32))
-        .doc("The number of consecutive successes that mark the inbound as ready. Defaults to 1."),
+    field(4, "healthy_threshold", Optional(&Uint32)).doc(
+        "The number of consecutive successes that mark the inbound as ready. Defaults \
+             to 1.",
+    ),
     field(5, "tcp", Message(&[])).doc("Selects a TCP probe, which is the only type."),
 ];
 

@@ -85,7 +85,10 @@ async fn reports_merged_settings_and_their_origins() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn splits_permissions_into_disjoint_subsets() {
-    let from = |target: Value, action: &str| json!({"from": [{"targetRef": target, "default": {"action": action}}]});
+    let from = |target: Value, action: &str| {
+        let item = json!({"targetRef": target, "default": {"action": action}});
+        json!({"from": [item]})
+    };
     let api = json!({"kind": "MeshService", "name": "api"});
     let server = zone(&[
         ("MeshTrafficPermission", "a", from(api.clone(), "Deny")),
