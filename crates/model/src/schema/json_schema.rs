@@ -160,7 +160,7 @@ fn shape(value: &Shape) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::spec::{CaConf, Prometheus};
+    use crate::spec::{CaBackend, Prometheus};
 
     /// Returns a value that sets every field of `schema`.
     fn sample(schema: &Value) -> Value {
@@ -185,7 +185,9 @@ mod tests {
         };
         let (ca, metrics) = (conf("mtls"), conf("metrics"));
         assert_eq!((&ca["caCert"]["RSAbits"], &metrics["port"]), (&json!(7), &json!(7)));
-        let decoded: (CaConf, Prometheus) = serde_json::from_value(json!([ca, metrics])).unwrap();
+        let ca = json!({"name": "ca", "type": "builtin", "conf": ca});
+        let decoded: (CaBackend, Prometheus) =
+            serde_json::from_value(json!([ca, metrics])).unwrap();
         // Each of these types keeps the fields that it does not know in a map named `unknown`.
         let text = format!("{decoded:?}");
         assert!(text.contains("unknown: {}") && !text.contains("unknown: {\""), "{text}");

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     fn tags(values: &'static str) -> impl Strategy<Value = Tags> {
-        proptest::collection::btree_map("[abc]", values, 0..3)
+        proptest::collection::btree_map("[abc]", values, 0..3).prop_map(Tags::from_iter)
     }
 
     fn contains(subset: &[Matcher<'_>], client: &Tags) -> bool {
@@ -105,8 +105,8 @@ mod tests {
 
     #[test]
     fn gives_up_on_exponential_input() {
-        let pair = |n| ["a", "b"].map(|key| (format!("{key}{n}"), "x".to_owned())).into();
-        let selectors: Vec<Tags> = (0..64).map(pair).collect();
+        let pair = |n| ["a", "b"].map(|key| (format!("{key}{n}"), "x".to_owned()));
+        let selectors: Vec<Tags> = (0..64).map(pair).map(Tags::from_iter).collect();
         assert_eq!(partition(&selectors.iter().map(matchers).collect::<Vec<_>>()), None);
     }
 }
