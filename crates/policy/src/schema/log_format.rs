@@ -1,6 +1,7 @@
 //! Envoy's access log format: text with command operators such as `%REQ(:PATH):32%`. See "Format
 //! Rules" in Envoy's access logging documentation.
 
+use super::formats::is_header_name;
 use crate::violation::excerpt;
 
 const MAX_BYTES: usize = 8192;
@@ -107,7 +108,8 @@ impl Operator<'_> {
         match self.name {
             "REQ" | "REQUEST_HEADER" | "RESP" | "RESPONSE_HEADER" | "TRAILER"
             | "RESPONSE_TRAILER" => {
-                argument.split('?').count() <= 2 && argument.split('?').all(|name| !name.is_empty())
+                let is_name = |name: &str| is_header_name(name.strip_prefix(':').unwrap_or(name));
+                argument.split('?').count() <= 2 && argument.split('?').all(is_name)
             }
             "ENVIRONMENT" | "QUERY_PARAM" => true,
             "DYNAMIC_METADATA" | "CLUSTER_METADATA" | "UPSTREAM_METADATA" => {
@@ -175,6 +177,8 @@ mod tests {
             "%OTHER%",
             "%REQ%",
             "%REQ(a?b?c)%",
+            "%REQ(a b)%",
+            "%RESP(a?b:c)%",
             "%DURATION:3%",
             "%DURATION(ms)%",
             "%req(a)%",
