@@ -1,5 +1,5 @@
 //! Validation of regular expressions for Envoy, which uses RE2. Only the syntax that RE2 and the
-//! `regex` crate have in common is accepted.
+//! `regex` crate have in common is accepted. Envoy runs RE2 on bytes, not on code points.
 
 use regex_syntax::ast::parse::ParserBuilder;
 use regex_syntax::ast::{
@@ -109,6 +109,7 @@ fn literal_size(literal: &Literal) -> Result<u64, Unsupported> {
         LiteralKind::HexFixed(kind) | LiteralKind::HexBrace(kind) if *kind != HexLiteralKind::X => {
             Err(literal.span)
         }
+        LiteralKind::HexBrace(_) if literal.c > '\u{ff}' => Err(literal.span),
         // Case folding can add alternatives.
         _ => Ok(2 * literal.c.len_utf8() as u64),
     }
@@ -126,16 +127,33 @@ fn unicode_size(class: &ClassUnicode) -> Result<u64, Unsupported> {
 fn class_size(item: &ClassSetItem) -> Result<u64, Unsupported> {
     match item {
         ClassSetItem::Empty(_) => Ok(0),
-        ClassSetItem::Literal(literal) => literal_size(literal),
+        ClassSetItem::Literal(literal) => member_size(literal),
         ClassSetItem::Range(range) => {
-            let ends = literal_size(&range.start)? + literal_size(&range.end)?;
+            let ends = member_size(&range.start)? + member_size(&range.end)?;
             Ok(if range.end.c.is_ascii() { 2 } else { 4 * ends })
         }
         ClassSetItem::Ascii(_) | ClassSetItem::Perl(_) => Ok(16),
         ClassSetItem::Unicode(class) => unicode_size(class),
         ClassSetItem::Bracketed(nested) => Err(nested.span),
-        ClassSetItem::Union(union) => union.items.iter().map(class_size).sum(),
+        ClassSetItem::Union(union) => {
+            // Only RE2 reads `[--a]` and `[]-a]` as ranges.
+            for items in union.items.windows(3) {
+                if let [ClassSetItem::Literal(_), ClassSetItem::Literal(dash), _] = items
+                    && dash.c == '-'
+                    && dash.kind == LiteralKind::Verbatim
+                {
+                    return Err(union.span);
+                }
+            }
+            union.items.iter().map(class_size).sum()
+        }
     }
+}
+
+/// A member of a class must be one byte. RE2 would take each byte of a longer one as a member.
+fn member_size(literal: &Literal) -> Result<u64, Unsupported> {
+    let is_byte = literal.c.is_ascii() || literal.kind != LiteralKind::Verbatim;
+    if is_byte { literal_size(literal) } else { Err(literal.span) }
 }
 
 /// Returns the number of capture groups in a valid pattern.
@@ -166,6 +184,10 @@ mod tests {
             r"\u00e9",
             "[a&&b]",
             "[[a]]",
+            "[--+]",
+            "[]-+]",
+            "[a-é-z]",
+            r"\x{100}",
             r"\p{Emoji}",
             r"\b{start}",
             r"\pL{100}",
