@@ -1,11 +1,14 @@
+mod policies;
+
 use higuma_model::spec::ZoneStatus;
 use higuma_model::testing::{
     dataplane, mesh, traffic_permission, traffic_route, vip, zone_ingress, zone_status,
 };
 use higuma_model::{ClusterId, Loopback, Owner, Resource, Snapshot, Spec};
-use higuma_xds::{Config, Identity, PlanState, Proxy, ResourceType, World, configure};
+use higuma_xds::{Config, Identity, PlanState, Problem, Proxy, ResourceType, World, configure};
 use proptest::prelude::*;
 
+use self::policies::{NAMESPACE_LABEL, SHOP_SERVICE, http_route, in_shop, policy};
 use super::*;
 
 #[tokio::test]
@@ -129,11 +132,43 @@ fn candidates() -> Vec<Resource> {
     all
 }
 
+/// Returns a mesh with HTTP services that call each other.
+fn initial() -> Vec<Resource> {
+    let mut all = vec![mesh("default").mtls("ca").resource(Owner::Global, 1)];
+    for (octet, (name, service)) in (1..).zip([("a-1", "a"), ("b-1", "b"), ("c-1", SHOP_SERVICE)]) {
+        let tagged = dataplane(name).tag("kuma.io/service", service).tag("version", "1");
+        let http = tagged.tag("kuma.io/protocol", "http").address(&format!("10.0.1.{octet}"));
+        let calls = http.inbound(80).outbound(1, "a").outbound(2, "b").outbound(3, SHOP_SERVICE);
+        let resource = calls.resource(Owner::zone("east"), 1);
+        all.push(if name == "c-1" { in_shop(resource) } else { resource });
+    }
+    all
+}
+
+/// Returns variants of the resources that policies depend on: namespaces and logging backends.
+fn policy_inputs() -> Vec<Resource> {
+    let mut all = initial();
+    all.extend(initial().into_iter().skip(1).map(in_shop));
+    for path in ["/dev/stdout", "/dev/stderr"] {
+        let backends = serde_json::json!([{"name": "f", "type": "file", "conf": {"path": path}}]);
+        let spec = serde_json::json!({"logging": {"defaultBackend": "f", "backends": backends}});
+        all.push(Resource { spec: Spec::Json(spec.to_string().into()), ..all[0].clone() });
+    }
+    for service in ["a", SHOP_SERVICE] {
+        let tags = [("kuma.io/service", service), (NAMESPACE_LABEL, "shop")];
+        let tags = [tags[0], tags[1], ("kuma.io/protocol", "http"), ("version", "1")];
+        let ingress = zone_ingress("west-1").zone("west").advertised("10.9.0.1", 10_001);
+        all.push(ingress.available("default", &tags, 1).resource(Owner::zone("west"), 1));
+    }
+    all
+}
+
 /// A proxy that learns of changes only through its mailbox.
 struct TestProxy {
     proxy: Proxy,
     mailbox: Arc<Mailbox>,
     config: Config,
+    problems: Vec<Problem>,
     state: PlanState,
 }
 
@@ -141,7 +176,8 @@ impl TestProxy {
     fn new(key: &Key, names: bool, fanout: &Fanout) -> Self {
         let proxy = Proxy { bind_outbounds: names, ..Proxy::new(key.clone(), "east".into()) };
         let mailbox = fanout.join(key, 1);
-        Self { proxy, mailbox, config: Config::default(), state: PlanState::default() }
+        let (config, problems, state) = Default::default();
+        Self { proxy, mailbox, config, problems, state }
     }
 
     /// Processes the mailbox like a stream.
@@ -165,7 +201,7 @@ impl TestProxy {
         }
         let configured = configure(world, &self.proxy, &Identity::default());
         self.state = configured.dependencies.state;
-        self.config = configured.config;
+        (self.config, self.problems) = (configured.config, configured.problems);
         let key = &self.proxy.key;
         fanout.set_interest(
             key,
@@ -175,40 +211,101 @@ impl TestProxy {
     }
 }
 
+/// The world of a zone, whose changes go through the fan-out.
+struct TestZone {
+    fanout: Fanout,
+    snapshot: Snapshot,
+    world: World,
+    version: u64,
+}
+
+impl TestZone {
+    fn new() -> Self {
+        let snapshot = Snapshot::new(ClusterId(1));
+        let world = World::new("east", Loopback::Denied, &snapshot);
+        let mut zone = Self { fanout: Fanout::default(), snapshot, world, version: 1 };
+        initial().into_iter().for_each(|resource| zone.change(resource, false));
+        zone
+    }
+
+    fn change(&mut self, mut resource: Resource, is_removal: bool) {
+        let before = self.snapshot.clone();
+        self.version += 1;
+        if is_removal {
+            self.snapshot.remove(&resource.key, self.version);
+        } else {
+            (resource.version, resource.modified_at) = (self.version, self.version);
+            self.snapshot.put(Arc::new(resource));
+        }
+        let affected = self.world.update(&self.snapshot, &self.snapshot.since(&before));
+        self.fanout.deliver(&affected, self.world.versions(), |_| {});
+    }
+}
+
+#[test]
+fn route_change_sends_only_that_route() {
+    let mut zone = TestZone::new();
+    let backend = serde_json::json!({"kind": "MeshService", "name": "b"});
+    let route = |prefix| policy(Kind::MeshHTTPRoute, "route", http_route("b", prefix, &backend));
+    let idle = dataplane("idle").address("10.0.2.1").tag("kuma.io/service", "idle").inbound(80);
+    zone.change(idle.outbound(1, "a").resource(Owner::zone("east"), 1), false);
+    zone.change(route("/x"), false);
+    let sidecar = |name| Key::new(Kind::Dataplane, "default", name);
+    let keys = [sidecar("a-1"), sidecar("idle"), Key::new(Kind::ZoneIngress, "", "east-1")];
+    let mut proxies = keys.map(|key| TestProxy::new(&key, false, &zone.fanout));
+    proxies.iter_mut().for_each(|proxy| proxy.work(&zone.world, &zone.fanout));
+
+    zone.change(route("/y"), false);
+    let [client, others @ ..] = &mut proxies;
+    assert!(others.iter().all(|other| other.mailbox.take().is_empty()), "only clients wake");
+    let updates = client.mailbox.take().updates(&zone.world, &client.proxy, &mut client.state);
+    let updates = updates.expect("the configuration is not regenerated");
+    let [(ResourceType::Route, (name, encoded))] = &updates[..] else { panic!("{updates:?}") };
+    assert_eq!(&**name, "outbound:b");
+    assert_ne!(client.config.routes.insert(name.clone(), encoded.clone()).as_ref(), Some(encoded));
+    assert_eq!(client.config, configure(&zone.world, &client.proxy, &Identity::default()).config);
+}
+
+/// Returns a change: a resource, whether it is removed, and whether the proxies see the change only
+/// together with the next one.
+fn change() -> impl Strategy<Value = (Resource, bool, bool)> {
+    use prop::{bool::weighted, sample::select};
+    let resource = prop_oneof![
+        2 => select(candidates()),
+        1 => select(policy_inputs()),
+        4 => select(policies::candidates()),
+    ];
+    (resource, weighted(0.15), weighted(0.2))
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    #![proptest_config(ProptestConfig { max_shrink_time: 20_000, ..ProptestConfig::with_cases(128) })]
 
     /// Incremental updates must yield the configuration that a fresh control plane would generate.
     #[test]
     fn incremental_config_matches_full_rebuild(
-        changes in prop::collection::vec((any::<prop::sample::Index>(), 0..5u8), 1..40),
+        changes in prop::collection::vec(change(), 1..30),
         names: bool,
     ) {
-        let candidates = candidates();
-        let fanout = Fanout::default();
-        let mut snapshot = Snapshot::new(ClusterId(1));
-        let mut world = World::new("east", Loopback::Denied, &snapshot);
-        let proxies = ["a-1", "a-2", "b-1", "n-1"].map(|name| Key::new(Kind::Dataplane, "default", name));
+        let mut zone = TestZone::new();
+        let sidecars = ["a-1", "a-2", "b-1", "c-1", "n-1"];
+        let keys = sidecars.map(|name| Key::new(Kind::Dataplane, "default", name));
         let ingress = Key::new(Kind::ZoneIngress, "", "east-1");
-        let keys = proxies.iter().chain([&ingress]);
-        let mut test_proxies: Vec<TestProxy> =
-            keys.map(|key| TestProxy::new(key, names, &fanout)).collect();
-        for (version, (index, action)) in (1..).zip(changes) {
-            let mut resource = index.get(&candidates).clone();
-            let before = snapshot.clone();
-            if action == 0 {
-                snapshot.remove(&resource.key, version);
-            } else {
-                (resource.version, resource.modified_at) = (version, version);
-                snapshot.put(Arc::new(resource));
+        let keys = keys.iter().chain([&ingress]);
+        let mut proxies: Vec<_> = keys.map(|key| TestProxy::new(key, names, &zone.fanout)).collect();
+        proxies.iter_mut().for_each(|proxy| proxy.work(&zone.world, &zone.fanout));
+        for (step, (resource, is_removal, is_coalesced)) in changes.into_iter().enumerate() {
+            zone.change(resource, is_removal);
+            if is_coalesced {
+                continue;
             }
-            let affected = world.update(&snapshot, &snapshot.since(&before));
-            fanout.deliver(&affected, world.versions(), |_| {});
-            let fresh = World::new("east", Loopback::Denied, &snapshot);
-            for test_proxy in &mut test_proxies {
-                test_proxy.work(&world, &fanout);
-                let expected = configure(&fresh, &test_proxy.proxy, &Identity::default()).config;
-                prop_assert_eq!(&test_proxy.config, &expected, "{} at {}", test_proxy.proxy.key, version);
+            let fresh = World::new("east", Loopback::Denied, &zone.snapshot);
+            for actual in &mut proxies {
+                actual.work(&zone.world, &zone.fanout);
+                let expected = configure(&fresh, &actual.proxy, &Identity::default());
+                let key = &actual.proxy.key;
+                prop_assert_eq!(&actual.config, &expected.config, "{} at {}", key, step);
+                prop_assert_eq!(&actual.problems, &expected.problems, "{} at {}", key, step);
             }
         }
     }
