@@ -61,7 +61,7 @@ impl ResourceType {
 /// An encoded xDS resource, with the metadata needed to deliver it.
 ///
 /// Encoding is deterministic: protobuf maps are unordered, so generators put at most one entry in
-/// each. A test checks this for all golden files.
+/// each, or encode the entries in a fixed order. A test checks this for all golden files.
 pub struct Encoded {
     /// The encoding, except for `shared`.
     head: Any,

@@ -23,29 +23,39 @@ pub(crate) fn envoy() -> PathBuf {
     path
 }
 
-/// Panics with Envoy's output if it rejects the bootstrap.
-fn validate(name: &str, bootstrap: &Json) {
+/// Returns Envoy's output if it rejects the bootstrap.
+pub(crate) fn check(bootstrap: &Json) -> Result<(), String> {
     let dir = tempfile::tempdir().expect("create temp dir");
     let path = dir.path().join("bootstrap.json");
     std::fs::write(&path, bootstrap.to_string()).expect("write bootstrap");
-    let output = Command::new(envoy())
+    // The agent passes the pipe for TCP access logs as descriptor 3.
+    let output = Command::new("sh")
+        .args(["-c", r#"exec "$0" "$@" 3>/dev/null"#])
+        .arg(envoy())
         .args(["--mode", "validate", "--use-dynamic-base-id", "-l", "error", "-c"])
         .arg(&path)
         .output()
         .expect("run Envoy");
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "Envoy rejected {name}:\n{stderr}");
+    output.status.success().then_some(()).ok_or_else(|| stderr.into_owned())
+}
+
+fn validate(name: &str, bootstrap: &Json) {
+    check(bootstrap).unwrap_or_else(|output| panic!("Envoy rejected {name}:\n{output}"));
 }
 
 /// Converts a golden file to a static bootstrap. EDS, RDS and ECDS resources are wrapped in static
 /// clusters and listeners, so that Envoy validates them too.
-fn bootstrap(golden: &Json, secrets: Vec<Json>) -> Json {
+pub(crate) fn bootstrap(golden: &Json, secrets: Vec<Json>) -> Json {
     let part = |name: &str| golden[name].as_object().cloned().unwrap_or_default();
     let endpoints = part("endpoints").into_iter().map(|(name, assignment)| {
         json!({"name": format!("{name} by EDS"), "type": "STATIC", "connectTimeout": "1s",
                "loadAssignment": assignment})
     });
-    let routes = part("routes").into_iter().enumerate().map(|(i, (name, route))| {
+    let routes = part("routes").into_iter().enumerate().map(|(i, (name, mut route))| {
+        // The share of a backend without instances goes to a cluster that does not exist. Only a
+        // static route configuration rejects that.
+        route["validateClusters"] = json!(!route.to_string().contains("clusterNotFoundResponseCode"));
         let manager = json!({"@type": HCM, "statPrefix": "rds", "routeConfig": route,
             "httpFilters": [{"name": "envoy.filters.http.router", "typedConfig": {"@type": ROUTER}}]});
         json!({"name": format!("{name} by RDS"),
@@ -60,7 +70,7 @@ fn bootstrap(golden: &Json, secrets: Vec<Json>) -> Json {
             filters.push(json!({"name": "echo", "typedConfig": {"@type": ECHO}}));
         }
         json!({"name": format!("{name} by ECDS"), "filterChains": [{"filters": filters}],
-            "address": {"socketAddress": {"address": "127.0.0.1", "portValue": 41_000 + i}}})
+            "address": {"socketAddress": {"address": "127.0.0.1", "portValue": 50_000 + i}}})
     });
     let values = |map: Map<String, Json>| map.into_iter().map(|(_, value)| value);
     let ads = json!({"name": "ads", "type": "STATIC", "connectTimeout": "1s"});
@@ -69,6 +79,9 @@ fn bootstrap(golden: &Json, secrets: Vec<Json>) -> Json {
     let listeners: Vec<Json> = values(part("listeners")).chain(routes).chain(filters).collect();
     json!({
         "node": {"id": "default.test", "cluster": "test"},
+        // The agent sets the same limit.
+        "layeredRuntime": {"layers": [
+            {"name": "agent", "staticLayer": {"re2.max_program_size.error_level": 100_000}}]},
         "dynamicResources": {"adsConfig": {"apiType": "DELTA_GRPC", "transportApiVersion": "V3",
             "grpcServices": [{"envoyGrpc": {"clusterName": "ads"}}]}},
         "staticResources": {"clusters": clusters, "listeners": listeners, "secrets": secrets},
@@ -86,12 +99,7 @@ fn envoy_accepts_golden_files() {
     for case in cases::all() {
         for proxy in case.proxies() {
             let (config, _) = case.config(&proxy);
-            let secret = |any: &envoy_types::pb::google::protobuf::Any| {
-                let mut json = reflect::json(&any.type_url, &any.value);
-                json.as_object_mut().unwrap().shift_remove("@type");
-                json
-            };
-            let secrets = config.secrets.values().map(|encoded| secret(&encoded.any())).collect();
+            let secrets = config.secrets.values().map(|secret| reflect::resource(secret)).collect();
             let name = proxy.key.name();
             let bootstrap = bootstrap(&golden(&case, name), secrets);
             validate(&format!("{}/{name}", case.name()), &bootstrap);

@@ -13,14 +13,9 @@ use crate::reflect;
 /// Renders a configuration for a golden file. Secrets are listed by name only.
 pub(crate) fn document(config: &Config, problems: &[Problem]) -> Json {
     let decoded = |resources: &Resources| -> Json {
-        let to_json = |any: &envoy_types::pb::google::protobuf::Any| {
-            let mut json = reflect::json(&any.type_url, &any.value);
-            json.as_object_mut().unwrap().shift_remove("@type");
-            json
-        };
         resources
             .iter()
-            .map(|(name, encoded)| (name.to_string(), to_json(&encoded.any())))
+            .map(|(name, encoded)| (name.to_string(), reflect::resource(encoded)))
             .collect()
     };
     let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
@@ -98,7 +93,8 @@ fn configs_match_golden_files() {
     assert!(failures.is_empty(), "set UPDATE_GOLDEN=1 to update:\n{}", failures.join("\n"));
 }
 
-/// Protobuf maps are unordered, so two entries would make the encoding nondeterministic.
+/// Protobuf maps are unordered, so two entries would make the encoding nondeterministic. JSON log
+/// formats are exempt, because they are encoded in a fixed order: see the next test.
 #[test]
 fn maps_have_at_most_one_entry() {
     for case in cases::all() {
@@ -113,4 +109,15 @@ fn maps_have_at_most_one_entry() {
             }
         }
     }
+}
+
+#[test]
+fn json_log_fields_are_encoded_in_order() {
+    let case = cases::all().into_iter().find(|case| case.name() == "access-logs").unwrap();
+    let (config, _) = case.config(&case.proxies()[0]);
+    let bytes = &config.listeners["outbound:127.0.0.1:9001"].any().value;
+    let text = String::from_utf8_lossy(bytes);
+    let offsets = ["f_status", "f_path", "f_mesh", "f_time", "f_bytes", "f_host"]
+        .map(|key| text.find(key).expect("the format has the field"));
+    assert!(offsets.is_sorted(), "{offsets:?}");
 }

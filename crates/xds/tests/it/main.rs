@@ -12,10 +12,13 @@ mod certificates;
 mod connections;
 #[cfg(test)]
 mod envoy;
+#[allow(dead_code)]
 #[cfg(test)]
 mod goldens;
 #[cfg(test)]
 mod invariants;
+#[cfg(test)]
+mod policies;
 #[cfg(test)]
 mod process;
 #[cfg(test)]
@@ -23,4 +26,4 @@ mod reflect;
 #[cfg(test)]
 mod timeouts;
 #[cfg(test)]
-mod traffic;
+mod traffic; // TEMP

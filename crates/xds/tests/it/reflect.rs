@@ -36,6 +36,13 @@ pub(crate) fn json(type_url: &str, bytes: &[u8]) -> Json {
     sorted(serde_json::to_value(&message).expect("all nested types are known"))
 }
 
+/// Returns a resource as it appears in a bootstrap.
+pub(crate) fn resource(encoded: &higuma_xds::Encoded) -> Json {
+    let mut json = json(&encoded.any().type_url, &encoded.any().value);
+    json.as_object_mut().unwrap().shift_remove("@type");
+    json
+}
+
 pub(crate) fn sorted(json: Json) -> Json {
     match json {
         Json::Object(map) => {
@@ -48,13 +55,15 @@ pub(crate) fn sorted(json: Json) -> Json {
     }
 }
 
-/// Returns the length of the largest map in a message, including nested `Any`s.
+/// Returns the length of the largest map in a message, including nested `Any`s but not the JSON
+/// formats of log files.
 pub(crate) fn max_map_len(message: &DynamicMessage) -> usize {
     if message.descriptor().full_name() == "google.protobuf.Any" {
         let url = message.get_field_by_name("type_url").unwrap();
         let bytes = message.get_field_by_name("value").unwrap();
         let inner = self::message(url.as_str().unwrap(), bytes.as_bytes().unwrap());
-        return max_map_len(&inner);
+        let is_file_log = inner.descriptor().name() == "FileAccessLog";
+        return if is_file_log { 0 } else { max_map_len(&inner) };
     }
     message.fields().map(|(_, value)| max_map_len_in(value)).max().unwrap_or(0)
 }

@@ -1,0 +1,688 @@
+problems:
+- "MeshHTTPRoute api of mesh default: traffic to \"api\": backend \"absent\" has no instances, so its share of the requests fails"
+clusters:
+  api:
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    commonLbConfig:
+      healthyPanicThreshold:
+        value: 1.0
+    connectTimeout: 5s
+    edsClusterConfig:
+      edsConfig:
+        ads: {}
+        resourceApiVersion: V3
+    name: api
+    outlierDetection:
+      alwaysEjectOneHost: true
+      baseEjectionTime: 5s
+      consecutiveLocalOriginFailure: 3
+      enforcingConsecutive5xx: 0
+      enforcingConsecutiveGatewayFailure: 0
+      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingLocalOriginSuccessRate: 0
+      enforcingSuccessRate: 0
+      interval: 0.500s
+      maxEjectionPercent: 100
+      maxEjectionTime: 30s
+      splitExternalLocalOriginErrors: true
+    transportSocket:
+      name: envoy.transport_sockets.tls
+      typedConfig:
+        "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext
+        commonTlsContext:
+          alpnProtocols:
+          - kuma
+          combinedValidationContext:
+            defaultValidationContext:
+              matchTypedSubjectAltNames:
+              - matcher:
+                  exact: spiffe://default/api
+                sanType: URI
+            validationContextSdsSecretConfig:
+              name: mesh_ca:secret:default
+              sdsConfig:
+                ads: {}
+                resourceApiVersion: V3
+          tlsCertificateSdsSecretConfigs:
+          - name: identity_cert:secret:default
+            sdsConfig:
+              ads: {}
+              resourceApiVersion: V3
+        sni: api{mesh=default}
+    type: EDS
+    typedExtensionProtocolOptions:
+      envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+        "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
+        commonHttpProtocolOptions:
+          maxConnectionDuration: 10s
+          maxHeadersCount: 1000
+          maxRequestsPerConnection: 100
+          maxResponseHeadersKb: 1024
+        explicitHttpConfig:
+          http2ProtocolOptions:
+            allowConnect: true
+            connectionKeepalive:
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
+  api|1f0afdb26e84988781a38d1ad741a50e:
+    altStatName: api_1f0afdb26e84988781a38d1ad741a50e
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    commonLbConfig:
+      healthyPanicThreshold:
+        value: 1.0
+    connectTimeout: 5s
+    edsClusterConfig:
+      edsConfig:
+        ads: {}
+        resourceApiVersion: V3
+    name: api|1f0afdb26e84988781a38d1ad741a50e
+    outlierDetection:
+      alwaysEjectOneHost: true
+      baseEjectionTime: 5s
+      consecutiveLocalOriginFailure: 3
+      enforcingConsecutive5xx: 0
+      enforcingConsecutiveGatewayFailure: 0
+      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingLocalOriginSuccessRate: 0
+      enforcingSuccessRate: 0
+      interval: 0.500s
+      maxEjectionPercent: 100
+      maxEjectionTime: 30s
+      splitExternalLocalOriginErrors: true
+    transportSocket:
+      name: envoy.transport_sockets.tls
+      typedConfig:
+        "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext
+        commonTlsContext:
+          alpnProtocols:
+          - kuma
+          combinedValidationContext:
+            defaultValidationContext:
+              matchTypedSubjectAltNames:
+              - matcher:
+                  exact: spiffe://default/api
+                sanType: URI
+            validationContextSdsSecretConfig:
+              name: mesh_ca:secret:default
+              sdsConfig:
+                ads: {}
+                resourceApiVersion: V3
+          tlsCertificateSdsSecretConfigs:
+          - name: identity_cert:secret:default
+            sdsConfig:
+              ads: {}
+              resourceApiVersion: V3
+        sni: api{mesh=default,version=v2}
+    type: EDS
+    typedExtensionProtocolOptions:
+      envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+        "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
+        commonHttpProtocolOptions:
+          maxConnectionDuration: 10s
+          maxHeadersCount: 1000
+          maxRequestsPerConnection: 100
+          maxResponseHeadersKb: 1024
+        explicitHttpConfig:
+          http2ProtocolOptions:
+            allowConnect: true
+            connectionKeepalive:
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
+  "application|10.0.0.1:8081|tcp":
+    altStatName: localhost_8081
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    connectTimeout: 10s
+    loadAssignment:
+      clusterName: application|10.0.0.1:8081|tcp
+      endpoints:
+      - lbEndpoints:
+        - endpoint:
+            address:
+              socketAddress:
+                address: "10.0.0.1"
+                portValue: 8081
+    name: application|10.0.0.1:8081|tcp
+    type: STATIC
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 30
+        keepaliveProbes: 4
+        keepaliveTime: 300
+endpoints:
+  api:
+    clusterName: api
+    endpoints:
+    - lbEndpoints:
+      - endpoint:
+          address:
+            socketAddress:
+              address: "192.168.1.1"
+              portValue: 10001
+        loadBalancingWeight: 1
+      locality:
+        zone: west
+  api|1f0afdb26e84988781a38d1ad741a50e:
+    clusterName: api|1f0afdb26e84988781a38d1ad741a50e
+    endpoints:
+    - lbEndpoints:
+      - endpoint:
+          address:
+            socketAddress:
+              address: "192.168.1.1"
+              portValue: 10001
+        loadBalancingWeight: 1
+      locality:
+        zone: west
+listeners:
+  "inbound:10.0.0.1:8080":
+    accessLog:
+    - filter:
+        orFilter:
+          filters:
+          - responseFlagFilter: {}
+          - extensionFilter:
+              name: envoy.access_loggers.extension_filters.cel
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.access_loggers.filters.cel.v3.ExpressionFilter
+                expression: connection.termination_details.startsWith('rbac_access_denied')
+      name: envoy.access_loggers.stderr
+      typedConfig:
+        "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+        logFormat:
+          textFormatSource:
+            inlineString: |
+              [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+    address:
+      socketAddress:
+        address: "10.0.0.1"
+        portValue: 8080
+    continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: mtls-0
+    filterChains:
+    - filters:
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+        name: inbound:10.0.0.1:8080|envoy.filters.network.rbac
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy
+      name: mtls-0
+      transportSocket:
+        name: envoy.transport_sockets.tls
+        typedConfig:
+          "@type": >-
+            type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext
+          commonTlsContext:
+            combinedValidationContext:
+              defaultValidationContext:
+                matchTypedSubjectAltNames:
+                - matcher:
+                    prefix: spiffe://default/
+                  sanType: URI
+              validationContextSdsSecretConfig:
+                name: mesh_ca:secret:default
+                sdsConfig:
+                  ads: {}
+                  resourceApiVersion: V3
+            tlsCertificateSdsSecretConfigs:
+            - name: identity_cert:secret:default
+              sdsConfig:
+                ads: {}
+                resourceApiVersion: V3
+          requireClientCertificate: true
+    listenerFilters:
+    - name: envoy.filters.listener.tls_inspector
+      typedConfig:
+        "@type": >-
+          type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
+    listenerFiltersTimeout: 1s
+    name: inbound:10.0.0.1:8080
+    tcpKeepalive:
+      keepaliveInterval: 30
+      keepaliveProbes: 4
+      keepaliveTime: 300
+    trafficDirection: INBOUND
+  "outbound:127.0.0.1:9001":
+    address:
+      socketAddress:
+        address: "127.0.0.1"
+        portValue: 9001
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext-idle-3600000ms-headers-0ms
+    filterChains:
+    - filters:
+      - name: envoy.filters.network.http_connection_manager
+        typedConfig:
+          "@type": >-
+            type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
+          accessLog:
+          - filter:
+              responseFlagFilter:
+                flags:
+                - UH
+                - UF
+                - URX
+                - UC
+                - UO
+                - UT
+                - SI
+                - UMSDR
+                - DT
+                - DPE
+                - UPE
+            name: envoy.access_loggers.stderr
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+              logFormat:
+                textFormatSource:
+                  inlineString: |
+                    [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+          commonHttpProtocolOptions:
+            idleTimeout: 3600s
+            maxHeadersCount: 1000
+          http2ProtocolOptions:
+            allowConnect: true
+            maxConcurrentStreams: 2147483647
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+            streamResetBurst: "100000"
+            streamResetRate: "100000"
+          httpFilters:
+          - name: envoy.filters.http.router
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
+              suppressEnvoyHeaders: true
+          httpProtocolOptions:
+            acceptHttp10: true
+            defaultHostForHttp10: api
+            enableTrailers: true
+            ignoreHttp11Upgrade:
+            - safeRegex:
+                regex: (?i)tls/.*|[^stw].*
+          maxRequestHeadersKb: 1024
+          originalIpDetectionExtensions:
+          - name: envoy.http.original_ip_detection.custom_header
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.http.original_ip_detection.custom_header.v3.CustomHeaderConfig
+              headerName: x-higuma-origin
+          proxy100Continue: true
+          rds:
+            configSource:
+              ads: {}
+              resourceApiVersion: V3
+            routeConfigName: outbound:api
+          requestHeadersTimeout: 0s
+          serverHeaderTransformation: PASS_THROUGH
+          statPrefix: api
+          streamIdleTimeout: 0s
+          upgradeConfigs:
+          - upgradeType: websocket
+          - upgradeType: tcp
+          - upgradeType: SPDY/3.1
+      name: plaintext-idle-3600000ms-headers-0ms
+    name: outbound:127.0.0.1:9001
+    trafficDirection: OUTBOUND
+routes:
+  "outbound:api":
+    name: outbound:api
+    responseHeadersToRemove:
+    - x-higuma-undelivered
+    virtualHosts:
+    - domains:
+      - "*"
+      name: api
+      routes:
+      - directResponse:
+          body:
+            inlineString: |
+              dot segments are not allowed in the path: a route matches on it
+          status: 400
+        match:
+          safeRegex:
+            regex: (?i).*(/|\\|%2f|%5c)(\.|%2e){1,2}((/|\\|;|%2f|%5c).*)?
+      - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              exact: GET
+          path: /old
+        name: api/0d4dda0a12f9586d
+        redirect:
+          hostRedirect: example.com
+      - match:
+          headers:
+          - name: x-canary
+            stringMatch:
+              exact: "true"
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
+          path: /v1
+        name: api/b10e8e763ebf8281
+        requestHeadersToAdd:
+        - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+          header:
+            key: x-share
+            value: 10%%
+        route:
+          clusterNotFoundResponseCode: INTERNAL_SERVER_ERROR
+          prefixRewrite: /v2
+          requestMirrorPolicies:
+          - cluster: api
+            runtimeFraction:
+              defaultValue:
+                denominator: MILLION
+                numerator: 5000
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers,reset
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
+          weightedClusters:
+            clusters:
+            - name: no-backend|
+              weight: 1
+            - name: api|1f0afdb26e84988781a38d1ad741a50e
+              weight: 9
+      - match:
+          headers:
+          - name: x-canary
+            stringMatch:
+              exact: "true"
+          path: /v1
+        name: api/b10e8e763ebf8281
+        requestHeadersToAdd:
+        - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+          header:
+            key: x-share
+            value: 10%%
+        route:
+          clusterNotFoundResponseCode: INTERNAL_SERVER_ERROR
+          prefixRewrite: /v2
+          requestMirrorPolicies:
+          - cluster: api
+            runtimeFraction:
+              defaultValue:
+                denominator: MILLION
+                numerator: 5000
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
+          weightedClusters:
+            clusters:
+            - name: no-backend|
+              weight: 1
+            - name: api|1f0afdb26e84988781a38d1ad741a50e
+              weight: 9
+      - match:
+          headers:
+          - name: x-canary
+            stringMatch:
+              exact: "true"
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
+          prefix: /v1/
+        name: api/b10e8e763ebf8281
+        requestHeadersToAdd:
+        - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+          header:
+            key: x-share
+            value: 10%%
+        route:
+          clusterNotFoundResponseCode: INTERNAL_SERVER_ERROR
+          prefixRewrite: /v2/
+          requestMirrorPolicies:
+          - cluster: api
+            runtimeFraction:
+              defaultValue:
+                denominator: MILLION
+                numerator: 5000
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers,reset
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
+          weightedClusters:
+            clusters:
+            - name: no-backend|
+              weight: 1
+            - name: api|1f0afdb26e84988781a38d1ad741a50e
+              weight: 9
+      - match:
+          headers:
+          - name: x-canary
+            stringMatch:
+              exact: "true"
+          prefix: /v1/
+        name: api/b10e8e763ebf8281
+        requestHeadersToAdd:
+        - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
+          header:
+            key: x-share
+            value: 10%%
+        route:
+          clusterNotFoundResponseCode: INTERNAL_SERVER_ERROR
+          prefixRewrite: /v2/
+          requestMirrorPolicies:
+          - cluster: api
+            runtimeFraction:
+              defaultValue:
+                denominator: MILLION
+                numerator: 5000
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
+          weightedClusters:
+            clusters:
+            - name: no-backend|
+              weight: 1
+            - name: api|1f0afdb26e84988781a38d1ad741a50e
+              weight: 9
+      - match:
+          headers:
+          - name: ":method"
+            stringMatch:
+              safeRegex:
+                regex: GET|HEAD|OPTIONS|TRACE
+          prefix: /
+        route:
+          cluster: api
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers,reset
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
+      - match:
+          prefix: /
+        route:
+          cluster: api
+          retryPolicy:
+            hostSelectionRetryMaxAttempts: "5"
+            numRetries: 5
+            retriableHeaders:
+            - name: x-higuma-undelivered
+              presentMatch: true
+            retryBackOff:
+              baseInterval: 0.050s
+              maxInterval: 1s
+            retryHostPredicate:
+            - name: envoy.retry_host_predicates.previous_hosts
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+            retryOn: connect-failure,refused-stream,reset-before-request,retriable-headers
+            retryPriority:
+              name: envoy.retry_priorities.previous_priorities
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig
+                updateFrequency: 2
+          timeout: 0s
+filters:
+  "inbound:10.0.0.1:8080|envoy.filters.network.rbac":
+    name: inbound:10.0.0.1:8080|envoy.filters.network.rbac
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+      rules: {}
+      statPrefix: inbound_10_0_0_1_8080.
+  "inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy":
+    name: inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      cluster: application|10.0.0.1:8081|tcp
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: application_10_0_0_1_8081_tcp
+secrets:
+- identity_cert:secret:default
+- mesh_ca:secret:default

@@ -1,0 +1,370 @@
+clusters:
+  "application|10.0.0.1:8081|tcp":
+    altStatName: localhost_8081
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    connectTimeout: 10s
+    loadAssignment:
+      clusterName: application|10.0.0.1:8081|tcp
+      endpoints:
+      - lbEndpoints:
+        - endpoint:
+            address:
+              socketAddress:
+                address: "10.0.0.1"
+                portValue: 8081
+    name: application|10.0.0.1:8081|tcp
+    type: STATIC
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 30
+        keepaliveProbes: 4
+        keepaliveTime: 300
+  db:
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    commonLbConfig:
+      healthyPanicThreshold:
+        value: 1.0
+    connectTimeout: 5s
+    edsClusterConfig:
+      edsConfig:
+        ads: {}
+        resourceApiVersion: V3
+    name: db
+    outlierDetection:
+      alwaysEjectOneHost: true
+      baseEjectionTime: 5s
+      consecutiveLocalOriginFailure: 3
+      enforcingConsecutive5xx: 0
+      enforcingConsecutiveGatewayFailure: 0
+      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingLocalOriginSuccessRate: 0
+      enforcingSuccessRate: 0
+      interval: 0.500s
+      maxEjectionPercent: 100
+      maxEjectionTime: 30s
+      splitExternalLocalOriginErrors: true
+    transportSocket:
+      name: envoy.transport_sockets.tls
+      typedConfig:
+        "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext
+        commonTlsContext:
+          alpnProtocols:
+          - kuma
+          combinedValidationContext:
+            defaultValidationContext:
+              matchTypedSubjectAltNames:
+              - matcher:
+                  exact: spiffe://default/db
+                sanType: URI
+            validationContextSdsSecretConfig:
+              name: mesh_ca:secret:default
+              sdsConfig:
+                ads: {}
+                resourceApiVersion: V3
+          tlsCertificateSdsSecretConfigs:
+          - name: identity_cert:secret:default
+            sdsConfig:
+              ads: {}
+              resourceApiVersion: V3
+        sni: db{mesh=default}
+    type: EDS
+    typedExtensionProtocolOptions:
+      envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+        "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
+        commonHttpProtocolOptions:
+          maxConnectionDuration: 10s
+          maxHeadersCount: 1000
+          maxRequestsPerConnection: 100
+          maxResponseHeadersKb: 1024
+        explicitHttpConfig:
+          http2ProtocolOptions:
+            allowConnect: true
+            connectionKeepalive:
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
+  db|1f0afdb26e84988781a38d1ad741a50e:
+    altStatName: db_1f0afdb26e84988781a38d1ad741a50e
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    commonLbConfig:
+      healthyPanicThreshold:
+        value: 1.0
+    connectTimeout: 5s
+    edsClusterConfig:
+      edsConfig:
+        ads: {}
+        resourceApiVersion: V3
+    name: db|1f0afdb26e84988781a38d1ad741a50e
+    outlierDetection:
+      alwaysEjectOneHost: true
+      baseEjectionTime: 5s
+      consecutiveLocalOriginFailure: 3
+      enforcingConsecutive5xx: 0
+      enforcingConsecutiveGatewayFailure: 0
+      enforcingConsecutiveLocalOriginFailure: 100
+      enforcingLocalOriginSuccessRate: 0
+      enforcingSuccessRate: 0
+      interval: 0.500s
+      maxEjectionPercent: 100
+      maxEjectionTime: 30s
+      splitExternalLocalOriginErrors: true
+    transportSocket:
+      name: envoy.transport_sockets.tls
+      typedConfig:
+        "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext
+        commonTlsContext:
+          alpnProtocols:
+          - kuma
+          combinedValidationContext:
+            defaultValidationContext:
+              matchTypedSubjectAltNames:
+              - matcher:
+                  exact: spiffe://default/db
+                sanType: URI
+            validationContextSdsSecretConfig:
+              name: mesh_ca:secret:default
+              sdsConfig:
+                ads: {}
+                resourceApiVersion: V3
+          tlsCertificateSdsSecretConfigs:
+          - name: identity_cert:secret:default
+            sdsConfig:
+              ads: {}
+              resourceApiVersion: V3
+        sni: db{mesh=default,version=v2}
+    type: EDS
+    typedExtensionProtocolOptions:
+      envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+        "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
+        commonHttpProtocolOptions:
+          maxConnectionDuration: 10s
+          maxHeadersCount: 1000
+          maxRequestsPerConnection: 100
+          maxResponseHeadersKb: 1024
+        explicitHttpConfig:
+          http2ProtocolOptions:
+            allowConnect: true
+            connectionKeepalive:
+              interval: 3s
+              timeout: 7s
+            maxHeaderFieldSizeKb: 256
+            maxOutboundControlFrames: 100000
+            maxOutboundFrames: 1000000
+            overrideStreamErrorOnInvalidHttpMessage: true
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 1
+        keepaliveProbes: 6
+        keepaliveTime: 5
+endpoints:
+  db:
+    clusterName: db
+    endpoints:
+    - lbEndpoints:
+      - endpoint:
+          address:
+            socketAddress:
+              address: "192.168.1.1"
+              portValue: 10001
+        loadBalancingWeight: 1
+      locality:
+        zone: west
+  db|1f0afdb26e84988781a38d1ad741a50e:
+    clusterName: db|1f0afdb26e84988781a38d1ad741a50e
+    endpoints:
+    - lbEndpoints:
+      - endpoint:
+          address:
+            socketAddress:
+              address: "192.168.1.1"
+              portValue: 10001
+        loadBalancingWeight: 1
+      locality:
+        zone: west
+listeners:
+  "inbound:10.0.0.1:8080":
+    accessLog:
+    - filter:
+        orFilter:
+          filters:
+          - responseFlagFilter: {}
+          - extensionFilter:
+              name: envoy.access_loggers.extension_filters.cel
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.access_loggers.filters.cel.v3.ExpressionFilter
+                expression: connection.termination_details.startsWith('rbac_access_denied')
+      name: envoy.access_loggers.stderr
+      typedConfig:
+        "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+        logFormat:
+          textFormatSource:
+            inlineString: |
+              [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+    address:
+      socketAddress:
+        address: "10.0.0.1"
+        portValue: 8080
+    continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: mtls-0
+    filterChains:
+    - filters:
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+        name: inbound:10.0.0.1:8080|envoy.filters.network.rbac
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy
+      name: mtls-0
+      transportSocket:
+        name: envoy.transport_sockets.tls
+        typedConfig:
+          "@type": >-
+            type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext
+          commonTlsContext:
+            combinedValidationContext:
+              defaultValidationContext:
+                matchTypedSubjectAltNames:
+                - matcher:
+                    prefix: spiffe://default/
+                  sanType: URI
+              validationContextSdsSecretConfig:
+                name: mesh_ca:secret:default
+                sdsConfig:
+                  ads: {}
+                  resourceApiVersion: V3
+            tlsCertificateSdsSecretConfigs:
+            - name: identity_cert:secret:default
+              sdsConfig:
+                ads: {}
+                resourceApiVersion: V3
+          requireClientCertificate: true
+    listenerFilters:
+    - name: envoy.filters.listener.tls_inspector
+      typedConfig:
+        "@type": >-
+          type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
+    listenerFiltersTimeout: 1s
+    name: inbound:10.0.0.1:8080
+    tcpKeepalive:
+      keepaliveInterval: 30
+      keepaliveProbes: 4
+      keepaliveTime: 300
+    trafficDirection: INBOUND
+  "outbound:127.0.0.1:9001":
+    address:
+      socketAddress:
+        address: "127.0.0.1"
+        portValue: 9001
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: plaintext
+    filterChains:
+    - filters:
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: outbound:db
+      name: plaintext
+    name: outbound:127.0.0.1:9001
+    trafficDirection: OUTBOUND
+filters:
+  "inbound:10.0.0.1:8080|envoy.filters.network.rbac":
+    name: inbound:10.0.0.1:8080|envoy.filters.network.rbac
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+      rules: {}
+      statPrefix: inbound_10_0_0_1_8080.
+  "inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy":
+    name: inbound:10.0.0.1:8080|envoy.filters.network.tcp_proxy
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      cluster: application|10.0.0.1:8081|tcp
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: application_10_0_0_1_8081_tcp
+  "outbound:db":
+    name: outbound:db
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      accessLog:
+      - filter:
+          responseFlagFilter:
+            flags:
+            - UH
+            - UF
+            - URX
+            - UC
+            - UO
+            - UT
+            - SI
+            - UMSDR
+            - DT
+            - DPE
+            - UPE
+        name: envoy.access_loggers.stderr
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+          logFormat:
+            textFormatSource:
+              inlineString: |
+                [call][out] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: db
+      weightedClusters:
+        clusters:
+        - name: db
+          weight: 9
+        - name: db|1f0afdb26e84988781a38d1ad741a50e
+          weight: 1
+secrets:
+- identity_cert:secret:default
+- mesh_ca:secret:default

@@ -1,0 +1,49 @@
+# The sidecar, its first service, a destination and a route are all named api, so that one name
+# selects any of them.
+type: Mesh
+name: default
+mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}
+logging:
+  defaultBackend: file
+  backends:
+  - {name: file, type: file, conf: {path: /dev/null}}
+  - {name: tcp, type: tcp, format: "%KUMA_MESH% 100%%", conf: {address: "[::1]:5140"}}
+---
+type: MeshHTTPRoute
+name: api
+mesh: default
+labels: {k8s.kuma.io/namespace: shop, kuma.io/policy-role: system}
+spec:
+  to:
+  - targetRef: {kind: MeshService, name: h2}
+    rules: [{matches: [{path: {type: PathPrefix, value: /routed}}], default: {}}]
+---
+type: Dataplane
+name: api
+mesh: default
+labels: {k8s.kuma.io/namespace: shop}
+networking:
+  address: 10.0.0.1
+  inbound:
+  - {name: http, port: 80, servicePort: 8080, tags: {kuma.io/service: api, kuma.io/protocol: http, version: v1}}
+  - {name: h2, port: 81, servicePort: 8081, tags: {kuma.io/service: h2, kuma.io/protocol: http2, version: v1}}
+  - {name: grpc, port: 82, servicePort: 8082, tags: {kuma.io/service: rpc, kuma.io/protocol: grpc, version: v2}}
+  - {name: tcp, port: 83, servicePort: 8083, tags: {kuma.io/service: db, version: v1}}
+  outbound:
+  - {port: 9000, tags: {kuma.io/service: api}}
+  - {port: 9001, tags: {kuma.io/service: h2}}
+  - {port: 9002, tags: {kuma.io/service: rpc}}
+  - {port: 9003, tags: {kuma.io/service: db}}
+  - {port: 9004, tags: {kuma.io/service: absent}}
+---
+type: ZoneIngress
+name: east-1
+zone: east
+networking: {address: 10.9.0.1, port: 10001, advertisedAddress: 192.168.0.1, advertisedPort: 10001}
+---
+type: ZoneIngress
+name: west-1
+zone: west
+networking: {address: 10.9.0.1, port: 10001, advertisedAddress: 192.168.1.1, advertisedPort: 10001}
+availableServices:
+- {mesh: default, instances: 2, tags: {kuma.io/service: api, kuma.io/protocol: http, version: v2}}

@@ -1,0 +1,52 @@
+//! Properties of all policy kinds. Specs are generated from the kinds' schemas, so a new kind needs
+//! at most some entries in the YAML files of this directory.
+
+mod accepted;
+mod effective;
+mod specs;
+
+use std::path::Path;
+use std::sync::LazyLock;
+
+use higuma_model::{Document, Key, Kind, Labels, Loopback, Resource, Snapshot, Spec};
+use higuma_policy::{PolicyKind, Violation};
+use higuma_xds::{Config, Proxy, World};
+use serde_json::Value as Json;
+
+use crate::cases;
+
+fn read(file: &str) -> String {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/policies");
+    std::fs::read_to_string(dir.join(file)).expect("read test data")
+}
+
+fn kinds() -> impl Iterator<Item = (Kind, &'static PolicyKind)> {
+    Kind::ALL.iter().filter_map(|kind| Some((*kind, kind.info().policy?)))
+}
+
+/// Validates a spec as the API does, and returns what it would store.
+fn admit(kind: Kind, spec: &Json) -> Result<Spec, Vec<Violation>> {
+    let (mesh, name) = ("default".to_owned(), "policy".to_owned());
+    let spec = spec.as_object().expect("a spec is an object").clone();
+    let document = Document { kind, mesh, name, labels: Labels::new(), spec };
+    higuma_model::check(&document, true).map(|validated| validated.spec)
+}
+
+/// Returns the configurations of the sidecar and the ingress in `mesh.yaml`, with valid `policies`.
+fn configure(policies: &[(Kind, Json)]) -> [Config; 2] {
+    static MESH: LazyLock<Vec<Resource>> = LazyLock::new(|| cases::resources(&read("mesh.yaml")));
+    let mut snapshot: Snapshot = cases::snapshot(&MESH);
+    for (index, (kind, spec)) in policies.iter().enumerate() {
+        let key = Key::new(*kind, "default", &format!("policy-{index}"));
+        let spec = admit(*kind, spec).expect("valid policy");
+        snapshot.put(Resource { key, spec, ..MESH[0].clone() }.into());
+    }
+    let world = World::new(cases::ZONE, Loopback::Allowed, &snapshot);
+    assert_eq!(world.problems().count(), 0, "an admitted policy is ignored: {policies:?}");
+    [Key::new(Kind::Dataplane, "default", "api"), Key::new(Kind::ZoneIngress, "", "east-1")].map(
+        |key| {
+            let proxy = Proxy::new(key, cases::ZONE.into());
+            higuma_xds::configure(&world, &proxy, cases::identity()).config
+        },
+    )
+}
