@@ -43,7 +43,9 @@ impl Dependencies {
             outbounds: plan.outbounds.as_slice().into(),
             _ingress_clusters: plan.clusters.iter().filter(|_| is_ingress).cloned().collect(),
             // The endpoints of the service that lost an SNI must not replace those of its holder.
-            needs_replan: plan.has_conflict || plan.problems.iter().any(is_peer_problem),
+            needs_replan: plan.has_conflict
+                || plan.problems.iter().any(is_peer_problem)
+                || plan.subsets.iter().any(|subset| !subset.problems.is_empty()),
         };
         let mesh = Arc::<str>::from(proxy.key.mesh());
         let names = plan.outbounds.iter().flat_map(|bound| bound.outbound.services());
