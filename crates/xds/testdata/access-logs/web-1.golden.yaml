@@ -445,10 +445,11 @@ filters:
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.access_loggers.file.v3.FileAccessLog
           logFormat:
-            textFormatSource:
-              inlineString: |
-                logs.example.com:5140 [%START_TIME%] %RESPONSE_FLAGS% default %DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%(unknown)->%UPSTREAM_HOST%(web) took %DURATION%ms, sent %BYTES_SENT% bytes, received: %BYTES_RECEIVED% bytes
-          path: /dev/fd/3
+            jsonFormat:
+              address: logs.example.com:5140
+              message: |
+                [%START_TIME%] %RESPONSE_FLAGS% default %DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%(unknown)->%UPSTREAM_HOST%(web) took %DURATION%ms, sent %BYTES_SENT% bytes, received: %BYTES_RECEIVED% bytes
+          path: /proc/self/fd/0
       cluster: application|10.0.0.1:8081|tcp
       idleTimeout: 0s
       maxConnectAttempts: 5

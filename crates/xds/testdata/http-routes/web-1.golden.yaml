@@ -393,7 +393,7 @@ routes:
       - directResponse:
           body:
             inlineString: |
-              dot segments are not allowed in the path: a route matches on it
+              dot segments are not allowed in the path: a route depends on it
           status: 400
         match:
           safeRegex:

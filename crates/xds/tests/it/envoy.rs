@@ -28,10 +28,7 @@ pub(crate) fn check(bootstrap: &Json) -> Result<(), String> {
     let dir = tempfile::tempdir().expect("create temp dir");
     let path = dir.path().join("bootstrap.json");
     std::fs::write(&path, bootstrap.to_string()).expect("write bootstrap");
-    // The agent passes the pipe for TCP access logs as descriptor 3.
-    let output = Command::new("sh")
-        .args(["-c", r#"exec "$0" "$@" 3>/dev/null"#])
-        .arg(envoy())
+    let output = Command::new(envoy())
         .args(["--mode", "validate", "--use-dynamic-base-id", "-l", "error", "-c"])
         .arg(&path)
         .output()
