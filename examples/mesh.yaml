@@ -15,3 +15,9 @@ metrics:
     conf:
       port: 5670 # Each proxy serves /metrics on this port.
       skipMTLS: true # Prometheus runs outside the mesh.
+logging: # Used only by TrafficLog.
+  defaultBackend: file
+  backends:
+  - name: file
+    type: file
+    conf: {path: /tmp/access.log}

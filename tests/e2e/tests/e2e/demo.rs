@@ -5,7 +5,7 @@ use higuma_e2e::*;
 fn run(args: &[&str]) -> Result<()> {
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_demo")).args(args).output()?;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
-    ensure!(output.status.success() && text.contains("[10/10]"), "{text}");
+    ensure!(output.status.success() && text.contains("[11/11]"), "{text}");
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! The manifests in `examples/`.
+//! The manifests in `examples/` and in the policy guides.
 
 use higuma_e2e::*;
 
@@ -27,6 +27,22 @@ async fn every_example_applies() -> Result<()> {
             let cluster = if name.starts_with("dataplane") { "east" } else { "global" };
             lab.cli_at(cluster, "apply -f -").stdin(&manifest).ok().await.context(name)?;
             wait_for_ok(&lab.rest("east")?, "/meshes/default").await?;
+        }
+    }
+    lab.finish()
+}
+
+#[tokio::test]
+async fn every_manifest_in_policy_guides_applies() -> Result<()> {
+    let lab = Lab::loopback(Topology::new().globals(1).manifests(&[MTLS_MESH])).await?;
+    let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides");
+    for guide in ["policies.md", "routing.md", "retries-and-timeouts.md", "access-logs.md"] {
+        let text = std::fs::read_to_string(dir.join(guide))?;
+        let manifests: Vec<_> =
+            text.split("```").filter_map(|b| b.strip_prefix("yaml\n")).collect();
+        assert!(!manifests.is_empty(), "{guide} has no manifest");
+        for manifest in manifests {
+            lab.cli("apply --yes -f -").stdin(manifest).ok().await.context(guide)?;
         }
     }
     lab.finish()

@@ -21,6 +21,7 @@ mod mtls;
 mod multizone;
 mod offline;
 mod outages;
+mod policies;
 mod recovery;
 mod replicas;
 mod secrets;

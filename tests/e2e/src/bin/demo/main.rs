@@ -62,7 +62,7 @@ async fn run(lab: &Lab, in_compose: bool) -> Result<()> {
     zone east   1 control plane node, zone ingress, web, backend v1
     zone west   3 control plane nodes, zone ingress, billing, backend v2",
     );
-    let (start, mut steps) = (Instant::now(), Steps::new(10));
+    let (start, mut steps) = (Instant::now(), Steps::new(11));
     steps.run("Start the control planes", policies::start(lab)).await?;
     steps.run("Create a mesh", policies::create_mesh(lab)).await?;
     let call = async {
@@ -70,11 +70,12 @@ async fn run(lab: &Lab, in_compose: bool) -> Result<()> {
         if in_compose {
             return Ok(None);
         }
-        report::note("Open TCP, WebSocket and gRPC connections from both zones, for step 9.");
+        report::note("Open TCP, WebSocket and gRPC connections from both zones, for step 10.");
         Streams::start(lab, "west", &state::ZONES).await.map(Some)
     };
     let streams = steps.run("Call a service in another zone", call).await?;
     steps.run("Split traffic", policies::split_traffic(lab)).await?;
+    steps.run("Route to a canary by header", policies::route_by_header(lab)).await?;
     steps.run("Lose the global leader", failures::lose_global_leader(lab)).await?;
     steps.run("Lose a zone's leader", failures::lose_zone_leader(lab)).await?;
     steps.run("Lose the entire global control plane", failures::lose_global(lab)).await?;

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use higuma_e2e::*;
+use hyper::Request;
 
 use crate::report::{apply, elapsed, measure, note, show, transcript};
 use crate::state::{self, envoy_total, roll_out};
@@ -92,6 +93,29 @@ pub(crate) async fn split_traffic(lab: &Lab) -> Result<()> {
         ensure!(expected.contains(&count), "expected {expected:?} responses from {second}");
     }
     state::delete(lab, "traffic-route backend").await
+}
+
+pub(crate) async fn route_by_header(lab: &Lab) -> Result<()> {
+    note("Route requests with the header `x-canary: true` to backend v2, in the other zone.");
+    let route = include_str!("../../../../../examples/mesh-http-route.yaml");
+    transcript("cat mesh-http-route.yaml", route);
+    roll_out(lab, "mesh-http-route.yaml", route).await?;
+    let mut connection = lab.upstream("web", "backend")?.http().await?;
+    for (header, version, zone) in [(None, "v1", "east"), (Some("true"), "v2", "west")] {
+        let mut count = 0;
+        for _ in 0..100 {
+            let mut request = Request::get("/").body(String::new())?;
+            if let Some(value) = header {
+                request.headers_mut().insert("x-canary", value.parse()?);
+            }
+            let reply = connection.send(request).await?.ok()?.json()?;
+            count += u32::from(reply["version"] == version && reply["zone"] == zone);
+        }
+        let name = format!("100 requests {} the header", header.map_or("without", |_| "with"));
+        measure(&name, format!("{version} in {zone}: {count}"));
+        ensure!(count == 100, "expected every response from {version} in {zone}");
+    }
+    state::delete(lab, "mesh-http-route backend-canary").await
 }
 
 pub(crate) async fn revoke_permission(lab: &Lab) -> Result<()> {
