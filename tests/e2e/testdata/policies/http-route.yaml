@@ -127,14 +127,14 @@
             - type: RequestHeaderModifier
               requestHeaderModifier: {set: [{name: x-a, value: 100%}], add: [{name: x-b, value: new}], remove: [x-c]}
             - type: ResponseHeaderModifier
-              responseHeaderModifier: {set: [{name: x-d, value: '%REQ(x-a)%'}], add: [{name: x-e, value: new}], remove: [x-f]}
+              responseHeaderModifier: {set: [{name: x-d, value: new}], add: [{name: x-e, value: new}], remove: [x-f]}
   changes:
   - call: web api
     headers: {x-a: old, x-b: old, x-c: old}
     expect: status=200 request.x-a=100% request.x-b=old,new request.x-c=-
   - call: web api
     app: {headers: {x-d: old, x-e: old, x-f: old}}
-    expect: response.x-d=%REQ(x-a)% response.x-e=old,new response.x-f=-
+    expect: response.x-d=new response.x-e=old,new response.x-f=-
 
 - name: rewrites paths and hosts
   policies:

@@ -75,6 +75,11 @@ pub(super) struct Call {
 }
 
 impl Probe {
+    /// Returns whether concurrent probes would distort the distribution of this probe's calls.
+    pub(super) fn is_series(&self) -> bool {
+        self.times.is_some()
+    }
+
     /// Sends the calls and checks the expectations.
     pub(super) async fn verify(&self, mesh: &Mesh) -> Result<()> {
         let calls = self.send(mesh).await?;

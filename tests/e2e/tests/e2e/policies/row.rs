@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use higuma_e2e::*;
 use serde::Deserialize;
 
@@ -14,7 +14,7 @@ use super::probe::Probe;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Policies need no `mesh`, and their `name` defaults to `test`. They can refer to the
-/// [collectors](Collectors::expand). The probes of a row run concurrently.
+/// [collectors](Collectors::expand).
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Row {
@@ -63,10 +63,10 @@ impl Row {
         if !self.given.is_empty() {
             mesh.lab.apply(&collectors.expand(manifests(&self.given))).await?;
         }
-        let before = try_join_all(self.changes.iter().map(|probe| probe.send(mesh))).await?;
+        let before = run_probes(&self.changes, |probe| probe.send(mesh)).await?;
         if !self.logs.is_empty() {
             // Lines from these calls would be unexpected or duplicates later on.
-            try_join_all(self.keeps.iter().map(|probe| probe.send(mesh))).await?;
+            run_probes(&self.keeps, |probe| probe.send(mesh)).await?;
             ensure!(self.check_logs(collectors).is_err(), "the logs match without the policies");
         }
         if let Some(problem) = &self.problem {
@@ -78,7 +78,7 @@ impl Row {
         ensure!(output.stderr.contains(&self.warning), "expected {:?}, but {output}", self.warning);
         self.verify_probes(mesh).await?;
         // Checked last, so that late mirrored copies of these calls would have arrived.
-        for (probe, calls) in self.changes.iter().zip(before) {
+        for (probe, calls) in before {
             ensure!(
                 probe.check(mesh, &calls).is_err(),
                 "{} passes without the policies",
@@ -98,12 +98,7 @@ impl Row {
     }
 
     async fn verify_probes(&self, mesh: &Mesh) -> Result<()> {
-        let results =
-            join_all(self.changes.iter().chain(&self.keeps).map(|p| p.verify(mesh))).await;
-        let errors = results.into_iter().filter_map(Result::err);
-        let errors: String = errors.map(|error| format!("\n    {error:#}")).collect();
-        ensure!(errors.is_empty(), errors);
-        Ok(())
+        run_probes(self.changes.iter().chain(&self.keeps), |p| p.verify(mesh)).await.map(drop)
     }
 
     fn check_logs(&self, collectors: &Collectors) -> Result<()> {
@@ -115,6 +110,22 @@ impl Row {
         ensure!(holds, "expected {:?}, but saw {} lines: {distinct:?}", self.logs, lines.len());
         Ok(())
     }
+}
+
+/// Runs single calls concurrently, then each series by itself. Fails with the errors of all probes.
+async fn run_probes<'a, T, F: Future<Output = Result<T>>>(
+    probes: impl IntoIterator<Item = &'a Probe>,
+    run: impl Fn(&'a Probe) -> F,
+) -> Result<Vec<(&'a Probe, T)>> {
+    let (series, singles): (Vec<_>, Vec<_>) = probes.into_iter().partition(|p| p.is_series());
+    let mut results = join_all(singles.iter().map(|probe| run(probe))).await;
+    for probe in &series {
+        results.push(run(probe).await);
+    }
+    let errors = results.iter().filter_map(|result| result.as_ref().err());
+    let errors: Vec<_> = errors.map(|error| format!("{error:#}")).collect();
+    ensure!(errors.is_empty(), errors.join("\n    "));
+    Ok(singles.into_iter().chain(series).zip(results.into_iter().flatten()).collect())
 }
 
 /// Returns the manifests of policies, with the defaults that [`Row`] describes.
