@@ -17,6 +17,8 @@ pub const RETRY_POLICY_HEADER: &str = "x-higuma-retry-policy";
 /// Envoy's conditions for a request that no application received.
 const UNDELIVERED: [&str; 4] =
     ["connect-failure", "refused-stream", "reset-before-request", "retriable-headers"];
+/// gRPC's default message limit. A caller's proxy holds up to this much of each pending request.
+const MAX_BODY_BYTES: u64 = 4 << 20;
 /// RFC 9110, section 9.2.1.
 const SAFE_METHODS: &str = "GET|HEAD|OPTIONS|TRACE";
 
@@ -40,6 +42,8 @@ pub struct Retry {
     /// For the condition `retriable-headers`. Any may match.
     pub response_headers: Vec<HeaderMatch>,
     pub max_retries: u32,
+    /// The largest request body that is kept for a retry. `None` selects Envoy's default.
+    pub max_body_bytes: Option<u64>,
     pub per_try_timeout: Option<Duration>,
     /// The bounds of the exponential back-off. The maximum defaults to ten times the base.
     pub base_interval: Duration,
@@ -85,6 +89,7 @@ impl Retry {
             response_headers: vec![HeaderMatch::new(UNDELIVERED_HEADER, ValueMatch::Present)],
             // Kuma's default.
             max_retries: 5,
+            max_body_bytes: Some(MAX_BODY_BYTES),
             per_try_timeout: None,
             // The retries span about a second, longer than with Kuma's 25 and 250 ms. If one endpoint
             // is ejected and the only other is not listening yet, they must continue until Envoy
@@ -122,6 +127,7 @@ impl RetryRule {
             conditions: vec!["refused-stream", "reset-before-request"],
             response_headers: Vec::new(),
             max_retries: 2,
+            max_body_bytes: None,
             base_interval: Duration::from_millis(5),
             max_interval: None,
             hosts: HostSelection::default(),

@@ -9,6 +9,7 @@ use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::{Rbac, RbacPerR
 use envoy_types::pb::envoy::r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher};
 use envoy_types::pb::envoy::r#type::v3::FractionalPercent;
 use envoy_types::pb::envoy::r#type::v3::fractional_percent::DenominatorType;
+use envoy_types::pb::google::protobuf::UInt64Value;
 use higuma_policy::plan::{
     Action, Backend, Forward, HeaderChanges, HostRewrite, Limit, Mirror, PathMatch, PathRewrite,
     RETRY_POLICY_HEADER, Redirect, RegexReplace, RequestMatch, RequestTimeouts, RetryRule,
@@ -81,6 +82,7 @@ fn routes(plan: &RoutePlan) -> Vec<pb::Route> {
         route
             .request_headers_to_add
             .extend(is_from_policy.then(|| header(RETRY_POLICY_HEADER, "true", false)));
+        route.request_body_buffer_limit = retry.max_body_bytes.map(|value| UInt64Value { value });
         if let Some(pb::route::Action::Route(action)) = &mut route.action {
             action.retry_policy = Some(retries::policy(retry));
         }

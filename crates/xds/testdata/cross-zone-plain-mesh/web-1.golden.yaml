@@ -643,6 +643,7 @@ routes:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api
           retryPolicy:
@@ -669,6 +670,7 @@ routes:
           timeout: 0s
       - match:
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api
           retryPolicy:
@@ -709,6 +711,7 @@ routes:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api|63acdb7eb64af305282f9beb816b942a
           retryPolicy:
@@ -735,6 +738,7 @@ routes:
           timeout: 0s
       - match:
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api|63acdb7eb64af305282f9beb816b942a
           retryPolicy:

@@ -857,6 +857,7 @@ routes:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api
           retryPolicy:
@@ -883,6 +884,7 @@ routes:
           timeout: 0s
       - match:
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api
           retryPolicy:
@@ -923,6 +925,7 @@ routes:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api|63acdb7eb64af305282f9beb816b942a
           retryPolicy:
@@ -949,6 +952,7 @@ routes:
           timeout: 0s
       - match:
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api|63acdb7eb64af305282f9beb816b942a
           retryPolicy:

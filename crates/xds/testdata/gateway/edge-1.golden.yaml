@@ -196,6 +196,7 @@ routes:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api|63acdb7eb64af305282f9beb816b942a
           retryPolicy:
@@ -222,6 +223,7 @@ routes:
           timeout: 0s
       - match:
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api|63acdb7eb64af305282f9beb816b942a
           retryPolicy:

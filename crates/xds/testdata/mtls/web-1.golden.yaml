@@ -552,6 +552,7 @@ routes:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api
           retryPolicy:
@@ -578,6 +579,7 @@ routes:
           timeout: 0s
       - match:
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api
           retryPolicy:

@@ -450,6 +450,7 @@ routes:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api
           retryPolicy:
@@ -476,6 +477,7 @@ routes:
           timeout: 0s
       - match:
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api
           retryPolicy:

@@ -723,6 +723,7 @@ routes:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           retryPolicy:
             hostSelectionRetryMaxAttempts: "5"
@@ -754,6 +755,7 @@ routes:
               weight: 10
       - match:
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           retryPolicy:
             hostSelectionRetryMaxAttempts: "5"

@@ -556,6 +556,7 @@ routes:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api
           retryPolicy:
@@ -582,6 +583,7 @@ routes:
           timeout: 0s
       - match:
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api
           retryPolicy:

@@ -439,6 +439,7 @@ routes:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api|d62b02f313e12cdbdfd9bd65efa74f6d
           retryPolicy:
@@ -465,6 +466,7 @@ routes:
           timeout: 0s
       - match:
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api|d62b02f313e12cdbdfd9bd65efa74f6d
           retryPolicy:
