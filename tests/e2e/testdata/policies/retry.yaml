@@ -87,7 +87,9 @@
 
 - name: hostSelection omits hosts by tag
   given:
-  - {type: MeshRetry, name: count, spec: {to: [{targetRef: *audit, default: {http: {numRetries: 3, retryOn: [5xx]}}}]}}
+  - type: MeshRetry
+    name: wide
+    spec: {to: [{targetRef: *audit, default: {http: {numRetries: 2, retryOn: [5xx], hostSelection: [{predicate: OmitHostsWithTags, tags: {version: v2}}]}}}]}
   policies:
   - type: MeshRetry
     spec:
@@ -95,7 +97,7 @@
       - targetRef: *audit
         default: {http: {hostSelection: [{predicate: OmitHostsWithTags, tags: {version: v1}}], hostSelectionMaxAttempts: 10}}
   changes:
-  - {call: web audit, times: 6, app: {status: [500, 200]}, expect: status=200 version=v2 attempts=2}
+  - {call: web audit, times: 6, app: *twice, expect: status=200 version=v2 attempts=3}
 
 - name: maxConnectAttempt limits TCP connection attempts
   given:
