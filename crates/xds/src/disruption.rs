@@ -59,8 +59,8 @@ pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
         {
             if compared < MAX_LISTENERS {
                 // Proxies without outbounds call by host name. Of equal ones, one stands for all.
-                let by_name =
-                    changes_outbounds && by_name(&new, proxy).is_some_and(|id| callers.insert(id));
+                let by_name = changes_outbounds
+                    && selectable(&new, proxy).is_some_and(|id| callers.insert(id));
                 compared += compare([&old, &new], &proxy.key, by_name, &mut findings);
             } else {
                 skipped += 1;
@@ -83,11 +83,11 @@ pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
     lines.chain(problems).chain(incomplete).collect()
 }
 
-/// Returns what policies can select a proxy by, besides its name, if it declares no outbounds.
-fn by_name<'a>(
-    world: &World,
-    proxy: &'a Resource,
-) -> Option<(Vec<(&'a String, &'a String)>, Vec<Tags>)> {
+/// The labels and inbound tags that policies can select a proxy by, besides its name.
+type Selectable<'a> = (Vec<(&'a String, &'a String)>, Vec<Tags>);
+
+/// Returns `None` for a proxy that declares outbounds, because it cannot share a result.
+fn selectable<'a>(world: &World, proxy: &'a Resource) -> Option<Selectable<'a>> {
     let mesh = world.mesh(proxy.key.mesh())?;
     let networking = &mesh.dataplanes.get(&proxy.key)?.networking;
     let labels = proxy.labels.iter().filter(|(key, _)| *key != labels::DISPLAY_NAME);

@@ -61,8 +61,11 @@ pub(crate) struct Operator<'a> {
     pub(crate) text: &'a str,
 }
 
+/// An operator and the text before it.
+type Segment<'a> = (&'a str, Operator<'a>);
+
 /// Splits a format into its operators, each with the text before it, and the text after the last.
-pub(crate) fn parse(format: &str) -> Result<(Vec<(&str, Operator<'_>)>, &str), String> {
+pub(crate) fn parse(format: &str) -> Result<(Vec<Segment<'_>>, &str), String> {
     let (mut operators, mut literal, mut from) = (Vec::new(), 0, 0);
     while let Some(start) = format[from..].find('%').map(|offset| from + offset) {
         if format[start..].starts_with("%%") {

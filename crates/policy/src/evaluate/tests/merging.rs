@@ -97,7 +97,7 @@ fn routes(plan: &OutboundPlan) -> Vec<String> {
         let backends = forward.backends.iter().map(|backend| {
             format!(
                 "{}*{}",
-                backend.destination.as_ref().map_or("fail".into(), ToString::to_string),
+                backend.destination.as_ref().map_or_else(|| "fail".into(), ToString::to_string),
                 backend.weight
             )
         });

@@ -64,6 +64,7 @@ struct Report {
 }
 
 impl Report {
+    #[expect(clippy::print_stdout, reason = "test progress")]
     async fn run<T>(&mut self, name: &str, test: impl Future<Output = Result<T>>) -> Option<T> {
         if !name.contains(&self.filter) {
             return None;
