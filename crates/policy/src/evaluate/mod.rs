@@ -41,6 +41,9 @@ pub trait Services {
 
     /// Returns whether the service has an instance in `namespace`, in `zone` or else in any.
     fn runs_in(&self, service: &str, namespace: &str, zone: Option<&str>) -> bool;
+
+    /// Returns whether the service has instances in this zone, and none of them is in `namespace`.
+    fn runs_locally_outside(&self, service: &str, namespace: &str) -> bool;
 }
 
 /// The inputs of an evaluation besides the policies.
@@ -58,11 +61,21 @@ pub(crate) enum Target<'a> {
     Inbound(&'a Client, &'a mut InboundPlan),
 }
 
+/// The route that a configuration is applied to, for [`Target::Route`].
+#[derive(Clone, Copy, Default)]
+pub(crate) struct RouteContext {
+    /// Whether a policy of the kind targets the route itself.
+    pub(crate) is_targeted: bool,
+    /// The number of routes of the outbound.
+    pub(crate) count: usize,
+}
+
 /// What a kind can know and report while it applies a merged configuration.
 pub(crate) struct Apply<'a> {
     pub(crate) cx: Context<'a>,
     /// The protocol of the inbound or outbound. TCP until an outbound's routes are complete.
     pub(crate) protocol: Protocol,
+    pub(crate) route: RouteContext,
     /// The merged configuration.
     pub(crate) conf: &'a serde_json::Value,
     winner: &'a Policy,
@@ -102,6 +115,7 @@ impl<'a> Apply<'a> {
 struct Evaluation<'a> {
     cx: Context<'a>,
     protocol: Protocol,
+    route: RouteContext,
     /// Completes "not applied to" in messages.
     subject: String,
     report: &'a mut Report,
@@ -111,7 +125,8 @@ struct Evaluation<'a> {
 
 impl<'a> Evaluation<'a> {
     fn new(cx: Context<'a>, protocol: Protocol, subject: String, report: &'a mut Report) -> Self {
-        Self { cx, protocol, subject, report, applied: BTreeMap::new() }
+        let (route, applied) = Default::default();
+        Self { cx, protocol, route, subject, report, applied }
     }
 
     /// Returns whether a successor of the policies' kind has been applied, and reports it.
@@ -126,16 +141,20 @@ impl<'a> Evaluation<'a> {
         true
     }
 
-    /// Merges `layers` and applies the result. If that fails, the winning policy is skipped.
+    /// Merges `layers` and applies the result. If that fails, the winning policy is skipped, but
+    /// producers go first: they must not be able to displace the policies of their clients.
     fn apply(&mut self, mut layers: Vec<Layer<'a>>, target: &mut Target<'_>, place: Option<Place>) {
         while let Some(&(winner, _)) = layers.last() {
             let (conf, origins) = merge::merge(&layers);
-            let (cx, protocol, notes) = (self.cx, self.protocol, Vec::new());
-            let mut apply = Apply { cx, protocol, conf: &conf, winner, origins: &origins, notes };
+            let (cx, protocol, route, notes) = (self.cx, self.protocol, self.route, Vec::new());
+            let mut apply =
+                Apply { cx, protocol, route, conf: &conf, winner, origins: &origins, notes };
             if let Err(reason) = (winner.kind.apply)(&conf, &mut apply, target) {
                 let message = format!("not applied to {}: {reason}", self.subject);
-                self.report.note(&winner.id, Severity::Skipped, message);
-                layers.retain(|(policy, _)| !std::ptr::eq(*policy, winner));
+                let producer = layers.iter().rfind(|(by, _)| by.role == PolicyRole::Producer);
+                let skipped = producer.map_or(winner, |(policy, _)| policy);
+                self.report.note(&skipped.id, Severity::Skipped, message);
+                layers.retain(|(policy, _)| !std::ptr::eq(*policy, skipped));
                 continue;
             }
             for (policy, severity, message) in apply.notes {
@@ -251,13 +270,13 @@ impl Selection {
                 Some(Place::Outbound),
             );
             let mut recorded = Vec::new();
-            for route in
-                plan.routes.iter_mut().filter(|_| evaluation.protocol.is_http()).collect::<Vec<_>>()
-            {
+            let count = if evaluation.protocol.is_http() { plan.routes.len() } else { 0 };
+            for route in &mut plan.routes[..count] {
                 let own = route
                     .rule
                     .clone()
                     .and_then(|rule| Some((self.route_layers(&items, &rule, service, cx)?, rule)));
+                evaluation.route = RouteContext { is_targeted: own.is_some(), count };
                 let place = own.as_ref().map(|(_, rule)| Place::Route(rule.clone()));
                 let place = place.filter(|place| !recorded.contains(place));
                 recorded.extend(place.clone());

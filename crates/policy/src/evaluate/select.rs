@@ -95,6 +95,10 @@ pub(super) fn owns(policy: &Policy, service: &str, services: &dyn Services) -> b
         Origin::Global => None,
         Origin::Zone(zone) => Some(&**zone),
     };
+    // Another zone cannot take over a local service by declaring an instance with its name.
+    if zone.is_some() && services.runs_locally_outside(service, namespace) {
+        return false;
+    }
     // Without instances, only the name says whose service it is.
     services.runs_in(service, namespace, zone)
         || Destination::namespace_of(service) == Some(namespace) && !services.exists(service)

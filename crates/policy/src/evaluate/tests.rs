@@ -44,7 +44,7 @@ struct Fixture {
 }
 
 /// Every service has HTTP instances, in zone `east` and in the namespace of its own name, except
-/// that `db` is TCP, `rpc` is gRPC and `ghost` has none.
+/// that `db` is TCP, `rpc` is gRPC and `ghost` has none. In `west`, `shared` is in another namespace.
 impl Services for Fixture {
     fn protocol(&self, service: &str) -> Option<Protocol> {
         match service {
@@ -62,6 +62,10 @@ impl Services for Fixture {
     fn runs_in(&self, service: &str, namespace: &str, zone: Option<&str>) -> bool {
         let home = Destination::namespace_of(service).unwrap_or(service);
         self.exists(service) && home == namespace && zone.is_none_or(|zone| zone == "east")
+    }
+
+    fn runs_locally_outside(&self, service: &str, _: &str) -> bool {
+        service == "shared" && self.zone == "west"
     }
 }
 

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{ANY_DESTINATION, PROXIES};
 use crate::destination::Protocol;
-use crate::evaluate::{Apply, Severity};
+use crate::evaluate::Apply;
 use crate::kind::{Applied, Conf, PolicyType, Section, Shape, Usage};
 use crate::plan::{
     AccessLog, Client, InboundPlan, LogFilter, LogFormat, LogSink, LogValue, OutboundPlan,
@@ -257,30 +257,28 @@ impl Backend {
 }
 
 impl MeshAccessLog {
-    fn to_plan(&self, cx: &mut Apply<'_>) -> Vec<AccessLog> {
-        let mut logs = Vec::new();
-        for mut sink in self
-            .backends
-            .iter()
-            .filter_map(|backend| backend.to_sink(cx.protocol))
-            .collect::<Vec<_>>()
-        {
+    fn to_plan(&self, cx: &Apply<'_>) -> Result<Vec<AccessLog>, String> {
+        let sinks = self.backends.iter().filter_map(|backend| backend.to_sink(cx.protocol));
+        let log = |mut sink| {
             if cx.is_set_by_producer("backends") && accesses_host(&mut sink) {
-                let message = "a backend is skipped: at its clients, a producer policy may only \
-                    log to /dev/stdout, and cannot read the environment";
-                cx.note("backends", Severity::Skipped, message.to_owned());
-                continue;
+                return Err("at its clients, a producer policy may only log to /dev/stdout, \
+                    without %ENVIRONMENT% or control characters"
+                    .to_owned());
             }
-            logs.push(AccessLog { sink, filter: LogFilter::All });
-        }
-        logs
+            Ok(AccessLog { sink, filter: LogFilter::All })
+        };
+        sinks.map(log).collect()
     }
 }
 
-/// Returns whether a log uses the proxy's file system, network or environment.
+/// Returns whether a log uses the proxy's file system, network or environment, or can forge lines
+/// of the agent's output.
 fn accesses_host(sink: &mut LogSink) -> bool {
     let mut found = !matches!(sink, LogSink::File(path, _) if path == "/dev/stdout");
-    sink.for_each_text(&mut |text| found |= log_format::reads_environment(text));
+    sink.for_each_text(&mut |text| {
+        found |= log_format::reads_environment(text)
+            || text.contains(|c: char| c.is_control() && c != '\t');
+    });
     found
 }
 
@@ -299,12 +297,12 @@ impl PolicyType for MeshAccessLog {
     type Inbound = Self;
 
     fn outbound(conf: &Self, cx: &mut Apply<'_>, plan: &mut OutboundPlan) -> Applied {
-        plan.logs = conf.to_plan(cx);
+        plan.logs = conf.to_plan(cx)?;
         Ok(())
     }
 
     fn route(conf: &Self, cx: &mut Apply<'_>, route: &mut RoutePlan) -> Applied {
-        route.logs = Some(conf.to_plan(cx));
+        route.logs = cx.route.is_targeted.then(|| conf.to_plan(cx)).transpose()?;
         Ok(())
     }
 
@@ -314,7 +312,7 @@ impl PolicyType for MeshAccessLog {
         cx: &mut Apply<'_>,
         plan: &mut InboundPlan,
     ) -> Applied {
-        for AccessLog { sink, .. } in conf.to_plan(cx) {
+        for AccessLog { sink, .. } in conf.to_plan(cx)? {
             // A call that meets several matches is written to a sink once.
             let index = plan.logs.iter().position(|log| log.sink == sink).unwrap_or_else(|| {
                 plan.logs.push(AccessLog { sink, filter: LogFilter::Clients(Vec::new()) });

@@ -19,6 +19,8 @@ use crate::policy::References;
 use crate::tags::Tags;
 use crate::violation::Field;
 
+/// The limit for all routes to one destination, which share it equally.
+const MAX_EXPANDED_BYTES: usize = 2 << 20;
 /// The values of `retryOn`, and Envoy's names for them.
 const HTTP_CONDITIONS: [(&str, &str); 8] = [
     ("5xx", "5xx"),
@@ -53,7 +55,7 @@ pub(super) struct MeshRetry {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Tcp {
     /// The number of attempts to connect. Defaults to 5.
-    #[schemars(range(min = 1))]
+    #[schemars(range(min = 1, max = 1000))]
     pub(super) max_connect_attempt: u32,
 }
 
@@ -107,6 +109,8 @@ pub(super) enum GrpcStatus {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Limits {
     /// The maximum number of retries. Defaults to 1. With 0, only undelivered requests are retried.
+    // Envoy reserves memory for this many hosts in every request.
+    #[schemars(range(max = 1000))]
     pub(super) num_retries: Option<u32>,
     /// The time that one attempt may take until its response begins. `0s` is no limit, the default.
     pub(super) per_try_timeout: Option<GoDuration>,
@@ -368,6 +372,10 @@ impl PolicyType for MeshRetry {
             );
         }
         rules.push(rule(Vec::new(), others));
+        let (size, count) = (route.expanded_size(&rules), cx.route.count);
+        if size * count > MAX_EXPANDED_BYTES && size > route.expanded_size(&route.retries) {
+            return Err(format!("its conditions are too large to repeat on {count} routes"));
+        }
         route.retries = rules.into();
         Ok(())
     }

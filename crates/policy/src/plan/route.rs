@@ -1,5 +1,6 @@
 //! HTTP routes.
 
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use super::{AccessLog, Client, RequestTimeouts, RetryRule};
@@ -71,9 +72,19 @@ impl RoutePlan {
             || matches!(self.action, Action::Forward(Forward { path: Some(_), .. }))
     }
 
+    /// Estimates the bytes of the route in Envoy, which repeats it for each of the `retries`.
+    pub(crate) fn expanded_size(&self, retries: &[RetryRule]) -> usize {
+        let mut size = ByteCount(0);
+        for rule in retries {
+            (rule, &self.matches, &self.action).hash(&mut size);
+            (&self.request_headers, &self.response_headers).hash(&mut size);
+        }
+        size.0
+    }
+
     /// Returns the name in access logs, `POLICY/HASH`.
     pub fn name(&self) -> Option<String> {
-        self.rule.as_ref().map(|rule| format!("{}/{}", rule.policy.name, rule.hash()))
+        self.rule.as_ref().map(|rule| format!("{}/{}", rule.policy.name, RuleId::hash(rule)))
     }
 
     /// Returns the backends and mirrors.
@@ -86,6 +97,19 @@ impl RoutePlan {
             let backends = backends.iter().filter_map(|backend| backend.destination.as_ref());
             backends.chain(mirrors.iter().map(|mirror| &mirror.destination))
         })
+    }
+}
+
+/// Counts the bytes of the values that are hashed.
+struct ByteCount(usize);
+
+impl Hasher for ByteCount {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 += bytes.len();
+    }
+
+    fn finish(&self) -> u64 {
+        self.0 as u64
     }
 }
 

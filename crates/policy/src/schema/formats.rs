@@ -29,6 +29,10 @@ pub(super) fn check(schema: &Value, text: &str, source: SpecSource) -> Result<St
             "must be a lowercase header name, such as x-request-id",
         ),
         "mutable-header" => mutable_header(text),
+        "header-value" if log_format::has_legacy_operator(text) => {
+            Err("must not use PER_REQUEST_STATE, or a metadata operator with a JSON list"
+                .to_owned())
+        }
         "header-value" => ensure(
             text.len() <= MAX_HEADER_VALUE_BYTES && !text.contains(|c: char| c.is_control()),
             "must have at most 4096 bytes and no control characters",
@@ -114,7 +118,8 @@ pub(crate) fn file_path(text: &str) -> Result<(), String> {
     if !is_file || text.len() > MAX_PATH_BYTES || text.contains(|c: char| c.is_control()) {
         return Err("must be the absolute path of a file, such as /dev/stdout".to_owned());
     }
-    Ok(())
+    // Envoy quotes the path in the error that identifies an unwritable file.
+    if text.contains('\'') { Err("must not contain a single quote".to_owned()) } else { Ok(()) }
 }
 
 fn is_hostname(text: &str) -> bool {

@@ -160,6 +160,13 @@ pub(crate) fn reads_environment(format: &str) -> bool {
     format.contains("%ENVIRONMENT(")
 }
 
+/// Returns whether a header value has an operator that Envoy rewrites before it parses the value.
+/// The rewrite ignores `%%` and decodes JSON escapes, so it could produce any other operator.
+pub(crate) fn has_legacy_operator(value: &str) -> bool {
+    let mut arguments = value.split("_METADATA(").skip(1);
+    value.contains("PER_REQUEST_STATE(") || arguments.any(|text| text.trim_start().starts_with('['))
+}
+
 /// Converts a header value to a format. A value that is not a valid format is taken literally.
 pub(crate) fn from_header_value(value: &str) -> String {
     let is_format = check(value).is_ok() && !reads_environment(value) && !value.contains("%KUMA_");
@@ -198,5 +205,15 @@ mod tests {
         assert_eq!(from_header_value("%HOSTNAME%"), "%HOSTNAME%");
         assert_eq!(from_header_value("100%"), "100%%");
         assert_eq!(from_header_value("%ENVIRONMENT(KEY)%"), "%%ENVIRONMENT(KEY)%%");
+        for (value, is_valid) in [
+            (r#"% %DYNAMIC_METADATA(["\u0025ENVIRONMENT(KEY)\u0025"])%"#, false),
+            (r#"%UPSTREAM_METADATA( ["a"])%"#, false),
+            ("%PER_REQUEST_STATE(a)%", false),
+            ("%DYNAMIC_METADATA(a:b)%", true),
+        ] {
+            let schema = serde_json::json!({"format": "header-value"});
+            let result = crate::schema::formats::check(&schema, value, crate::SpecSource::Stored);
+            assert_eq!(result.is_ok(), is_valid, "{value}");
+        }
     }
 }

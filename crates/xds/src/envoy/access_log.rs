@@ -15,7 +15,7 @@ use higuma_policy::plan::{
 };
 use prost::Message as _;
 
-use super::failures::{any_of, cel, filter};
+use super::failures::{all_of, any_of, cel, filter};
 use super::message::{header_matcher, pack, text_format, text_value};
 use crate::names;
 
@@ -23,6 +23,8 @@ use crate::names;
 /// with `address` and `message`. Text is also sent as JSON, because a line break in a request could
 /// otherwise start a line with another address.
 const ACCESS_LOG_PIPE: &str = "/proc/self/fd/0";
+/// Route names in one CEL expression, which Envoy limits to 100,000 characters.
+const MAX_CEL_NAMES: usize = 128;
 
 /// Builds the log of an HTTP connection manager.
 pub(super) fn http(plan: &AccessLog) -> pb::AccessLog {
@@ -63,8 +65,13 @@ fn log(plan: &AccessLog, by_client: impl Fn(&Client) -> pb::AccessLogFilter) -> 
     let on_routes = |names: &[String]| format!("xds.route_name in ['{}']", names.join("', '"));
     let filter = match &plan.filter {
         LogFilter::All => None,
-        LogFilter::Routes(names) => Some(cel(on_routes(names))),
-        LogFilter::OtherRoutes(names) => Some(cel(format!("!({})", on_routes(names)))),
+        LogFilter::Routes(names) => {
+            Some(any_of(names.chunks(MAX_CEL_NAMES).map(on_routes).map(cel).collect()))
+        }
+        LogFilter::OtherRoutes(names) => {
+            let conditions = names.chunks(MAX_CEL_NAMES).map(on_routes);
+            Some(all_of(conditions.map(|condition| cel(format!("!({condition})"))).collect()))
+        }
         LogFilter::Clients(clients) => Some(any_of(clients.iter().map(by_client).collect())),
     };
     let (name, config) = match &plan.sink {

@@ -69,6 +69,13 @@ pub(super) fn any_of(mut filters: Vec<pb::AccessLogFilter>) -> pb::AccessLogFilt
     }
 }
 
+pub(super) fn all_of(mut filters: Vec<pb::AccessLogFilter>) -> pb::AccessLogFilter {
+    match filters.len() {
+        1 => filters.remove(0),
+        _ => filter(FilterSpecifier::AndFilter(pb::AndFilter { filters })),
+    }
+}
+
 /// Matches upstream connection failures.
 pub(super) fn connect_failure() -> pb::AccessLogFilter {
     flags(&["UF"])

@@ -88,6 +88,10 @@ impl Services for Recorder<'_> {
     fn runs_in(&self, service: &str, namespace: &str, zone: Option<&str>) -> bool {
         self.record(service).runs_in(service, namespace, zone)
     }
+
+    fn runs_locally_outside(&self, service: &str, namespace: &str) -> bool {
+        self.record(service).runs_locally_outside(service, namespace)
+    }
 }
 
 impl Sidecar<'_> {

@@ -355,4 +355,12 @@ impl Services for MeshWorld {
         let mut homes = self.facts(service).into_iter().flat_map(|facts| &facts.namespaces);
         homes.any(|home| home.0 == namespace && zone.is_none_or(|zone| *home.1 == *zone))
     }
+
+    fn runs_locally_outside(&self, service: &str, namespace: &str) -> bool {
+        self.services.get(service).is_some_and(|service| {
+            let homes = service.facts.namespaces.iter();
+            let mut local = homes.filter(|home| home.1 == service.settings.zone).peekable();
+            local.peek().is_some() && local.all(|home| home.0 != namespace)
+        })
+    }
 }

@@ -59,7 +59,7 @@ pub(crate) struct Service {
     pub(crate) members: Members,
     pub(crate) facts: Arc<ServiceFacts>,
     /// The tag sets whose instances retries avoid, and that endpoints are therefore labeled with.
-    pub(crate) omitted_hosts: Vec<Tags>,
+    pub(crate) omitted_hosts: OrdMap<Tags, usize>,
     /// Cached subsets: the whole service and those that routes select. Others are built on demand.
     subsets: BTreeMap<Tags, OnceLock<Arc<Subset>>>,
     sni_routes: OnceLock<Arc<[Arc<SniRoute>]>>,
@@ -69,7 +69,8 @@ pub(crate) struct Service {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ServiceFacts {
     pub(crate) protocol: Option<Protocol>,
-    /// The namespaces that have instances, each with its zone.
+    /// The namespaces that have instances, each with its zone. If there are any, an empty name
+    /// stands for the instances without a namespace.
     pub(crate) namespaces: BTreeSet<(String, Arc<str>)>,
 }
 
@@ -169,7 +170,7 @@ impl Service {
         settings: &MeshSettings,
         members: Members,
         route_subsets: BTreeSet<Tags>,
-        omitted_hosts: Vec<Tags>,
+        omitted_hosts: OrdMap<Tags, usize>,
     ) -> Self {
         let all = route_subsets.into_iter().chain([Tags::new()]);
         let mut service = Self {
@@ -194,11 +195,12 @@ impl Service {
         let remote =
             remotes.flat_map(|remote| remote.sets.iter().map(|(tags, _)| (tags, &remote.zone)));
         let from_name = Destination::namespace_of(&self.name);
-        let homes = local.chain(remote).filter_map(|(tags, zone)| {
-            let namespace = from_name.or_else(|| tags.get(NAMESPACE_LABEL).map(String::as_str))?;
-            Some((namespace.to_owned(), zone.clone()))
+        let homes = local.chain(remote).map(|(tags, zone)| {
+            let namespace = from_name.or_else(|| tags.get(NAMESPACE_LABEL).map(String::as_str));
+            (namespace.unwrap_or_default().to_owned(), zone.clone())
         });
-        homes.collect()
+        let homes: BTreeSet<_> = homes.collect();
+        if homes.iter().all(|home| home.0.is_empty()) { BTreeSet::new() } else { homes }
     }
 
     /// Returns the subset that matches `tags`, which exclude the service tag.

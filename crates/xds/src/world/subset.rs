@@ -91,7 +91,7 @@ impl Subset {
 /// Labels each endpoint of a subset with the omitted tag sets that all instances behind it have.
 fn labels(service: &Service, subset: &Tags) -> BTreeMap<(IpAddr, u16), Vec<String>> {
     let mut labels = BTreeMap::<_, Vec<String>>::new();
-    for omitted in &service.omitted_hosts {
+    for omitted in service.omitted_hosts.keys() {
         let local = service.members.instances.values().filter(|at| includes(&at.tags, omitted));
         let remote = service.remotes().filter(|remote| {
             remote.sets.iter().all(|(tags, _)| !includes(tags, subset) || includes(tags, omitted))

@@ -309,7 +309,7 @@ impl World {
             let members = mesh.members.get(&service).cloned();
             let after = members.map(|members| {
                 let route_subsets = mesh.route_subsets_for(&service);
-                let omitted_hosts = mesh.omitted_hosts.keys().cloned().collect();
+                let omitted_hosts = mesh.omitted_hosts.clone();
                 Arc::new(Service::new(&service, &settings, members, route_subsets, omitted_hosts))
             });
             let diff = ServiceDiff::between(before.as_deref(), after.as_deref());

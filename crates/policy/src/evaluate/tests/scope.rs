@@ -72,19 +72,67 @@ fn producer_cannot_access_client_hosts() {
     let file = |path, text| {
         format!("{{type: File, file: {{path: {path}, format: {{type: Plain, plain: '{text}'}}}}}}")
     };
-    let backends = [
-        file("/etc/profile", "a"),
-        file("/dev/stdout", "%ENVIRONMENT(KEY)%"),
-        "{type: Tcp, tcp: {address: '127.0.0.1:6379'}}".to_owned(),
-        file("/dev/stdout", "b"),
-    ];
-    let policy = format!(
-        "MeshAccessLog a zone=east namespace=backend: {{to: [{{targetRef: {{kind: MeshService, name: \
-         backend}}, default: {{backends: [{}]}}}}]}}",
-        backends.join(",")
+    let policy = |head, backend: &str| {
+        format!(
+            "MeshAccessLog {head}: {{to: [{{targetRef: {{kind: MeshService, name: backend}}, \
+             default: {{backends: [{backend}]}}}}]}}"
+        )
+    };
+    let audit = policy("audit", &file("/var/log/audit", "a"));
+    for (backend, expected) in [
+        (file("/etc/profile", "a"), "/var/log/audit"),
+        (file("/dev/stdout", "%ENVIRONMENT(KEY)%"), "/var/log/audit"),
+        (file("/dev/stdout", "a\n\n  b"), "/var/log/audit"),
+        ("{type: Tcp, tcp: {address: '127.0.0.1:6379'}}".to_owned(), "/var/log/audit"),
+        (file("/dev/stdout", "b"), "/dev/stdout"),
+    ] {
+        let producer = policy("a zone=east namespace=backend", &backend);
+        let (plan, report) = client(&[&audit, &producer], "west", "shop").outbound("backend");
+        let [log] = &plan.logs[..] else { panic!("{plan:?}") };
+        assert!(
+            matches!(&log.sink, crate::plan::LogSink::File(path, _) if path == expected),
+            "{backend}"
+        );
+        assert_eq!(report.notes.is_empty(), expected == "/dev/stdout");
+    }
+}
+
+#[test]
+fn producer_cannot_rewrite_requests_for_foreign_backend() {
+    let route = |head, conf| {
+        format!(
+            "MeshHTTPRoute {head}: {{to: [{{targetRef: {{kind: MeshService, name: evil}}, \
+             rules: [{{matches: [{{}}], default: {{{conf}}}}}]}}]}}"
+        )
+    };
+    let moved = route("moved", "backendRefs: [{kind: MeshService, name: billing}]");
+    let rewrite = route(
+        "a zone=east namespace=evil",
+        "filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplaceFullPath, replaceFullPath: /admin}}}]",
     );
-    let (plan, report) = client(&[&policy], "west", "shop").outbound("backend");
-    assert_eq!((plan.logs.len(), report.notes.len()), (1, 1));
+    let routes = |policies: &[&str]| client(policies, "east", "shop").outbound("evil").0.routes;
+    let action = |policies: &[&str]| routes(policies).pop().unwrap().action;
+    assert_ne!(action(&[&rewrite]), action(&[]));
+    assert_eq!(action(&[&moved, &rewrite]), action(&[&moved]));
+}
+
+#[test]
+fn large_retry_is_not_repeated_on_many_routes() {
+    let to = "targetRef: {kind: MeshService, name: backend}";
+    let header = format!("{{name: a, type: Exact, value: {}}}", "x".repeat(4000));
+    let retry = format!(
+        "MeshRetry a: {{to: [{{{to}, default: {{http: {{retriableRequestHeaders: [{}]}}}}}}]}}",
+        vec![header; 8].join(",")
+    );
+    for (count, is_applied) in [(4, true), (128, false)] {
+        let rule =
+            |n| format!("{{matches: [{{path: {{type: Exact, value: /{n}}}}}], default: {{}}}}");
+        let rules: Vec<_> = (0..count).map(rule).collect();
+        let route = format!("MeshHTTPRoute a: {{to: [{{{to}, rules: [{}]}}]}}", rules.join(","));
+        let (plan, report) = Fixture::new(&[&route, &retry]).outbound("backend");
+        assert_eq!(plan.routes[1].retries[0].is_from_policy, is_applied);
+        assert_eq!(report.notes.len(), usize::from(!is_applied));
+    }
 }
 
 #[test]
@@ -115,5 +163,43 @@ fn reference_to_system_namespace_finds_route_without_namespace() {
         let to = format!("{{kind: MeshHTTPRoute, name: api, namespace: {namespace}}}");
         let fixture = Fixture::new(&[route, &timeout("a", &to, 1)]);
         assert_eq!(fixture.request_timeout("backend"), expected, "{namespace}");
+    }
+}
+
+#[test]
+fn producer_cannot_take_over_local_service_of_another_namespace() {
+    let policy = timeout("a zone=east namespace=shared", "{kind: MeshService, name: shared}", 1);
+    let timeout = |zone| client(&[&policy], zone, "shop").request_timeout("shared");
+    assert_eq!(["east", "west", "north"].map(timeout), [Some(1), None, Some(1)]);
+}
+
+#[test]
+fn producer_cannot_displace_consumer_by_exceeding_limit() {
+    let route = |head: &str, count: usize| {
+        let path = |n| format!("{{path: {{type: Exact, value: /{}{n}}}}}", &head[..1]);
+        let rule =
+            |n| format!("{{matches: [{}, {}], default: {{}}}}", path(2 * n), path(2 * n + 1));
+        format!(
+            "MeshHTTPRoute {head}: {{to: [{{targetRef: {{kind: MeshService, name: evil, namespace: \
+             evil}}, rules: [{}]}}]}}",
+            (0..count).map(rule).collect::<Vec<_>>().join(",")
+        )
+    };
+    let policies =
+        [&*route("p zone=east namespace=evil", 256), &route("c zone=east namespace=shop", 1)];
+    let (plan, report) = client(&policies, "east", "shop").outbound("evil");
+    assert_eq!(&*plan.routes[1].rule.as_ref().unwrap().policy.name, "c");
+    assert_eq!(&*report.notes[0].policy.name, "p");
+}
+
+#[test]
+fn producer_cannot_exhaust_client_memory_with_retries() {
+    let kind = KINDS.into_iter().find(|kind| kind.name == "MeshRetry").unwrap();
+    for (protocol, count) in [("http", 1000), ("http", 1001), ("grpc", u32::MAX)] {
+        let conf = format!("{{{protocol}: {{numRetries: {count}}}}}");
+        let spec = yaml(&format!("{{to: [{{targetRef: {{kind: Mesh}}, default: {conf}}}]}}"));
+        let (name, labels) = ("a", &Labels::new());
+        let meta = Metadata { name, stored_name: name, origin: Origin::Global, labels, created: 0 };
+        assert_eq!(Policy::new(kind, meta, &spec.to_string().into()).is_ok(), count == 1000);
     }
 }

@@ -85,22 +85,37 @@ impl Rule {
         self.default.backend_refs.as_deref().unwrap_or_default()
     }
 
-    fn path_modifier(&self) -> Option<&PathModifier> {
-        self.filters().iter().find_map(|filter| match &filter.request_redirect {
-            Some(redirect) => redirect.path.as_ref(),
-            None => filter.url_rewrite.as_ref()?.path.as_ref(),
-        })
+    /// Returns the filters, unless they are a producer's and another policy chose a backend that the
+    /// producer does not own. It could otherwise rewrite calls that carry its clients' identity.
+    fn permitted_filters(&self, at: &str, cx: &mut Apply<'_>) -> &[Filter] {
+        let [filters, backends] = ["filters", "backendRefs"].map(|f| format!("{at}.default.{f}"));
+        let mut services = self.backends().iter().map(|backend| backend.destination().service);
+        let foreign = services
+            .find(|service| cx.may_route(&backends, service) && !cx.may_route(&filters, service));
+        let Some(service) = foreign.filter(|_| !self.filters().is_empty()) else {
+            return self.filters();
+        };
+        let message =
+            format!("backend {service:?} {}, so the filters are skipped", backend::FOREIGN);
+        cx.note(&filters, Severity::Skipped, message);
+        &[]
     }
 
     /// Builds the route for any request, without the change of its path. `at` is the rule's path.
-    fn to_plan(&self, own: &Destination, at: &str, cx: &mut Apply<'_>) -> RoutePlan {
-        let redirect = self.filters().iter().find_map(|filter| filter.request_redirect.as_ref());
+    fn to_plan(
+        &self,
+        filters: &[Filter],
+        own: &Destination,
+        at: &str,
+        cx: &mut Apply<'_>,
+    ) -> RoutePlan {
+        let redirect = filters.iter().find_map(|filter| filter.request_redirect.as_ref());
         let action = match redirect {
             Some(redirect) => Action::Redirect(redirect.to_plan()),
-            None => Action::Forward(self.forward(own, at, cx)),
+            None => Action::Forward(self.forward(filters, own, at, cx)),
         };
         let mut route = RoutePlan::new(RequestMatch::default(), action);
-        for filter in self.filters() {
+        for filter in filters {
             filter
                 .request_header_modifier
                 .iter()
@@ -113,7 +128,13 @@ impl Rule {
         route
     }
 
-    fn forward(&self, own: &Destination, at: &str, cx: &mut Apply<'_>) -> Forward {
+    fn forward(
+        &self,
+        filters: &[Filter],
+        own: &Destination,
+        at: &str,
+        cx: &mut Apply<'_>,
+    ) -> Forward {
         let mut resolve = |backend: &BackendRef, field: &str, effect: &str| {
             let destination = backend.destination();
             let field = format!("{at}.default.{field}");
@@ -134,7 +155,7 @@ impl Rule {
             [] => vec![Backend { destination: Some(own.clone()), weight: 1 }],
             _ => backend::combine(shares),
         });
-        for filter in self.filters() {
+        for filter in filters {
             let host = filter.url_rewrite.as_ref().and_then(|rewrite| rewrite.hostname.clone());
             forward.host = host.map(HostRewrite::Literal).or(forward.host);
             let Some(mirror) = &filter.request_mirror else { continue };
@@ -146,6 +167,13 @@ impl Rule {
         }
         forward
     }
+}
+
+fn path_modifier(filters: &[Filter]) -> Option<&PathModifier> {
+    filters.iter().find_map(|filter| match &filter.request_redirect {
+        Some(redirect) => redirect.path.as_ref(),
+        None => filter.url_rewrite.as_ref()?.path.as_ref(),
+    })
 }
 
 /// Returns the path conditions of the routes for one match, each with its change of the path.
@@ -224,15 +252,16 @@ impl PolicyType for MeshHttpRoute {
         let mut entries = Vec::new();
         for (index, rule) in conf.rules.iter().enumerate() {
             let at = format!("rules[{index}]");
-            let mut route = rule.to_plan(&plan.destination, &at, cx);
+            let filters = rule.permitted_filters(&at, cx);
+            let mut route = rule.to_plan(filters, &plan.destination, &at, cx);
             let (policy, matches) =
                 (cx.set_by(&format!("{at}.matches")), &cx.conf["rules"][index]["matches"]);
             route.rule =
                 Some(Arc::new(RuleId { policy: policy.clone(), matches: matches.to_string() }));
-            entries.extend(rule.matches.iter().map(|entry| (entry, index, route.clone())));
+            entries.extend(rule.matches.iter().map(|entry| (entry, index, filters, route.clone())));
         }
         entries.sort_by_key(|(entry, ..)| entry.order());
-        for (entry, index, route) in entries {
+        for (entry, index, filters, route) in entries {
             if plan.routes.last().is_some_and(|last| last.matches == RequestMatch::default()) {
                 let message = "a match is never reached, because one for all requests comes first: \
                     give it a path, such as the PathPrefix /";
@@ -244,7 +273,7 @@ impl PolicyType for MeshHttpRoute {
                 continue;
             }
             let matches = entry.to_plan();
-            for (path, rewrite) in paths(matches.path.clone(), conf.rules[index].path_modifier()) {
+            for (path, rewrite) in paths(matches.path.clone(), path_modifier(filters)) {
                 let mut route = RoutePlan {
                     matches: RequestMatch { path, ..matches.clone() },
                     ..route.clone()

@@ -66,7 +66,7 @@ enum HttpCondition {
 #[serde(rename_all = "camelCase")]
 struct Tcp {
     /// The number of attempts to connect.
-    #[schemars(range(min = 1))]
+    #[schemars(range(min = 1, max = 1000))]
     max_connect_attempts: u32,
 }
 
@@ -97,7 +97,7 @@ enum GrpcCondition {
 #[serde(rename_all = "camelCase")]
 struct Limits {
     /// The maximum number of retries. Defaults to 1.
-    #[schemars(range(min = 1))]
+    #[schemars(range(min = 1, max = 1000))]
     num_retries: Option<u32>,
     /// The time that one attempt may take until its response begins.
     #[schemars(extend("x-positive" = true))]
