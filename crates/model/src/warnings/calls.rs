@@ -61,6 +61,10 @@ impl Services for NoServices {
     fn runs_in(&self, _: &str, _: &str, _: Option<&str>) -> bool {
         false
     }
+
+    fn runs_locally_outside(&self, _: &str, _: &str) -> bool {
+        false
+    }
 }
 
 /// Returns the calls that `before` allows and `after` denies. `budget` is the remainder of

@@ -12,7 +12,6 @@ mod certificates;
 mod connections;
 #[cfg(test)]
 mod envoy;
-#[allow(dead_code)]
 #[cfg(test)]
 mod goldens;
 #[cfg(test)]
@@ -26,4 +25,4 @@ mod reflect;
 #[cfg(test)]
 mod timeouts;
 #[cfg(test)]
-mod traffic; // TEMP
+mod traffic;
