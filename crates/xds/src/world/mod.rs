@@ -267,7 +267,7 @@ impl World {
     pub(crate) fn empty_service(&self, mesh: &str, service: &str) -> Service {
         let empty = MeshWorld::default();
         let settings = self.settings(&mesh.into(), self.mesh(mesh).unwrap_or(&empty));
-        Service::new(&service.into(), &settings, Members::default(), BTreeSet::new(), Vec::new())
+        Service::new(&service.into(), &settings, Members::default(), BTreeSet::new(), OrdMap::new())
     }
 
     fn settings(&self, name: &Arc<str>, mesh: &MeshWorld) -> MeshSettings {

@@ -266,7 +266,8 @@ mod tests {
                 mtls: true,
                 locality_aware: false,
             };
-            Service::new(&"api".into(), &settings, members, BTreeSet::new(), Vec::new()).protocol()
+            Service::new(&"api".into(), &settings, members, BTreeSet::new(), OrdMap::new())
+                .protocol()
         };
         assert_eq!(protocol(&[("http", true), ("tcp", false)]), Some(Protocol::Http));
         assert_eq!(protocol(&[("http", true), ("tcp", true)]), Some(Protocol::Tcp));
