@@ -418,6 +418,7 @@ routes:
                 regex: GET|HEAD|OPTIONS|TRACE
           path: /v1
         name: api/b10e8e763ebf8281
+        requestBodyBufferLimit: "4194304"
         requestHeadersToAdd:
         - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
           header:
@@ -467,6 +468,7 @@ routes:
               exact: "true"
           path: /v1
         name: api/b10e8e763ebf8281
+        requestBodyBufferLimit: "4194304"
         requestHeadersToAdd:
         - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
           header:
@@ -520,6 +522,7 @@ routes:
                 regex: GET|HEAD|OPTIONS|TRACE
           prefix: /v1/
         name: api/b10e8e763ebf8281
+        requestBodyBufferLimit: "4194304"
         requestHeadersToAdd:
         - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
           header:
@@ -569,6 +572,7 @@ routes:
               exact: "true"
           prefix: /v1/
         name: api/b10e8e763ebf8281
+        requestBodyBufferLimit: "4194304"
         requestHeadersToAdd:
         - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
           header:
@@ -618,6 +622,7 @@ routes:
               safeRegex:
                 regex: GET|HEAD|OPTIONS|TRACE
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api
           retryPolicy:
@@ -644,6 +649,7 @@ routes:
           timeout: 0s
       - match:
           prefix: /
+        requestBodyBufferLimit: "4194304"
         route:
           cluster: api
           retryPolicy:

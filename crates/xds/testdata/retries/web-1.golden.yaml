@@ -611,6 +611,7 @@ routes:
               safeRegex:
                 regex: GET
           prefix: /
+        requestBodyBufferLimit: "4194304"
         requestHeadersToAdd:
         - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
           header:
@@ -644,6 +645,7 @@ routes:
           timeout: 0s
       - match:
           prefix: /
+        requestBodyBufferLimit: "4194304"
         requestHeadersToAdd:
         - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
           header:
@@ -685,6 +687,7 @@ routes:
       routes:
       - match:
           prefix: /
+        requestBodyBufferLimit: "4194304"
         requestHeadersToAdd:
         - appendAction: OVERWRITE_IF_EXISTS_OR_ADD
           header:
