@@ -81,6 +81,22 @@ pub(crate) fn sni(mesh: &str, service: &str, tags: &Tags) -> String {
     format!("{service}{{{}}}", pairs.join(","))
 }
 
+/// Returns a regular expression for the lowercase [`sni`] of every subset of `tags`.
+pub(crate) fn subset_snis(mesh: &str, service: &str, tags: &Tags) -> String {
+    let literal = |text: String| regex_syntax::escape(&text.to_ascii_lowercase());
+    let (before, after): (Vec<_>, Vec<_>) =
+        tags.iter().filter(|(key, _)| *key != "mesh").partition(|(key, _)| key.as_str() < "mesh");
+    let optional = |pair| format!("(?:{})?", literal(pair));
+    let before = before.iter().map(|(key, value)| optional(format!("{key}={value},")));
+    let after = after.iter().map(|(key, value)| optional(format!(",{key}={value}")));
+    let parts = [literal(format!("{service}{{"))].into_iter().chain(before);
+    parts
+        .chain([literal(format!("mesh={mesh}"))])
+        .chain(after)
+        .chain([literal("}".into())])
+        .collect()
+}
+
 /// Sanitizes `name` for use in a stat name.
 pub(crate) fn stat(name: &str) -> String {
     let keep = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';

@@ -16,6 +16,7 @@ use super::{access_log, failures, filter, http, matcher, protocol, rbac, route, 
 use crate::config::{Encoded, NamedResource, References, ResourceType};
 use crate::names;
 use crate::plan::{Direction, Handler, ListenerPlan};
+use crate::world::Fallback;
 
 /// A client that sends nothing for this long is treated as plaintext. Proxies start the handshake
 /// immediately.
@@ -60,7 +61,8 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             Encoded::new(listener(plan, |_| vec![http::probes(route)]), refs)
         }
         Handler::Sni(clusters) => {
-            Encoded::new(by_sni(plan), References::clusters(clusters.iter().cloned()))
+            let refs = References::clusters(clusters.iter().map(|(name, _)| name.clone()));
+            Encoded::new(by_sni(plan, clusters), refs)
         }
     };
     (plan.name().into(), encoded)
@@ -109,20 +111,24 @@ fn tls_inspector() -> pb::ListenerFilter {
     }
 }
 
-/// Forwards TLS to the cluster that is named after its SNI. The listener is the same whichever
-/// services exist.
-fn by_sni(plan: &ListenerPlan) -> pb::Listener {
-    let (name, unknown) = ("ingress", [(Arc::from("unknown-sni"), 1)]);
-    let filters = |_| {
-        let proxy = filter::proxy(name, &unknown, Limit::Never, CONNECT_ATTEMPTS);
-        vec![
-            filter::inline("envoy.filters.network.sni_cluster", pack(SniCluster {})),
-            filter::inline(names::TCP_PROXY_FILTER, pack(proxy)),
-        ]
+/// Forwards TLS to the cluster that is named after its SNI. One chain serves all of them, whichever
+/// services exist. Each fallback has its own.
+fn by_sni(plan: &ListenerPlan, clusters: &[(Arc<str>, Option<Fallback>)]) -> pb::Listener {
+    let name = "ingress";
+    let proxy = |cluster: Arc<str>| {
+        let proxy = filter::proxy(name, &[(cluster, 1)], Limit::Never, CONNECT_ATTEMPTS);
+        filter::inline(names::TCP_PROXY_FILTER, pack(proxy))
     };
-    let mut listener = listener(plan, filters);
+    let by_name = || filter::inline("envoy.filters.network.sni_cluster", pack(SniCluster {}));
+    let mut listener = listener(plan, |_| vec![by_name(), proxy("unknown-sni".into())]);
     listener.filter_chains[0].name = name.to_owned();
+    let fallbacks = clusters.iter().filter(|(_, fallback)| fallback.is_some());
+    listener.filter_chains.extend(fallbacks.map(|(cluster, _)| pb::FilterChain {
+        name: cluster.to_string(),
+        filters: vec![proxy(cluster.clone())],
+        ..Default::default()
+    }));
     listener.listener_filters = vec![tls_inspector()];
-    listener.filter_chain_matcher = Some(matcher::ingress(name.to_owned()));
+    listener.filter_chain_matcher = Some(matcher::ingress(name, clusters));
     listener
 }

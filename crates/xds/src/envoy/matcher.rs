@@ -1,6 +1,8 @@
 //! Selects the filter chain for a new connection. Unlike a match inside a chain, a listener's matcher
 //! can change without closing connections.
 
+use std::sync::Arc;
+
 use envoy_types::pb::envoy::extensions::matching::common_inputs::network::v3::{
     ApplicationProtocolInput, ServerNameInput,
 };
@@ -13,39 +15,67 @@ use envoy_types::pb::xds::r#type::matcher::v3::matcher::matcher_list::{FieldMatc
 use envoy_types::pb::xds::r#type::matcher::v3::matcher::{
     MatcherList, MatcherType, OnMatch, on_match,
 };
+use envoy_types::pb::xds::r#type::matcher::v3::regex_matcher::{EngineType, GoogleRe2};
 use envoy_types::pb::xds::r#type::matcher::v3::string_matcher::MatchPattern;
-use envoy_types::pb::xds::r#type::matcher::v3::{Matcher, StringMatcher};
+use envoy_types::pb::xds::r#type::matcher::v3::{Matcher, RegexMatcher, StringMatcher};
 
 use super::message::pack;
 use super::tls;
+use crate::world::Fallback;
 
 /// With both chains, proxies are recognized by their ALPN. An application's own TLS counts as plaintext.
 pub(super) fn sidecar(mtls: Option<String>, plaintext: Option<String>) -> Matcher {
     let matcher_type = mtls.clone().filter(|_| plaintext.is_some()).map(|mtls| {
         let alpn = MatchPattern::Contains(format!("'{}'", tls::CLIENT_ALPN));
-        when(pack(ApplicationProtocolInput {}), alpn, mtls)
+        first_of([when(pack(ApplicationProtocolInput {}), alpn, select(mtls))])
     });
     Matcher { matcher_type, on_no_match: plaintext.or(mtls).map(select).map(Box::new) }
 }
 
 /// Accepts only SNIs of services (`service{tags}`), so that a client cannot select a bootstrap cluster.
-pub(super) fn ingress(chain: String) -> Matcher {
-    let service = MatchPattern::Suffix("}".to_owned());
-    Matcher {
-        matcher_type: Some(when(pack(ServerNameInput {}), service, chain)),
-        on_no_match: None,
-    }
+/// Selects `chain`, unless the SNI has no cluster but matches a fallback. `clusters` must be sorted.
+pub(super) fn ingress(chain: &str, clusters: &[(Arc<str>, Option<Fallback>)]) -> Matcher {
+    let on_sni = |pattern, on_match| when(pack(ServerNameInput {}), pattern, on_match);
+    let services = clusters.chunk_by(|a, b| service_prefix(&a.0) == service_prefix(&b.0));
+    let services = services.filter(|snis| snis.iter().any(|(_, fallback)| fallback.is_some()));
+    let services = services.map(|snis| {
+        let exact = |(sni, _): &(Arc<str>, _)| {
+            on_sni(MatchPattern::Exact(sni.to_string()), select(chain.to_owned()))
+        };
+        let mut fallbacks: Vec<_> =
+            snis.iter().filter_map(|(sni, fallback)| Some((sni, fallback.as_ref()?))).collect();
+        fallbacks.sort_by_key(|(_, fallback)| !fallback.is_ready);
+        let fallbacks = fallbacks.into_iter().map(|(sni, fallback)| {
+            let engine_type = Some(EngineType::GoogleRe2(GoogleRe2 {}));
+            let regex = RegexMatcher { regex: fallback.pattern.clone(), engine_type };
+            on_sni(MatchPattern::SafeRegex(regex), select(sni.to_string()))
+        });
+        let matcher_type = Some(first_of(snis.iter().map(exact).chain(fallbacks)));
+        let nested = on_match::OnMatch::Matcher(Matcher { matcher_type, on_no_match: None }.into());
+        let prefix = MatchPattern::Prefix(service_prefix(&snis[0].0).to_owned());
+        on_sni(prefix, OnMatch { on_match: Some(nested), keep_matching: false })
+    });
+    let others = on_sni(MatchPattern::Suffix("}".to_owned()), select(chain.to_owned()));
+    Matcher { matcher_type: Some(first_of(services.chain([others]))), on_no_match: None }
 }
 
-fn when(input: Any, pattern: MatchPattern, chain: String) -> MatcherType {
+/// Returns the `service{` of an SNI.
+fn service_prefix(sni: &str) -> &str {
+    sni.split_inclusive('{').next().unwrap_or_default()
+}
+
+fn first_of(matchers: impl IntoIterator<Item = FieldMatcher>) -> MatcherType {
+    MatcherType::MatcherList(MatcherList { matchers: matchers.into_iter().collect() })
+}
+
+fn when(input: Any, pattern: MatchPattern, on_match: OnMatch) -> FieldMatcher {
     let pattern = StringMatcher { match_pattern: Some(pattern), ignore_case: false };
     let predicate = SinglePredicate {
         input: Some(TypedExtensionConfig { name: "input".to_owned(), typed_config: Some(input) }),
         matcher: Some(single_predicate::Matcher::ValueMatch(pattern)),
     };
     let predicate = Some(Predicate { match_type: Some(MatchType::SinglePredicate(predicate)) });
-    let matchers = vec![FieldMatcher { predicate, on_match: Some(select(chain)) }];
-    MatcherType::MatcherList(MatcherList { matchers })
+    FieldMatcher { predicate, on_match: Some(on_match) }
 }
 
 fn select(chain: String) -> OnMatch {

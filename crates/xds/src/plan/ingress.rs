@@ -33,7 +33,8 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
         plan.clusters.push(world.cache().clusters.intern(&cluster));
         plan.endpoints.push(route.endpoints.clone());
     }
-    let handler = Handler::Sni(routes.iter().map(|route| route.sni.clone()).collect());
+    let clusters = routes.iter().map(|route| (route.sni.clone(), route.fallback.clone()));
+    let handler = Handler::Sni(clusters.collect());
     plan.listeners.push(Shared::new(ListenerPlan::new(Direction::Inbound, address, handler)));
     ProxyPlan { has_conflict, ..plan }
 }

@@ -11,6 +11,7 @@ use higuma_policy::plan::{
 
 use crate::cache::Shared;
 use crate::names;
+use crate::world::Fallback;
 
 /// An IP address and a port.
 pub(crate) type Address = (IpAddr, u16);
@@ -78,8 +79,9 @@ pub(crate) enum Handler {
     },
     /// Serves a platform's health probes with this route table.
     Probes(Arc<str>),
-    /// Passes TLS through to the one of these clusters that is named after its SNI.
-    Sni(Vec<Arc<str>>),
+    /// Passes TLS through to the one of these clusters that is named after its SNI, or else to the
+    /// first whose fallback matches. Sorted by name.
+    Sni(Vec<(Arc<str>, Option<Fallback>)>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

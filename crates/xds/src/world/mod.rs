@@ -36,7 +36,7 @@ pub use available::{AvailableServices, available_services};
 pub use drain::{UndrainedService, undrained};
 
 pub(crate) use service::{MeshSettings, ServiceFacts};
-pub(crate) use sni_routes::SniRoute;
+pub(crate) use sni_routes::{Fallback, SniRoute};
 pub(crate) use subset::{Endpoint, Endpoints, Subset};
 
 use crate::plan::PlanCache;

@@ -96,6 +96,11 @@ pub(crate) struct Count {
 }
 
 impl Members {
+    /// Returns each tag set of the local instances, and whether any of its instances is ready.
+    fn readiness(&self) -> impl Iterator<Item = (&Arc<Tags>, bool)> {
+        self.sets.iter().map(|(tags, count)| (tags, count.ready > 0))
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.instances.is_empty() && self.remotes.is_empty()
     }
@@ -146,7 +151,7 @@ impl ServiceDiff {
         let for_clients = before.settings != after.settings || before.facts != after.facts;
         let sni_routes = before.settings != after.settings
             || !before.subsets.keys().eq(after.subsets.keys())
-            || !before.members.sets.keys().eq(after.members.sets.keys());
+            || !before.members.readiness().eq(after.members.readiness());
         Self {
             any: for_clients
                 || sni_routes

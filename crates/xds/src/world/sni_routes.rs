@@ -1,13 +1,15 @@
 //! SNI routes, through which the zone ingress passes TLS from other zones to local instances.
 //!
 //! A service has one route for all instances, one per tag, one per full tag set, and one per tag
-//! set used by a route. This covers every subset that a route in any zone can select.
+//! set used by a route. Another zone may know a route that this zone does not have yet, or no longer
+//! has, so the route of a full tag set is also the [`Fallback`] for its subsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_model::Key;
 use higuma_model::spec::Tags;
+use higuma_policy::subset_tags;
 
 use super::service::{Service, includes};
 use super::subset::{Endpoints, compact_priorities, instances, local_endpoints};
@@ -22,7 +24,17 @@ pub(crate) struct SniRoute {
     /// The name used in stats and messages.
     pub(crate) name: Arc<str>,
     pub(crate) endpoints: Arc<Endpoints>,
+    pub(crate) fallback: Option<Fallback>,
     pub(crate) problems: Vec<Problem>,
+}
+
+/// The SNIs that a route accepts unless they have their own route.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Fallback {
+    /// A regular expression.
+    pub(crate) pattern: String,
+    /// Whether any of the route's instances is ready.
+    pub(crate) is_ready: bool,
 }
 
 /// Builds a service's routes, sorted by SNI. Tag sets whose SNIs differ only in case share a route,
@@ -70,11 +82,19 @@ fn sni_route(service: &Service, sni: String, sets: &[Tags]) -> SniRoute {
     let addresses = instances(service, &selectors, &mut problems);
     let mut endpoints = compact_priorities(local_endpoints(service, &addresses, 0));
     endpoints.entry((0, service.settings.zone.clone())).or_default();
+    // With up to two tags, every subset has its own route.
+    let mut full_sets = service.members.sets.iter();
+    let full = full_sets.find(|(tags, _)| sets[0].len() > 2 && subset_tags(tags) == sets[0]);
+    let fallback = full.map(|(_, count)| Fallback {
+        pattern: names::subset_snis(mesh, &service.name, &sets[0]),
+        is_ready: count.ready > 0,
+    });
     let sni = Arc::<str>::from(sni);
     SniRoute {
         name: format!("{mesh}:{}", names::cluster(&service.name, &sets[0])).into(),
         endpoints: Arc::new(Endpoints::new(sni.clone(), endpoints)),
         sni,
+        fallback,
         problems,
     }
 }

@@ -482,6 +482,127 @@ listeners:
       matcherList:
         matchers:
         - onMatch:
+            matcher:
+              matcherList:
+                matchers:
+                - onMatch:
+                    action:
+                      name: chain
+                      typedConfig:
+                        "@type": type.googleapis.com/google.protobuf.StringValue
+                        value: ingress
+                  predicate:
+                    singlePredicate:
+                      input:
+                        name: input
+                        typedConfig:
+                          "@type": >-
+                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                      valueMatch:
+                        exact: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}
+                - onMatch:
+                    action:
+                      name: chain
+                      typedConfig:
+                        "@type": type.googleapis.com/google.protobuf.StringValue
+                        value: ingress
+                  predicate:
+                    singlePredicate:
+                      input:
+                        name: input
+                        typedConfig:
+                          "@type": >-
+                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                      valueMatch:
+                        exact: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default}
+                - onMatch:
+                    action:
+                      name: chain
+                      typedConfig:
+                        "@type": type.googleapis.com/google.protobuf.StringValue
+                        value: ingress
+                  predicate:
+                    singlePredicate:
+                      input:
+                        name: input
+                        typedConfig:
+                          "@type": >-
+                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                      valueMatch:
+                        exact: api{kuma.io/protocol=http,mesh=default}
+                - onMatch:
+                    action:
+                      name: chain
+                      typedConfig:
+                        "@type": type.googleapis.com/google.protobuf.StringValue
+                        value: ingress
+                  predicate:
+                    singlePredicate:
+                      input:
+                        name: input
+                        typedConfig:
+                          "@type": >-
+                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                      valueMatch:
+                        exact: api{kuma.io/zone=east,mesh=default}
+                - onMatch:
+                    action:
+                      name: chain
+                      typedConfig:
+                        "@type": type.googleapis.com/google.protobuf.StringValue
+                        value: ingress
+                  predicate:
+                    singlePredicate:
+                      input:
+                        name: input
+                        typedConfig:
+                          "@type": >-
+                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                      valueMatch:
+                        exact: api{mesh=default,version=v2}
+                - onMatch:
+                    action:
+                      name: chain
+                      typedConfig:
+                        "@type": type.googleapis.com/google.protobuf.StringValue
+                        value: ingress
+                  predicate:
+                    singlePredicate:
+                      input:
+                        name: input
+                        typedConfig:
+                          "@type": >-
+                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                      valueMatch:
+                        exact: api{mesh=default}
+                - onMatch:
+                    action:
+                      name: chain
+                      typedConfig:
+                        "@type": type.googleapis.com/google.protobuf.StringValue
+                        value: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}
+                  predicate:
+                    singlePredicate:
+                      input:
+                        name: input
+                        typedConfig:
+                          "@type": >-
+                            type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+                      valueMatch:
+                        safeRegex:
+                          googleRe2: {}
+                          regex: >-
+                            api\{(?:kuma\.io/protocol=http,)?(?:kuma\.io/zone=east,)?mesh=default(?:,version=v2)?\}
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+              valueMatch:
+                prefix: api{
+        - onMatch:
             action:
               name: chain
               typedConfig:
@@ -509,6 +630,15 @@ listeners:
           maxConnectAttempts: 5
           statPrefix: ingress
       name: ingress
+    - filters:
+      - name: envoy.filters.network.tcp_proxy
+        typedConfig:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+          cluster: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}
+          idleTimeout: 0s
+          maxConnectAttempts: 5
+          statPrefix: ingress
+      name: api{kuma.io/protocol=http,kuma.io/zone=east,mesh=default,version=v2}
     listenerFilters:
     - name: envoy.filters.listener.tls_inspector
       typedConfig:

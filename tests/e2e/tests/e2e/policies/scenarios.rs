@@ -38,6 +38,24 @@ pub(super) async fn change_routes(mesh: &Mesh) -> Result<Streams> {
     Ok(streams)
 }
 
+/// Routes to a subset in zone west, whose control plane has not received the route.
+pub(super) async fn route_ahead_of_ingress(mesh: &Mesh) -> Result<()> {
+    let lab = &mesh.lab;
+    let policy = [route("MeshHTTPRoute", "api", &json!({"version": "v2", "track": "canary"}))];
+    let load = Load::start(lab, &[("web", "api"); 4])?;
+    lab.pause("remote-west")?;
+    let routed = async {
+        lab.cli("apply --yes -f -").stdin(&manifests(&policy)).ok().await?;
+        let probe = json!({"call": "web api", "times": 20, "expect": "instance=api-canary"});
+        let probe = serde_json::from_value::<Probe>(probe)?;
+        eventually("the route is in effect", || probe.verify(mesh)).await
+    };
+    let routed = routed.await;
+    lab.resume("remote-west")?;
+    remove(lab, &policy).await?;
+    routed.and(load.finish().await.map(drop))
+}
+
 fn route(kind: &str, service: &str, tags: &Value) -> Value {
     let backend = json!({"kind": "MeshServiceSubset", "name": service, "tags": tags});
     let mut rule = json!({"default": {"backendRefs": [backend]}});
