@@ -83,10 +83,9 @@ impl LocalZones {
             return Some(ZoneState::Fenced(reason));
         }
         let reported = self.reports.borrow().get(zone)?.clone();
-        match self.streams.receipt(zone) {
-            Some(Receipt { version: 0, .. }) => None,
-            receipt => Some(ZoneState::Reported(reported.limited_to(receipt.unwrap_or_default()))),
-        }
+        // A report can arrive after the stream has closed. It must not hide another node's.
+        let receipt = self.streams.receipt(zone).filter(|receipt| receipt.version > 0)?;
+        Some(ZoneState::Reported(reported.limited_to(receipt)))
     }
 
     /// Returns the state of all local zones to a peer. The query may also start a verification.

@@ -440,8 +440,13 @@ async fn rejected_zones_receive_reason() {
     let progress = global.call("GET", "/_progress").await;
     assert_eq!(progress["zones"], json!({}), "a rejected zone reports nothing");
 
-    let nameless = Hello {
-        zone: "-".into(),
+    let denied = global.registry.admit(Flow::ToZone, &new_zone_hello("-")).await.unwrap_err();
+    assert!(denied.reason.contains("name"), "{denied}");
+}
+
+fn new_zone_hello(zone: &str) -> Hello {
+    Hello {
+        zone: zone.into(),
         position: None,
         store: None,
         synced_kinds: None,
@@ -449,24 +454,28 @@ async fn rejected_zones_receive_reason() {
         supports_zone_cas: true,
         supports_zone_policies: true,
         certificate: None,
-    };
-    let denied = global.registry.admit(Flow::ToZone, &nameless).await.unwrap_err();
-    assert!(denied.reason.contains("name"), "{denied}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ignores_reports_of_unknown_zones_and_clusters() {
+async fn ignores_reports_of_unknown_or_disconnected_zones() {
     let global = Global::start().await;
     put(&global.store, Role::Global, "east", &Zone { enabled: Some(true), ..Zone::default() })
         .await;
     let local_id = global.store.cluster_id().to_string();
     let other = ClusterId(4).to_string();
-    for (description, zone, cluster_id, received, accepted) in [
-        ("ours", "east", &local_id, 1, true),
-        ("never synced", "east", &String::new(), 0, true),
-        ("another cluster", "east", &other, 1, false),
-        ("unknown zone", "west", &local_id, 1, false),
+    for (description, zone, cluster_id, received, is_open, accepted) in [
+        ("ours", "east", &local_id, 1, true, true),
+        ("never synced", "east", &String::new(), 0, true, true),
+        ("another cluster", "east", &other, 1, true, false),
+        ("unknown zone", "west", &local_id, 1, true, false),
+        ("after the stream closed", "east", &local_id, 1, false, false),
     ] {
+        let events = [StreamEvent::Opened(new_zone_hello(zone)), StreamEvent::Acknowledged(1)];
+        for kind in events.into_iter().chain((!is_open).then_some(StreamEvent::Closed)) {
+            let event = ZoneEvent { zone: zone.into(), flow: Flow::ToZone, stream: 1, kind };
+            global.registry.streams.observe(event);
+        }
         let (zone, cluster_id) = (zone.to_owned(), cluster_id.clone());
         let report = ZoneReport { zone: zone.clone(), cluster_id, received, ..Default::default() };
         global.registry.reports.retain_connected(&Streams::new(1));
