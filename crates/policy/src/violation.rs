@@ -143,6 +143,9 @@ const MAX_EXCERPT_CHARS: usize = 64;
 
 /// Truncates user input and replaces unprintable characters, for use in a message.
 pub fn excerpt(text: &str) -> String {
+    if text.len() <= MAX_EXCERPT_CHARS && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return text.to_owned();
+    }
     let prefix: String = text
         .chars()
         .take(MAX_EXCERPT_CHARS)
@@ -171,7 +174,7 @@ pub mod path {
     use super::excerpt;
 
     pub fn field(path: &str, name: &str) -> String {
-        if path.is_empty() { excerpt(name) } else { format!("{path}.{}", excerpt(name)) }
+        if path.is_empty() { excerpt(name) } else { [path, ".", &excerpt(name)].concat() }
     }
 
     /// Appends `child`, which may be empty, to `path`.
@@ -194,6 +197,6 @@ pub mod path {
     }
 
     pub fn key(path: &str, key: &str) -> String {
-        format!("{path}[\"{}\"]", excerpt(key))
+        [path, "[\"", &excerpt(key), "\"]"].concat()
     }
 }

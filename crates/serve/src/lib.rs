@@ -5,6 +5,7 @@
 //! gRPC servers share.
 
 mod budget;
+mod coarse;
 mod connections;
 mod descriptors;
 pub mod diagnostics;
@@ -26,6 +27,7 @@ pub mod transport;
 pub use axum;
 
 pub use budget::{Budget, Permit};
+pub use coarse::coarse_deadline;
 pub use connections::Connections;
 pub use diagnostics::{Metrics, Readiness};
 pub use http::{HttpServer, Peer};

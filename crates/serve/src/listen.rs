@@ -51,8 +51,9 @@ pub async fn bind_udp(
     socket.map_err(|source| classify_error(addr, purpose, setting, source))
 }
 
-/// The accept backlog. Matches Tokio's default.
-const BACKLOG: u32 = 1024;
+/// The accept backlog, which the kernel caps at `net.core.somaxconn`. After a restart, all proxies
+/// connect at once, and one whose SYN is dropped backs off for up to half a minute.
+const BACKLOG: u32 = 65_535;
 
 /// A socket that is bound but not yet listening. Connections are refused, so clients fail over
 /// immediately instead of waiting for this process to load its state.

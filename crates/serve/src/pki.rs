@@ -169,8 +169,6 @@ pub struct CertInfo {
     /// Validity period, in Unix seconds.
     pub not_before: i64,
     pub not_after: i64,
-    /// Whether the certificate is a self-signed CA.
-    pub is_root: bool,
     /// Whether the certificate has name constraints.
     pub is_constrained: bool,
 }
@@ -203,11 +201,8 @@ impl CertInfo {
         let (serial, validity) = (parsed.serial.to_bytes_be(), parsed.validity());
         let (not_before, not_after) =
             (validity.not_before.timestamp(), validity.not_after.timestamp());
-        let usage = parsed.key_usage().ok().flatten();
-        let can_sign = parsed.is_ca() && usage.is_none_or(|usage| usage.value.key_cert_sign());
-        let is_root = can_sign && parsed.verify_signature(None).is_ok();
         let is_constrained = !matches!(parsed.name_constraints(), Ok(None));
-        Ok(Self { uris: uris.collect(), serial, not_before, not_after, is_root, is_constrained })
+        Ok(Self { uris: uris.collect(), serial, not_before, not_after, is_constrained })
     }
 
     /// Returns the reason why the certificate is not valid at `now` (Unix seconds), if any.
@@ -354,11 +349,7 @@ mod tests {
         let remaining = info.not_after - OffsetDateTime::now_utc().unix_timestamp();
         assert!((86_300..=86_400).contains(&remaining), "{remaining}");
         let ca_info = CertInfo::from_pem(ca.certificate_pem()).expect("a certificate");
-        assert!(ca_info.uris.is_empty() && ca_info.is_root && !info.is_root);
-        let intermediate = ca.subordinate("east", DAY).expect("a CA");
-        assert!(
-            !CertInfo::from_pem(intermediate.certificate_pem()).expect("a certificate").is_root
-        );
+        assert!(ca_info.uris.is_empty());
         for invalid in ["", &*issued.key_pem, &issued.certificate_pem[..99]] {
             assert!(CertInfo::from_pem(invalid).is_err());
         }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::budget::{Budget, Permit};
@@ -136,7 +136,7 @@ impl Slot {
                 Some(since) => sleep_until(since + timeout).await,
                 // A connection that becomes idle during this sleep is noticed before its own
                 // deadline.
-                None => sleep(timeout).await,
+                None => sleep_until(crate::coarse_deadline(timeout)).await,
             }
         }
     }

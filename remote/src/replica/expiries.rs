@@ -39,7 +39,8 @@ pub(crate) struct Expiries {
 
 #[derive(Default)]
 struct Proxies {
-    connected: BTreeMap<Key, Arc<SignedCredential>>,
+    /// The expiry is copied, so that the periodic scan follows no pointers.
+    connected: BTreeMap<Key, (Expiry, Arc<SignedCredential>)>,
     rejected: BTreeMap<Key, Rejection>,
 }
 
@@ -62,13 +63,13 @@ impl Expiries {
     pub(crate) fn connect(&self, key: &Key, credential: &Arc<SignedCredential>) {
         let mut proxies = self.proxies();
         proxies.rejected.remove(key);
-        proxies.connected.insert(key.clone(), credential.clone());
+        proxies.connected.insert(key.clone(), (credential.expiry.clone(), credential.clone()));
     }
 
     /// Does nothing if a newer stream has replaced the one that presented `credential`.
     pub(crate) fn disconnect(&self, zone: &Zone, key: &Key, credential: &Arc<SignedCredential>) {
         let mut proxies = self.proxies();
-        if proxies.connected.get(key).is_some_and(|current| Arc::ptr_eq(current, credential)) {
+        if proxies.connected.get(key).is_some_and(|(_, current)| Arc::ptr_eq(current, credential)) {
             proxies.connected.remove(key);
             drop(proxies);
             self.check(zone, key, credential);
@@ -101,7 +102,7 @@ impl Expiries {
     pub(crate) fn credentials(&self) -> Vec<Expiry> {
         let proxies = self.proxies();
         let expired = proxies.rejected.values().filter(|entry| entry.problem.is_none());
-        let connected = proxies.connected.values().map(|entry| &entry.expiry);
+        let connected = proxies.connected.values().map(|(expiry, _)| expiry);
         let mut all: Vec<_> =
             connected.chain(expired.map(|entry| &entry.expiry)).cloned().collect();
         drop(proxies);
@@ -127,9 +128,9 @@ impl Expiries {
         });
         let rejected = proxies.rejected.iter().filter(|(key, _)| !is_online(snapshot, key));
         let rejected = rejected.map(|(key, entry)| (key, &entry.expiry, Some(entry)));
-        let due = proxies.connected.iter().filter(|(_, entry)| entry.expiry.is_due(now));
+        let due = proxies.connected.iter().filter(|(_, (expiry, _))| expiry.is_due(now));
         let mut all: Vec<_> =
-            rejected.chain(due.map(|(key, entry)| (key, &entry.expiry, None))).collect();
+            rejected.chain(due.map(|(key, (expiry, _))| (key, expiry, None))).collect();
         all.sort_by_key(|(_, expiry, rejection)| (rejection.is_none(), expiry.at));
         let all = fair_order(all, 1, |&(_, expiry, _)| (&expiry.name, 1));
         let listed = all.iter().take(MAX_NOTICES).filter_map(|(key, expiry, rejection)| {

@@ -345,8 +345,9 @@ impl Drop for ProxyStream {
 }
 
 fn credential_timer() -> Interval {
-    let mut timer = tokio::time::interval(CREDENTIAL_CHECK_INTERVAL);
-    timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let first = higuma_serve::coarse_deadline(CREDENTIAL_CHECK_INTERVAL);
+    let mut timer = tokio::time::interval_at(first, CREDENTIAL_CHECK_INTERVAL);
+    timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
     timer
 }
 

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use axum::body::Body;
 use hyper::body::{Bytes, Frame, SizeHint};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
+use crate::coarse_deadline;
 use crate::slots::RequestGuard;
 
 /// Maximum chunk size. The connection polls for the next chunk only when it has buffer space, so
@@ -35,7 +36,7 @@ impl StallDetector {
                 Some(since) if since.elapsed() >= timeout => return,
                 Some(since) => sleep_until(since + timeout).await,
                 // A response that stalls during this sleep is noticed before its own deadline.
-                None => sleep(timeout).await,
+                None => sleep_until(coarse_deadline(timeout)).await,
             }
         }
     }

@@ -25,6 +25,7 @@ use tower::ServiceExt as _;
 use super::body::{StallDetector, TrackedBody};
 use super::executor::{Executor, InlineStreams};
 use super::{HEADER_TIMEOUT, Limits, Peer};
+use crate::coarse::CoarseTimer;
 use crate::slots::Slot;
 
 /// Detects an unresponsive host within 11 s, so that its proxy stops being an endpoint.
@@ -152,7 +153,7 @@ fn protocol(start: &[u8; 3], limits: &Limits, executor: Executor) -> Builder<Exe
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     builder
         .http2()
-        .timer(TokioTimer::new())
+        .timer(CoarseTimer)
         .keep_alive_interval(limits.ping_interval)
         .keep_alive_timeout(limits.ping_timeout)
         .max_concurrent_streams(limits.streams);

@@ -56,3 +56,26 @@ impl InlineStreams {
         .await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use hyper::rt::Executor as _;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn inline_streams_run_concurrently_in_connection_task() {
+        let (executor, mut streams) = InlineStreams::new(true);
+        let (sender, receiver) = oneshot::channel();
+        let connection = pin!(async {
+            executor.execute(std::future::pending());
+            executor.execute(async { sender.send(tokio::task::try_id()).unwrap() });
+            receiver.await.unwrap()
+        });
+        let finished = tokio::time::timeout(crate::http::IDLE_TIMEOUT, streams.drive(connection));
+        assert_eq!(finished.await, Ok(tokio::task::try_id()));
+    }
+}

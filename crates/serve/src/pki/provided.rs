@@ -89,8 +89,7 @@ impl ProvidedCa {
             )
         })?;
         let signs_crls = ca.key_usage().ok().flatten().is_none_or(|usage| usage.value.crl_sign());
-        if chain.len() > 1 || !CertInfo::from_der(&ders[0]).map_err(invalid)?.is_root || !signs_crls
-        {
+        if chain.len() > 1 || ca.verify_signature(None).is_err() || !signs_crls {
             let anchor = trust_anchor(&authority, name, &chain).map_err(invalid)?;
             authority = Authority::from_pem(&anchor, &key).map_err(invalid)?;
         }
