@@ -7,6 +7,9 @@ use crate::SERVICE_TAG;
 use crate::role::split_service_tag;
 use crate::tags::{Tags, subset_tags};
 
+/// A service name that matches every service.
+pub const ANY_SERVICE: &str = "*";
+
 /// A service, or the subset of its instances that has certain tags. Outbounds, route backends,
 /// mirrors and clusters all refer to one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

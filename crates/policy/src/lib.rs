@@ -28,7 +28,7 @@ pub mod tags;
 mod target;
 pub mod violation;
 
-pub use destination::{Destination, Protocol};
+pub use destination::{ANY_SERVICE, Destination, Protocol};
 pub use duration::GoDuration;
 pub use evaluate::{
     Context, Effective, MeshContext, Note, Place, Policies, Report, Selection, Selector, Services,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use crate::client_match::ClientMatch;
-use crate::destination::Destination;
+use crate::destination::{ANY_SERVICE, Destination};
 use crate::kind::{PolicyKind, Shape, SpecSource, items, part};
 use crate::plan::Client;
 use crate::role::{DISPLAY_NAME_LABEL, PolicyRole};
@@ -229,9 +229,11 @@ impl Policy {
     }
 
     /// Returns the names of the services whose outbounds the policy configures, or `None` if it
-    /// configures other traffic as well. A name may lack the `_NAMESPACE_svc_PORT` suffix.
+    /// configures inbounds as well. A name may lack the `_NAMESPACE_svc_PORT` suffix, or be
+    /// [`ANY_SERVICE`].
     pub fn outbound_services(&self) -> Option<Vec<&str>> {
-        self.destination_names().filter(|_| self.inbound.is_empty() && !self.fails_closed)
+        (self.inbound.is_empty() && !self.fails_closed)
+            .then(|| self.destination_names().unwrap_or_else(|| vec![ANY_SERVICE]))
     }
 
     /// Returns the service names of the `to` items, or `None` unless each names a service.
@@ -318,7 +320,9 @@ impl PartialEq for Policy {
 /// Returns the service of each selector, or `None` if one matches any service.
 fn service_names(selectors: &[TagSelector]) -> Option<Vec<&str>> {
     let services = selectors.iter().map(|selector| selector.tags.get(SERVICE_TAG));
-    services.map(|service| service.map(String::as_str).filter(|name| *name != "*")).collect()
+    services
+        .map(|service| service.map(String::as_str).filter(|name| *name != ANY_SERVICE))
+        .collect()
 }
 
 /// Returns the outbound and inbound items of a canonical spec.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use higuma_model::Kind;
-use higuma_policy::Destination;
+use higuma_policy::{ANY_SERVICE, Destination};
 
 use crate::cache::Shared;
 use crate::config::{ResourceType, ResourceUpdate};
@@ -91,7 +91,8 @@ impl World {
     ) -> Option<Vec<ResourceUpdate>> {
         let is_changed = |name: &Arc<str>| {
             let short_name = Destination::short_name(name);
-            services.iter().any(|(_, changed)| changed == name || Some(&**changed) == short_name)
+            let mut changed = services.iter().map(|(_, changed)| &**changed);
+            changed.any(|to| to == ANY_SERVICE || to == &**name || Some(to) == short_name)
         };
         let outbounds = state.outbounds.iter_mut();
         let stale: Vec<_> =

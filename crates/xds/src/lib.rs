@@ -25,6 +25,7 @@ pub use config::{Config, Encoded, ResourceType, ResourceUpdate, Resources};
 pub use dependencies::{Dependencies, PlanState};
 pub use disruption::disruptions;
 pub use envoy::{BootstrapRequest, bootstrap, unwritable_log};
+pub use higuma_policy::ANY_SERVICE;
 pub use plan::{InboundInspection, Inspection, OutboundInspection};
 pub use proxy::{Identity, Problem, Proxy, ProxyKind};
 pub use rules::rules;

@@ -7,7 +7,9 @@ use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use higuma_model::{Key, Kind};
-use higuma_xds::{Affected, PlanState, Proxy, ResourceUpdate, ServiceKey, Versions, World};
+use higuma_xds::{
+    ANY_SERVICE, Affected, PlanState, Proxy, ResourceUpdate, ServiceKey, Versions, World,
+};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -187,8 +189,12 @@ impl Fanout {
             for service in services {
                 let clients = subscribers.clients(service);
                 let names = subscribers.names.get(&service.0).into_iter().flatten();
-                let ingresses = subscribers.ingresses.iter().filter(|_| index == 0);
-                for key in clients.chain(names).chain(ingresses).filter(|key| !plan.contains(key)) {
+                let others = match index {
+                    0 => Some(&subscribers.ingresses),
+                    _ => subscribers.by_mesh.get(&service.0).filter(|_| *service.1 == *ANY_SERVICE),
+                };
+                let keys = clients.chain(names).chain(others.into_iter().flatten());
+                for key in keys.filter(|key| !plan.contains(key)) {
                     updates.entry(key).or_default()[index].push(service);
                 }
             }

@@ -36,6 +36,7 @@ pub(super) fn encode(plan: &RouteTable) -> NamedResource {
         routes: plan.routes.iter().flat_map(routes).collect(),
         ..Default::default()
     };
+    host.retry_policy = take_common_retries(&mut host.routes);
     if let Some(RbacRules { rules, shadow }) = plan.authorization.as_ref().map(rbac::build_rules) {
         let rbac = Some(Rbac { rules: Some(rules), shadow_rules: shadow, ..Default::default() });
         host.typed_per_filter_config =
@@ -52,6 +53,18 @@ pub(super) fn encode(plan: &RouteTable) -> NamedResource {
     let destinations = plan.routes.iter().flat_map(RoutePlan::destinations);
     let clusters = destinations.map(|destination| Arc::from(names::backend(Some(destination))));
     (plan.name.clone(), Encoded::new(configuration, References::clusters(clusters)))
+}
+
+/// Removes and returns the retry policy of several routes, if all have the same. It is most of a
+/// route's size, and routes inherit it from their virtual host.
+fn take_common_retries(routes: &mut [pb::Route]) -> Option<pb::RetryPolicy> {
+    let policies = routes.iter_mut().filter_map(|route| match &mut route.action {
+        Some(pb::route::Action::Route(action)) => Some(&mut action.retry_policy),
+        _ => None,
+    });
+    let policies: Vec<_> = policies.collect();
+    let is_common = policies.len() > 1 && policies.iter().all(|policy| *policy == policies[0]);
+    policies.into_iter().filter(|_| is_common).filter_map(Option::take).last()
 }
 
 /// Builds one Envoy route for each retry rule of `plan`.
@@ -219,4 +232,30 @@ fn redirect(plan: &Redirect) -> pb::RedirectAction {
 fn substitute(RegexReplace { pattern, substitution }: &RegexReplace) -> RegexMatchAndSubstitute {
     let pattern = Some(RegexMatcher { regex: pattern.clone(), ..Default::default() });
     RegexMatchAndSubstitute { pattern, substitution: substitution.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn moves_retry_policy_only_if_all_routes_have_it() {
+        let policy =
+            |count| Some(pb::RetryPolicy { num_retries: uint32(count), ..Default::default() });
+        let route = |retry_policy| pb::Route {
+            action: Some(pb::route::Action::Route(pb::RouteAction {
+                retry_policy,
+                ..Default::default()
+            })),
+            ..Default::default()
+        };
+        let mut equal = [route(policy(2)), pb::Route::default(), route(policy(2))];
+        assert_eq!(take_common_retries(&mut equal), policy(2));
+        assert_eq!(equal, [route(None), pb::Route::default(), route(None)]);
+        for other in [policy(3), None] {
+            let mut mixed = [route(policy(2)), route(other)];
+            let before = mixed.clone();
+            assert_eq!((take_common_retries(&mut mixed), mixed), (None, before));
+        }
+    }
 }

@@ -104,7 +104,7 @@ pub(crate) fn plan_all_services(world: &World, proxy: &Proxy) -> ProxyPlan {
     sidecar(world, proxy, |sidecar| sidecar.add_assumed_outbounds())
 }
 
-/// Plans some of a sidecar's outbounds again. Returns `None` if it no longer exists.
+/// Plans some of a sidecar's outbounds again, without their clusters and endpoints. Returns `None` if it no longer exists.
 pub(crate) fn replan<'a>(
     world: &World,
     proxy: &Proxy,
@@ -115,7 +115,8 @@ pub(crate) fn replan<'a>(
     let policies = mesh.policies.outbound_selector(&target);
     let mut sidecar = Sidecar::new(world, proxy, (mesh, dataplane), policies);
     for bound in outbounds {
-        sidecar.add_outbound(bound.listener.address, &bound.outbound.plan.destination);
+        let outbound = sidecar.outbound(&bound.outbound.plan.destination);
+        sidecar.add_listener(bound.listener.address, outbound);
     }
     Some(sidecar.plan)
 }

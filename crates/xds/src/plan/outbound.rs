@@ -146,15 +146,8 @@ impl Sidecar<'_> {
         }
     }
 
-    pub(super) fn add_outbound(&mut self, address: Address, destination: &Destination) {
-        let selection = self.policies.outbound(&destination.service, self.mesh);
-        let outbound = self.world.cache().outbounds.get_or_insert_with(
-            (&self.mesh_name, destination, &selection),
-            |known| {
-                known.plan.destination == *destination && self.has_inputs(&known.inputs, &selection)
-            },
-            || self.plan_outbound(destination, &selection),
-        );
+    fn add_outbound(&mut self, address: Address, destination: &Destination) {
+        let outbound = self.outbound(destination);
         self.plan.add_notes(&self.mesh_name, &outbound.notes);
         for (destination, cluster) in &outbound.clusters {
             let subset = self.subset(destination);
@@ -163,6 +156,23 @@ impl Sidecar<'_> {
             self.plan.endpoints.push(subset.endpoints.clone());
             self.plan.subsets.push(subset);
         }
+        self.add_listener(address, outbound);
+    }
+
+    /// Returns the shared plan for a destination.
+    pub(super) fn outbound(&self, destination: &Destination) -> Arc<Outbound> {
+        let selection = self.policies.outbound(&destination.service, self.mesh);
+        self.world.cache().outbounds.get_or_insert_with(
+            (&self.mesh_name, destination, &selection),
+            |known| {
+                known.plan.destination == *destination && self.has_inputs(&known.inputs, &selection)
+            },
+            || self.plan_outbound(destination, &selection),
+        )
+    }
+
+    /// Adds the listener of an outbound, with its route table or filter.
+    pub(super) fn add_listener(&mut self, address: Address, outbound: Arc<Outbound>) {
         let handler = self.add_handler(&outbound);
         let service = Some(outbound.plan.destination.service.clone());
         let listener =

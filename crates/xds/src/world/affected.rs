@@ -27,6 +27,7 @@ pub struct Affected {
     /// Clients of these services, which need only an endpoint update.
     pub endpoints: BTreeSet<ServiceKey>,
     /// Clients of these services, for which only the outbounds to them must be planned again.
+    /// [`ANY_SERVICE`](higuma_policy::ANY_SERVICE) stands for all services of the mesh.
     pub outbounds: BTreeSet<ServiceKey>,
     /// The zone's ingresses.
     pub ingresses: bool,

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use higuma_model::spec::Tags;
-use higuma_policy::{Destination, Policy};
+use higuma_policy::{ANY_SERVICE, Destination, Policy};
 use imbl::OrdMap;
 
 use super::MeshWorld;
@@ -50,7 +50,7 @@ impl MeshWorld {
             let entries = range.take_while(move |((by_name, _), _)| *by_name == name);
             entries.map(|((_, tags), _)| tags.clone()).collect::<Vec<_>>()
         };
-        by_name(service).into_iter().chain(by_name("*")).collect()
+        by_name(service).into_iter().chain(by_name(ANY_SERVICE)).collect()
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, SERVICE_TAG, Tags};
 use higuma_model::spec::{Vip, ZONE_TAG, ZoneIngress, ZoneStatus};
 use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError};
-use higuma_policy::{NAMESPACE_LABEL, Policy};
+use higuma_policy::{ANY_SERVICE, NAMESPACE_LABEL, Policy};
 
 use super::affected::{self, Affected, ServiceKey};
 use super::available::ingress_services;
@@ -334,7 +334,9 @@ impl Stale {
     /// Marks the services whose instance tags a policy refers to.
     fn mark_references(&mut self, mesh: &Arc<str>, policy: &Policy) {
         let services = policy.subsets().iter().map(|subset| &subset.service);
-        if !policy.omitted_hosts().is_empty() || services.clone().any(|service| **service == *"*") {
+        if !policy.omitted_hosts().is_empty()
+            || services.clone().any(|service| **service == *ANY_SERVICE)
+        {
             self.meshes.insert(mesh.clone());
         }
         self.services.extend(services.map(|service| (mesh.clone(), service.clone())));

@@ -266,6 +266,25 @@ fn route_change_sends_only_that_route() {
     assert_eq!(client.config, configure(&zone.world, &client.proxy, &Identity::default()).config);
 }
 
+#[test]
+fn mesh_wide_route_setting_regenerates_only_routes() {
+    let mut zone = TestZone::new();
+    let key = Key::new(Kind::Dataplane, "default", "a-1");
+    let mut client = TestProxy::new(&key, false, &zone.fanout);
+    client.work(&zone.world, &zone.fanout);
+    let before = client.config.clone();
+
+    let default = serde_json::json!({"http": {"requestTimeout": "7s"}});
+    let spec = serde_json::json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": default}]});
+    zone.change(policy(Kind::MeshTimeout, "all", spec), false);
+    let updates = client.mailbox.take().updates(&zone.world, &client.proxy, &mut client.state);
+    for (_, (name, encoded)) in updates.expect("the configuration is not regenerated") {
+        client.config.routes.entry(name).and_modify(|route| *route = encoded);
+    }
+    assert_ne!(client.config, before);
+    assert_eq!(client.config, configure(&zone.world, &client.proxy, &Identity::default()).config);
+}
+
 /// Returns a change: a resource, whether it is removed, and whether the proxies see the change only
 /// together with the next one.
 fn change() -> impl Strategy<Value = (Resource, bool, bool)> {
