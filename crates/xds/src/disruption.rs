@@ -40,8 +40,16 @@ pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
         Owner::Global => None,
     });
     let (mut findings, mut compared, mut skipped) = (Findings::default(), 0, 0);
+    let change = after.since(before);
+    let meshes: BTreeSet<_> = change.keys().filter_map(mesh_of).collect();
+    let affects_all = change.keys().any(|key| key.kind() == Kind::ZoneIngress);
+    // The cost must not depend on other meshes.
+    let is_relevant = |resource: &&Arc<Resource>| {
+        affects_all || mesh_of(&resource.key).is_none_or(|mesh| meshes.contains(mesh))
+    };
     for zone in zones.collect::<BTreeSet<_>>() {
-        let (before, after) = (visible(before, zone), visible(after, zone));
+        let [before, after] =
+            [before, after].map(|state| visible(state, zone, state.iter().filter(is_relevant)));
         let delta = after.since(&before);
         if delta.keys().next().is_none() {
             continue;
@@ -96,13 +104,14 @@ fn selectable<'a>(world: &World, proxy: &'a Resource) -> Option<Selectable<'a>> 
     mesh.outbounds(&proxy.key).is_empty().then(|| (labels.collect(), tags.collect()))
 }
 
-/// Returns the resources visible to a zone, with all mTLS transitions completed.
-fn visible(state: &Snapshot, zone: &str) -> Snapshot {
-    visible_among(state, zone, state.iter())
+/// Returns the mesh that a resource defines or belongs to.
+fn mesh_of(key: &Key) -> Option<&str> {
+    Some(if key.kind() == Kind::Mesh { key.name() } else { key.mesh() })
+        .filter(|name| !name.is_empty())
 }
 
-/// Like [`visible`], but considers only some `resources` of the state.
-pub(crate) fn visible_among<'a>(
+/// Returns those `resources` of the state that a zone sees, with all mTLS transitions completed.
+pub(crate) fn visible<'a>(
     state: &Snapshot,
     zone: &str,
     resources: impl Iterator<Item = &'a Arc<Resource>>,

@@ -38,11 +38,18 @@ impl Admission<'_> {
         let labels: usize = labels.iter().map(|(key, value)| key.len() + value.len()).sum();
         let size = key.mesh().len() + key.name().len() + labels + spec.len();
         let growth = size.saturating_sub(self.snapshot.get(key).map_or(0, |stored| stored.size()));
-        if growth == 0 || self.snapshot.zone_policy_bytes(zone) + growth <= MAX_ZONE_POLICY_BYTES {
+        let (owner, mesh) = (Owner::zone(zone), key.mesh());
+        let own = self.snapshot.zone_policies().filter(|policy| policy.owner == owner);
+        let (same, others): (Vec<_>, Vec<_>) = own.partition(|policy| policy.key.mesh() == mesh);
+        let [same, others] =
+            [same, others].map(|all| all.into_iter().map(Resource::size).sum::<usize>());
+        // A mesh can take half of what the others leave, so it cannot lock them out.
+        let share = MAX_ZONE_POLICY_BYTES.saturating_sub(others) / 2;
+        if growth == 0 || same + growth <= share {
             return Ok(());
         }
         let reason = format!(
-            "the policies of zone {zone} would exceed {MAX_ZONE_POLICY_BYTES} bytes: delete \
+            "the policies of zone {zone} would exceed {share} bytes in mesh {mesh}: delete \
              unused ones, or apply this one on the global control plane"
         );
         Err(Rejection::invalid("", reason))

@@ -11,7 +11,7 @@ use higuma_policy::violation::path;
 use higuma_policy::{Effective, Origin, Place, PolicyName, Report, Severity};
 use serde_json::{Value, json};
 
-use crate::disruption::{resolve, visible_among};
+use crate::disruption::{resolve, visible};
 use crate::{InboundInspection, OutboundInspection, Problem, World};
 
 /// Evaluates the policies of a Dataplane as its zone does. `state` may be that of the zone or of the
@@ -31,7 +31,7 @@ pub fn rules(state: &Snapshot, dataplane: &Resource) -> Result<Value, Problem> {
         Kind::ZoneIngress | Kind::ZoneStatus => true,
         _ => resource.key.mesh() == mesh,
     });
-    let state = visible_among(state, zone, in_mesh);
+    let state = visible(state, zone, in_mesh);
     let mut world = World::new(zone, Loopback::Allowed, &state);
     resolve(&mut world, &state);
     let inspection = world.inspect(key)?;

@@ -152,6 +152,17 @@ fn limits_total_size_of_zone_policies() {
 }
 
 #[test]
+fn one_mesh_cannot_use_up_zone_policy_quota() {
+    let mut large = stored(&east(), timeout("large", &[], &[to_mesh()]));
+    large.spec = Spec::Json(" ".repeat(MAX_ZONE_POLICY_BYTES / 2).into());
+    let state = testing::snapshot([default_mesh(), large.clone()]);
+    assert!(put(&state, &east(), timeout("slow", &[], &[to_mesh()])).is_err());
+    large.key = Key::new(large.key.kind(), "other", "large");
+    let state = testing::snapshot([default_mesh(), large]);
+    assert!(put(&state, &east(), timeout("slow", &[], &[to_mesh()])).is_ok());
+}
+
+#[test]
 fn zone_policy_blocks_mesh_deletion() {
     let state = testing::snapshot([default_mesh(), copy(&east())]);
     let rejection = admission(&state, &Role::Global).delete(&Key::mesh_resource("default"), None);
