@@ -75,26 +75,34 @@ pub(crate) fn control_plane() -> String {
 
 /// Returns the SNI that an ingress routes by: `service{mesh=m,tag=value}`, sorted by key.
 pub(crate) fn sni(mesh: &str, service: &str, tags: &Tags) -> String {
-    let mut all = tags.clone();
-    all.insert("mesh".to_owned(), mesh.to_owned());
-    let pairs: Vec<String> = all.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    format!("{service}{{{}}}", pairs.join(","))
+    sni_with(mesh, service, tags, |text| text, |tag| tag)
 }
 
 /// Returns a regular expression for the lowercase [`sni`] of every subset of `tags`.
 pub(crate) fn subset_snis(mesh: &str, service: &str, tags: &Tags) -> String {
     let literal = |text: String| regex_syntax::escape(&text.to_ascii_lowercase());
-    let (before, after): (Vec<_>, Vec<_>) =
-        tags.iter().filter(|(key, _)| *key != "mesh").partition(|(key, _)| key.as_str() < "mesh");
-    let optional = |pair| format!("(?:{})?", literal(pair));
-    let before = before.iter().map(|(key, value)| optional(format!("{key}={value},")));
-    let after = after.iter().map(|(key, value)| optional(format!(",{key}={value}")));
-    let parts = [literal(format!("{service}{{"))].into_iter().chain(before);
-    parts
-        .chain([literal(format!("mesh={mesh}"))])
-        .chain(after)
-        .chain([literal("}".into())])
-        .collect()
+    sni_with(mesh, service, tags, literal, |tag| format!("(?:{})?", literal(tag)))
+}
+
+/// Builds an SNI, passing each tag and its separator through `tag`, and the rest through `fixed`.
+fn sni_with(
+    mesh: &str,
+    service: &str,
+    tags: &Tags,
+    fixed: impl Fn(String) -> String,
+    tag: impl Fn(String) -> String,
+) -> String {
+    let (before, after): (Vec<_>, Vec<_>) = tags.iter().partition(|(key, _)| key.as_str() < "mesh");
+    // A tag named `mesh` gets a name that no tag can have.
+    let pair = |(key, value): &(&String, &String)| {
+        format!("{key}{}={value}", if key.eq_ignore_ascii_case("mesh") { "+" } else { "" })
+    };
+    let mut parts = vec![fixed(format!("{service}{{"))];
+    parts.extend(before.iter().map(|entry| tag(pair(entry) + ",")));
+    parts.push(fixed(format!("mesh={mesh}")));
+    parts.extend(after.iter().map(|entry| tag(format!(",{}", pair(entry)))));
+    parts.push(fixed("}".to_owned()));
+    parts.concat()
 }
 
 /// Sanitizes `name` for use in a stat name.
@@ -166,6 +174,11 @@ mod tests {
             sni("default", "backend", &subset),
             "backend{kuma.io/zone=east,mesh=default,version=v2}"
         );
+    }
+
+    #[test]
+    fn tag_named_mesh_has_its_own_sni() {
+        assert_eq!(sni("m", "api", &tags(&[("mesh", "blue")])), "api{mesh=m,mesh+=blue}");
     }
 
     #[test]

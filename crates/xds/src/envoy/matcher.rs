@@ -44,7 +44,7 @@ pub(super) fn ingress(chain: &str, clusters: &[(Arc<str>, Option<Fallback>)]) ->
         };
         let mut fallbacks: Vec<_> =
             snis.iter().filter_map(|(sni, fallback)| Some((sni, fallback.as_ref()?))).collect();
-        fallbacks.sort_by_key(|(_, fallback)| !fallback.is_ready);
+        fallbacks.sort_by_key(|(_, fallback)| fallback.rank);
         let fallbacks = fallbacks.into_iter().map(|(sni, fallback)| {
             let engine_type = Some(EngineType::GoogleRe2(GoogleRe2 {}));
             let regex = RegexMatcher { regex: fallback.pattern.clone(), engine_type };

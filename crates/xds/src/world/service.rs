@@ -95,10 +95,29 @@ pub(crate) struct Count {
     pub(crate) silent: u32,
 }
 
+/// The state of an instance, from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Health {
+    Ready,
+    Silent,
+    NotReady,
+}
+
+impl Count {
+    /// Returns the health of the best instance.
+    pub(super) fn health(self) -> Health {
+        match self.ready {
+            0 => Health::NotReady,
+            ready if ready == self.silent => Health::Silent,
+            _ => Health::Ready,
+        }
+    }
+}
+
 impl Members {
-    /// Returns each tag set of the local instances, and whether any of its instances is ready.
-    fn readiness(&self) -> impl Iterator<Item = (&Arc<Tags>, bool)> {
-        self.sets.iter().map(|(tags, count)| (tags, count.ready > 0))
+    /// Returns each tag set of the local instances, with the health of its best instance.
+    fn readiness(&self) -> impl Iterator<Item = (&Arc<Tags>, Health)> {
+        self.sets.iter().map(|(tags, count)| (tags, count.health()))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

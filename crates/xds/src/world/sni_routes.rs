@@ -4,6 +4,7 @@
 //! set used by a route. Another zone may know a route that this zone does not have yet, or no longer
 //! has, so the route of a full tag set is also the [`Fallback`] for its subsets.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use higuma_model::Key;
 use higuma_model::spec::Tags;
 use higuma_policy::subset_tags;
 
-use super::service::{Service, includes};
+use super::service::{Health, Service, includes};
 use super::subset::{Endpoints, compact_priorities, instances, local_endpoints};
 use crate::names;
 use crate::proxy::Problem;
@@ -33,8 +34,9 @@ pub(crate) struct SniRoute {
 pub(crate) struct Fallback {
     /// A regular expression.
     pub(crate) pattern: String,
-    /// Whether any of the route's instances is ready.
-    pub(crate) is_ready: bool,
+    /// The lowest matching one is used. A superset comes first: a route also leads to the instances of
+    /// its supersets, and their connections would close when its last own instance leaves.
+    pub(crate) rank: (Health, Reverse<usize>),
 }
 
 /// Builds a service's routes, sorted by SNI. Tag sets whose SNIs differ only in case share a route,
@@ -87,7 +89,7 @@ fn sni_route(service: &Service, sni: String, sets: &[Tags]) -> SniRoute {
     let full = full_sets.find(|(tags, _)| sets[0].len() > 2 && subset_tags(tags) == sets[0]);
     let fallback = full.map(|(_, count)| Fallback {
         pattern: names::subset_snis(mesh, &service.name, &sets[0]),
-        is_ready: count.ready > 0,
+        rank: (count.health(), Reverse(sets[0].len())),
     });
     let sni = Arc::<str>::from(sni);
     SniRoute {

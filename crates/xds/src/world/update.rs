@@ -213,9 +213,10 @@ impl World {
             let mut tags = inbound.tags.clone();
             tags.entry(ZONE_TAG.to_owned()).or_insert_with(|| self.zone.to_string());
             // Other zones need the namespace too, for producer policies. Only the label is verified.
-            if let Some(namespace) = resource.labels.get(NAMESPACE_LABEL) {
-                tags.insert(NAMESPACE_LABEL.to_owned(), namespace.clone());
-            }
+            match resource.labels.get(NAMESPACE_LABEL) {
+                Some(namespace) => tags.insert(NAMESPACE_LABEL.to_owned(), namespace.clone()),
+                None => tags.remove(NAMESPACE_LABEL),
+            };
             let (dataplane, tags) = (key.clone(), Arc::new(tags));
             let (port, ready) = (inbound.port, inbound.is_ready());
             let instance = Instance { dataplane, address, port, tags, ready, silent };

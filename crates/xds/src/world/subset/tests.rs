@@ -130,3 +130,29 @@ fn silent_instance_stays_reachable_through_ingress() {
     let route = &world.mesh("default").unwrap().service("api").unwrap().sni_routes()[0];
     assert!(route.endpoints.localities[&(0, "east".into())][0].degraded);
 }
+
+fn tagged(name: &str, tags: &[(&str, &str)]) -> Resource {
+    let api = dataplane(name).address("10.0.0.1").tag("kuma.io/service", "api");
+    let api = tags.iter().fold(api, |api, (key, value)| api.tag(key, value));
+    api.inbound(80).resource(Owner::zone("east"), 1)
+}
+
+#[test]
+fn fallback_prefers_connected_instances_then_supersets() {
+    let subset = tagged("a", &[("team", "a"), ("version", "v1")]);
+    let superset = tagged("b", &[("team", "a"), ("version", "v1"), ("Rack", "r1")]);
+    for (superset, is_preferred) in [(superset.clone(), true), (silent(superset), false)] {
+        let state = snapshot([test_mesh(false), subset.clone(), superset]);
+        let world = World::new("east", Loopback::Denied, &state);
+        let routes = world.mesh("default").unwrap().service("api").unwrap().sni_routes().iter();
+        let ranks = routes.filter_map(|route| Some((route.fallback.as_ref()?.rank, &route.sni)));
+        assert_eq!(ranks.min().unwrap().1.contains("rack"), is_preferred);
+    }
+}
+
+#[test]
+fn namespace_tag_without_label_is_ignored() {
+    let state = snapshot([test_mesh(false), tagged("a", &[("k8s.kuma.io/namespace", "shop")])]);
+    let world = World::new("east", Loopback::Denied, &state);
+    assert!(world.mesh("default").unwrap().facts("api").unwrap().namespaces.is_empty());
+}
