@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use crate::batch::Position;
 use crate::messages::{Request, Response};
 use crate::testing::{CLUSTER, History, copy, view, write};
-use crate::wire::{Direction, entry_name, mesh_of, split_entry_name};
+use crate::wire::{Direction, entry_name, split_entry_name};
 use crate::{Action, Receiver, Sender};
 
 #[derive(Debug, Clone)]
@@ -304,7 +304,7 @@ impl World {
         let is_global = |name: &str| name.ends_with("-0") || name.contains("-0-");
         let is_known = |key: &Key| {
             // The meshes of west also limit what it receives from other zones.
-            let depends_on_west = is_global(key.name()) || mesh_of(key).is_some();
+            let depends_on_west = is_global(key.name()) || key.owning_mesh().is_some();
             !(east_changed && key.name().ends_with("-2") || west_changed && depends_on_west)
         };
         newest.retain(|key, _| is_known(key));

@@ -9,7 +9,6 @@ mod rules;
 
 pub(crate) use entry::{decode, encode, encode_for_owner};
 pub(crate) use ingress::filter_ingress;
-pub(crate) use rules::mesh_of;
 pub use rules::{Direction, MAX_NAME_BYTES, NameError, entry_name, split_entry_name};
 
 #[cfg(test)]

@@ -37,6 +37,15 @@ impl Key {
         &self.text[..self.mesh_bytes as usize]
     }
 
+    /// Returns the resource's mesh, or its own name if it is a Mesh.
+    pub fn owning_mesh(&self) -> Option<&str> {
+        match (self.kind, self.kind.scope()) {
+            (Kind::Mesh, _) => Some(self.name()),
+            (_, crate::Scope::Mesh) => Some(self.mesh()),
+            (_, crate::Scope::Global) => None,
+        }
+    }
+
     pub fn name(&self) -> &str {
         &self.text[self.mesh_bytes as usize..]
     }

@@ -41,11 +41,11 @@ pub fn disruptions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
     });
     let (mut findings, mut compared, mut skipped) = (Findings::default(), 0, 0);
     let change = after.since(before);
-    let meshes: BTreeSet<_> = change.keys().filter_map(mesh_of).collect();
+    let meshes: BTreeSet<_> = change.keys().filter_map(Key::owning_mesh).collect();
     let affects_all = change.keys().any(|key| key.kind() == Kind::ZoneIngress);
     // The cost must not depend on other meshes.
     let is_relevant = |resource: &&Arc<Resource>| {
-        affects_all || mesh_of(&resource.key).is_none_or(|mesh| meshes.contains(mesh))
+        affects_all || resource.key.owning_mesh().is_none_or(|mesh| meshes.contains(mesh))
     };
     for zone in zones.collect::<BTreeSet<_>>() {
         let [before, after] =
@@ -102,12 +102,6 @@ fn selectable<'a>(world: &World, proxy: &'a Resource) -> Option<Selectable<'a>> 
     let tags = networking.inbound.iter().map(|inbound| inbound.tags.clone());
     let tags = tags.chain(networking.gateway.iter().map(|gateway| gateway.tags.clone()));
     mesh.outbounds(&proxy.key).is_empty().then(|| (labels.collect(), tags.collect()))
-}
-
-/// Returns the mesh that a resource defines or belongs to.
-fn mesh_of(key: &Key) -> Option<&str> {
-    Some(if key.kind() == Kind::Mesh { key.name() } else { key.mesh() })
-        .filter(|name| !name.is_empty())
 }
 
 /// Returns those `resources` of the state that a zone sees, with all mTLS transitions completed.

@@ -336,7 +336,7 @@ impl Scope<'_> {
                 && before.is_none_or(meshes_changed)
             {
                 let all = kinds.iter().flat_map(|kind| snapshot.of_kind(*kind));
-                let all = all.filter(|r| wire::mesh_of(&r.key).is_some());
+                let all = all.filter(|r| r.key.owning_mesh().is_some());
                 all.for_each(|item| change(item, resource.modified_at));
             }
         }

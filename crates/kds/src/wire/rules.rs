@@ -76,8 +76,9 @@ impl Direction {
         };
         let is_relevant =
             synced && audience && self.is_relevant(resource.key.kind(), &resource.owner);
-        let serves =
-            |zone: &str| mesh_of(&resource.key).is_none_or(|mesh| state.zone(zone).may_serve(mesh));
+        let serves = |zone: &str| {
+            resource.key.owning_mesh().is_none_or(|mesh| state.zone(zone).may_serve(mesh))
+        };
         is_relevant
             && match (self, &resource.owner) {
                 (Self::ToZone(zone), Owner::Zone(owner)) => {
@@ -135,15 +136,6 @@ impl Direction {
             }
         }
         hashed_name(key.mesh(), key.name(), &labels)
-    }
-}
-
-/// Returns the resource's mesh, or its own name if it is a Mesh.
-pub(crate) fn mesh_of(key: &Key) -> Option<&str> {
-    match (key.kind(), key.kind().scope()) {
-        (Kind::Mesh, _) => Some(key.name()),
-        (_, Scope::Mesh) => Some(key.mesh()),
-        (_, Scope::Global) => None,
     }
 }
 
