@@ -9,8 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use higuma_model::Key;
-use higuma_model::spec::Tags;
-use higuma_policy::subset_tags;
+use higuma_model::spec::{SERVICE_TAG, Tags};
 
 use super::service::{Health, Service, includes};
 use super::subset::{Endpoints, compact_priorities, instances, local_endpoints};
@@ -84,10 +83,11 @@ fn sni_route(service: &Service, sni: String, sets: &[Tags]) -> SniRoute {
     let addresses = instances(service, &selectors, &mut problems);
     let mut endpoints = compact_priorities(local_endpoints(service, &addresses, 0));
     endpoints.entry((0, service.settings.zone.clone())).or_default();
+    let mut tags = sets[0].clone();
+    tags.insert(SERVICE_TAG.to_owned(), service.name.to_string());
     // With up to two tags, every subset has its own route.
-    let mut full_sets = service.members.sets.iter();
-    let full = full_sets.find(|(tags, _)| sets[0].len() > 2 && subset_tags(tags) == sets[0]);
-    let fallback = full.map(|(_, count)| Fallback {
+    let full = service.members.sets.get(&tags).filter(|_| sets[0].len() > 2);
+    let fallback = full.map(|count| Fallback {
         pattern: names::subset_snis(mesh, &service.name, &sets[0]),
         rank: (count.health(), Reverse(sets[0].len())),
     });
