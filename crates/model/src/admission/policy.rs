@@ -43,7 +43,7 @@ impl Admission<'_> {
         let (same, others): (Vec<_>, Vec<_>) = own.partition(|policy| policy.key.mesh() == mesh);
         let [same, others] =
             [same, others].map(|all| all.into_iter().map(Resource::size).sum::<usize>());
-        // A mesh can take half of what the others leave, so it cannot lock them out.
+        // A mesh can take half of what the others leave, so it never takes all of the quota.
         let share = MAX_ZONE_POLICY_BYTES.saturating_sub(others) / 2;
         if growth == 0 || same + growth <= share {
             return Ok(());

@@ -104,7 +104,8 @@ pub(crate) fn plan_all_services(world: &World, proxy: &Proxy) -> ProxyPlan {
     sidecar(world, proxy, |sidecar| sidecar.add_assumed_outbounds())
 }
 
-/// Plans some of a sidecar's outbounds again, without their clusters and endpoints. Returns `None` if it no longer exists.
+/// Plans some of a sidecar's outbounds again, without their clusters and endpoints. Returns `None`
+/// if it no longer exists.
 pub(crate) fn replan<'a>(
     world: &World,
     proxy: &Proxy,
