@@ -121,6 +121,16 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: IngressCommand,
     },
+    /// Install a component on this host
+    Install {
+        #[command(subcommand)]
+        command: InstallCommand,
+    },
+    /// Remove a component from this host
+    Uninstall {
+        #[command(subcommand)]
+        command: UninstallCommand,
+    },
     /// Generate certificates, keys and tokens
     Generate(generate::GenerateArgs),
     /// Revoke tokens and rotate signing keys
@@ -169,6 +179,25 @@ Examples:
 pub(crate) enum IngressCommand {
     /// Run a zone ingress proxy
     Run(Box<higuma_ingress::RunArgs>),
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_long_help = "Examples:\n  higuma install transparent-proxy --dry-run")]
+pub(crate) enum InstallCommand {
+    /// Redirect this host's traffic and DNS queries to its proxy
+    TransparentProxy(Box<higuma_dp::redirect::InstallArgs>),
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_long_help = "Examples:\n  higuma uninstall transparent-proxy")]
+pub(crate) enum UninstallCommand {
+    /// Stop redirecting this host's traffic
+    #[command(after_long_help = "Examples:\n  higuma uninstall transparent-proxy")]
+    TransparentProxy {
+        /// Print the nftables commands and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
 }
 
 /// Flags for connecting to the control plane.

@@ -1,8 +1,13 @@
 //! Command dispatch.
 
-use crate::args::{Command, DpCommand, GlobalCommand, IngressCommand, RemoteCommand, ZoneCommand};
+use higuma_dp::redirect;
+
+use crate::args::{
+    Command, DpCommand, GlobalCommand, IngressCommand, InstallCommand, RemoteCommand,
+    UninstallCommand, ZoneCommand,
+};
 use crate::failure::Failure;
-use crate::{commands, demo_app, dev, generate, lab};
+use crate::{commands, demo_app, dev, generate, lab, output};
 
 pub(crate) async fn run(command: Command) -> Result<(), Failure> {
     match command {
@@ -56,8 +61,20 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
         Command::Ingress { command: IngressCommand::Run(args) } => {
             Ok(higuma_ingress::run(*args).await?)
         }
+        Command::Install { command: InstallCommand::TransparentProxy(args) } => {
+            report(redirect::install(&args)?)
+        }
+        Command::Uninstall { command: UninstallCommand::TransparentProxy { dry_run } } => {
+            report(redirect::uninstall(dry_run)?)
+        }
         Command::DemoApp(args) => Ok(demo_app::run(args).await?),
     }
+}
+
+fn report(outcome: redirect::Outcome) -> Result<(), Failure> {
+    output::print(outcome.output)?;
+    outcome.notes.iter().for_each(output::note);
+    Ok(())
 }
 
 /// Returns whether the command is long-running, and so logs instead of printing a result.

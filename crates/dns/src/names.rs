@@ -1,6 +1,6 @@
 //! The table of `.mesh` host names and their addresses.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 
 use higuma_model::{Snapshot, vip};
@@ -10,7 +10,7 @@ use higuma_model::{Snapshot, vip};
 /// Derived only from the snapshot, so equal snapshots yield equal tables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NameTable {
-    addresses: BTreeMap<String, Ipv4Addr>,
+    addresses: HashMap<String, Ipv4Addr>,
     /// Empty non-terminals, such as `b.mesh` for `a.b.mesh`. `NXDOMAIN` for these would also deny
     /// the names below them (RFC 8020).
     parents: BTreeSet<String>,
@@ -21,8 +21,12 @@ pub struct NameTable {
 impl NameTable {
     /// Builds the table from the snapshot's VIPs.
     pub fn from_snapshot(snapshot: &Snapshot) -> Self {
-        let vips = vip::addresses(snapshot);
-        let addresses = vips.map(|(name, address)| (name.to_owned(), address)).collect();
+        Self::from_addresses(vip::addresses(snapshot))
+    }
+
+    /// Builds the table from lowercase names without the trailing dot.
+    pub fn from_addresses<'a>(names: impl Iterator<Item = (&'a str, Ipv4Addr)>) -> Self {
+        let addresses = names.map(|(name, address)| (name.to_owned(), address)).collect();
         Self { parents: parents(&addresses), addresses, is_unloaded: false }
     }
 
@@ -56,7 +60,7 @@ impl NameTable {
     }
 }
 
-fn parents(addresses: &BTreeMap<String, Ipv4Addr>) -> BTreeSet<String> {
+fn parents(addresses: &HashMap<String, Ipv4Addr>) -> BTreeSet<String> {
     let parent_of = |name: &str| name.split_once('.').map(|(_, parent)| parent.to_owned());
     let mut parents = BTreeSet::new();
     for name in addresses.keys() {

@@ -8,6 +8,7 @@ use hickory_proto::rr::rdata::{A, SOA};
 use hickory_proto::rr::{Name, RData, Record};
 use higuma_model::vip::DOMAIN;
 
+use crate::answer::Answer;
 use crate::forward::UpstreamResponse;
 use crate::metrics::QueryResult;
 
@@ -46,17 +47,28 @@ impl Reply {
         Self { result, code, authoritative: false, truncated: false, answers, authorities }
     }
 
-    pub(crate) fn address(name: Name, address: Ipv4Addr) -> Self {
+    /// Returns the reply with an answer from the name table, or `None` if there is none.
+    pub(crate) fn local(answer: Answer, question: &Query) -> Option<Self> {
+        Some(match answer {
+            Answer::Address(address) => Self::address(question.name().clone(), address),
+            Answer::Empty => Self::empty(),
+            Answer::NoSuchName => Self::no_such_name(),
+            Answer::NotReady => Self::failure(QueryResult::NotReady, ResponseCode::ServFail),
+            Answer::Forward => return None,
+        })
+    }
+
+    fn address(name: Name, address: Ipv4Addr) -> Self {
         let answers = vec![Record::from_rdata(name, TTL_S, RData::A(A(address)))];
         Self { answers, ..Self::authoritative(QueryResult::Answered, ResponseCode::NoError) }
     }
 
-    pub(crate) fn empty() -> Self {
+    fn empty() -> Self {
         let authorities = vec![MESH_SOA.clone()];
         Self { authorities, ..Self::authoritative(QueryResult::Empty, ResponseCode::NoError) }
     }
 
-    pub(crate) fn no_such_name() -> Self {
+    fn no_such_name() -> Self {
         let authorities = vec![MESH_SOA.clone()];
         Self { authorities, ..Self::authoritative(QueryResult::NoSuchName, ResponseCode::NXDomain) }
     }

@@ -1,12 +1,13 @@
 //! The name server, which answers UDP and TCP queries from the name table or by forwarding.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use hickory_proto::op::{
-    Edns, Header, HeaderCounts, Metadata, OpCode, Query as Question, ResponseCode,
+    Edns, Header, HeaderCounts, MessageType, Metadata, OpCode, Query as Question, ResponseCode,
 };
 use hickory_proto::rr::{DNSClass, Record, RecordType};
+use hickory_proto::serialize::binary::BinEncoder;
 use hickory_server::Server;
 use hickory_server::net::runtime::Time;
 use hickory_server::net::xfer::Protocol;
@@ -21,7 +22,7 @@ use crate::forward::Forwarder;
 use crate::metrics::{QueryCounts, QueryResult};
 use crate::names::NameTable;
 use crate::reply::{self, Reply};
-use crate::tcp;
+use crate::tcp::{self, CloseReason};
 
 /// A fatal socket error.
 #[derive(Debug, thiserror::Error)]
@@ -112,7 +113,7 @@ impl Response {
 type Records<'a> = std::slice::Iter<'a, Record>;
 
 /// Returns the single question of a supported request, or the error code to respond with.
-fn validate<'a>(
+pub(crate) fn validate<'a>(
     request: &Metadata,
     edns: Option<&Edns>,
     question: Option<&'a Question>,
@@ -158,20 +159,10 @@ impl NameServer {
     }
 
     async fn reply(&self, question: &Question, client: IpAddr) -> Reply {
-        let query_type = match question.query_type() {
-            RecordType::A | RecordType::ANY => QueryType::A,
-            RecordType::AAAA => QueryType::Aaaa,
-            _ => QueryType::Other,
-        };
-        // `Display` would decode `xn--` labels to Unicode.
-        let name = question.name().to_ascii();
-        let answer = answer(&self.names.borrow(), &Query { name: &name, query_type });
-        match answer {
-            Answer::Address(address) => Reply::address(question.name().clone(), address),
-            Answer::Empty => Reply::empty(),
-            Answer::NoSuchName => Reply::no_such_name(),
-            Answer::NotReady => Reply::failure(QueryResult::NotReady, ResponseCode::ServFail),
-            Answer::Forward => self.forward(question, client).await,
+        let answer = lookup(&self.names.borrow(), question);
+        match Reply::local(answer, question) {
+            Some(reply) => reply,
+            None => self.forward(question, client).await,
         }
     }
 
@@ -186,5 +177,28 @@ impl NameServer {
             Some(forwarded) => Reply::forwarded(forwarded),
             None => Reply::failure(QueryResult::ForwardFailed, ResponseCode::ServFail),
         }
+    }
+}
+
+pub(crate) fn lookup(names: &NameTable, question: &Question) -> Answer {
+    let query_type = match question.query_type() {
+        RecordType::A | RecordType::ANY => QueryType::A,
+        RecordType::AAAA => QueryType::Aaaa,
+        _ => QueryType::Other,
+    };
+    // `Display` would decode `xn--` labels to Unicode.
+    answer(names, &Query { name: &question.name().to_ascii(), query_type })
+}
+
+impl tcp::Responder for NameServer {
+    async fn respond(&self, query: Vec<u8>, from: SocketAddr) -> Result<Vec<u8>, CloseReason> {
+        let request = Request::from_bytes(query, from, Protocol::Tcp)
+            .map_err(|_| CloseReason::InvalidQuery)?;
+        if request.metadata.message_type != MessageType::Query {
+            return Err(CloseReason::InvalidQuery);
+        }
+        let (response, mut message) = (Self::respond(self, &request).await, Vec::new());
+        response.message(&request).destructive_emit(&mut BinEncoder::new(&mut message))?;
+        Ok(message)
     }
 }

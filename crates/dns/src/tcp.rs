@@ -8,17 +8,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hickory_proto::op::MessageType;
-use hickory_proto::serialize::binary::BinEncoder;
-use hickory_server::net::xfer::Protocol;
-use hickory_server::server::Request;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
 use crate::limiter::client_key;
-use crate::server::{NameServer, Response};
 
 /// Maximum concurrent connections, of which one client may use a quarter. At the limit, the oldest
 /// connection of the busiest client is closed. Only truncated responses require TCP, and each
@@ -32,8 +27,18 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Keeps the accept loop from spinning on errors such as file descriptor exhaustion.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
+/// A source of responses.
+pub(crate) trait Responder: Send + Sync + 'static {
+    /// Returns the encoded response to an encoded query.
+    fn respond(
+        &self,
+        query: Vec<u8>,
+        from: SocketAddr,
+    ) -> impl Future<Output = Result<Vec<u8>, CloseReason>> + Send;
+}
+
 /// Accepts connections forever. Dropping the future closes all of them.
-pub(crate) async fn serve(listener: TcpListener, name_server: Arc<NameServer>) -> Infallible {
+pub(crate) async fn serve(listener: TcpListener, name_server: Arc<impl Responder>) -> Infallible {
     let mut by_client = BTreeMap::<IpAddr, VecDeque<AbortHandle>>::new();
     let mut connections = JoinSet::new();
     loop {
@@ -62,7 +67,7 @@ pub(crate) async fn serve(listener: TcpListener, name_server: Arc<NameServer>) -
         }
         let name_server = name_server.clone();
         let task = connections.spawn(async move {
-            let result = serve_connection(stream, from, &name_server).await;
+            let result = serve_connection(stream, from, &*name_server).await;
             tracing::trace!(%from, ?result, "DNS connection closed");
         });
         by_client.entry(client).or_default().push_back(task);
@@ -70,7 +75,7 @@ pub(crate) async fn serve(listener: TcpListener, name_server: Arc<NameServer>) -
 }
 
 #[derive(Debug, thiserror::Error)]
-enum CloseReason {
+pub(crate) enum CloseReason {
     #[error("idle timeout")]
     Idle,
     #[error(transparent)]
@@ -86,34 +91,27 @@ enum CloseReason {
 async fn serve_connection(
     mut stream: TcpStream,
     from: SocketAddr,
-    name_server: &NameServer,
+    name_server: &impl Responder,
 ) -> Result<(), CloseReason> {
     // Send each response immediately.
     stream.set_nodelay(true)?;
     loop {
         let query =
             timeout(IDLE_TIMEOUT, receive(&mut stream)).await.map_err(|_| CloseReason::Idle)??;
-        let request = Request::from_bytes(query, from, Protocol::Tcp)
-            .map_err(|_| CloseReason::InvalidQuery)?;
-        if request.metadata.message_type != MessageType::Query {
-            return Err(CloseReason::InvalidQuery);
-        }
-        let response = name_server.respond(&request).await;
-        let frame = encode_frame(&response, &request)?;
-        timeout(IDLE_TIMEOUT, stream.write_all(&frame)).await.map_err(|_| CloseReason::Idle)??;
+        let response = name_server.respond(query, from).await?;
+        timeout(IDLE_TIMEOUT, send(&mut stream, &response))
+            .await
+            .map_err(|_| CloseReason::Idle)??;
     }
 }
 
-/// Encodes a response and its length prefix into one buffer, to avoid a separate two-byte segment.
-fn encode_frame(response: &Response, request: &Request) -> Result<Vec<u8>, CloseReason> {
-    let mut message = Vec::new();
-    let mut encoder = BinEncoder::new(&mut message);
-    response.message(request).destructive_emit(&mut encoder)?;
-    let length = u16::try_from(message.len()).expect("invariant: encoder limits the size");
-    Ok([&length.to_be_bytes()[..], &message].concat())
+/// Writes a message and its length prefix at once, to avoid a separate two-byte segment.
+pub(crate) async fn send(stream: &mut TcpStream, message: &[u8]) -> std::io::Result<()> {
+    let length = u16::try_from(message.len()).map_err(std::io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes(), message].concat()).await
 }
 
-async fn receive(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
+pub(crate) async fn receive(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
     let length = stream.read_u16().await?;
     let mut query = vec![0; usize::from(length)];
     stream.read_exact(&mut query).await?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::ArgPredicate;
+use higuma_model::spec::TransparentProxying;
 
 use crate::{ClientCertificate, ServiceArgs, VariableError, Variables};
 
@@ -59,6 +60,11 @@ pub struct RunArgs {
     /// network namespace, such as a container's, and CAP_NET_ADMIN.
     #[arg(long, env = "HIGUMA_BIND_OUTBOUNDS", hide_short_help = true)]
     pub bind_outbounds: bool,
+    /// Loopback port of a transparent proxy's DNS server
+    #[arg(long, env = "HIGUMA_DNS_PORT", value_name = "PORT", hide_short_help = true)]
+    #[arg(default_value_t = TransparentProxying::DEFAULT_DNS_PORT)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    pub dns_port: u16,
     /// Disable application health checks
     ///
     /// By default, an inbound receives traffic only while its application's port is listening.

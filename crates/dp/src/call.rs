@@ -50,15 +50,20 @@ impl From<reqwest::Error> for CallError {
 /// Builds a plaintext client for local requests, over the Unix `socket` if given. `timeout` covers
 /// a whole request. Proxy environment variables are meant for the workload and are ignored.
 pub(crate) fn client(socket: Option<&Path>, timeout: Duration) -> Result<Client, CallError> {
-    higuma_serve::install_crypto_provider();
-    // No local endpoint has a legitimate reason to redirect.
-    let builder = Client::builder().no_proxy().redirect(Policy::none());
-    let builder = builder.connect_timeout(CONNECT_TIMEOUT).timeout(timeout);
+    let builder = builder(timeout);
     let builder = match socket {
         Some(path) => builder.unix_socket(path),
         None => builder,
     };
-    Ok(builder.tls_certs_only([]).build()?)
+    Ok(builder.build()?)
+}
+
+/// Returns the builder of a [`client`].
+pub(crate) fn builder(timeout: Duration) -> reqwest::ClientBuilder {
+    higuma_serve::install_crypto_provider();
+    // No local endpoint has a legitimate reason to redirect.
+    let builder = Client::builder().no_proxy().redirect(Policy::none());
+    builder.connect_timeout(CONNECT_TIMEOUT).timeout(timeout).tls_certs_only([])
 }
 
 /// Reads a response body of at most `max_bytes`.

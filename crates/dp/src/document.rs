@@ -46,6 +46,16 @@ fn format_violations(violations: &[Violation]) -> String {
 }
 
 impl ProxyDocument {
+    /// Sets the `ipFamilyMode` of a transparent proxy, in whichever spelling the document uses.
+    pub(crate) fn set_ipv4_only(&mut self) {
+        let networking = self.value["networking"].as_object_mut().into_iter().flatten();
+        let sections = networking.filter(|(name, _)| name.starts_with("transparent"));
+        for settings in sections.filter_map(|(_, section)| section.as_object_mut()) {
+            settings.remove("ip_family_mode");
+            settings.insert("ipFamilyMode".to_owned(), "IPv4".into());
+        }
+    }
+
     /// Reads one resource of `kind` from `path` (`-` for stdin), substitutes `variables` and logs
     /// validation warnings.
     ///

@@ -13,19 +13,20 @@ mod tracker;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::net::TcpStream;
+use higuma_model::spec::TransparentProxying;
+use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::ports::is_claimed;
 use crate::{ControlPlane, ProxyDocument};
-use listening::is_listening;
+pub(crate) use listening::is_listening;
 use report::{InboundHealth, report_loop};
 use target::{Target, targets};
 use tracker::{Change, HealthTracker, ProbeResult};
@@ -94,7 +95,8 @@ async fn monitor(
 ) -> Infallible {
     let settings = target.settings;
     let mut tracker = HealthTracker::new(settings.healthy_threshold, settings.unhealthy_threshold);
-    let mut prober = Prober::new(target.has_probe, settings.timeout);
+    let mut prober =
+        Prober { redirected: target.redirected, ..Prober::new(target.has_probe, settings.timeout) };
     let mut ticks = interval(settings.interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -135,11 +137,13 @@ struct Prober {
     unobservable: Option<SocketAddr>,
     /// Addresses that were logged as belonging to a proxy.
     claimed: BTreeSet<SocketAddr>,
+    /// See [`Target::redirected`].
+    redirected: Option<IpAddr>,
 }
 
 impl Prober {
     fn new(active: bool, timeout: Duration) -> Self {
-        Self { active, timeout, unobservable: None, claimed: BTreeSet::new() }
+        Self { active, timeout, unobservable: None, claimed: BTreeSet::new(), redirected: None }
     }
 
     /// Returns `None` if the check failed for a local reason.
@@ -155,8 +159,10 @@ impl Prober {
             return Some(false);
         }
         self.claimed.remove(&address);
+        let source =
+            self.redirected.filter(|ip| *ip == address.ip()).map(TransparentProxying::source_for);
         if self.active {
-            return try_connect(address, self.timeout).await;
+            return try_connect(address, source, self.timeout).await;
         }
         if is_listening(address) {
             self.unobservable = None;
@@ -166,7 +172,7 @@ impl Prober {
             return Some(true);
         }
         // A refused connection is harmless, and at most one succeeds.
-        let connected = try_connect(address, self.timeout).await?;
+        let connected = try_connect(address, source, self.timeout).await?;
         if connected && !is_listening(address) {
             tracing::warn!(
                 %address,
@@ -179,8 +185,13 @@ impl Prober {
     }
 }
 
-async fn try_connect(address: SocketAddr, limit: Duration) -> Option<bool> {
-    match timeout(limit, TcpStream::connect(address)).await {
+async fn try_connect(address: SocketAddr, source: Option<IpAddr>, limit: Duration) -> Option<bool> {
+    let connect = async {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        source.map(|ip| socket.bind((ip, 0).into())).transpose()?;
+        socket.connect(address).await
+    };
+    match timeout(limit, connect).await {
         // The kernel may pick the unused target port as the source port, causing a TCP
         // self-connect.
         Ok(Ok(stream)) => Some(stream.local_addr().ok() != stream.peer_addr().ok()),

@@ -18,6 +18,7 @@ mod args;
 pub mod bootstrap;
 mod call;
 mod control_plane;
+mod dns;
 mod document;
 pub mod envoy;
 mod expiry;
@@ -25,6 +26,7 @@ mod health;
 mod lifecycle;
 mod outbounds;
 mod ports;
+pub mod redirect;
 mod relay;
 mod reload;
 mod replicas;
@@ -50,6 +52,7 @@ pub use template::{VariableError, Variables};
 use std::sync::{Mutex, MutexGuard};
 
 use higuma_model::Kind;
+use higuma_model::spec::IpFamilyMode;
 
 /// Runs the Envoy of one Dataplane until SIGTERM or SIGINT (`higuma dp run`).
 ///
@@ -66,15 +69,30 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
         ),
     };
     args.proxy.token_file = args.dataplane_token_file;
-    let (document, reserved_port) = if let Some(file) = &args.dataplane_file {
+    let (mut document, reserved_port) = if let Some(file) = &args.dataplane_file {
         (ProxyDocument::read(file, Kind::Dataplane, &args.proxy.variables()?)?, None)
     } else {
         args.service.validate(args.bind_outbounds)?;
         let (document, reserved_port) = args.service.document(&args.proxy.cp).await?;
         (document, Some(reserved_port))
     };
+    let transparent = document.dataplane().and_then(|own| own.networking.transparent().cloned());
+    if let Some(settings) = &transparent {
+        anyhow::ensure!(
+            !args.bind_outbounds,
+            "a transparent proxy needs no --bind-outbounds: omit it"
+        );
+        if reserved_port.is_none() {
+            redirect::check(settings).await?;
+        }
+        if settings.ip_family_mode == IpFamilyMode::UnSpecified && !dns::has_ipv6() {
+            document.set_ipv4_only();
+        }
+    }
+    let dns_port = transparent.map(|_| args.dns_port);
     let outbounds = args.bind_outbounds.then(BoundOutbounds::bind).transpose()?;
-    let sidecar = Sidecar { outbounds, health_checks: !args.no_health_checks, reserved_port };
+    let sidecar =
+        Sidecar { outbounds, health_checks: !args.no_health_checks, reserved_port, dns_port };
     run_proxy(document, args.proxy, Launcher::current_exe(), sidecar).await
 }
 

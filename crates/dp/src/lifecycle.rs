@@ -46,6 +46,8 @@ pub struct Sidecar {
     pub health_checks: bool,
     /// The automatic port of `--service`, held until the proxy drains.
     pub reserved_port: Option<ReservedPort>,
+    /// The port of the DNS proxy. Set for a transparent proxy.
+    pub dns_port: Option<u16>,
 }
 
 /// Runs Envoy for `document` until SIGTERM or SIGINT, then notifies the control plane and drains
@@ -93,8 +95,16 @@ pub async fn run_proxy(
     let mut tasks = Tasks::new();
     let metrics_addr = metrics_listener.as_ref().map(|(_, address)| *address);
     if let Some((listener, _)) = metrics_listener {
-        let server = HttpServer::new(listener, scrape::router(agent.admin.clone())?);
+        let server = HttpServer::new(
+            listener,
+            scrape::router(agent.admin.clone(), sidecar.dns_port.is_some())?,
+        );
         tasks.spawn("metrics", server.run(tasks.token()));
+    }
+    // Serve diagnostics until Envoy exits, so that the shutdown is observable.
+    let done = CancellationToken::new();
+    if let Some(port) = sidecar.dns_port {
+        crate::dns::start(port, agent.names(), &metrics, (&mut tasks, &done))?;
     }
     let shutdown_timeout = LEAVE_TIMEOUT + args.drain_time + STOP_TIMEOUT + SHUTDOWN_MARGIN;
     let proxy = Proxy {
@@ -111,8 +121,6 @@ pub async fn run_proxy(
         sidecar,
         agent,
     };
-    // Serve diagnostics until Envoy exits, so that the shutdown is observable.
-    let done = CancellationToken::new();
     tasks.spawn(
         "diagnostics",
         diagnostics::run(listener, readiness_rx, metrics.clone(), done.clone()),

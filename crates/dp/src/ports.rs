@@ -66,7 +66,15 @@ pub(crate) fn listeners(document: &ProxyDocument) -> Vec<Listener> {
         .probes
         .iter()
         .filter_map(|probes| listener("probes.port".to_owned(), &networking.address, probes.port));
-    inbounds.chain(outbounds).chain(probes).collect()
+    // A transparent proxy gets connections to other addresses by redirection.
+    let transparent = networking.transparent();
+    let is_bound = |own: &Listener| transparent.is_none() || own.address.ip().is_loopback();
+    let redirects = transparent.into_iter().flat_map(|settings| settings.listeners());
+    let redirects = redirects.map(|(_, ip, port)| Listener {
+        address: SocketAddr::new(ip, port),
+        field: "networking.transparentProxying".to_owned(),
+    });
+    inbounds.chain(outbounds).filter(is_bound).chain(probes).chain(redirects).collect()
 }
 
 /// A port conflict.

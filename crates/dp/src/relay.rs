@@ -226,7 +226,13 @@ impl Relay<'_> {
         from: &mut Reader,
         to: &mpsc::Sender<Bytes>,
     ) -> Result<(), CloseReason> {
-        while to.send(self.receive(from).await?).await.is_ok() {}
+        // The first request identifies the proxy, so the agent's own follows it.
+        let mut own = lock(self.accepted).request_names();
+        while to.send(self.receive(from).await?).await.is_ok() {
+            if let Some(request) = own.take() {
+                drop(to.send(request).await);
+            }
+        }
         Ok(())
     }
 
@@ -240,6 +246,11 @@ impl Relay<'_> {
         loop {
             let message = from.next().await?;
             let mut response = wire::Response::decode(message.clone())?;
+            if response.type_url == higuma_model::hostname::TYPE_URL {
+                let ack = lock(self.accepted).accept_names(response)?;
+                drop(replies.send(ack).await);
+                continue;
+            }
             listeners::log_missing(self.request, &response, &mut lock(&session.missing));
             match listeners::claim(self.ports, &mut response)? {
                 // If the replica has closed the stream, the next read reports why.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use higuma_model::spec::TransparentProxying;
 use higuma_serve::axum::Router;
 use higuma_serve::axum::body::Body;
 use higuma_serve::axum::extract::State;
@@ -56,6 +57,7 @@ struct Scraper {
     /// Envoy's admin address, which must not be scraped as an application.
     admin: AdminAddress,
     client: Client,
+    is_transparent: bool,
 }
 
 /// Binds a loopback port: `preferred` if it is free, otherwise any.
@@ -71,9 +73,9 @@ pub(crate) async fn bind(preferred: Option<u16>) -> std::io::Result<(TcpListener
     Ok((listener, address))
 }
 
-pub(crate) fn router(admin: AdminAddress) -> Result<Router, CallError> {
+pub(crate) fn router(admin: AdminAddress, is_transparent: bool) -> Result<Router, CallError> {
     let client = call::client(None, SCRAPE_TIMEOUT)?;
-    let scraper = Arc::new(Scraper { envoy: Admin::new(&admin)?, admin, client });
+    let scraper = Arc::new(Scraper { envoy: Admin::new(&admin)?, admin, client, is_transparent });
     Ok(Router::new().route("/metrics", get(handle)).with_state(scraper))
 }
 
@@ -156,7 +158,14 @@ impl Scraper {
             return Err(ScrapeError::Admin(address));
         }
         let url = format!("http://{address}{}", app.path);
-        let response = self.client.get(url).header(header::ACCEPT, TEXT_FORMAT).send().await;
+        // A connection to this host's own address would be redirected to the proxy.
+        let client = if self.is_transparent && std::net::UdpSocket::bind((app.address, 0)).is_ok() {
+            let source = TransparentProxying::source_for(app.address);
+            call::builder(SCRAPE_TIMEOUT).local_address(source).build().map_err(CallError::from)?
+        } else {
+            self.client.clone()
+        };
+        let response = client.get(url).header(header::ACCEPT, TEXT_FORMAT).send().await;
         let response =
             response.and_then(reqwest::Response::error_for_status).map_err(CallError::from)?;
         let body = call::read_body(response, MAX_APPLICATION_BYTES).await?;

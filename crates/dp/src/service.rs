@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clap::Args;
-use higuma_model::spec::{PROTOCOL_TAG, SERVICE_TAG};
+use higuma_model::spec::{PROTOCOL_TAG, SERVICE_TAG, TransparentProxying};
 use higuma_model::{DEFAULT_MESH, Document, Kind, Violation, check};
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
@@ -44,6 +44,11 @@ pub struct ServiceArgs {
     #[arg(long, env = "HIGUMA_DP_UPSTREAM", value_name = "SERVICE:PORT")]
     #[arg(value_delimiter = ',', value_parser = parse_upstream)]
     upstream: Vec<(String, u16)>,
+    /// Reach every permitted service as SERVICE.mesh
+    ///
+    /// Requires `higuma install transparent-proxy` on this host.
+    #[arg(long, env = "HIGUMA_DP_TRANSPARENT")]
+    transparent: bool,
     /// Protocol of --port: tcp (default), http, http2 or grpc
     #[arg(long, env = "HIGUMA_DP_PROTOCOL", requires = "port", hide_possible_values = true)]
     #[arg(value_parser = ["tcp", "http", "http2", "grpc"])]
@@ -94,7 +99,7 @@ impl ServiceArgs {
     /// Returns an error that names the invalid flag.
     pub fn validate(&self, bind_outbounds: bool) -> Result<()> {
         ensure!(
-            self.port.is_some() || !self.upstream.is_empty() || bind_outbounds,
+            self.port.is_some() || !self.upstream.is_empty() || self.transparent || bind_outbounds,
             "--service needs --port to receive traffic, or --upstream to call another service"
         );
         let (mut ports, mut keys) = (BTreeSet::new(), BTreeSet::new());
@@ -119,6 +124,10 @@ impl ServiceArgs {
 
     /// Returns the Dataplane for validated flags, and a reservation to hold while the proxy runs.
     pub(crate) async fn document(&self, cp: &[String]) -> Result<(ProxyDocument, ReservedPort)> {
+        // Without an exemption, resolving --cp would hang.
+        if let Some(settings) = self.transparent_proxying() {
+            crate::redirect::check(&settings).await?;
+        }
         let address = match self.address {
             Some(address) => address,
             None => wait_for_address(cp).await?,
@@ -139,6 +148,14 @@ impl ServiceArgs {
         let reserved = reserved.context("no free port from 20000 to 29999")?;
         let value = self.dataplane(address, reserved.port);
         Ok((ProxyDocument { kind: Kind::Dataplane, mesh, name, value }, reserved))
+    }
+
+    fn transparent_proxying(&self) -> Option<TransparentProxying> {
+        self.transparent.then(|| TransparentProxying {
+            redirect_port_inbound: TransparentProxying::DEFAULT_INBOUND_PORT,
+            redirect_port_outbound: TransparentProxying::DEFAULT_OUTBOUND_PORT,
+            ..TransparentProxying::default()
+        })
     }
 
     fn ports(&self) -> Vec<u16> {
@@ -171,9 +188,14 @@ impl ServiceArgs {
             let [high, low] = reserved_port.to_be_bytes();
             networking["address"] = json!(Ipv4Addr::new(127, 0, high, low));
         }
+        if let Some(settings) = self.transparent_proxying() {
+            networking["transparentProxying"] = json!(settings);
+        }
         if let Some(service_port) = self.port {
             tags[PROTOCOL_TAG] = json!(self.protocol.as_deref().unwrap_or("tcp"));
-            let port = self.inbound_port.unwrap_or(reserved_port);
+            let shares_port = self.transparent && !address.is_loopback();
+            let port =
+                self.inbound_port.unwrap_or(if shares_port { service_port } else { reserved_port });
             let mut inbound = json!({"address": address, "port": port, "servicePort": service_port, "tags": tags});
             if let Some(service_address) = self.service_address {
                 inbound["serviceAddress"] = json!(service_address);

@@ -17,6 +17,7 @@ mod delta;
 mod document;
 mod evaluate;
 mod fair;
+pub mod hostname;
 mod json;
 mod key;
 mod kind;

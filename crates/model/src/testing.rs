@@ -324,7 +324,12 @@ impl Builder<ZoneIngress> {
     /// Adds an available service.
     pub fn available(mut self, mesh: &str, pairs: &[(&str, &str)], instances: u32) -> Self {
         let (tags, mesh) = (tags(pairs), mesh.to_owned());
-        self.spec.available_services.push(AvailableService { tags, instances, mesh });
+        self.spec.available_services.push(AvailableService {
+            tags,
+            instances,
+            mesh,
+            ..Default::default()
+        });
         self
     }
 }

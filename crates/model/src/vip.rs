@@ -20,6 +20,9 @@ use crate::{Key, Kind, Snapshot};
 /// The top-level domain of all hostnames.
 pub const DOMAIN: &str = "mesh";
 
+/// The network and prefix length of all VIPs.
+pub const RANGE: (Ipv4Addr, u8) = (Ipv4Addr::new(240, 0, 0, 0), 4);
+
 /// Maximum number of allocated VIPs. Each takes about 200 bytes of memory, 13 MB in total.
 pub const MAX_VIPS: usize = 65_536;
 

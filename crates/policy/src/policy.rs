@@ -58,8 +58,17 @@ pub struct Metadata<'a> {
 pub(crate) struct References {
     /// The subsets that it routes to. The service `*` stands for the outbound's own.
     pub(crate) subsets: BTreeSet<Destination>,
+    /// The services that it routes to.
+    pub(crate) services: BTreeSet<Arc<str>>,
     /// The tag sets of instances that its retries avoid.
     pub(crate) omitted_hosts: BTreeSet<Tags>,
+}
+
+impl References {
+    pub(crate) fn add(&mut self, destination: Destination) {
+        self.services.insert(destination.service.clone());
+        self.subsets.extend((!destination.tags.is_empty()).then_some(destination));
+    }
 }
 
 /// A parsed and validated policy.
@@ -170,6 +179,20 @@ impl Policy {
         &self.references.subsets
     }
 
+    /// Returns each pair of a called service, which may be [`ANY_SERVICE`], and another service to
+    /// which the policy may send its traffic.
+    pub fn redirections(&self) -> impl Iterator<Item = (&str, &Arc<str>)> {
+        let backends = self.references.services.iter().filter(|to| ***to != *ANY_SERVICE);
+        let called = move || self.destination_names().unwrap_or_else(|| vec![ANY_SERVICE]);
+        let pairs = backends.flat_map(move |to| called().into_iter().map(move |name| (name, to)));
+        pairs.filter(|(name, to)| **name != ***to)
+    }
+
+    /// Returns whether the policy configures inbounds.
+    pub fn has_inbound(&self) -> bool {
+        !self.inbound.is_empty() || self.fails_closed
+    }
+
     /// Returns the tag sets of the instances that the policy's retries avoid.
     pub fn omitted_hosts(&self) -> &BTreeSet<Tags> {
         &self.references.omitted_hosts
@@ -232,8 +255,7 @@ impl Policy {
     /// configures inbounds as well. A name may lack the `_NAMESPACE_svc_PORT` suffix, or be
     /// [`ANY_SERVICE`].
     pub fn outbound_services(&self) -> Option<Vec<&str>> {
-        (self.inbound.is_empty() && !self.fails_closed)
-            .then(|| self.destination_names().unwrap_or_else(|| vec![ANY_SERVICE]))
+        (!self.has_inbound()).then(|| self.destination_names().unwrap_or_else(|| vec![ANY_SERVICE]))
     }
 
     /// Returns the service names of the `to` items, or `None` unless each names a service.

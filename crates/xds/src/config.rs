@@ -11,6 +11,7 @@ use envoy_types::pb::envoy::config::listener::v3::Listener;
 use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::Secret;
 use envoy_types::pb::google::protobuf::Any;
+use higuma_model::hostname::Hostname;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use prost::{Message, Name};
 use sha2::{Digest, Sha256};
@@ -33,12 +34,21 @@ pub enum ResourceType {
     Route,
     /// The configuration of a network filter (ECDS).
     Filter,
+    /// A host name, which the agent requests for its DNS proxy.
+    Hostname,
 }
 
 impl ResourceType {
     /// All types in send order.
-    pub const ALL: [Self; 6] =
-        [Self::Secret, Self::Cluster, Self::Endpoints, Self::Listener, Self::Route, Self::Filter];
+    pub const ALL: [Self; 7] = [
+        Self::Secret,
+        Self::Cluster,
+        Self::Endpoints,
+        Self::Listener,
+        Self::Route,
+        Self::Filter,
+        Self::Hostname,
+    ];
 
     pub fn url(self) -> String {
         match self {
@@ -48,6 +58,7 @@ impl ResourceType {
             Self::Listener => Listener::type_url(),
             Self::Route => RouteConfiguration::type_url(),
             Self::Filter => TypedExtensionConfig::type_url(),
+            Self::Hostname => Hostname::type_url(),
         }
     }
 
@@ -190,6 +201,7 @@ pub struct Config {
     pub listeners: Resources,
     pub routes: Resources,
     pub filters: Resources,
+    pub hostnames: Resources,
 }
 
 impl Config {
@@ -201,6 +213,7 @@ impl Config {
             ResourceType::Listener => &self.listeners,
             ResourceType::Route => &self.routes,
             ResourceType::Filter => &self.filters,
+            ResourceType::Hostname => &self.hostnames,
         }
     }
 
@@ -212,6 +225,7 @@ impl Config {
             ResourceType::Listener => &mut self.listeners,
             ResourceType::Route => &mut self.routes,
             ResourceType::Filter => &mut self.filters,
+            ResourceType::Hostname => &mut self.hostnames,
         }
     }
 

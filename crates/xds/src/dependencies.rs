@@ -10,7 +10,7 @@ use higuma_policy::{ANY_SERVICE, Destination};
 use crate::cache::Shared;
 use crate::config::{ResourceType, ResourceUpdate};
 use crate::envoy;
-use crate::plan::{self, BoundOutbound, ClusterPlan, ProxyPlan};
+use crate::plan::{self, BoundOutbound, ClusterPlan, HostnamePlan, ProxyPlan};
 use crate::proxy::{Problem, Proxy, ProxyKind};
 use crate::world::{Endpoints, ServiceKey, SniRoute, World};
 
@@ -28,8 +28,10 @@ pub struct Dependencies {
 pub struct PlanState {
     outbounds: Box<[BoundOutbound]>,
     _ingress_clusters: Box<[Shared<ClusterPlan>]>,
+    _hostnames: Box<[Shared<HostnamePlan>]>,
     /// Whether the configuration has problems that an endpoint change may resolve.
     needs_replan: bool,
+    has_direct_access: bool,
 }
 
 impl Dependencies {
@@ -42,6 +44,8 @@ impl Dependencies {
         let state = PlanState {
             outbounds: plan.outbounds.as_slice().into(),
             _ingress_clusters: plan.clusters.iter().filter(|_| is_ingress).cloned().collect(),
+            _hostnames: plan.hostnames.as_slice().into(),
+            has_direct_access: !plan.direct_access.is_empty(),
             // The endpoints of the service that lost an SNI must not replace those of its holder.
             needs_replan: plan.has_conflict
                 || plan.problems.iter().any(is_peer_problem)
@@ -49,7 +53,7 @@ impl Dependencies {
         };
         let mesh = Arc::<str>::from(proxy.key.mesh());
         let names = plan.outbounds.iter().flat_map(|bound| bound.outbound.services());
-        let names = names.flat_map(|name| {
+        let names = names.chain(&plan.direct_access).flat_map(|name| {
             Destination::short_name(name).map(Arc::from).into_iter().chain([name.clone()])
         });
         Self { services: names.map(|name| (mesh.clone(), name)).collect(), state }
@@ -65,7 +69,10 @@ impl World {
         state: &PlanState,
         (mesh, service): &ServiceKey,
     ) -> Option<Vec<ResourceUpdate>> {
-        let service = self.mesh(mesh)?.service(service).filter(|_| !state.needs_replan)?;
+        let service = self
+            .mesh(mesh)?
+            .service(service)
+            .filter(|_| !state.needs_replan && !state.has_direct_access)?;
         let update = |endpoints: &Endpoints| (ResourceType::Endpoints, envoy::endpoints(endpoints));
         if proxy.kind == ProxyKind::Ingress {
             let encode =
@@ -89,6 +96,9 @@ impl World {
         state: &mut PlanState,
         services: &BTreeSet<ServiceKey>,
     ) -> Option<Vec<ResourceUpdate>> {
+        if state.has_direct_access {
+            return None;
+        }
         let is_changed = |name: &Arc<str>| {
             let short_name = Destination::short_name(name);
             let mut changed = services.iter().map(|(_, changed)| &**changed);

@@ -286,6 +286,7 @@ pub(crate) fn interest(key: &Key, names: bool, services: BTreeSet<ServiceKey>) -
     match key.kind() {
         Kind::ZoneIngress => Interest::Zone,
         _ if names => Interest::Names,
+        _ if services.iter().any(|(_, service)| **service == *ANY_SERVICE) => Interest::Names,
         _ => Interest::Services(services.into_iter().collect()),
     }
 }

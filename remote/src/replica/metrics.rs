@@ -116,6 +116,7 @@ fn labels(type_url: &str) -> Labels {
         Some(ResourceType::Listener) => "listener",
         Some(ResourceType::Route) => "route",
         Some(ResourceType::Filter) => "filter",
+        Some(ResourceType::Hostname) => "hostname",
         None => "unknown",
     };
     Labels { r#type }

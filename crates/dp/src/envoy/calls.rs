@@ -42,6 +42,9 @@ pub(super) fn describe(line: &str) -> Option<String> {
              TrafficPermission allows it"
         ));
     }
+    if let Some(reason) = refusal(call.details) {
+        return Some(format!("connection to {} was refused: {reason}", call.listener));
+    }
     let reason = call.reason()?;
     let outcome =
         if call.flags.contains("UF") { "did not reach the application" } else { "failed" };
@@ -110,6 +113,22 @@ impl<'a> Call<'a> {
         };
         Some(reason)
     }
+}
+
+/// Explains why a transparent proxy closed a connection.
+fn refusal(details: &str) -> Option<&'static str> {
+    Some(match details {
+        "not_reachable" => {
+            "no reachable service has this address and port; check the port, the permissions and \
+             reachableServices"
+        }
+        "passthrough_disabled" => "the Mesh sets networking.outbound.passthrough to false",
+        "undeclared_port" => {
+            "the mesh requires mTLS, and no inbound has this address and port; add one, or exclude \
+             the port in `higuma install transparent-proxy`"
+        }
+        _ => return None,
+    })
 }
 
 /// Extracts the service from a certificate's SANs.

@@ -15,7 +15,7 @@ const REQUEST_BYTES: u32 = 72;
 ///
 /// `false` is not conclusive: the address may be on another host or translated by NAT, and a
 /// sandbox may not support the query.
-pub(super) fn is_listening(address: SocketAddr) -> bool {
+pub(crate) fn is_listening(address: SocketAddr) -> bool {
     // A wildcard listener matches any address, including those of other hosts.
     lookup(address).unwrap_or(false) && UdpSocket::bind((address.ip(), 0)).is_ok()
 }

@@ -23,6 +23,8 @@ pub(super) struct Target {
     pub(super) settings: ProbeSettings,
     /// Whether the inbound has a `serviceProbe`.
     pub(super) has_probe: bool,
+    /// The address whose connections are redirected to the proxy, unless they come from loopback.
+    pub(super) redirected: Option<IpAddr>,
 }
 
 impl Target {
@@ -44,13 +46,23 @@ pub(super) fn targets(document: &ProxyDocument) -> Vec<Target> {
     let target = |inbound: &Inbound| {
         let text = [&inbound.address, &networking.address].into_iter().find(|a| !a.is_empty())?;
         let listener: IpAddr = text.parse().ok()?;
-        Some(target(inbound, listener, &envoy_listeners))
+        if networking.transparent().is_none() || listener.is_loopback() {
+            return Some(target(inbound, listener, &envoy_listeners, false));
+        }
+        let listener =
+            if listener.is_unspecified() { networking.address.parse().ok()? } else { listener };
+        Some(target(inbound, listener, &envoy_listeners, true))
     };
     networking.inbound.iter().filter_map(target).collect()
 }
 
 /// Derives the application address in the same way as `xds`.
-fn target(inbound: &Inbound, listener: IpAddr, envoy_listeners: &[Listener]) -> Target {
+fn target(
+    inbound: &Inbound,
+    listener: IpAddr,
+    envoy_listeners: &[Listener],
+    is_virtual: bool,
+) -> Target {
     let port = if inbound.service_port == 0 { inbound.port } else { inbound.service_port };
     let loopback: [IpAddr; 2] = match listener {
         IpAddr::V4(_) => [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
@@ -58,7 +70,7 @@ fn target(inbound: &Inbound, listener: IpAddr, envoy_listeners: &[Listener]) -> 
     };
     let explicit = inbound.service_address.parse::<IpAddr>().ok();
     // If the proxy occupies the port on its address, the application must be on loopback.
-    let port_in_use = listener.is_unspecified() || port == inbound.port;
+    let port_in_use = !is_virtual && (listener.is_unspecified() || port == inbound.port);
     let default_ip = if port_in_use { loopback[0] } else { listener };
     let application = SocketAddr::new(explicit.unwrap_or(default_ip), port);
     let candidates = loopback.map(|ip| SocketAddr::new(ip, port));
@@ -75,6 +87,7 @@ fn target(inbound: &Inbound, listener: IpAddr, envoy_listeners: &[Listener]) -> 
             .into_iter()
             .filter(|addr| explicit.is_none() && is_free(addr))
             .collect(),
+        redirected: is_virtual.then_some(listener),
         has_probe: inbound.service_probe.is_some(),
         settings: inbound.service_probe.as_ref().map(|probe| probe.settings()).unwrap_or_default(),
     }

@@ -1,7 +1,8 @@
 //! The agent's communication with the zone on Envoy's behalf.
 
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
+use higuma_dns::NameTable;
 use higuma_serve::{Metrics, Readiness};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
@@ -43,19 +44,28 @@ impl Agent {
         let state = args.state_dir.as_deref().map(StateDir::open).transpose()?;
         let inputs =
             serde_json::json!([document.value, args.cp, sidecar.outbounds.is_some()]).to_string();
+        let cache =
+            state.as_ref().and_then(|state| state.load(&inputs, &control_plane, expiry::now()));
+        let mut accepted = AckTracker::new(state.is_some());
+        if sidecar.dns_port.is_some() {
+            accepted.track_names(cache.as_ref().map(|cache| &cache.resources));
+        }
         Ok(Self {
             admin: settings.admin.map_or_else(|| AdminAddress::Socket(sockets.admin()), Into::into),
             status: Status::default(),
-            cache: Mutex::new(
-                state.as_ref().and_then(|state| state.load(&inputs, &control_plane, expiry::now())),
-            ),
+            cache: Mutex::new(cache),
             bootstrap: OnceLock::new(),
-            accepted: Mutex::new(AckTracker::new(state.is_some())),
+            accepted: Mutex::new(accepted),
             control_plane,
             sockets,
             state,
             inputs,
         })
+    }
+
+    /// Subscribes to the host names that the zone has sent.
+    pub(super) fn names(&self) -> watch::Receiver<Arc<NameTable>> {
+        lock(&self.accepted).names()
     }
 
     /// Returns the metrics port that the cached configuration refers to.

@@ -4,8 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use higuma_dns::NameTable;
+use higuma_model::hostname::TYPE_URL as HOSTNAME;
+use higuma_model::vip::MAX_VIPS;
 use prost::{DecodeError, Message as _};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use super::wire::{self, Request, Resource, Response};
 use crate::expiry::{self, Expiry, Kind};
@@ -70,6 +74,8 @@ pub(crate) struct AckTracker {
     caching: bool,
     resources: Resources,
     subscriptions: BTreeMap<String, Subscription>,
+    /// Set if the agent subscribes to host names.
+    names: Option<watch::Sender<Arc<NameTable>>>,
     /// Increases whenever [`Self::snapshot`] may have changed.
     pub(crate) revision: u64,
 }
@@ -83,6 +89,50 @@ impl AckTracker {
     /// listeners yet.
     pub(crate) fn snapshot(&self) -> Option<Resources> {
         self.resources.0.contains_key(LISTENER).then(|| self.resources.clone())
+    }
+
+    /// Starts tracking host names. Those of an earlier run are served until the zone responds.
+    pub(crate) fn track_names(&mut self, cached: Option<&Resources>) {
+        self.names = Some(watch::Sender::new(Arc::new(NameTable::unloaded())));
+        if let Some(names) = cached.and_then(|cached| cached.0.get(HOSTNAME)) {
+            self.resources.0.insert(HOSTNAME.to_owned(), names.clone());
+            self.publish_names();
+        }
+    }
+
+    pub(crate) fn names(&self) -> watch::Receiver<Arc<NameTable>> {
+        self.names.clone().unwrap_or_default().subscribe()
+    }
+
+    /// Returns the agent's own request for host names on a new stream, if it needs them.
+    pub(super) fn request_names(&self) -> Option<Bytes> {
+        let stored = self.resources.0.get(HOSTNAME).into_iter().flatten();
+        let stored = stored.filter_map(|(_, resource)| Resource::decode(&**resource).ok());
+        let initial_versions = stored.map(|Resource { name, version }| (name, version)).collect();
+        let request =
+            Request { type_url: HOSTNAME.to_owned(), initial_versions, ..Request::default() };
+        self.names.is_some().then(|| request.encode_to_vec().into())
+    }
+
+    /// Stores the host names in a response, and returns the ACK.
+    pub(super) fn accept_names(&mut self, response: Response) -> Result<Bytes, DecodeError> {
+        let stored = self.resources.0.entry(HOSTNAME.to_owned()).or_default();
+        response.removed.iter().for_each(|name| drop(stored.remove(name)));
+        for resource in response.resources.iter().take(MAX_VIPS.saturating_sub(stored.len())) {
+            stored.insert(Resource::decode(&**resource)?.name, Arc::from(&**resource));
+        }
+        self.revision += 1;
+        self.publish_names();
+        let Response { type_url, nonce, .. } = response;
+        Ok(Request { type_url, nonce, ..Request::default() }.encode_to_vec().into())
+    }
+
+    fn publish_names(&self) {
+        let stored = self.resources.0.get(HOSTNAME).into_iter().flatten();
+        let names = stored.filter_map(|(name, resource)| Some((&**name, wire::address(resource)?)));
+        if let Some(sender) = &self.names {
+            sender.send_replace(Arc::new(NameTable::from_addresses(names)));
+        }
     }
 
     pub(super) fn start_stream(&mut self) {
@@ -100,10 +150,10 @@ impl AckTracker {
         if pending.map(|(_, size)| *size).chain(stored).sum::<usize>() > MAX_BYTES {
             tracing::warn!("the configuration exceeds {MAX_BYTES} bytes and is no longer cached");
             if !std::mem::take(&mut self.caching) {
-                self.resources.0.clear();
+                self.resources.0.remove(SECRET);
                 self.subscriptions.clear();
             }
-            self.resources.0.retain(|type_url, _| type_url == SECRET);
+            self.resources.0.retain(|type_url, _| type_url == SECRET || type_url == HOSTNAME);
             self.subscriptions.retain(|type_url, _| type_url == SECRET);
             self.revision += 1;
         }

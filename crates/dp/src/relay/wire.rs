@@ -2,9 +2,11 @@
 //! forwarded as received, so fields and resource types that are not declared here pass through.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use bytes::{Buf as _, Bytes};
 use futures::{StreamExt as _, stream};
+use higuma_model::hostname::Hostname;
 use http::HeaderMap;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -86,6 +88,12 @@ pub(super) fn certificate_chain(resource: &[u8]) -> Option<Bytes> {
     let data_source = Fields::decode(tls_certificate).ok()?.first;
     let Fields { second: bytes, third: string, .. } = Fields::decode(data_source).ok()?;
     Some(if bytes.is_empty() { string } else { bytes })
+}
+
+/// Returns the address in an encoded [`Resource`] with a host name.
+pub(super) fn address(resource: &[u8]) -> Option<Ipv4Addr> {
+    let any = Fields::decode(resource).ok()?.second;
+    Some(Hostname::decode(Fields::decode(any).ok()?.second).ok()?.address.into())
 }
 
 /// Creates an HTTP body that carries the messages sent to the channel, and then `trailers`.

@@ -141,8 +141,9 @@ const METRICS_TLS: &[Field] =
 const NETWORKING: &[Field] =
     &[field(1, "outbound", Message(OUTBOUND)).doc("Settings for outbound traffic.")];
 
-const OUTBOUND: &[Field] = &[field(1, "passthrough", Optional(&Bool))
-    .doc("Has no effect, because transparent proxying is not supported yet.")];
+const OUTBOUND: &[Field] = &[field(1, "passthrough", Optional(&Bool)).doc(
+    "Whether transparent proxies may connect to addresses outside the mesh. Defaults to true.",
+)];
 
 const ROUTING: &[Field] = &[
     field(1, "localityAwareLoadBalancing", Bool)

@@ -24,7 +24,8 @@ const NETWORKING: &[Field] = &[
         "Marks the application as a gateway, which receives traffic directly and has no \
              inbounds.",
     ),
-    unsupported(4, "transparent_proxying", Message(TRANSPARENT_PROXYING)),
+    field(4, "transparent_proxying", Message(TRANSPARENT_PROXYING))
+        .doc("Settings for a host that redirects its traffic to the proxy."),
     field(5, "address", Text).doc(
         "The IP address or hostname on which the proxy listens and other proxies reach \
              it. Required.",
@@ -109,21 +110,29 @@ const GATEWAY: &[Field] = &[
 ];
 
 const TRANSPARENT_PROXYING: &[Field] = &[
-    field(1, "redirect_port_inbound", Uint32),
-    field(2, "redirect_port_outbound", Uint32),
-    field(3, "direct_access_services", List(&Text)),
-    field(5, "reachable_services", List(&Text)),
-    field(
-        6,
-        "ip_family_mode",
-        Enum { names: &["UnSpecified", "DualStack", "IPv4", "IPv6"], unsupported: &[] },
+    field(1, "redirect_port_inbound", Port)
+        .doc("The port to which inbound connections are redirected, usually 15006."),
+    field(2, "redirect_port_outbound", Port)
+        .doc("The port to which outbound connections are redirected, usually 15001."),
+    field(3, "direct_access_services", List(&Text)).doc(
+        "The services whose instances in this zone the application calls by IP address. An \
+         asterisk stands for all.",
     ),
-    field(
+    field(5, "reachable_services", List(&Text)).doc(
+        "The services that the application calls by name. Defaults to those that permissions \
+         allow under strict mTLS, and otherwise to all.",
+    ),
+    field(6, "ip_family_mode", IP_FAMILY_MODE)
+        .doc("The address families that the proxy accepts. Defaults to those of its host."),
+    unsupported(
         7,
         "reachable_backends",
         Message(&[field(1, "refs", List(&Message(REACHABLE_BACKEND_REF)))]),
     ),
 ];
+
+const IP_FAMILY_MODE: Shape =
+    Enum { names: &["UnSpecified", "DualStack", "IPv4", "IPv6"], unsupported: &[] };
 
 const REACHABLE_BACKEND_REF: &[Field] = &[
     field(1, "kind", Text),
@@ -222,4 +231,6 @@ const AVAILABLE_SERVICE: &[Field] = &[
     field(2, "instances", Uint32),
     field(3, "mesh", Text),
     unsupported(4, "externalService", Bool),
+    field(100, "ports", List(&Port)),
+    field(101, "callers", List(&Text)),
 ];

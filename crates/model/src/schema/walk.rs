@@ -11,10 +11,7 @@ const UNSUPPORTED: &str = "Higuma does not support";
 /// Returns a message suffix that suggests an alternative to an unsupported field or value.
 pub(super) fn alternative(name: &str) -> &'static str {
     match name {
-        "transparent_proxying" => {
-            ": list the services that the application calls in networking.outbound, or pass \
-             --bind-outbounds to `dp run`"
-        }
+        "reachable_backends" => ": list the services in reachableServices",
         "requestTimeout" | "request_timeout" => {
             ": the CA runs inside the control plane and needs no timeout"
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{MetricsBackend, Protocol, Tags};
+use super::{MetricsBackend, Protocol, Tags, TransparentProxying};
 use super::{PROTOCOL_TAG, SERVICE_TAG};
 use crate::{Kind, KindSpec};
 
@@ -48,6 +48,15 @@ pub struct Networking {
     pub gateway: Option<Gateway>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin: Option<Admin>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transparent_proxying: Option<Box<TransparentProxying>>,
+}
+
+impl Networking {
+    /// Returns the transparent proxy settings, if the host redirects traffic to the proxy.
+    pub fn transparent(&self) -> Option<&TransparentProxying> {
+        self.transparent_proxying.as_deref().filter(|settings| settings.is_enabled())
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

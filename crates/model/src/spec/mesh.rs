@@ -23,12 +23,28 @@ pub struct Mesh {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics: Option<Metrics>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub networking: Option<MeshNetworking>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub routing: Option<Routing>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub constraints: Option<Constraints>,
     /// Default policies that Kuma should not create. Higuma never creates any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skip_creating_initial_policies: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MeshNetworking {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outbound: Option<MeshOutbound>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MeshOutbound {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub passthrough: Option<bool>,
 }
 
 impl KindSpec for Mesh {
@@ -40,6 +56,12 @@ impl Mesh {
     pub fn enabled_backend(&self) -> Option<&CaBackend> {
         let mtls = self.mtls.as_ref()?;
         mtls.backends.iter().find(|backend| backend.name == mtls.enabled_backend)
+    }
+
+    /// Returns whether transparent proxies may connect to addresses outside the mesh.
+    pub fn allows_passthrough(&self) -> bool {
+        let outbound = self.networking.as_ref().and_then(|networking| networking.outbound.as_ref());
+        outbound.and_then(|outbound| outbound.passthrough).unwrap_or(true)
     }
 
     pub fn prefers_local_zone(&self) -> bool {

@@ -10,6 +10,7 @@ mod metrics;
 mod mtls_progress;
 mod policy;
 mod presence;
+mod transparent;
 mod vip;
 mod zone;
 
@@ -27,7 +28,7 @@ pub use insight::{
 };
 pub use mesh::{
     CaBackend, CaParams, CaType, Constraints, DpCert, MAX_CERT_LIFETIME, MIN_CERT_LIFETIME, Mesh,
-    Mtls, MtlsMode, ProxyConstraints, Rotation, Routing, TagRule,
+    MeshNetworking, MeshOutbound, Mtls, MtlsMode, ProxyConstraints, Rotation, Routing, TagRule,
 };
 pub use metrics::{
     ApplicationMetrics, EnvoyMetrics, METRICS_SERVICE, Metrics, MetricsBackend, Prometheus,
@@ -35,6 +36,7 @@ pub use metrics::{
 pub use mtls_progress::MtlsProgress;
 pub use policy::Selectors;
 pub use presence::Presence;
+pub use transparent::{IpFamilyMode, Redirect, TransparentProxying};
 pub use vip::Vip;
 pub use zone::{Zone, ZoneStatus};
 

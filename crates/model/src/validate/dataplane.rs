@@ -74,6 +74,7 @@ pub(super) fn check(dataplane: &Dataplane, spec: &Value, report: &mut Report) {
         check_outbound(outbound, by_tags, &at, report);
         listeners.add(outbound.bind_address(), outbound.port, at, report);
     }
+    check_transparent(networking, report);
     if let Some(backend) = &dataplane.metrics {
         metrics::check_backend(backend, &networking.address, "metrics", report);
         if backend.conf.as_ref().is_some_and(|conf| !conf.tags.is_empty()) {
@@ -103,7 +104,10 @@ fn check_inbound(inbound: &Inbound, networking: &Networking, at: &str, report: &
     // If the proxy binds one non-loopback address, the application can use the same port on
     // loopback.
     let binds_loopback = address::is_wildcard(&inbound.address) || address::is_localhost(listener);
+    // A transparent proxy binds only loopback addresses.
+    let binds = networking.transparent().is_none() || address::is_localhost(listener);
     if inbound.port != 0
+        && binds
         && service_port == inbound.port
         && (inbound.service_address == listener || binds_loopback)
     {
@@ -125,6 +129,27 @@ fn check_inbound(inbound: &Inbound, networking: &Networking, at: &str, report: &
     let tags = path::field(at, "tags");
     tags::check_with_service(&inbound.tags, TagContext::Proxy, &tags, report);
     tags::check_protocol(&inbound.tags, &tags, report);
+}
+
+fn check_transparent(networking: &Networking, report: &mut Report) {
+    let Some(settings) = &networking.transparent_proxying else { return };
+    let at = "networking.transparentProxying";
+    if !settings.is_enabled() {
+        let reason = "has no effect unless redirectPortInbound and redirectPortOutbound are set";
+        return report.warn(at, reason);
+    }
+    let (inbound, outbound) = (settings.redirect_port_inbound, settings.redirect_port_outbound);
+    if inbound == outbound {
+        let reason = "must differ from redirectPortInbound";
+        report.reject(path::field(at, "redirectPortOutbound"), reason);
+    }
+    for (index, own) in networking.inbound.iter().enumerate() {
+        if [own.port, own.application_port()].iter().any(|port| [inbound, outbound].contains(port))
+        {
+            let reason = "must not use a redirect port of transparentProxying";
+            report.reject(path::index("networking.inbound", index), reason);
+        }
+    }
 }
 
 fn check_probes(probes: &Probes, networking: &Networking, report: &mut Report) {

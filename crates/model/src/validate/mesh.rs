@@ -34,10 +34,6 @@ pub(super) fn check(mesh: &Mesh, spec: &Value, report: &mut Report) {
     if check_backends(spec, "tracing", &["zipkin", "datadog"], report) {
         report.warn("tracing", "is stored but has no effect: no supported policy uses it yet");
     }
-    if !spec["networking"]["outbound"]["passthrough"].is_null() {
-        let text = "has no effect: transparent proxying is not supported yet";
-        report.warn("networking.outbound.passthrough", text);
-    }
     if spec["mtls"]["skipValidation"] == true {
         report.warn("mtls.skipValidation", "has no effect: the CA is always validated");
     }

@@ -36,7 +36,7 @@ impl<K: Ord + Clone> Policies<K> {
 
     pub fn insert(&mut self, key: K, policy: Arc<Policy>) {
         self.remove(&key);
-        if !policy.inbound.is_empty() || policy.fails_closed {
+        if policy.has_inbound() {
             self.inbound.insert(key.clone(), policy.clone());
         }
         match self.index_of(&policy) {

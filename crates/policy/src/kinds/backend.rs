@@ -74,8 +74,7 @@ impl BackendRef {
     }
 
     pub(super) fn add_to(&self, references: &mut References) {
-        let destination = self.destination();
-        references.subsets.extend((!destination.tags.is_empty()).then_some(destination));
+        references.add(self.destination());
     }
 }
 

@@ -58,10 +58,18 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
             .map(|pool| http_options(pool, plan.probes_peers))
             .collect(),
         transport_socket: plan.tls.as_ref().map(tls),
+        upstream_bind_config: plan.source.map(|ip| core::BindConfig {
+            source_address: Some(core::SocketAddress {
+                address: ip.to_string(),
+                port_specifier: Some(core::socket_address::PortSpecifier::PortValue(0)),
+                ..Default::default()
+            }),
+            ..Default::default()
+        }),
         ..Default::default()
     };
-    set_discovery(&mut cluster, &plan.discovery);
     set_balancer(&mut cluster, plan.balancer);
+    set_discovery(&mut cluster, &plan.discovery);
     (plan.name.clone(), Encoded::new(cluster, References::default()))
 }
 
@@ -75,6 +83,10 @@ fn set_discovery(cluster: &mut pb::Cluster, discovery: &Discovery) {
         }
         Discovery::Static((ip, port)) => {
             (DiscoveryType::Static, Some(lb_endpoint(&ip.to_string(), *port)))
+        }
+        Discovery::OriginalDestination => {
+            cluster.lb_policy = pb::cluster::LbPolicy::ClusterProvided.into();
+            (DiscoveryType::OriginalDst, None)
         }
         Discovery::Dns(host, port) => {
             // A slow resolver must not delay the listeners.

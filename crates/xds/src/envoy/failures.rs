@@ -13,6 +13,7 @@ use envoy_types::pb::envoy::extensions::access_loggers::stream::v3::StderrAccess
 use envoy_types::pb::envoy::extensions::access_loggers::stream::v3::stderr_access_log::AccessLogFormat;
 
 use super::message::{pack, text_format};
+use crate::plan::Refusal;
 
 /// Envoy's response flags for a call that it failed: no endpoint, no connection, retries exhausted, connection lost,
 /// circuit breaker, four timeouts, and a request or response that is malformed or over a limit.
@@ -50,6 +51,16 @@ pub(super) fn tcp_outbound() -> pb::AccessLog {
 pub(super) fn tcp_inbound() -> pb::AccessLog {
     let denied = cel("connection.termination_details.startsWith('rbac_access_denied')".to_owned());
     log("in", any_of(vec![flags(&[]), denied]))
+}
+
+/// Logs every connection as refused by a transparent proxy.
+pub(super) fn refused(reason: Refusal) -> pb::AccessLog {
+    let (direction, details) = match reason {
+        Refusal::NotReachable => ("out", "not_reachable"),
+        Refusal::PassthroughDisabled => ("out", "passthrough_disabled"),
+        Refusal::UndeclaredPort => ("in", "undeclared_port"),
+    };
+    stderr(direction, &["-", "-", details, "-", "-", "-", "-", "%DOWNSTREAM_LOCAL_ADDRESS%"])
 }
 
 /// Matches if a CEL expression is true.
@@ -102,10 +113,14 @@ fn log(direction: &str, filter: pb::AccessLogFilter) -> pb::AccessLog {
         "%DOWNSTREAM_PEER_URI_SAN%",
         "%DOWNSTREAM_LOCAL_ADDRESS%",
     ];
+    pb::AccessLog { filter: Some(filter), ..stderr(direction, &fields) }
+}
+
+fn stderr(direction: &str, fields: &[&str]) -> pb::AccessLog {
     let format = text_format(format!("[call][{direction}] {}\n", fields.join("\t")));
     pb::AccessLog {
         name: "envoy.access_loggers.stderr".to_owned(),
-        filter: Some(filter),
+        filter: None,
         config_type: Some(pb::access_log::ConfigType::TypedConfig(pack(StderrAccessLog {
             access_log_format: Some(AccessLogFormat::LogFormat(format)),
         }))),

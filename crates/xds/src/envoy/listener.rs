@@ -2,20 +2,22 @@
 
 use std::sync::Arc;
 
-use envoy_types::pb::envoy::config::core::v3::TrafficDirection;
+use envoy_types::pb::envoy::config::core::v3::{CidrRange, TrafficDirection};
 use envoy_types::pb::envoy::config::listener::v3 as pb;
 use envoy_types::pb::envoy::extensions::filters::listener::tls_inspector::v3::TlsInspector;
 use envoy_types::pb::envoy::extensions::filters::network::direct_response::v3::Config as DirectResponse;
 use envoy_types::pb::envoy::extensions::filters::network::sni_cluster::v3::SniCluster;
+use envoy_types::pb::google::protobuf::BoolValue;
+use higuma_model::vip;
 use higuma_policy::plan::{CONNECT_ATTEMPTS, Limit};
 
 use super::chains::{self, History};
-use super::message::{address, pack, seconds};
+use super::message::{address, pack, seconds, uint32};
 use super::permitted::Permitted;
 use super::{access_log, failures, filter, http, matcher, protocol, rbac, route, tls};
 use crate::config::{Encoded, NamedResource, References, ResourceType};
 use crate::names;
-use crate::plan::{Direction, Handler, ListenerPlan};
+use crate::plan::{Direction, Handler, ListenerPlan, Refusal};
 use crate::world::Fallback;
 
 /// A client that sends nothing for this long is treated as plaintext. Proxies start the handshake
@@ -56,6 +58,10 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             // Without ECDS, any change of the rules replaces the chain.
             chains::encode(listener, &History::tcp(ecds.then(permitted).flatten()), refs)
         }
+        Handler::Redirected(passthrough) => {
+            let refs = References::clusters(passthrough.iter().cloned());
+            Encoded::new(redirected(plan, passthrough), refs)
+        }
         Handler::Probes(route) => {
             let refs = References { routes: vec![route.clone()], ..References::default() };
             Encoded::new(listener(plan, |_| vec![http::probes(route)]), refs)
@@ -85,6 +91,7 @@ fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> p
         address: Some(address(&plan.address.0.to_string(), plan.address.1)),
         traffic_direction: direction.into(),
         tcp_keepalive,
+        bind_to_port: plan.is_virtual.then_some(BoolValue { value: false }),
         filter_chains: mtls
             .into_iter()
             .chain(plan.accepts_plaintext.then(|| chain(false)))
@@ -109,6 +116,33 @@ fn tls_inspector() -> pb::ListenerFilter {
         ))),
         ..Default::default()
     }
+}
+
+/// Builds the listener to which the host redirects connections. It never passes a VIP through.
+fn redirected(plan: &ListenerPlan, passthrough: &Result<Arc<str>, Refusal>) -> pb::Listener {
+    let forward = |to: &Result<Arc<str>, Refusal>| {
+        // A TCP proxy closes the connection if its cluster does not exist.
+        let cluster = to.clone().unwrap_or_else(|_| names::NO_BACKEND.into());
+        let mut proxy = filter::proxy(&cluster.clone(), &[(cluster, 1)], Limit::Never, 1);
+        proxy.access_log.extend(to.as_ref().err().copied().map(failures::refused));
+        vec![filter::inline(names::TCP_PROXY_FILTER, pack(proxy))]
+    };
+    let mut listener = listener(plan, |_| forward(passthrough));
+    listener.use_original_dst = Some(BoolValue { value: true });
+    if plan.direction == Direction::Outbound && plan.address.0.is_ipv4() {
+        let (address, length) = vip::RANGE;
+        let range =
+            CidrRange { address_prefix: address.to_string(), prefix_len: uint32(length.into()) };
+        listener.filter_chains.push(pb::FilterChain {
+            filter_chain_match: Some(pb::FilterChainMatch {
+                prefix_ranges: vec![range],
+                ..Default::default()
+            }),
+            filters: forward(&Err(Refusal::NotReachable)),
+            ..Default::default()
+        });
+    }
+    listener
 }
 
 /// Forwards TLS to the cluster that is named after its SNI. One chain serves all of them, whichever

@@ -29,9 +29,11 @@ pub use bootstrap::{BootstrapRequest, bootstrap};
 
 pub(crate) use message::pack;
 
+use higuma_model::hostname::Hostname;
+
 use crate::cache::Shared;
-use crate::config::{Config, NamedResource, ResourceType, ResourceUpdate};
-use crate::plan::{ListenerPlan, ProxyPlan};
+use crate::config::{Config, Encoded, NamedResource, References, ResourceType, ResourceUpdate};
+use crate::plan::{HostnamePlan, ListenerPlan, ProxyPlan};
 use crate::proxy::Identity;
 use crate::world::Endpoints;
 
@@ -46,7 +48,12 @@ pub(crate) fn config(plan: &ProxyPlan, identity: &Identity) -> Config {
         listeners: plan.listeners.iter().map(listener).collect(),
         routes: plan.routes.iter().map(|plan| plan.encoded(route::encode)).collect(),
         filters: plan.filters.iter().map(|plan| plan.encoded(filter::encode)).collect(),
+        hostnames: plan.hostnames.iter().map(|plan| plan.encoded(hostname)).collect(),
     }
+}
+
+fn hostname(HostnamePlan { name, address }: &HostnamePlan) -> NamedResource {
+    (name.clone(), Encoded::new(Hostname { address: address.to_bits() }, References::default()))
 }
 
 pub(crate) fn endpoints(endpoints: &Endpoints) -> NamedResource {

@@ -3,10 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use higuma_model::spec::Inbound;
+use higuma_model::spec::{Inbound, Networking, TransparentProxying};
 use higuma_policy::plan::{
-    Action, Backend, Forward, HeaderMatch, InboundPlan, RETRY_POLICY_HEADER, RequestMatch,
-    RoutePlan, UNDELIVERED_HEADER,
+    Action, Backend, ClusterSettings, Forward, HeaderMatch, InboundPlan, RETRY_POLICY_HEADER,
+    RequestMatch, RoutePlan, UNDELIVERED_HEADER,
 };
 use higuma_policy::{Destination, Protocol, Report, Tags};
 
@@ -57,7 +57,7 @@ impl Sidecar<'_> {
     pub(super) fn add_inbounds(&mut self) -> Vec<Application> {
         let (networking, mut applications) = (&self.dataplane.networking, Vec::new());
         for (index, inbound) in networking.inbound.iter().enumerate() {
-            let bound = addresses(&networking.address, inbound)
+            let bound = addresses(networking, inbound)
                 .and_then(|addresses| self.bind(addresses.0).map(|()| addresses));
             let (address, application) = match bound {
                 Ok((bind, address)) => {
@@ -71,22 +71,38 @@ impl Sidecar<'_> {
             let (service, route) = (inbound.service(), application.route());
             let inbound =
                 BoundInbound { index, service, address, application, uses_mtls: true, route };
-            let listener =
-                ListenerPlan { service: Some(service.into()), ..self.add_inbound(&inbound) };
+            let listener = ListenerPlan {
+                service: Some(service.into()),
+                is_virtual: self.is_virtual(address),
+                ..self.add_inbound(&inbound)
+            };
             self.plan.listeners.push(Shared::new(listener));
             applications.push(application);
         }
         applications
     }
 
+    pub(super) fn application_cluster(
+        &self,
+        Application { address, protocol }: Application,
+        settings: &ClusterSettings,
+    ) -> ClusterPlan {
+        let own = &self.dataplane.networking;
+        let addresses = own.inbound.iter().map(|inbound| &inbound.address).chain([&own.address]);
+        let is_own =
+            addresses.filter_map(|text| text.parse().ok()).any(|ip: IpAddr| ip == address.0);
+        let source = (is_own && self.is_virtual(address))
+            .then(|| TransparentProxying::source_for(address.0));
+        ClusterPlan { source, ..ClusterPlan::application(address, protocol, settings) }
+    }
+
     /// Adds everything that an inbound's listener refers to, and returns the listener.
     pub(super) fn add_inbound(&mut self, inbound: &BoundInbound<'_>) -> ListenerPlan {
-        let (Application { address, protocol }, mut report) =
-            (inbound.application, Report::default());
+        let (protocol, mut report) = (inbound.application.protocol, Report::default());
         let selection = self.policies.inbound(inbound.index);
         let mut plan = selection.inbound(inbound.service, protocol, self.context(), &mut report);
         self.plan.add_notes(&self.mesh_name, &report.notes);
-        let cluster = ClusterPlan::application(address, protocol, &plan.cluster);
+        let cluster = self.application_cluster(inbound.application, &plan.cluster);
         let mtls = (inbound.uses_mtls && self.mesh.mtls.takes_tls).then(|| Authorization {
             mesh: self.mesh_name.clone(),
             access: Arc::new(std::mem::take(&mut plan.access)),
@@ -144,11 +160,16 @@ fn routes(template: &RoutePlan, plan: &InboundPlan) -> Vec<RoutePlan> {
 }
 
 /// Returns the proxy's bind address and the application's address.
-fn addresses(proxy: &str, inbound: &Inbound) -> Result<(Address, Address), SkipReason> {
+fn addresses(networking: &Networking, inbound: &Inbound) -> Result<(Address, Address), SkipReason> {
     let parse = |text: &str| {
         text.parse::<IpAddr>().map_err(|_| SkipReason::InvalidAddress(text.to_owned()))
     };
-    let host = parse(if inbound.address.is_empty() { proxy } else { &inbound.address })?;
+    let (proxy, is_transparent) = (&networking.address, networking.transparent().is_some());
+    let host = match parse(if inbound.address.is_empty() { proxy } else { &inbound.address })? {
+        // A wildcard listener would also get the application's calls to that port on other hosts.
+        host if host.is_unspecified() && is_transparent => parse(proxy)?,
+        host => host,
+    };
     let bind_address = (host, inbound.port);
     let port = inbound.application_port();
     let service_address = &inbound.service_address;
@@ -162,7 +183,8 @@ fn addresses(proxy: &str, inbound: &Inbound) -> Result<(Address, Address), SkipR
         "" => (host, port),
         service_address => (parse(service_address)?, port),
     };
-    match (application == bind_address, service_address.is_empty() && loopback != bind_address) {
+    let conflicts = application == bind_address && (!is_transparent || host.is_loopback());
+    match (conflicts, service_address.is_empty() && loopback != bind_address) {
         (false, _) => Ok((bind_address, application)),
         // Both use the same port, so the application must be on loopback.
         (true, true) => Ok((bind_address, loopback)),

@@ -15,6 +15,7 @@ mod logs;
 mod metrics;
 mod outbound;
 mod resources;
+mod transparent;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -27,7 +28,8 @@ pub use inspect::{InboundInspection, Inspection, OutboundInspection};
 pub(crate) use outbound::{BoundOutbound, Outbound};
 pub(crate) use resources::{
     Address, Authorization, ClusterPlan, Direction, Discovery, FilterKind, FilterPlan, Handler,
-    HttpPlan, HttpPool, ListenerPlan, OutlierDetection, RouteTable, UpstreamTls,
+    HostnamePlan, HttpPlan, HttpPool, ListenerPlan, OutlierDetection, Refusal, RouteTable,
+    UpstreamTls,
 };
 
 use crate::cache::{Shared, Slot, WeakSet};
@@ -43,6 +45,8 @@ pub(crate) struct ProxyPlan {
     /// Of several with one name, the last applies.
     pub(crate) clusters: Vec<Shared<ClusterPlan>>,
     pub(crate) endpoints: Vec<Arc<Endpoints>>,
+    /// The host names that the agent resolves.
+    pub(crate) hostnames: Vec<Shared<HostnamePlan>>,
     /// The mesh whose certificate the proxy needs, if any. Envoy never requests an unused secret, so
     /// a configuration with one would never be acknowledged.
     pub(crate) identity: Option<Arc<str>>,
@@ -53,6 +57,8 @@ pub(crate) struct ProxyPlan {
     /// The inputs of the resources above, for tracking dependencies.
     pub(crate) outbounds: Vec<BoundOutbound>,
     pub(crate) subsets: Vec<Arc<Subset>>,
+    /// The services, or `*`, whose instances have their own listeners.
+    pub(crate) direct_access: Vec<Arc<str>>,
     /// Two services claim the same SNI at an ingress.
     pub(crate) has_conflict: bool,
 }
@@ -65,6 +71,7 @@ pub(crate) struct PlanCache {
     routes: WeakSet<Slot<RouteTable>>,
     filters: WeakSet<Slot<FilterPlan>>,
     clusters: WeakSet<Slot<ClusterPlan>>,
+    hostnames: WeakSet<Slot<HostnamePlan>>,
 }
 
 impl ProxyPlan {
@@ -90,6 +97,7 @@ impl ProxyPlan {
 pub(crate) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
     match proxy.kind {
         ProxyKind::Sidecar => sidecar(world, proxy, |sidecar| {
+            sidecar.add_transparent();
             if proxy.bind_outbounds {
                 sidecar.add_vip_outbounds();
             }
@@ -214,7 +222,9 @@ impl<'a> Sidecar<'a> {
 
     fn finish(mut self, has_inbounds: bool) -> ProxyPlan {
         let (mtls, plan) = (&self.mesh.mtls, &mut self.plan);
-        let needs_identity = mtls.sends_tls && (has_inbounds || !plan.outbounds.is_empty())
+        let needs_identity = mtls.sends_tls && has_inbounds
+            || plan.clusters.iter().any(|cluster| cluster.tls.is_some())
+            || mtls.sends_tls && !plan.outbounds.is_empty()
             || plan.listeners.iter().any(|listener| listener.mtls.is_some());
         plan.identity = needs_identity.then_some(self.mesh_name);
         // Outbounds share the cluster of a destination, so one that chose an algorithm decides.

@@ -20,7 +20,7 @@ use crate::names;
 use crate::world::{MeshWorld, ServiceFacts, Subset, VipClaim};
 
 /// Port of every VIP listener, regardless of the instances' ports.
-const VIP_PORT: u16 = 80;
+pub(super) const VIP_PORT: u16 = 80;
 /// The IPv6 documentation prefix (RFC 3849), for placeholder addresses.
 const PLACEHOLDERS: u128 = 0x2001_0db8 << 96;
 
@@ -122,15 +122,22 @@ impl Sidecar<'_> {
             for (name, claim) in self.world.vip_claims(mesh, service) {
                 match claim {
                     VipClaim::Owned(ip) if self.bind((ip.into(), VIP_PORT)).is_ok() => {
-                        let destination = Destination { service: service.into(), tags: Tags::new() };
+                        let destination =
+                            Destination { service: service.into(), tags: Tags::new() };
                         self.add_outbound((ip.into(), VIP_PORT), &destination);
                     }
-                    VipClaim::TakenBy(owner) if self.mesh.exists(service) => self.report(format!(
-                        "{name} resolves to service {owner:?}, not to {service:?}: rename one of them"
-                    )),
-                    _ => {}
+                    VipClaim::Owned(_) => {}
+                    VipClaim::TakenBy(owner) => self.report_taken(&name, &owner, service),
                 }
             }
+        }
+    }
+
+    pub(super) fn report_taken(&mut self, name: &str, owner: &str, service: &str) {
+        if self.mesh.exists(service) {
+            self.report(format!(
+                "{name} resolves to service {owner:?}, not to {service:?}: rename one of them"
+            ));
         }
     }
 
@@ -146,7 +153,7 @@ impl Sidecar<'_> {
         }
     }
 
-    fn add_outbound(&mut self, address: Address, destination: &Destination) {
+    pub(super) fn add_outbound(&mut self, address: Address, destination: &Destination) {
         let outbound = self.outbound(destination);
         self.plan.add_notes(&self.mesh_name, &outbound.notes);
         for (destination, cluster) in &outbound.clusters {
@@ -175,8 +182,11 @@ impl Sidecar<'_> {
     pub(super) fn add_listener(&mut self, address: Address, outbound: Arc<Outbound>) {
         let handler = self.add_handler(&outbound);
         let service = Some(outbound.plan.destination.service.clone());
-        let listener =
-            ListenerPlan { service, ..ListenerPlan::new(Direction::Outbound, address, handler) };
+        let listener = ListenerPlan {
+            service,
+            is_virtual: self.is_virtual(address),
+            ..ListenerPlan::new(Direction::Outbound, address, handler)
+        };
         let listener = self.world.cache().listeners.intern(&listener);
         self.plan.listeners.push(listener.clone());
         self.plan.outbounds.push(BoundOutbound { outbound, listener });

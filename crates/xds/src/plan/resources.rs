@@ -1,6 +1,6 @@
 //! The plans of single xDS resources. Each is the whole input of its encoder, and its cache key.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ pub(crate) type Address = (IpAddr, u16);
 /// Connect timeout from the zone ingress to an instance. It is shorter than the caller's 5 s, so
 /// the ingress tries another instance before the caller times out.
 const INGRESS_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// As long as Linux retries a connection by default, so that the application's own timeout applies.
+const PASSTHROUGH_CONNECT_TIMEOUT: Duration = Duration::from_secs(127);
 /// Connections between proxies are replaced after this many requests, because an ingress balances
 /// connections. Each handshake costs about half a millisecond.
 const MAX_REQUESTS_PER_CONNECTION: u32 = 100;
@@ -38,13 +40,24 @@ pub(crate) struct ListenerPlan {
     /// Set if the listener accepts mTLS.
     pub(crate) mtls: Option<Authorization>,
     pub(crate) accepts_plaintext: bool,
+    /// Whether it only gets connections from a [`Handler::Redirected`], and binds no port.
+    pub(crate) is_virtual: bool,
     pub(crate) handler: Handler,
 }
 
 impl ListenerPlan {
     /// Returns a plaintext listener.
     pub(super) fn new(direction: Direction, address: Address, handler: Handler) -> Self {
-        Self { direction, address, service: None, mtls: None, accepts_plaintext: true, handler }
+        let (service, mtls) = (None, None);
+        Self {
+            direction,
+            address,
+            service,
+            mtls,
+            accepts_plaintext: true,
+            is_virtual: false,
+            handler,
+        }
     }
 
     pub(crate) fn name(&self) -> String {
@@ -77,11 +90,24 @@ pub(crate) enum Handler {
         /// Whether the filters are separate resources, whose changes close no connection.
         ecds: bool,
     },
+    /// Hands it to the listener with its original destination. Without one, passes it to this cluster
+    /// or refuses it.
+    Redirected(Result<Arc<str>, Refusal>),
     /// Serves a platform's health probes with this route table.
     Probes(Arc<str>),
     /// Passes TLS through to the one of these clusters that is named after its SNI, or else to the
     /// first whose fallback matches. Sorted by name.
     Sni(Vec<(Arc<str>, Option<Fallback>)>),
+}
+
+/// The reason a redirected connection is closed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Refusal {
+    /// The destination is a VIP without a listener.
+    NotReachable,
+    PassthroughDisabled,
+    /// The mesh requires mTLS, and no inbound has the destination's address and port.
+    UndeclaredPort,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -107,6 +133,13 @@ pub(crate) struct RouteTable {
     /// Headers that only proxies exchange.
     pub(crate) remove_from_requests: &'static [&'static str],
     pub(crate) remove_from_responses: &'static [&'static str],
+}
+
+/// A host name and its VIP.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct HostnamePlan {
+    pub(crate) name: Arc<str>,
+    pub(crate) address: Ipv4Addr,
 }
 
 /// A network filter.
@@ -135,6 +168,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) name: Arc<str>,
     pub(crate) stat_name: String,
     pub(crate) discovery: Discovery,
+    /// The source address of connections, if it matters.
+    pub(crate) source: Option<IpAddr>,
     pub(crate) connect_timeout: Duration,
     /// `None` for a cluster that only carries TCP.
     pub(crate) http: Option<HttpPool>,
@@ -152,6 +187,8 @@ pub(crate) enum Discovery {
     Eds,
     Static(Address),
     Dns(String, u16),
+    /// The address that a redirected connection was made to.
+    OriginalDestination,
 }
 
 /// The HTTP connections of a cluster.
@@ -211,12 +248,24 @@ impl ClusterPlan {
             name: name.clone(),
             stat_name: names::stat(stat_name),
             discovery: Discovery::Eds,
+            source: None,
             connect_timeout: INGRESS_CONNECT_TIMEOUT,
             http: None,
             tls: None,
             balancer: LoadBalancer::default(),
             outliers: Some(OUTLIER_DETECTION),
             probes_peers: true,
+        }
+    }
+
+    /// Returns a cluster that connects to the original destination of a redirected connection.
+    pub(super) fn original_destination(name: &Arc<str>) -> Self {
+        Self {
+            discovery: Discovery::OriginalDestination,
+            connect_timeout: PASSTHROUGH_CONNECT_TIMEOUT,
+            outliers: None,
+            probes_peers: false,
+            ..Self::passthrough(name, name)
         }
     }
 

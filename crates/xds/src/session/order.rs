@@ -31,6 +31,12 @@ pub(super) fn next_update(session: &mut Session, kind: ResourceType) -> Update {
         return Update::Upserts(batch);
     }
     let subscription = session.subscription(kind);
+    if kind == ResourceType::Hostname
+        && subscription.pending().next().is_some()
+        && !can_serve(session)
+    {
+        return Update::Nothing;
+    }
     let mut pending: Vec<NamedResource> = subscription.pending().collect();
     let readiness = |resource: &NamedResource| match readiness(session, &resource.1) {
         Readiness::Ready if kind == ResourceType::Listener && awaits_rules(session, resource) => {
@@ -59,6 +65,19 @@ pub(super) fn next_update(session: &mut Session, kind: ResourceType) -> Update {
     }
     let stale = if waiting { Vec::new() } else { stale(session, kind) };
     if stale.is_empty() { Update::Nothing } else { Update::Removed(stale) }
+}
+
+/// Returns whether the client has accepted or rejected everything that a new host name needs.
+fn can_serve(session: &Session) -> bool {
+    let is_settled = |kind: ResourceType| {
+        let client = session.subscription(kind);
+        !client.awaits_ack()
+            && client.is_settled(|encoded| readiness(session, encoded) == Readiness::Blocked)
+    };
+    session.subscription(ResourceType::Listener).is_subscribed()
+        && [ResourceType::Listener, ResourceType::Route, ResourceType::Filter]
+            .into_iter()
+            .all(is_settled)
 }
 
 /// Returns whether the client has all desired resources and no other listeners.
@@ -124,7 +143,7 @@ fn readiness(session: &Session, encoded: &Encoded) -> Readiness {
 /// Returns the obsolete resources that are safe to remove. Envoy drops unused endpoints, routes and
 /// secrets automatically, routes only after their connections drain.
 fn stale(session: &Session, kind: ResourceType) -> Vec<Arc<str>> {
-    if !matches!(kind, ResourceType::Listener | ResourceType::Cluster) {
+    if !matches!(kind, ResourceType::Listener | ResourceType::Cluster | ResourceType::Hostname) {
         return Vec::new();
     }
     let mut stale = session.subscription(kind).stale();

@@ -117,7 +117,10 @@ impl Subscription {
     ) -> bool {
         let first = !std::mem::replace(&mut self.subscribed, true);
         if first {
-            let allows_wildcard = matches!(kind, ResourceType::Cluster | ResourceType::Listener);
+            let allows_wildcard = matches!(
+                kind,
+                ResourceType::Cluster | ResourceType::Listener | ResourceType::Hostname
+            );
             self.wildcard = allows_wildcard && request.resource_names_subscribe.is_empty();
             self.load_initial_versions(request);
         }
@@ -300,6 +303,11 @@ impl Subscription {
             !self.is_in_sync(name) && (self.table.is_desired(name) || is_extra())
         };
         !self.dirty.iter().any(differs)
+    }
+
+    /// Returns whether no resource is waiting to be sent, except those that cannot be.
+    pub(super) fn is_settled(&self, is_blocked: impl Fn(&Encoded) -> bool) -> bool {
+        self.pending().all(|(_, encoded)| is_blocked(&encoded))
     }
 
     /// Returns the client's resources that are not desired.

@@ -136,6 +136,10 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
 /// Adds the proxies that a policy may configure.
 fn add_policy_targets(world: &World, name: &Arc<str>, policy: &Policy, affected: &mut Affected) {
     let Some(mesh) = world.mesh(name).filter(|_| policy.reaches_zone(&world.zone)) else { return };
+    // A route can bring another service into the scope of a transparent proxy.
+    if policy.redirections().next().is_some() {
+        affected.proxies.extend(mesh.scopes.keys().cloned());
+    }
     // The metrics listener is not in the index of services.
     let is_metrics = |service: &&str| {
         let tags = mesh.metrics_tags.iter().flat_map(|tags| tags.values());

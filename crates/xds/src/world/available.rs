@@ -6,6 +6,7 @@ use std::sync::Arc;
 use higuma_model::spec::{AvailableService, SERVICE_TAG, Tags};
 use higuma_model::{MAX_AVAILABLE_SERVICES_BYTES, fair_order};
 
+use super::service::MAX_PORTS;
 use super::{Ingress, World};
 
 /// Maximum number of published tag sets, equal to the length limit for lists.
@@ -13,7 +14,7 @@ const MAX_TAG_SETS: usize = 16_384;
 
 /// JSON overhead per tag and per tag set.
 const TAG_OVERHEAD_BYTES: usize = 6;
-const SET_OVERHEAD_BYTES: usize = 48;
+const SET_OVERHEAD_BYTES: usize = 72;
 
 /// Services within this many bytes count as equally large. Among those, published entries are kept.
 const QUANTUM_BYTES: usize = 4 << 10;
@@ -48,14 +49,32 @@ pub fn available_services(world: &World) -> AvailableServices {
             *instances = with_hysteresis(*published, *instances);
         }
     }
-    let omitted =
-        if count_fitting(sets.keys()) < sets.len() { truncate(&mut sets, &published) } else { 0 };
-    let service = |((mesh, tags), instances): ((Arc<str>, Arc<Tags>), u32)| AvailableService {
-        tags: Tags::clone(&tags),
-        instances,
-        mesh: mesh.to_string(),
+    let omitted = if count_fitting(world, sets.keys()) < sets.len() {
+        truncate(world, &mut sets, &published)
+    } else {
+        0
     };
-    AvailableServices { services: sets.into_iter().map(service).collect(), omitted }
+    let services = sets.into_iter().map(|((mesh, tags), instances)| {
+        let (ports, callers) = details(world, &mesh, &tags);
+        AvailableService {
+            tags: Tags::clone(&tags),
+            instances,
+            mesh: mesh.to_string(),
+            ports,
+            callers,
+        }
+    });
+    AvailableServices { services: services.collect(), omitted }
+}
+
+/// Returns the ports and callers to publish for the service with these tags.
+fn details(world: &World, mesh: &str, tags: &Tags) -> (Vec<u16>, Vec<String>) {
+    let (Some(mesh), Some(service)) = (world.mesh(mesh), tags.get(SERVICE_TAG)) else {
+        return Default::default();
+    };
+    let ports = mesh.members.get(service.as_str()).into_iter().flat_map(|all| all.ports.keys());
+    let callers = mesh.callers.get(service.as_str()).into_iter().flat_map(|all| &all.published);
+    (ports.take(MAX_PORTS).copied().collect(), callers.cloned().collect())
 }
 
 /// The currently published instance counts, by mesh and tags.
@@ -75,29 +94,36 @@ fn with_hysteresis(published: u32, current: u32) -> u32 {
 }
 
 /// Returns how many leading tag sets fit in a ZoneIngress.
-fn count_fitting<'a>(sets: impl Iterator<Item = &'a (Arc<str>, Arc<Tags>)>) -> usize {
+fn count_fitting<'a>(
+    world: &World,
+    sets: impl Iterator<Item = &'a (Arc<str>, Arc<Tags>)>,
+) -> usize {
     let mut bytes = 0;
     let fits = |(mesh, tags): &&(Arc<str>, Arc<Tags>)| {
-        bytes += size(mesh, tags);
+        bytes += size(world, mesh, tags);
         bytes <= MAX_AVAILABLE_SERVICES_BYTES
     };
     sets.take(MAX_TAG_SETS).take_while(fits).count()
 }
 
-fn size(mesh: &str, tags: &Tags) -> usize {
+fn size(world: &World, mesh: &str, tags: &Tags) -> usize {
+    let (ports, callers) = details(world, mesh, tags);
+    let items = callers.iter().map(String::len).chain(ports.iter().map(|_| 0));
+    let details: usize = items.map(|bytes| bytes + TAG_OVERHEAD_BYTES).sum();
     let tags = tags.iter().map(|(key, value)| key.len() + value.len() + TAG_OVERHEAD_BYTES);
-    mesh.len() + tags.sum::<usize>() + SET_OVERHEAD_BYTES
+    mesh.len() + tags.sum::<usize>() + details + SET_OVERHEAD_BYTES
 }
 
 /// Removes the tag sets that do not fit and returns their number.
-fn truncate(sets: &mut Sets, published: &PublishedCounts<'_>) -> usize {
+fn truncate(world: &World, sets: &mut Sets, published: &PublishedCounts<'_>) -> usize {
     let mut all: Vec<_> = sets.keys().cloned().collect();
     all.sort_by_key(|(mesh, tags)| !published.contains_key(&(&**mesh, &**tags)));
     let all = fair_order(all, QUANTUM_BYTES, |(mesh, tags)| {
-        ((mesh.clone(), tags.get(SERVICE_TAG).cloned()), size(mesh, tags))
+        ((mesh.clone(), tags.get(SERVICE_TAG).cloned()), size(world, mesh, tags))
     });
-    let mut all = fair_order(all, QUANTUM_BYTES, |(mesh, tags)| (mesh.clone(), size(mesh, tags)));
-    let dropped = all.split_off(count_fitting(all.iter()));
+    let mut all =
+        fair_order(all, QUANTUM_BYTES, |(mesh, tags)| (mesh.clone(), size(world, mesh, tags)));
+    let dropped = all.split_off(count_fitting(world, all.iter()));
     dropped.iter().for_each(|set| {
         sets.remove(set);
     });

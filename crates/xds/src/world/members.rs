@@ -36,6 +36,13 @@ impl MeshWorld {
         for Destination { service, tags } in policy.subsets().iter().cloned() {
             count(&mut self.route_subsets, (service, tags), is_added);
         }
+        for (service, backend) in policy.redirections() {
+            let backends = self.route_backends.entry(service.into()).or_default();
+            count(backends, backend.clone(), is_added);
+            if backends.is_empty() {
+                self.route_backends.remove(service);
+            }
+        }
         for tags in policy.omitted_hosts() {
             count(&mut self.omitted_hosts, tags.clone(), is_added);
         }
@@ -54,7 +61,7 @@ impl MeshWorld {
     }
 }
 
-fn count<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, key: K, is_added: bool) {
+pub(super) fn count<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, key: K, is_added: bool) {
     match (counts.get(&key).copied().unwrap_or(0), is_added) {
         (count, true) => counts.insert(key, count + 1),
         (0 | 1, false) => counts.remove(&key),

@@ -13,6 +13,7 @@ mod affected;
 mod available;
 mod drain;
 mod members;
+mod scope;
 mod service;
 mod sni_routes;
 mod subset;
@@ -35,13 +36,14 @@ pub use affected::{Affected, ServiceKey};
 pub use available::{AvailableServices, available_services};
 pub use drain::{UndrainedService, undrained};
 
-pub(crate) use service::{MeshSettings, ServiceFacts};
+pub(crate) use service::{MeshSettings, Service, ServiceFacts};
 pub(crate) use sni_routes::{Fallback, SniRoute};
 pub(crate) use subset::{Endpoint, Endpoints, Subset};
 
 use crate::plan::PlanCache;
 use crate::proxy::Problem;
-use service::{Members, Service};
+use scope::{Callers, Scope};
+use service::Members;
 
 /// The only cluster version at which a zone can have replicas that reject ECDS subscriptions: earlier
 /// zones have a single control plane.
@@ -117,6 +119,12 @@ pub(crate) struct MeshWorld {
     route_subsets: OrdMap<(Arc<str>, Tags), usize>,
     /// Reference counts of the tag sets whose instances retries avoid.
     omitted_hosts: OrdMap<Tags, usize>,
+    /// Reference counts of the other services to which routes send a service's traffic.
+    route_backends: OrdMap<Arc<str>, OrdMap<Arc<str>, usize>>,
+    /// The scopes of the transparent proxies.
+    scopes: OrdMap<Key, Arc<Scope>>,
+    /// The callers of each service that has instances or still holds a host name.
+    callers: OrdMap<Arc<str>, Arc<Callers>>,
 }
 
 /// A ZoneIngress and the zone that it belongs to.

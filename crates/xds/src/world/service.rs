@@ -10,8 +10,12 @@ use higuma_model::spec::{PROTOCOL_TAG, Protocol, Tags, ZoneStatus};
 use higuma_policy::{Destination, NAMESPACE_LABEL, subset_tags};
 use imbl::OrdMap;
 
+use super::members;
 use super::sni_routes::{SniRoute, sni_routes};
 use super::subset::Subset;
+
+/// Maximum number of own ports on which a service can be called by name. Each is a listener.
+pub(super) const MAX_PORTS: usize = 8;
 
 /// Settings common to all services of a mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -29,6 +33,8 @@ pub(crate) struct Instance {
     pub(crate) dataplane: Key,
     pub(crate) address: IpAddr,
     pub(crate) port: u16,
+    /// The port on which the application listens.
+    pub(crate) service_port: u16,
     /// Shared between instances with equal tags.
     pub(crate) tags: Arc<Tags>,
     /// Whether the proxy last reported the application as healthy.
@@ -49,6 +55,9 @@ pub(crate) struct RemoteEndpoints {
     pub(crate) silent: bool,
     /// A count of 0 means that all instances of the set are silent.
     pub(crate) sets: Vec<(Tags, u32)>,
+    pub(crate) ports: BTreeSet<u16>,
+    /// The calling services that the zone has published.
+    pub(crate) callers: BTreeSet<String>,
 }
 
 /// An immutable service. Updates replace it, so derived values can be cached.
@@ -58,6 +67,8 @@ pub(crate) struct Service {
     pub(crate) settings: MeshSettings,
     pub(crate) members: Members,
     pub(crate) facts: Arc<ServiceFacts>,
+    /// The ports on which its applications listen, in any zone.
+    pub(crate) ports: Vec<u16>,
     /// The tag sets whose instances retries avoid, and that endpoints are therefore labeled with.
     pub(crate) omitted_hosts: OrdMap<Tags, usize>,
     /// Cached subsets: the whole service and those that routes select. Others are built on demand.
@@ -80,6 +91,8 @@ pub(crate) struct Members {
     pub(crate) instances: OrdMap<InstanceId, Arc<Instance>>,
     /// Instance counts by distinct tag set.
     pub(crate) sets: OrdMap<Arc<Tags>, Count>,
+    /// Instance counts by application port.
+    pub(crate) ports: OrdMap<u16, usize>,
     pub(crate) remotes: OrdMap<Key, Arc<RemoteEndpoints>>,
 }
 
@@ -133,11 +146,13 @@ impl Members {
         count.total += 1;
         count.ready += u32::from(instance.ready);
         count.silent += u32::from(instance.ready && instance.silent);
+        members::count(&mut self.ports, instance.service_port, true);
         self.instances.insert(id, Arc::new(instance));
     }
 
     pub(crate) fn remove(&mut self, id: &InstanceId) {
         let Some(instance) = self.instances.remove(id) else { return };
+        members::count(&mut self.ports, instance.service_port, false);
         let Some(count) = self.sets.get_mut(&instance.tags) else { return };
         count.total -= 1;
         count.ready -= u32::from(instance.ready);
@@ -197,7 +212,12 @@ impl Service {
         omitted_hosts: OrdMap<Tags, usize>,
     ) -> Self {
         let all = route_subsets.into_iter().chain([Tags::new()]);
+        let remote = members.remotes.values().flat_map(|remote| &remote.ports);
+        let ports = members.ports.keys().chain(remote);
+        let mut seen = BTreeSet::new();
+        let ports = ports.copied().filter(|port| *port != 0 && seen.insert(*port));
         let mut service = Self {
+            ports: ports.take(MAX_PORTS).collect(),
             name: name.clone(),
             settings: settings.clone(),
             members,

@@ -11,6 +11,7 @@ use higuma_policy::{ANY_SERVICE, NAMESPACE_LABEL, Policy};
 
 use super::affected::{self, Affected, ServiceKey};
 use super::available::ingress_services;
+use super::scope::Scope;
 use super::service::{Instance, RemoteEndpoints, Service, ServiceDiff};
 use super::{Ingress, MeshWorld, World};
 use crate::proxy::Problem;
@@ -20,6 +21,10 @@ use crate::proxy::Problem;
 struct Stale {
     services: BTreeSet<ServiceKey>,
     meshes: BTreeSet<Arc<str>>,
+    /// Services of which only the callers may have changed. [`ANY_SERVICE`] covers a whole mesh.
+    callers: BTreeSet<ServiceKey>,
+    /// Services whose host names changed.
+    names: BTreeSet<ServiceKey>,
 }
 
 impl World {
@@ -84,6 +89,7 @@ impl World {
             Kind::ZoneStatus => self.set_zone_status(key.name(), decode(resource)?, stale),
             Kind::Vip => {
                 let vip = Arc::new(decode::<Vip>(resource)?);
+                stale.mark_names(&vip);
                 self.vips.insert(key.name().into(), vip);
             }
             _ => {
@@ -126,6 +132,9 @@ impl World {
         for service in dataplane.services() {
             world.by_service.insert((service.into(), key.clone()));
         }
+        world
+            .scopes
+            .extend(Scope::new(&key, &dataplane).map(|scope| (key.clone(), Arc::new(scope))));
         world.labels.insert(key.clone(), resource.clone());
         world.dataplanes.insert(key, dataplane);
         Ok(())
@@ -155,6 +164,7 @@ impl World {
             Kind::Dataplane => {
                 let Some(world) = self.meshes.get_mut(&mesh) else { return };
                 world.labels.remove(key);
+                world.scopes.remove(key);
                 let Some(dataplane) = world.dataplanes.remove(key) else { return };
                 for service in dataplane.services() {
                     world.by_service.remove(&(service.into(), key.clone()));
@@ -171,9 +181,7 @@ impl World {
                 }
             }
             Kind::ZoneStatus => self.set_zone_status(key.name(), ZoneStatus::default(), stale),
-            Kind::Vip => {
-                self.vips.remove(key.name());
-            }
+            Kind::Vip => self.vips.remove(key.name()).iter().for_each(|vip| stale.mark_names(vip)),
             _ => {
                 if let Some(world) = self.meshes.get_mut(&mesh)
                     && let Some(policy) = world.policies.remove(key)
@@ -219,7 +227,8 @@ impl World {
             };
             let (dataplane, tags) = (key.clone(), Arc::new(tags));
             let (port, ready) = (inbound.port, inbound.is_ready());
-            let instance = Instance { dataplane, address, port, tags, ready, silent };
+            let service_port = inbound.application_port();
+            let instance = Instance { dataplane, address, port, service_port, tags, ready, silent };
             let service = Arc::<str>::from(inbound.service());
             self.meshes.entry(mesh.clone()).or_default().update_members(&service, |members| {
                 members.insert((key.clone(), index), instance);
@@ -256,6 +265,8 @@ impl World {
                 addresses: addresses.clone(),
                 port,
                 silent: ingress.silent,
+                ports: sets.clone().flat_map(|set| &set.ports).copied().collect(),
+                callers: sets.clone().flat_map(|set| &set.callers).cloned().collect(),
                 sets: sets.map(|set| (with_zone(&set.tags), set.instances)).collect(),
             });
             self.meshes.entry(mesh.clone()).or_default().update_members(&service, |members| {
@@ -300,6 +311,8 @@ impl World {
                 stale.services.extend(all.collect::<Vec<_>>());
             }
         }
+        stale.callers.extend(stale.services.iter().chain(&stale.names).cloned());
+        stale.callers.extend(stale.meshes.iter().map(|mesh| (mesh.clone(), ANY_SERVICE.into())));
         for (name, service) in stale.services {
             let Some(settings) = self.meshes.get(&name).map(|mesh| self.settings(&name, mesh))
             else {
@@ -317,12 +330,17 @@ impl World {
             if diff == ServiceDiff::NONE {
                 continue;
             }
+            let ports = [&before, &after].map(|service| service.as_ref().map(|s| &s.ports));
+            if ports[0] != ports[1] {
+                stale.names.insert((name.clone(), service.clone()));
+            }
             affected.add_service((name, service.clone()), diff);
             match after {
                 Some(after) => mesh.services.insert(service, after),
                 None => mesh.services.remove(&service),
             };
         }
+        self.refresh_scopes(&stale.callers, &stale.names, &mut affected);
         let empty = self.meshes.iter().filter(|(_, mesh)| mesh.is_empty());
         for name in empty.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.meshes.remove(&name);
@@ -332,8 +350,17 @@ impl World {
 }
 
 impl Stale {
+    fn mark_names(&mut self, vip: &Vip) {
+        let owners = vip.services.iter();
+        self.names
+            .extend(owners.map(|(mesh, owner)| (mesh.as_str().into(), owner.as_str().into())));
+    }
+
     /// Marks the services whose instance tags a policy refers to.
     fn mark_references(&mut self, mesh: &Arc<str>, policy: &Policy) {
+        if policy.has_inbound() {
+            self.callers.insert((mesh.clone(), ANY_SERVICE.into()));
+        }
         let services = policy.subsets().iter().map(|subset| &subset.service);
         if !policy.omitted_hosts().is_empty()
             || services.clone().any(|service| **service == *ANY_SERVICE)

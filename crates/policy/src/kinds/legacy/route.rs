@@ -194,8 +194,7 @@ impl<'a> Targets<'a> {
 
     pub(super) fn add_to(self, references: &mut References) {
         let any = Destination { service: "*".into(), tags: Tags::new() };
-        let subsets = self.shares().map(|(tags, _)| inherit(tags, &any));
-        references.subsets.extend(subsets.filter(|subset| !subset.tags.is_empty()));
+        self.shares().for_each(|(tags, _)| references.add(inherit(tags, &any)));
     }
 }
 

@@ -1,0 +1,202 @@
+//! Installation of the rules that redirect a host's traffic to its proxy, and the agent's check of them.
+//!
+//! All rules are in one nftables table, which is replaced or removed in one transaction. One route
+//! covers the VIPs, because the kernel routes a packet before it applies a rule.
+
+mod args;
+mod host;
+mod rules;
+
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use higuma_model::spec::TransparentProxying;
+use higuma_model::vip;
+use rustix::io::Errno;
+use tokio::net::{TcpSocket, TcpStream};
+
+use crate::dns;
+use crate::outbounds::{Change, RouteType, route};
+pub use args::InstallArgs;
+use args::PortRange;
+use rules::{DnsCapture, Exclusions, Rules};
+
+/// The packaged unit that installs the rules at boot, and the file with its flags.
+const UNIT: &str = "higuma-transparent-proxy.service";
+const UNIT_ENVIRONMENT: &str = "/etc/higuma/transparent-proxy.env";
+
+/// Redirection is immediate, so a slower connection was not redirected.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The result of a command: its output, and notes for the operator.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    pub output: String,
+    pub notes: Vec<String>,
+}
+
+impl InstallArgs {
+    fn rules(&self) -> Result<Rules> {
+        let proxy_uid = host::uid(&self.proxy_user).context("--proxy-user")?;
+        ensure!(
+            proxy_uid != 0,
+            "--proxy-user must not be root, whose traffic would bypass the mesh"
+        );
+        let (inbound, outbound) = (self.redirect_inbound_port, self.redirect_outbound_port);
+        ensure!(
+            inbound != outbound && ![inbound, outbound].contains(&self.dns_port),
+            "--redirect-inbound-port, --redirect-outbound-port and --dns-port must differ"
+        );
+        let ssh = host::ssh_ports().into_iter().filter(|_| !self.redirect_ssh);
+        let ports = self.exclude_inbound_ports.iter().copied();
+        let users = self.exclude_users.iter().map(|user| host::uid(user));
+        Ok(Rules {
+            proxy_uid,
+            inbound_port: (!self.no_inbound).then_some(inbound),
+            outbound_port: outbound,
+            dns_port: self.dns_port,
+            dns: match dns::name_servers().iter().any(|server| server.is_loopback()) {
+                _ if self.no_dns => DnsCapture::None,
+                true => DnsCapture::Loopback,
+                false => DnsCapture::All,
+            },
+            inbound: Exclusions {
+                ports: ports.chain(ssh.map(|port| PortRange(port, port))).collect(),
+                networks: self.exclude_inbound_networks.clone(),
+            },
+            outbound: Exclusions {
+                ports: self.exclude_outbound_ports.iter().copied().collect(),
+                networks: self.exclude_outbound_networks.clone(),
+            },
+            excluded_uids: users.collect::<Result<_>>().context("--exclude-users")?,
+        })
+    }
+
+    /// Returns the flags as an environment file. It lists the SSH ports, which a boot cannot detect
+    /// from a session.
+    fn environment(&self, rules: &Rules) -> String {
+        fn list(items: impl IntoIterator<Item = impl ToString>) -> String {
+            items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
+        }
+        let variables = [
+            ("PROXY_USER", self.proxy_user.clone()),
+            ("EXCLUDE_INBOUND_PORTS", list(&rules.inbound.ports)),
+            ("EXCLUDE_OUTBOUND_PORTS", list(&rules.outbound.ports)),
+            ("EXCLUDE_INBOUND_NETWORKS", list(&rules.inbound.networks)),
+            ("EXCLUDE_OUTBOUND_NETWORKS", list(&rules.outbound.networks)),
+            ("EXCLUDE_USERS", list(&self.exclude_users)),
+            ("NO_INBOUND", self.no_inbound.to_string()),
+            ("NO_DNS", self.no_dns.to_string()),
+            ("REDIRECT_SSH", self.redirect_ssh.to_string()),
+            ("REDIRECT_INBOUND_PORT", self.redirect_inbound_port.to_string()),
+            ("REDIRECT_OUTBOUND_PORT", self.redirect_outbound_port.to_string()),
+            ("DNS_PORT", self.dns_port.to_string()),
+        ];
+        let variables = variables.into_iter().filter(|(_, value)| !value.is_empty());
+        variables.map(|(name, value)| format!("HIGUMA_{name}={value}\n")).collect()
+    }
+}
+
+/// Installs or replaces the rules (`higuma install transparent-proxy`).
+///
+/// # Errors
+/// Fails without changing the rules if a user, `nft` or a privilege is missing, or Kuma's rules exist.
+pub fn install(args: &InstallArgs) -> Result<Outcome> {
+    let rules = args.rules()?;
+    let mut notes = Vec::new();
+    if rules.dns != DnsCapture::None && host::uses_nss_resolve() {
+        notes.push(
+            "warning: applications bypass DNS and will not resolve mesh names: remove `resolve \
+             [!UNAVAIL=return]` from the hosts line of /etc/nsswitch.conf"
+                .to_owned(),
+        );
+    }
+    if args.dry_run {
+        return Ok(Outcome { output: rules.script().trim_end().to_owned(), notes });
+    }
+    host::check_privileges()?;
+    host::check_no_kuma_rules()?;
+    let added = match route(Change::Add, RouteType::Unicast) {
+        Err(Errno::EXIST) => false,
+        result => result.map(|()| true).context("failed to add the route for VIPs; is `lo` up?")?,
+    };
+    if let Err(error) = host::nft(&["-f", "-"], &rules.script()) {
+        added.then(|| route(Change::Remove, RouteType::Unicast)).transpose()?;
+        return Err(error.context("nothing was changed"));
+    }
+    if !args.no_persist && has_unit() {
+        persist(&args.environment(&rules))
+            .context("the rules are installed only until a reboot")?;
+        notes.push(format!("{UNIT} restores the rules at boot."));
+    } else if !args.no_persist {
+        notes.push("The rules last until this host or container restarts.".to_owned());
+    }
+    notes.push(format!("Connections fail until `higuma dp run` runs as user {}.", args.proxy_user));
+    Ok(Outcome { output: "transparent proxy installed".to_owned(), notes })
+}
+
+/// Removes what [`install`] added (`higuma uninstall transparent-proxy`).
+///
+/// # Errors
+/// Fails if `nft` or a privilege is missing.
+pub fn uninstall(dry_run: bool) -> Result<Outcome> {
+    if dry_run {
+        return Ok(Outcome { output: rules::DELETE.trim_end().to_owned(), notes: Vec::new() });
+    }
+    host::check_privileges()?;
+    let existed = host::nft(&["list", "tables"], "")?.lines().any(|t| t == "table inet higuma");
+    if Path::new(UNIT_ENVIRONMENT).exists() && has_unit() {
+        host::run("systemctl", &["disable", UNIT], "")?;
+        std::fs::remove_file(UNIT_ENVIRONMENT).context(UNIT_ENVIRONMENT)?;
+    }
+    host::nft(&["-f", "-"], rules::DELETE)?;
+    match route(Change::Remove, RouteType::Unicast) {
+        Err(Errno::SRCH) => {}
+        result => result.context("failed to remove the route for VIPs")?,
+    }
+    let output = if existed { "removed" } else { "was not installed" };
+    Ok(Outcome { output: format!("transparent proxy {output}"), notes: Vec::new() })
+}
+
+/// Returns whether systemd has the unit, and would run it in this network namespace.
+fn has_unit() -> bool {
+    let namespace = |process| std::fs::read_link(format!("/proc/{process}/ns/net")).ok();
+    Path::new("/run/systemd/system").exists()
+        && namespace("self") == namespace("1")
+        && matches!(host::run("systemctl", &["cat", UNIT], ""), Ok(Some(_)))
+}
+
+fn persist(environment: &str) -> Result<()> {
+    let (path, temporary) = (Path::new(UNIT_ENVIRONMENT), format!("{UNIT_ENVIRONMENT}.new"));
+    path.parent().map(std::fs::create_dir_all).transpose()?;
+    std::fs::write(&temporary, environment).and_then(|()| std::fs::rename(&temporary, path))?;
+    host::run("systemctl", &["enable", UNIT], "").map(drop)
+}
+
+/// Checks that the rules are installed, and that they exempt this process.
+///
+/// # Errors
+/// The proxy's own connections would be redirected to it, or nothing would be.
+pub(crate) async fn check(settings: &TransparentProxying) -> Result<()> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseport(true)?;
+    let port = SocketAddr::from((Ipv4Addr::LOCALHOST, settings.redirect_port_outbound));
+    // A draining predecessor accepts the probe instead, and a port conflict is reported later.
+    let is_free = !crate::health::is_listening(port);
+    let _listener = is_free.then(|| socket.bind(port).and_then(|()| socket.listen(1)));
+    let uid = rustix::process::geteuid().as_raw();
+    match tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect((vip::RANGE.0, 9))).await {
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
+        Ok(Ok(_)) => bail!(
+            "the host redirects this process's own connections: run it as the --proxy-user of \
+             `higuma install transparent-proxy`, not as user {uid}"
+        ),
+        _ => bail!(
+            "the Dataplane uses transparent proxying, but the host does not redirect traffic: run \
+             `higuma install transparent-proxy --proxy-user USER`, and this proxy as that user"
+        ),
+    }
+}

@@ -1,0 +1,122 @@
+//! Inspection of the host, and the programs that change it.
+
+use std::collections::BTreeSet;
+use std::io::{ErrorKind, Write as _};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, Result, bail, ensure};
+
+const MAX_FILE_BYTES: u64 = 16 << 20;
+/// System programs are often missing from the `PATH` of a service or of `sudo`.
+const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin";
+
+fn read(path: impl AsRef<Path>) -> String {
+    higuma_files::read_text(path.as_ref(), MAX_FILE_BYTES).unwrap_or_default()
+}
+
+/// Runs a program and returns its output, or `None` if it is not installed.
+pub(super) fn run(program: &str, args: &[&str], input: &str) -> Result<Option<String>> {
+    let path = format!("{}:{SYSTEM_PATH}", std::env::var("PATH").unwrap_or_default());
+    let mut command = Command::new(program);
+    command.args(args).env("PATH", path.trim_start_matches(':')).env("LC_ALL", "C");
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = match command.spawn() {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        child => child.with_context(|| format!("failed to run {program}"))?,
+    };
+    // A program that exits without reading reports its own error.
+    drop(child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes())));
+    let output = child.wait_with_output()?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "`{program} {}` failed: {}", args.join(" "), stderr.trim());
+    Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()))
+}
+
+pub(super) fn nft(args: &[&str], input: &str) -> Result<String> {
+    run("nft", args, input)?.context("nft not found: install the nftables package")
+}
+
+pub(super) fn check_privileges() -> Result<()> {
+    use rustix::thread::{CapabilitySet, capabilities};
+    ensure!(
+        capabilities(None)?.effective.contains(CapabilitySet::NET_ADMIN),
+        "changing the firewall needs CAP_NET_ADMIN: use sudo, or run the container with \
+         `--cap-add NET_ADMIN`. Nothing was changed"
+    );
+    Ok(())
+}
+
+/// Fails if Kuma's rules are installed. `nft` does not list those of iptables-legacy.
+pub(super) fn check_no_kuma_rules() -> Result<()> {
+    let mut rules = nft(&["--terse", "list", "ruleset"], "")?;
+    for (tables, program) in [("ip", "iptables-legacy-save"), ("ip6", "ip6tables-legacy-save")] {
+        if read(format!("/proc/net/{tables}_tables_names")).lines().any(|table| table == "nat") {
+            rules += &run(program, &["-t", "nat"], "").ok().flatten().unwrap_or_default();
+        }
+    }
+    if let Some(chain) = rules.split([' ', ':', '\n']).find(|word| word.contains("MESH_OUTBOUND")) {
+        bail!(
+            "Kuma's transparent proxy rules are installed (chain {chain}): remove them with \
+             `kumactl uninstall transparent-proxy`. Nothing was changed"
+        );
+    }
+    Ok(())
+}
+
+/// Resolves a user name or ID.
+pub(super) fn uid(user: &str) -> Result<u32> {
+    let from_entry = |entry: &str| {
+        let mut fields = entry.split(':');
+        fields.next().filter(|name| *name == user).and(fields.nth(1))?.parse().ok()
+    };
+    let from_directory = || from_entry(&run("getent", &["passwd", "--", user], "").ok()??);
+    let uid = user.parse().ok().or_else(|| read("/etc/passwd").lines().find_map(from_entry));
+    uid.or_else(from_directory).with_context(|| {
+        format!("user {user:?} not found: create it with `useradd --system {user}`, or pass an ID")
+    })
+}
+
+/// Returns port 22, the ports in sshd's configuration, and the port of the current SSH session.
+pub(super) fn ssh_ports() -> BTreeSet<u16> {
+    let included = Path::new("/etc/ssh/sshd_config.d").read_dir().into_iter().flatten().flatten();
+    let files = included.map(|entry| entry.path()).chain(["/etc/ssh/sshd_config".into()]);
+    let configured = files.flat_map(|file| sshd_ports(&read(file)));
+    let session = std::env::var("SSH_CONNECTION").unwrap_or_default();
+    let session = session.split(' ').nth(3).and_then(|port| port.parse().ok());
+    configured.chain(session).chain([22]).collect()
+}
+
+fn sshd_ports(config: &str) -> Vec<u16> {
+    let port = |line: &str| {
+        let mut words = line.split([' ', '\t', '=']).filter(|word| !word.is_empty());
+        match (&*words.next()?.to_ascii_lowercase(), words.next()?) {
+            ("port", port) => port.parse().ok(),
+            ("listenaddress", address) if address.parse::<std::net::Ipv6Addr>().is_err() => {
+                address.rsplit_once(':')?.1.parse().ok()
+            }
+            _ => None,
+        }
+    };
+    config.lines().filter_map(port).collect()
+}
+
+/// Returns whether applications ask systemd-resolved directly, without sending a DNS query.
+pub(super) fn uses_nss_resolve() -> bool {
+    let config = read("/etc/nsswitch.conf");
+    let mut sources = config.lines().filter_map(|line| line.strip_prefix("hosts:"));
+    sources.any(|line| line.split_whitespace().any(|source| source == "resolve"))
+        && Path::new("/run/systemd/resolve/io.systemd.Resolve").exists()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_sshd_ports() {
+        let config = "#Port 1\nPort 2222\n  port=23\nListenAddress [::1]:24\nListenAddress ::25\n\
+                      ListenAddress 10.0.0.1:26\nListenAddress 10.0.0.2";
+        assert_eq!(sshd_ports(config), [2222, 23, 24, 26]);
+    }
+}

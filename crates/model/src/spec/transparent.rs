@@ -1,0 +1,75 @@
+//! A Dataplane's `networking.transparentProxying`.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use serde::{Deserialize, Serialize};
+
+/// The settings of a proxy whose host redirects traffic to it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TransparentProxying {
+    /// The port that receives redirected inbound connections, or 0 if there is no redirection.
+    pub redirect_port_inbound: u16,
+    /// The port that receives redirected outbound connections, or 0 if there is no redirection.
+    pub redirect_port_outbound: u16,
+    /// The services whose instances the application calls by IP address. `*` stands for all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub direct_access_services: Vec<String>,
+    /// The services that the application calls by name. If empty, permissions decide.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub reachable_services: Vec<String>,
+    pub ip_family_mode: IpFamilyMode,
+}
+
+/// The address families whose redirected connections the proxy accepts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum IpFamilyMode {
+    /// Same as `DualStack`, except that the agent selects `IPv4` on a host without IPv6.
+    #[default]
+    UnSpecified,
+    DualStack,
+    IPv4,
+    IPv6,
+}
+
+impl TransparentProxying {
+    pub const DEFAULT_INBOUND_PORT: u16 = 15_006;
+    pub const DEFAULT_OUTBOUND_PORT: u16 = 15_001;
+    pub const DEFAULT_DNS_PORT: u16 = 15_053;
+
+    /// Returns whether traffic is redirected. As in Kuma, that requires both ports.
+    pub fn is_enabled(&self) -> bool {
+        self.redirect_port_inbound != 0 && self.redirect_port_outbound != 0
+    }
+
+    /// Returns the addresses that receive redirected connections: the inbound one, then the
+    /// outbound one, for each family. VIPs are IPv4 addresses, so that outbound one always exists.
+    pub fn listeners(&self) -> impl Iterator<Item = (Redirect, IpAddr, u16)> {
+        let (inbound, outbound) = (self.redirect_port_inbound, self.redirect_port_outbound);
+        let [v4, v6] = [IpFamilyMode::IPv6, IpFamilyMode::IPv4].map(|m| self.ip_family_mode != m);
+        [
+            v4.then_some((Redirect::Inbound, Ipv4Addr::UNSPECIFIED.into(), inbound)),
+            Some((Redirect::Outbound, Ipv4Addr::LOCALHOST.into(), outbound)),
+            v6.then_some((Redirect::Inbound, Ipv6Addr::UNSPECIFIED.into(), inbound)),
+            v6.then_some((Redirect::Outbound, Ipv6Addr::LOCALHOST.into(), outbound)),
+        ]
+        .into_iter()
+        .flatten()
+    }
+
+    /// Returns the source address of the proxy's connections to an application on its own host.
+    /// Connections from any other source are redirected to the proxy.
+    pub const fn source_for(application: IpAddr) -> IpAddr {
+        match application {
+            IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::new(127, 0, 0, 6)),
+            IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::LOCALHOST),
+        }
+    }
+}
+
+/// The direction of redirected traffic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Redirect {
+    Inbound,
+    Outbound,
+}

@@ -1,0 +1,130 @@
+//! Traffic that the host redirects to the proxy.
+//!
+//! Envoy hands a redirected connection to the listener with its original destination. If there is
+//! none, the listener that accepted it passes it through or closes it.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use higuma_model::spec::{Redirect, TransparentProxying};
+use higuma_policy::plan::{ClusterSettings, ConnectionSettings, Limit};
+use higuma_policy::{ANY_SERVICE, Destination, Tags};
+
+use super::outbound::VIP_PORT;
+use super::{
+    Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HostnamePlan, ListenerPlan,
+    Refusal, Sidecar, UpstreamTls,
+};
+use crate::cache::Shared;
+use crate::world::{Service, VipClaim};
+
+impl Sidecar<'_> {
+    /// Returns whether connections to `address` arrive by redirection, so that Envoy must not bind it.
+    pub(super) fn is_virtual(&self, (ip, _): Address) -> bool {
+        self.dataplane.networking.transparent().is_some() && !ip.is_loopback()
+    }
+
+    pub(super) fn add_transparent(&mut self) {
+        let Some(settings) = self.dataplane.networking.transparent() else { return };
+        for (redirect, ip, port) in settings.listeners() {
+            match self.bind((ip, port)) {
+                Ok(()) => self.add_redirect_listener(redirect, (ip, port)),
+                Err(reason) => self.report(format!("redirect port {port}: {reason}")),
+            }
+        }
+        for service in self.mesh.reachable(&self.proxy.key) {
+            self.add_named_outbounds(service);
+        }
+        let direct = &settings.direct_access_services;
+        let is_direct = |name: &str| direct.iter().any(|own| own == name || own == ANY_SERVICE);
+        if !direct.is_empty() {
+            let services = self.mesh.services().filter(|service| is_direct(&service.name));
+            services.for_each(|service| self.add_direct_access(service));
+            self.plan.direct_access = direct.iter().map(|name| name.as_str().into()).collect();
+        }
+    }
+
+    fn add_redirect_listener(&mut self, redirect: Redirect, address: Address) {
+        let allows_passthrough =
+            self.mesh.spec.as_ref().is_some_and(|mesh| mesh.allows_passthrough());
+        let (direction, passthrough) = match redirect {
+            Redirect::Inbound if self.mesh.is_strict() => {
+                (Direction::Inbound, Err(Refusal::UndeclaredPort))
+            }
+            Redirect::Inbound => {
+                (Direction::Inbound, Ok(Some(TransparentProxying::source_for(address.0))))
+            }
+            Redirect::Outbound if allows_passthrough => (Direction::Outbound, Ok(None)),
+            Redirect::Outbound => (Direction::Outbound, Err(Refusal::PassthroughDisabled)),
+        };
+        let passthrough = passthrough.map(|source: Option<IpAddr>| {
+            let side = if direction == Direction::Inbound { "inbound" } else { "outbound" };
+            let family = if address.0.is_ipv4() { "ipv4" } else { "ipv6" };
+            let name = format!("{side}:passthrough:{family}").into();
+            let cluster = ClusterPlan { source, ..ClusterPlan::original_destination(&name) };
+            self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
+            name
+        });
+        let listener = ListenerPlan::new(direction, address, Handler::Redirected(passthrough));
+        self.plan.listeners.push(self.world.cache().listeners.intern(&listener));
+    }
+
+    /// Adds the host names of a service, with outbounds on port 80 and on the service's own ports.
+    fn add_named_outbounds(&mut self, service: &Arc<str>) {
+        let destination = Destination { service: service.clone(), tags: Tags::new() };
+        let ports = self.mesh.service(service).into_iter().flat_map(|service| &service.ports);
+        for (name, claim) in self.world.vip_claims(&self.mesh_name.clone(), service) {
+            match claim {
+                VipClaim::Owned(ip) => {
+                    for port in ports.clone().copied().chain([VIP_PORT]) {
+                        if self.bind((ip.into(), port)).is_ok() {
+                            self.add_outbound((ip.into(), port), &destination);
+                        }
+                    }
+                    let hostname = HostnamePlan { name: name.into(), address: ip };
+                    self.plan.hostnames.push(self.world.cache().hostnames.intern(&hostname));
+                }
+                VipClaim::TakenBy(owner) => self.report_taken(&name, &owner, service),
+            }
+        }
+    }
+
+    /// Adds a listener for each instance of a service in this zone, which connects only to it.
+    fn add_direct_access(&mut self, service: &Service) {
+        let name = Arc::<str>::from(format!("direct_access:{}", service.name));
+        let (mesh, to) = (self.mesh_name.clone(), service.name.clone());
+        let tls = self.mesh.mtls.sends_tls.then_some(UpstreamTls { mesh, service: to, sni: None });
+        let selection = self.policies.outbound(&service.name, self.mesh);
+        let ClusterSettings { connect, .. } = selection.cluster(&service.name, self.context());
+        let cluster = ClusterPlan {
+            tls,
+            connect_timeout: connect,
+            ..ClusterPlan::original_destination(&name)
+        };
+        let kind = FilterKind::TcpProxy {
+            clusters: vec![(name.clone(), 1)],
+            connection: ConnectionSettings {
+                idle: Limit::Never,
+                request_headers: Limit::Never,
+                connect_attempts: 1,
+            },
+            logs_failures: true,
+            logs: Vec::new(),
+        };
+        let proxy = FilterPlan { name: name.clone(), stat_prefix: name, kind };
+        let proxy: Shared<_> = self.world.cache().filters.intern(&proxy);
+        for instance in service.members.instances.values() {
+            let address = (instance.address, instance.port);
+            if self.is_virtual(address) && self.bind(address).is_ok() {
+                let handler = Handler::Tcp { rbac: None, proxy: proxy.clone(), ecds: false };
+                let listener = ListenerPlan {
+                    service: Some(service.name.clone()),
+                    is_virtual: true,
+                    ..ListenerPlan::new(Direction::Outbound, address, handler)
+                };
+                self.plan.listeners.push(self.world.cache().listeners.intern(&listener));
+                self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
+            }
+        }
+    }
+}
