@@ -11,6 +11,11 @@ use crate::{
     lock,
 };
 
+/// Installs the redirect rules, then runs a proxy as their exempt user. It keeps root's access to the
+/// lab's files.
+const TRANSPARENT_PROXY: &str = r#""$0" install transparent-proxy --proxy-user 5678 --no-persist &&
+exec setpriv --reuid 5678 --inh-caps +dac_override --ambient-caps +dac_override "$0" "$@""#;
+
 impl Lab {
     /// Starts all nodes except spares, applies the initial manifests once, and waits for readiness.
     /// With the default manifests, also waits until each workload reaches every upstream instance.
@@ -203,7 +208,16 @@ impl Lab {
             !in_use,
             "failed to start {name}: {address}:{port} is in use; is another lab running?"
         );
-        let mut command = self.command(name, settings.binary.clone().map_or_else(binary, Ok)?)?;
+        let binary = settings.binary.clone().map_or_else(binary, Ok)?;
+        let is_transparent = node.workload().is_some_and(|workload| workload.transparent.is_some());
+        let mut command = if is_transparent && process.role == Role::Proxy {
+            ensure!(!address.is_loopback(), "{name} needs a backend with network namespaces");
+            let mut command = self.command(name, "sh")?;
+            command.args(["-c", TRANSPARENT_PROXY]).arg(binary);
+            command
+        } else {
+            self.command(name, binary)?
+        };
         command.args(process.args()).envs(&settings.env);
         let result = self.backend.spawn(&self.supervisor, process, command);
         result.with_context(|| format!("failed to start {name}"))

@@ -192,8 +192,10 @@ impl Planner<'_> {
     }
 
     fn app(&self, workload: &Workload) -> Process {
+        let host =
+            if workload.transparent.is_some() { "[::]".into() } else { self.local.to_string() };
         let mut settings = Settings::new()
-            .flag("--bind", format!("{}:{}", self.local, port::APP))
+            .flag("--bind", format!("{host}:{}", port::APP))
             .flag("--service", &workload.service)
             .flag("--version", workload.tags.get("version").map_or("v1", String::as_str))
             .flag("--zone", self.zone())
@@ -231,7 +233,7 @@ impl Planner<'_> {
         let outbounds = workload.upstreams.iter().zip(port::OUTBOUND..).map(|(service, port)| {
             json!({"address": self.local, "port": port, "tags": {"kuma.io/service": service}})
         });
-        let document = json!({"type": "Dataplane", "mesh": mesh, "name": name, "networking": {
+        let mut document = json!({"type": "Dataplane", "mesh": mesh, "name": name, "networking": {
             "address": self.address,
             "inbound": [{
                 "port": port::INBOUND, "tags": tags,
@@ -239,6 +241,11 @@ impl Planner<'_> {
             }],
             "outbound": outbounds.collect::<Vec<_>>(),
         }});
+        if let Some(settings) = &workload.transparent {
+            let networking = &mut document["networking"];
+            networking["inbound"] = json!([{"port": port::APP, "tags": tags}]);
+            networking["transparentProxying"] = settings.parse().unwrap_or_default();
+        }
         let mut token = format!("{token} --tag kuma.io/service={service}");
         // A proxy is in a namespace only if its credential binds this tag.
         if let Some((tag, namespace)) = workload.tags.get_key_value("k8s.kuma.io/namespace") {

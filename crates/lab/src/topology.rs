@@ -247,6 +247,9 @@ pub struct Workload {
     pub(crate) tags: BTreeMap<String, String>,
     pub(crate) dataplane: Option<String>,
     pub(crate) has_app: bool,
+    /// The Dataplane's `transparentProxying`, as JSON.
+    #[serde(default)]
+    pub(crate) transparent: Option<String>,
 }
 
 impl Workload {
@@ -261,6 +264,7 @@ impl Workload {
             tags: tags.map(|(key, value)| (key.into(), value.into())).into(),
             dataplane: None,
             has_app: true,
+            transparent: None,
         }
     }
 
@@ -290,6 +294,18 @@ impl Workload {
     /// it expands to the node's address and `$LOCAL` to its [local](crate::Lab::local) address.
     pub fn dataplane(self, document: impl ToString) -> Self {
         Self { dataplane: Some(document.to_string()), ..self }
+    }
+
+    /// Redirects the node's traffic to its proxy. Requires a backend with network namespaces.
+    pub fn transparent(self) -> Self {
+        self.transparent_with(serde_json::json!({}))
+    }
+
+    /// Like [`transparent`](Self::transparent), with further fields of `transparentProxying`.
+    pub fn transparent_with(self, mut settings: serde_json::Value) -> Self {
+        settings["redirectPortInbound"] = 15_006.into();
+        settings["redirectPortOutbound"] = 15_001.into();
+        Self { transparent: Some(settings.to_string()), ..self }
     }
 
     /// Runs only the proxy. It is not ready until the caller provides the application, so starting

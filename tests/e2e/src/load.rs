@@ -45,6 +45,16 @@ impl Load {
         Ok(load)
     }
 
+    /// Starts the same two clients for an endpoint in the network of `workload`.
+    pub fn start_at(workload: &str, endpoint: &Endpoint) -> Self {
+        let (report, stop, clients) = Default::default();
+        let mut load = Self { report, stop, clients };
+        for keep_alive in [true, false] {
+            load.spawn(workload, &endpoint.address.to_string(), endpoint.clone(), keep_alive);
+        }
+        load
+    }
+
     /// Returns how many requests from `workload` the workload `instance` has served.
     pub fn responses(&self, workload: &str, instance: &str) -> u64 {
         *self.report.borrow().responses.get(&(workload.into(), instance.into())).unwrap_or(&0)

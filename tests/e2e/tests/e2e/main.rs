@@ -27,6 +27,7 @@ mod replicas;
 mod secrets;
 mod support;
 mod transactions;
+mod transparent;
 mod unauthenticated;
 mod upgrade;
 mod zone_policies;

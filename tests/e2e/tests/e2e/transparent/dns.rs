@@ -1,0 +1,84 @@
+//! The agent's DNS proxy, in front of dnsmasq.
+
+use higuma_e2e::*;
+use tokio::process::Child;
+
+use super::{dig, instance, resolve};
+
+fn dnsmasq(lab: &Lab, node: &str, flags: impl IntoIterator<Item = String>) -> Result<Child> {
+    let common = "--keep-in-foreground --no-resolv --no-hosts --conf-file= --pid-file= --user=root \
+                  --bind-interfaces";
+    Ok(lab.exec(node, "dnsmasq").args(common.split(' ')).args(flags).into_command()?.spawn()?)
+}
+
+#[tokio::test]
+async fn mesh_names_are_local_and_other_queries_are_forwarded() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("curl"), Binary("dig"), Binary("dnsmasq"));
+    let topology = Topology::new()
+        .zone("solo", 1)
+        .workload("solo", Workload::new("web").transparent())
+        .workload("solo", Workload::new("api").transparent())
+        .configure("web-dp", Settings::new().flag("--state-dir", "proxies/web-state"));
+    let lab = Lab::temporary(topology, Namespaces::new()?).await?;
+    let outer = lab.address("solo")?;
+    lab.set_resolv_conf("web", &format!("nameserver {outer}\n"))?;
+    // Like systemd-resolved and Docker, api's resolver is on loopback and sends its own queries.
+    lab.set_resolv_conf("api", "nameserver 127.0.0.53\n")?;
+    let many = (1..=40).map(|host| format!("--host-record=many.test,192.0.2.{host}"));
+    let records = [
+        "--srv-host=_db._tcp.test,db.test,5432",
+        "--txt-record=text.test,hello",
+        "--local=/test/",
+        "--address=/mesh/192.0.2.99",
+    ];
+    let _outer = dnsmasq(&lab, "solo", many.chain(records.map(String::from)))?;
+    let _stub =
+        dnsmasq(&lab, "api", ["--listen-address=127.0.0.53".into(), format!("--server={outer}")])?;
+    lab.up().await?;
+
+    let vip = resolve(&lab, "web", "api.mesh").await?.to_string();
+    resolve(&lab, "api", "web.mesh").await?;
+    for node in ["web", "api"] {
+        eventually("dnsmasq responds", || async {
+            ensure!(dig(&lab, node, "+short text.test TXT").await? == "\"hello\"");
+            Ok(())
+        })
+        .await?;
+        for transport in ["+notcp", "+tcp"] {
+            let query = async |args: &str| dig(&lab, node, &format!("{transport} {args}")).await;
+            assert_eq!(query("+short api.mesh").await?, vip);
+            assert_eq!(query("+short _db._tcp.test SRV").await?, "0 0 5432 db.test.");
+            assert_eq!(query("+short +ignore many.test").await?.lines().count(), 40);
+            for (args, text) in
+                [("api.mesh AAAA", "NOERROR"), ("none.mesh", "NXDOMAIN"), ("none.test", "NXDOMAIN")]
+            {
+                let response = query(args).await?;
+                ensure!(response.contains(text) && response.contains("ANSWER: 0"), "{response}");
+            }
+        }
+        let truncated = dig(&lab, node, "+noedns +ignore many.test").await?;
+        ensure!(truncated.contains(" tc "), "{truncated}");
+    }
+
+    // The application reuses the source port of a query by the proxy's user, and the reverse.
+    let from_port = |port| format!("+short -b 0.0.0.0#{port} api.mesh");
+    for port in [40_001, 40_002] {
+        let as_proxy = || {
+            lab.exec("web", "setpriv")
+                .args(["--reuid=5678", "dig"])
+                .args(from_port(port).split(' '))
+                .ok()
+        };
+        if port % 2 == 0 {
+            assert_eq!(dig(&lab, "web", &from_port(port)).await?, vip);
+        }
+        as_proxy().await?.assert_stdout("192.0.2.99");
+        assert_eq!(dig(&lab, "web", &from_port(port)).await?, vip);
+    }
+
+    lab.stop("web-dp").await?;
+    lab.kill("remote").await?;
+    lab.spawn("web-dp").await?;
+    assert_eq!(instance(&lab, "web", "api.mesh").await?, "api");
+    lab.finish()
+}

@@ -1,0 +1,106 @@
+//! `higuma install transparent-proxy` on a host without a proxy, where redirected connections fail.
+
+use higuma_e2e::*;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+const INSTALL: &str = "install transparent-proxy --proxy-user 5678";
+
+/// Returns two hosts, on which nothing runs.
+async fn hosts() -> Result<Lab> {
+    let topology = Topology::new().zone("peer", 1).workload("peer", Workload::new("vm"));
+    Lab::temporary(topology, Namespaces::new()?).await
+}
+
+async fn state(lab: &Lab) -> Result<String> {
+    let script = "nft list ruleset && ip -4 route show table all";
+    Ok(lab.exec("vm", "sh").args(["-c", script]).ok().await?.stdout)
+}
+
+#[tokio::test]
+async fn install_is_atomic_and_reversible() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    let lab = hosts().await?;
+    lab.network("vm")?.configure("nft -f -", "table inet own { chain input { counter; }; }")?;
+    let original = state(&lab).await?;
+
+    lab.cli_on("vm", &format!("{INSTALL} --dry-run"))
+        .ok()
+        .await?
+        .assert_stdout("redirect to :15001");
+    let unprivileged = lab.exec("vm", "setpriv").args(["--bounding-set=-net_admin"]);
+    let unprivileged = unprivileged.args([binary()?]).args(INSTALL.split(' '));
+    unprivileged.exits(1).await?.assert_stderr("CAP_NET_ADMIN");
+    let as_root = lab.cli_on("vm", "install transparent-proxy --proxy-user root");
+    as_root.exits(1).await?.assert_stderr("must not be root");
+    assert_eq!(state(&lab).await?, original);
+
+    lab.cli_on("vm", INSTALL).ok().await?;
+    let installed = state(&lab).await?;
+    lab.cli_on("vm", &format!("{INSTALL} --exclude-inbound-ports 10-30,20-40")).ok().await?;
+    assert_ne!(state(&lab).await?, installed);
+    lab.cli_on("vm", INSTALL).ok().await?;
+    assert_eq!(state(&lab).await?, installed);
+    let dp = "dp run --service web --transparent --cp 127.0.0.1:5678";
+    lab.cli_on("vm", dp).exits(1).await?.assert_stderr("not as user 0");
+
+    for outcome in ["removed", "was not installed"] {
+        lab.cli_on("vm", "uninstall transparent-proxy").ok().await?.assert_stdout(outcome);
+        assert_eq!(state(&lab).await?, original);
+    }
+    lab.cli_on("vm", dp).exits(1).await?.assert_stderr("does not redirect traffic");
+
+    for program in ["iptables-nft", "iptables-legacy"] {
+        let chain =
+            |action| lab.exec("vm", program).args(["-t", "nat", action, "KUMA_MESH_OUTBOUND"]);
+        chain("-N").ok().await?;
+        let before = state(&lab).await?;
+        lab.cli_on("vm", INSTALL).exits(1).await?.assert_stderr("kumactl uninstall");
+        assert_eq!(state(&lab).await?, before);
+        chain("-X").ok().await?;
+    }
+    lab.finish()
+}
+
+#[tokio::test]
+async fn excluded_and_open_connections_bypass_the_proxy() -> Result<()> {
+    require!(Namespaces, Binary("nft"));
+    let lab = hosts().await?;
+    let listen = |node, port| lab.endpoint(node, node, port)?.listen();
+    let (inbound, outbound) = (listen("vm", 80)?, listen("peer", 80)?);
+    let _listeners =
+        [listen("vm", 22)?, listen("vm", 2222)?, listen("vm", 9100)?, listen("peer", 443)?];
+    let mut open = [
+        (lab.endpoint("peer", "vm", 80)?.connect().await?, inbound.accept().await?.0),
+        (lab.endpoint("vm", "peer", 80)?.connect().await?, outbound.accept().await?.0),
+    ];
+
+    let peer = lab.address("peer")?;
+    for (flags, inbound, outbound) in [
+        (String::new(), &[22, 2222][..], &[][..]),
+        (
+            "--exclude-inbound-ports 9000-9100 --exclude-outbound-ports 443".into(),
+            &[22, 2222, 9100],
+            &[443],
+        ),
+        (format!("--redirect-ssh --exclude-outbound-networks {peer}/24,::/0"), &[], &[80, 443]),
+        (format!("--exclude-inbound-networks {peer}"), &[22, 80, 2222, 9100], &[]),
+        ("--no-inbound --exclude-users root".into(), &[22, 80, 2222, 9100], &[80, 443]),
+    ] {
+        let install = lab.cli_on("vm", &format!("{INSTALL} {flags}"));
+        install.env("SSH_CONNECTION", "192.0.2.1 50000 192.0.2.2 2222").ok().await?;
+        for (from, to, ports, expected) in [
+            ("peer", "vm", &[22, 80, 2222, 9100][..], inbound),
+            ("vm", "peer", &[80, 443], outbound),
+        ] {
+            for port in ports {
+                let is_open = lab.endpoint(from, to, *port)?.connect().await.is_ok();
+                assert_eq!(is_open, expected.contains(port), "{to}:{port} with {flags:?}");
+            }
+        }
+        for (client, server) in &mut open {
+            client.write_u8(1).await?;
+            assert_eq!(server.read_u8().await?, 1);
+        }
+    }
+    lab.finish()
+}

@@ -1,0 +1,162 @@
+//! Calls by name between two zones, and the connections that have no listener of their own.
+
+use higuma_e2e::*;
+
+use super::{CURL_RESOLVE_FAILED, assert_refused, instance, resolve};
+
+fn permission(service: &str, clients: &[&str]) -> String {
+    let target = |name: &str| json!({"kind": "MeshService", "name": name});
+    let allow = |name: &&str| json!({"targetRef": target(name), "default": {"action": "Allow"}});
+    let spec =
+        json!({"targetRef": target(service), "from": clients.iter().map(allow).collect::<Value>()});
+    json!({"type": "MeshTrafficPermission", "mesh": "default", "name": service, "spec": spec})
+        .to_string()
+}
+
+#[tokio::test]
+async fn applications_call_permitted_services_by_name() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("curl"), Binary("dig"));
+    let transparent = |name| Workload::new(name).transparent();
+    let topology = Topology::new()
+        .globals(1)
+        .zone("east", 1)
+        .zone("west", 1)
+        .ingress("west")
+        .workload("east", transparent("web"))
+        .workload("east", transparent("db").tag("kuma.io/protocol", "tcp"))
+        .workload("west", transparent("billing"))
+        .workload("west", transparent("billing-2").service("billing"))
+        .workload("west", Workload::new("audit"))
+        .manifests(&[
+            MTLS_MESH,
+            &permission("billing", &["web"]),
+            &permission("web", &["web"]),
+            &permission("db", &["web"]),
+        ]);
+    let lab = Lab::namespaces(topology).await?;
+
+    for (url, expected) in [
+        ("web.mesh", "web"),
+        ("db.mesh", "db"),
+        ("db.mesh:8080", "db"),
+        ("BILLING.mesh:8080", "billing"),
+    ] {
+        let instance = instance(&lab, "web", url).await?;
+        ensure!(
+            instance.as_str().is_some_and(|name| name.starts_with(expected)),
+            "{url}: {instance}"
+        );
+    }
+    check_scope(&lab).await?;
+
+    let billing = lab.network("web")?.endpoint((resolve(&lab, "web", "billing.mesh").await?, 80));
+    let load = Load::start_at("web", &billing);
+    load.wait_for("web", "billing-2", 5).await?;
+    lab.restart("billing-dp").await?;
+    lab.restart("remote-east").await?;
+    lab.stop("billing-2").await?;
+    load.wait_for("web", "billing", 20).await?;
+    load.finish().await?;
+    lab.finish()
+}
+
+/// Checks that destinations follow permissions, including one that only the other zone has.
+async fn check_scope(lab: &Lab) -> Result<()> {
+    let clusters = || async { anyhow::Ok(lab.envoy_admin("web")?.get("/clusters").await?.body) };
+    curl(lab, "web", "audit.mesh").exits(CURL_RESOLVE_FAILED).await?;
+    lab.wait_for_log("web-dp", "audit.mesh is not reachable from this proxy").await?;
+    ensure!(!clusters().await?.contains("audit"), "web has a service that it may not call");
+
+    lab.cli_at("west", "apply --yes -f -").stdin(&permission("audit", &["web"])).ok().await?;
+    assert_eq!(instance(lab, "web", "audit.mesh").await?, "audit");
+    curl(lab, "db", "audit.mesh").exits(CURL_RESOLVE_FAILED).await?;
+
+    let cached = resolve(lab, "web", "db.mesh").await?.to_string();
+    lab.apply(&permission("db", &["billing"])).await?;
+    eventually("db leaves the scope", || curl(lab, "web", "db.mesh").exits(CURL_RESOLVE_FAILED))
+        .await?;
+    eventually("the address is refused", || assert_refused(lab, "web", &cached)).await?;
+    assert_refused(lab, "web", "240.1.2.3").await?;
+    lab.wait_for_log("web-dp", "240.1.2.3:80 was refused: no reachable service").await
+}
+
+#[tokio::test]
+async fn other_connections_pass_through_or_are_refused() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("curl"));
+    let direct = json!({"directAccessServices": ["api"], "reachableServices": ["other"]});
+    let topology = Topology::new()
+        .zone("solo", 1)
+        .workload("solo", Workload::new("web").transparent_with(direct))
+        .workload("solo", Workload::new("api").transparent());
+    let lab = Lab::namespaces(topology).await?;
+    for (node, host) in [("solo", 1), ("web", 2), ("api", 3)] {
+        let address = format!("addr add fd00::{host}/64 dev eth0 nodad");
+        lab.network(node)?.configure("ip -batch -", &address)?;
+    }
+    let _external = lab.exec("solo", binary()?).args("demo-app --bind [::]:8088 --service outside --version v1 --zone none --instance outside".split(' ')).into_command()?.spawn()?;
+    let _undeclared = lab
+        .exec("api", binary()?)
+        .args(
+            "demo-app --bind [::]:9090 --service admin --version v1 --zone none --instance admin"
+                .split(' '),
+        )
+        .into_command()?
+        .spawn()?;
+    let (outside, api) = (lab.address("solo")?, lab.address("api")?);
+    let external = [format!("{outside}:8088"), "[fd00::1]:8088".to_owned()];
+    let plaintext = [
+        (format!("{api}:8080"), "api"),
+        ("[fd00::3]:8080".into(), "api"),
+        (format!("{api}:9090"), "admin"),
+        ("[fd00::3]:9090".into(), "admin"),
+    ];
+
+    assert_eq!(instance(&lab, "web", &format!("{api}:8080")).await?, "api", "direct access");
+    curl(&lab, "web", "api.mesh").exits(CURL_RESOLVE_FAILED).await?;
+    assert_eq!(instance(&lab, "api", "localhost:9090").await?, "admin");
+    for url in &external {
+        assert_eq!(instance(&lab, "web", url).await?, "outside");
+    }
+    for (url, _) in &plaintext {
+        assert_refused(&lab, "solo", url).await?;
+    }
+    lab.wait_for_log("api-dp", "9090 was refused: the mesh requires mTLS").await?;
+
+    lab.apply(&format!(
+        "{MTLS_MESH}    mode: PERMISSIVE\nnetworking: {{outbound: {{passthrough: false}}}}"
+    ))
+    .await?;
+    for (url, expected) in &plaintext {
+        assert_eq!(instance(&lab, "solo", url).await?, *expected);
+    }
+    for url in &external {
+        assert_refused(&lab, "web", url).await?;
+    }
+    lab.wait_for_log("web-dp", "passthrough to false").await?;
+    check_no_loops(&lab).await?;
+    lab.finish()
+}
+
+/// Connects to the proxy's own ports. A loop would open thousands of connections.
+async fn check_no_loops(lab: &Lab) -> Result<()> {
+    let connections = || async {
+        anyhow::Ok(
+            lab.envoy_stats("api", "passthrough.*upstream_cx_total$").await?.values().sum::<u64>(),
+        )
+    };
+    let (before, api) = (connections().await?, lab.address("api")?.to_string());
+    for port in [15_001, 15_006] {
+        for (client, host) in [
+            ("solo", &*api),
+            ("solo", "[fd00::3]"),
+            ("api", &api),
+            ("api", "127.0.0.1"),
+            ("api", "[::1]"),
+        ] {
+            assert_refused(lab, client, &format!("{host}:{port}")).await?;
+        }
+    }
+    let opened = connections().await? - before;
+    ensure!(opened <= 10, "10 calls opened {opened} connections");
+    Ok(())
+}
