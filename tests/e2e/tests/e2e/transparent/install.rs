@@ -65,7 +65,7 @@ async fn install_is_atomic_and_reversible() -> Result<()> {
 async fn excluded_and_open_connections_bypass_the_proxy() -> Result<()> {
     require!(Namespaces, Binary("nft"));
     let lab = hosts().await?;
-    let listen = |node, port| lab.endpoint(node, node, port)?.listen();
+    let listen = |node, port| anyhow::Ok(lab.endpoint(node, node, port)?.listen()?);
     let (inbound, outbound) = (listen("vm", 80)?, listen("peer", 80)?);
     let _listeners =
         [listen("vm", 22)?, listen("vm", 2222)?, listen("vm", 9100)?, listen("peer", 443)?];
