@@ -62,8 +62,8 @@ pub(crate) fn check(role: &Role, snapshot: &Snapshot, dir: &Path) -> Result<(), 
     }
 }
 
-/// Finds a resource that was written locally under another zone name. Skips the ingresses and
-/// policies that a federated zone receives from other zones.
+/// Finds a resource that was written locally under another zone name. Skips the ingresses,
+/// services and policies that a federated zone receives from other zones.
 fn find_foreign_resource<'a>(
     role: &Role,
     snapshot: &'a Snapshot,
@@ -72,7 +72,8 @@ fn find_foreign_resource<'a>(
     let has_upstream = snapshot.upstream().is_some();
     let is_copy = |resource: &Resource| {
         resource.key.kind() == Kind::ZoneIngress
-            || resource.is_zone_policy() && unhashed_name(resource.key.name()).is_some()
+            || resource.key.kind().info().has_envelope()
+                && unhashed_name(resource.key.name()).is_some()
     };
     let local = snapshot.iter().filter(|resource| !has_upstream || !is_copy(resource));
     local.into_iter().find_map(|resource| match &resource.owner {

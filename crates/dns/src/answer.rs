@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use higuma_model::vip::DOMAIN;
+use higuma_model::vip::{DOMAIN, GENERATED_DOMAIN};
 
 use crate::NameTable;
 
@@ -36,7 +36,7 @@ pub enum Answer {
     NoSuchName,
     /// The `.mesh` names are not loaded yet: `SERVFAIL`.
     NotReady,
-    /// The name is outside `.mesh` and must be forwarded upstream.
+    /// The name is unknown and outside `.mesh` and `.mesh.local`, and must be forwarded upstream.
     Forward,
 }
 
@@ -51,7 +51,10 @@ pub enum Answer {
 /// ```
 pub fn answer(names: &NameTable, query: &Query<'_>) -> Answer {
     let name = query.name.strip_suffix('.').unwrap_or(query.name).to_ascii_lowercase();
-    if name != DOMAIN && !name.strip_suffix(DOMAIN).is_some_and(|prefix| prefix.ends_with('.')) {
+    let is_under = |domain: &str| {
+        name.strip_suffix(domain).is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('.'))
+    };
+    if !is_under(DOMAIN) && !is_under(GENERATED_DOMAIN) && names.address(&name).is_none() {
         return Answer::Forward;
     }
     if names.is_unloaded() {

@@ -53,7 +53,7 @@ pub(crate) fn start(
             tracing::warn!(
                 suppressed,
                 "{} is not reachable from this proxy: the service does not exist, no permission \
-                 allows the call, or reachableServices omits it",
+                 allows the call, or reachableServices or reachableBackends omits it",
                 printable(name)
             );
         });

@@ -82,6 +82,7 @@ pub async fn run_proxy(
     let vip_listener = sidecar.outbounds.as_ref().map(BoundOutbounds::listener);
     let ports =
         Ports::acquire(listeners(&document).into_iter().chain(vip_listener).collect()).await?;
+    let ports = ports.except_redirected(&document);
     listen::notify_ready();
     tracing::info!(
         kind = %document.kind, mesh = document.mesh, name = document.name,

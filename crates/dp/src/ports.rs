@@ -105,7 +105,12 @@ fn flag_hint(field: &str) -> &'static str {
 /// Port claims, each held as an abstract Unix socket. The name is exclusive within a network
 /// namespace, and the kernel releases it however the process exits.
 #[derive(Debug)]
-pub(crate) struct Ports(Mutex<Vec<Claim>>);
+pub(crate) struct Ports {
+    claims: Mutex<Vec<Claim>>,
+    /// The ports of inbounds that Envoy does not bind, because it gets their connections by
+    /// redirection.
+    redirected: Vec<u16>,
+}
 
 #[derive(Debug)]
 struct Claim {
@@ -142,7 +147,14 @@ impl Ports {
                 sleep(POLL_INTERVAL).await;
             }
         }
-        Ok(Self(Mutex::new(claims)))
+        Ok(Self { claims: Mutex::new(claims), redirected: Vec::new() })
+    }
+
+    /// Excludes the inbounds of a transparent proxy from [`Self::claim_listener`].
+    pub(crate) fn except_redirected(self, document: &ProxyDocument) -> Self {
+        let networking = document.dataplane().unwrap_or_default().networking;
+        let inbounds = networking.inbound.iter().filter(|_| networking.transparent().is_some());
+        Self { redirected: inbounds.map(|inbound| inbound.port).collect(), ..self }
     }
 
     /// Claims the port of an Envoy listener that the control plane adds, such as the metrics listener.
@@ -150,8 +162,9 @@ impl Ports {
     /// # Errors
     /// Another proxy on this host has the port.
     pub(crate) fn claim_listener(&self, name: &str) -> Result<(), PortError> {
-        let Some(address) = inbound_address(name) else { return Ok(()) };
-        let mut claims = lock(&self.0);
+        let address = inbound_address(name).filter(|at| !self.redirected.contains(&at.port()));
+        let Some(address) = address else { return Ok(()) };
+        let mut claims = lock(&self.claims);
         if claims.iter().all(|claim| claim.address != address) {
             let conflict = || PortError::Proxy { address, field: "metrics.conf.port".to_owned() };
             let socket = Some(claim(address, "").ok_or_else(conflict)?);
@@ -163,12 +176,12 @@ impl Ports {
     /// Releases a port that [`Self::claim_listener`] claimed.
     pub(crate) fn release_listener(&self, name: &str) {
         let address = inbound_address(name);
-        lock(&self.0).retain(|claim| !claim.dynamic || Some(claim.address) != address);
+        lock(&self.claims).retain(|claim| !claim.dynamic || Some(claim.address) != address);
     }
 
     /// Lets a successor claim the ports while this proxy's Envoy drains.
     pub(crate) fn drain(&self) {
-        for entry in lock(&self.0).iter_mut() {
+        for entry in lock(&self.claims).iter_mut() {
             entry.socket = claim(entry.address, DRAINING_SUFFIX);
         }
     }

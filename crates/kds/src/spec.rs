@@ -110,7 +110,8 @@ pub(crate) fn canonical(kind: Kind, spec: Value) -> Result<Spec, SpecError> {
         invalid(details.collect::<Vec<_>>().join("; "))
     })?;
     // The owner's text is kept, because its version may know more fields or another canonical form.
-    let is_verbatim = kind.info().policy.is_some() && kind.info().wire == WireFormat::Json;
+    let is_typed = kind.info().policy.is_some() || kind.info().spec.is_some();
+    let is_verbatim = is_typed && kind.info().wire == WireFormat::Json;
     let spec = if is_verbatim { Value::Object(fields) } else { parsed.spec };
     Ok(Spec::Json(spec.to_string().into()))
 }

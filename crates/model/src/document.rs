@@ -71,7 +71,7 @@ impl Document {
         for computed in ["creationTime", "modificationTime", "kri"] {
             fields.remove(computed);
         }
-        if kind.info().is_target_ref_policy() {
+        if kind.info().has_envelope() {
             fields = take_spec(fields, kind, &mut violations);
         } else if fields.get("spec").is_some_and(Value::is_null) {
             // An empty `spec:` in YAML.
@@ -211,7 +211,7 @@ pub fn render(resource: &Resource) -> Value {
     if let Spec::Json(json) = &resource.spec {
         // Admission stores only JSON objects. Anything else renders as an empty spec.
         let spec: Map<String, Value> = serde_json::from_str(json).unwrap_or_default();
-        if resource.key.kind().info().is_target_ref_policy() {
+        if resource.key.kind().info().has_envelope() {
             fields.insert("spec".to_owned(), Value::Object(spec));
         } else {
             fields.extend(spec);

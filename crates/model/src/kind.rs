@@ -1,12 +1,15 @@
-//! The registry of resource kinds, and the Kuma kinds that are not supported yet.
+//! The registry of resource kinds.
+
+mod parse;
 
 use std::fmt;
-use std::str::FromStr;
 
+use higuma_policy::services::{self, SpecType};
 use higuma_policy::{PolicyKind, kinds};
 use serde::{Deserialize, Serialize};
 
 use crate::ClusterVersion;
+pub use parse::UnknownKind;
 
 /// The scope in which a kind's names are unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,10 +68,17 @@ pub struct KindInfo {
     pub since: ClusterVersion,
     /// The schema and behavior, if the kind is a policy.
     pub policy: Option<&'static PolicyKind>,
+    /// The schema, if the kind defines services or their host names.
+    pub spec: Option<&'static SpecType>,
 }
 
 impl KindInfo {
-    /// Returns whether the kind is a targetRef policy, whose manifest has its fields under `spec`.
+    /// Returns whether the kind's manifest has its fields under `spec`.
+    pub const fn has_envelope(&self) -> bool {
+        self.is_target_ref_policy() || matches!(self.spec, Some(spec) if !spec.is_legacy)
+    }
+
+    /// Returns whether the kind is a policy that selects proxies with a targetRef.
     pub const fn is_target_ref_policy(&self) -> bool {
         matches!(self.policy, Some(policy) if !policy.is_legacy())
     }
@@ -85,6 +95,7 @@ const OPERATOR_DEFAULTS: KindInfo = KindInfo {
     wire: WireFormat::Never,
     since: ClusterVersion::FIRST,
     policy: None,
+    spec: None,
 };
 
 /// Defaults for kinds that are local to one control plane.
@@ -104,6 +115,12 @@ const fn policy(kind: &'static PolicyKind, since: u32) -> KindInfo {
     let since = ClusterVersion(since);
     let (wire, syncs_to_global) = (WireFormat::Json, !kind.is_legacy());
     KindInfo { wire, policy: Some(kind), since, syncs_to_global, ..OPERATOR_DEFAULTS }
+}
+
+/// Describes a kind that defines services or their host names.
+const fn service(spec: &'static SpecType) -> KindInfo {
+    let (wire, since) = (WireFormat::Json, ClusterVersion(11));
+    KindInfo { wire, spec: Some(spec), since, ..OPERATOR_DEFAULTS }
 }
 
 /// Generates [`Kind`] and its accessors from one table.
@@ -230,6 +247,23 @@ kinds! {
     Retry: KindInfo { path: "retries", ..policy(&kinds::RETRY, 10) },
     Timeout: KindInfo { path: "timeouts", ..policy(&kinds::TIMEOUT, 10) },
     TrafficLog: KindInfo { path: "traffic-logs", ..policy(&kinds::TRAFFIC_LOG, 10) },
+    MeshService: KindInfo {
+        path: "meshservices",
+        author: Author::Zone,
+        sync_scope: SyncScope::OtherZones,
+        syncs_to_global: true,
+        ..service(&services::MESH_SERVICE)
+    },
+    MeshMultiZoneService: KindInfo {
+        path: "meshmultizoneservices",
+        ..service(&services::MESH_MULTI_ZONE_SERVICE)
+    },
+    HostnameGenerator: KindInfo {
+        path: "hostnamegenerators",
+        scope: Scope::Global,
+        ..service(&services::HOSTNAME_GENERATOR)
+    },
+    VirtualOutbound: KindInfo { path: "virtual-outbounds", ..service(&services::VIRTUAL_OUTBOUND) },
 }
 
 impl Kind {
@@ -239,6 +273,11 @@ impl Kind {
 
     pub const fn scope(self) -> Scope {
         self.info().scope
+    }
+
+    /// Returns whether reads of the kind include a computed `status`.
+    pub const fn has_status(self) -> bool {
+        matches!(self, Self::MeshService | Self::MeshMultiZoneService)
     }
 
     pub fn from_path(path: &str) -> Option<Self> {
@@ -251,124 +290,3 @@ impl fmt::Display for Kind {
         f.write_str(self.name())
     }
 }
-
-/// An error from parsing a [`Kind`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum UnknownKind {
-    #[error("Higuma does not support Kuma's {name} yet{}", alternative(.0), name = .0)]
-    Unsupported(String),
-    #[error("{0} is a Kong Mesh type, which Higuma does not support")]
-    KongMesh(String),
-    #[error("unknown type {given:?}{}; expected one of {}", hint(.given), writable_kinds())]
-    Unknown { given: String },
-}
-
-/// Returns a message suffix that suggests an alternative to an unsupported kind.
-fn alternative(name: &str) -> &'static str {
-    match name {
-        "MeshMetric" => "; configure metrics in the Mesh instead",
-        "MeshTLS" => "; set the mTLS mode in the Mesh instead",
-        "MeshIdentity" | "MeshTrust" => "; enable mTLS in the Mesh to issue identities",
-        "HealthCheck" | "MeshHealthCheck" => {
-            "; instances that fail their serviceProbe receive no traffic"
-        }
-        "CircuitBreaker" | "MeshCircuitBreaker" => {
-            "; unreachable instances are temporarily ejected by default"
-        }
-        "MeshGateway" | "MeshGatewayRoute" | "MeshGatewayInstance" => {
-            "; run your own gateway with a Dataplane that sets networking.gateway"
-        }
-        "MeshService" | "MeshMultiZoneService" | "HostnameGenerator" => {
-            "; services are defined by the kuma.io/service tag of Dataplanes and get .mesh \
-             hostnames"
-        }
-        "ExternalService" | "MeshExternalService" | "MeshPassthrough" | "ZoneEgress" => {
-            "; applications connect to external services directly"
-        }
-        _ => "",
-    }
-}
-
-/// Lists the kinds that manifests may use.
-fn writable_kinds() -> String {
-    let writable = Kind::ALL.into_iter().filter(|kind| kind.info().author != Author::ControlPlane);
-    writable.map(Kind::name).collect::<Vec<_>>().join(", ")
-}
-
-fn hint(given: &str) -> String {
-    let matches = |kind: &Kind| kind.name().eq_ignore_ascii_case(given);
-    match Kind::ALL.into_iter().find(matches) {
-        Some(kind) => format!(" (did you mean {kind}?)"),
-        None => String::new(),
-    }
-}
-
-impl FromStr for Kind {
-    type Err = UnknownKind;
-
-    fn from_str(name: &str) -> Result<Self, UnknownKind> {
-        if let Some(kind) = Self::ALL.into_iter().find(|kind| kind.name() == name) {
-            return Ok(kind);
-        }
-        if KUMA_KINDS.contains(&name) {
-            return Err(UnknownKind::Unsupported(name.to_owned()));
-        }
-        if KONG_KINDS.contains(&name) {
-            return Err(UnknownKind::KongMesh(name.to_owned()));
-        }
-        Err(UnknownKind::Unknown { given: name.chars().take(64).collect() })
-    }
-}
-
-/// The types that only Kong Mesh has.
-const KONG_KINDS: &[&str] = &[
-    "AccessAudit",
-    "AccessRole",
-    "AccessRoleBinding",
-    "MeshGlobalRateLimit",
-    "MeshOPA",
-    "OPAPolicy",
-];
-
-/// The remaining types of Kuma v2.13, including Kubernetes-only ones. They are reported as
-/// unsupported instead of unknown.
-const KUMA_KINDS: &[&str] = &[
-    "CircuitBreaker",
-    "Config",
-    "ContainerPatch",
-    "ExternalService",
-    "FaultInjection",
-    "HealthCheck",
-    "HostnameGenerator",
-    "MeshCircuitBreaker",
-    "MeshExternalService",
-    "MeshFaultInjection",
-    "MeshGateway",
-    "MeshGatewayConfig",
-    "MeshGatewayInstance",
-    "MeshGatewayRoute",
-    "MeshHealthCheck",
-    "MeshIdentity",
-    "MeshInsight",
-    "MeshLoadBalancingStrategy",
-    "MeshMetric",
-    "MeshMultiZoneService",
-    "MeshOpenTelemetryBackend",
-    "MeshPassthrough",
-    "MeshProxyPatch",
-    "MeshRateLimit",
-    "MeshService",
-    "MeshTLS",
-    "MeshTrace",
-    "MeshTrust",
-    "MeshZoneAddress",
-    "ProxyTemplate",
-    "RateLimit",
-    "ServiceInsight",
-    "TrafficTrace",
-    "VirtualOutbound",
-    "Workload",
-    "ZoneEgress",
-    "ZoneEgressInsight",
-    "ZoneIngressInsight",
-];

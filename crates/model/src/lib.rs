@@ -29,6 +29,7 @@ mod reserved;
 pub mod resource;
 mod revocation;
 mod schema;
+mod services;
 mod snapshot;
 pub mod spec;
 #[cfg(feature = "testing")]
@@ -59,7 +60,7 @@ pub use higuma_policy::{SYSTEM_NAMESPACES, duration};
 pub use json::UniqueKeys;
 pub use key::Key;
 pub use kind::{Author, Kind, KindInfo, Scope, SyncScope, UnknownKind, WireFormat};
-pub use names::{hashed_name, unhashed_name};
+pub use names::{fnv1a, hashed_name, unhashed_name};
 pub use origin::{InvalidReason, MAX_REASON_BYTES, Origin};
 pub use policy_scope::{MAX_ZONE_POLICY_BYTES, zone_copy_key};
 pub use printable::{MAX_PRINTABLE_BYTES, is_unprintable, printable, printable_lines};
@@ -71,6 +72,7 @@ pub use resource::{
 };
 pub use revocation::{ZoneRevocations, zone_from_uri};
 pub use schema::{CanonicalSpec, Source, canonical_spec, canonicalize};
+pub use services::{Backing, MESH_SERVICE_GENERATOR, ServiceResource, is_mesh_service_name};
 pub use snapshot::{
     BelowHorizon, Changes, ClusterId, Contents, Encryption, Epoch, KeyedRequest, MAX_PREDECESSORS,
     MAX_REPLACED_STORES, MAX_RESULTS, MAX_TOMBSTONES, RESULT_TTL_MS, ReencryptedSecret, Snapshot,

@@ -197,6 +197,8 @@ pub mod labels {
     pub const DISPLAY_NAME: &str = "kuma.io/display-name";
     pub const EFFECT: &str = "kuma.io/effect";
     pub const ENV: &str = "kuma.io/env";
+    /// The controller that generated a resource, and overwrites changes to it.
+    pub const MANAGED_BY: &str = "kuma.io/managed-by";
     pub const MESH: &str = "kuma.io/mesh";
     pub const NAMESPACE: &str = higuma_policy::NAMESPACE_LABEL;
     pub const ORIGIN: &str = "kuma.io/origin";

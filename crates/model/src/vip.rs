@@ -12,6 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use higuma_policy::services::ServiceKind;
+
 use crate::names::fnv1a;
 use crate::resource::{Owner, Resource};
 use crate::spec::{Dataplane, SERVICE_TAG, Vip, ZoneIngress};
@@ -19,6 +21,9 @@ use crate::{Key, Kind, Snapshot};
 
 /// The top-level domain of all hostnames.
 pub const DOMAIN: &str = "mesh";
+
+/// The domain of the host names that the built-in HostnameGenerators yield.
+pub const GENERATED_DOMAIN: &str = "mesh.local";
 
 /// The network and prefix length of all VIPs.
 pub const RANGE: (Ipv4Addr, u8) = (Ipv4Addr::new(240, 0, 0, 0), 4);
@@ -62,6 +67,8 @@ enum NameMatch {
     Exact,
     CaseInsensitive,
     Dotted,
+    /// From a HostnameGenerator or VirtualOutbound.
+    Generated,
 }
 
 /// Returns the hostnames that a service claims.
@@ -165,6 +172,15 @@ impl Claims {
         claims
     }
 
+    /// Adds a claim to a generated name. `zone` runs the service, unless this zone does.
+    pub fn add_generated(&mut self, name: &str, mesh: &str, holder: &str, zone: Option<&str>) {
+        let claim = self.names.entry(name.to_owned()).or_default();
+        claim.is_local |= zone.is_none();
+        claim.zones.extend(zone.map(Owner::zone));
+        let claimants = claim.services.entry(mesh.to_owned()).or_default();
+        claimants.insert((NameMatch::Generated, holder.to_owned()));
+    }
+
     /// Adds a service's claims. `is_local` means that it has a proxy in this zone.
     pub fn add(&mut self, mesh: &str, service: &str, is_local: bool) {
         for (name, name_match) in candidates(service) {
@@ -201,8 +217,8 @@ pub struct Changes {
     pub unallocated: usize,
 }
 
-/// Reconciles records with claims. `is_retained` decides whether a name that is no longer claimed
-/// stays reserved in a mesh. For a record without holders, it is called with an empty mesh.
+/// Reconciles records with claims. `is_retained` decides whether a service's own name that is no longer
+/// claimed stays reserved in a mesh. A generated name never does. For a record without holders, it is called with an empty mesh.
 ///
 /// The same records and claims always produce the same addresses.
 pub fn changes<'a>(
@@ -217,7 +233,8 @@ pub fn changes<'a>(
         let claim = claims.names.get(name);
         let mut vip = record.clone();
         vip.services.retain(|mesh, service| {
-            claim.is_some_and(|claim| claim.contains(mesh, service)) || is_retained(name, mesh)
+            claim.is_some_and(|claim| claim.contains(mesh, service))
+                || names(service).any(|own| own == name) && is_retained(name, mesh)
         });
         if let Some(claim) = claim {
             claim.assign_holders(&mut vip);
@@ -243,10 +260,14 @@ pub fn changes<'a>(
             changes.unallocated += 1;
             continue;
         }
-        let address = free_address(name, &used);
-        used.insert(address);
-        let mut vip = Vip { address, services: BTreeMap::new() };
+        let mut vip = Vip { address: Ipv4Addr::UNSPECIFIED, services: BTreeMap::new() };
         claim.assign_holders(&mut vip);
+        vip.address = free_address(
+            name,
+            vip.services.values().next().and_then(|holder| block(holder)),
+            &used,
+        );
+        used.insert(vip.address);
         usage.add(&vip, Some(claim));
         changes.puts.push((name.clone(), vip));
     }
@@ -280,11 +301,23 @@ impl Usage {
     }
 }
 
+/// Returns the first octet that Kuma uses for a holder's kind, unless the holder is a service tag.
+fn block(holder: &str) -> Option<u8> {
+    Some(match ServiceKind::from_name(holder.split_once('/')?.0)? {
+        ServiceKind::MeshService => 241,
+        ServiceKind::MeshMultiZoneService => 243,
+    })
+}
+
 /// Returns the first free address, probing linearly from the hostname's hash.
-fn free_address(hostname: &str, used: &BTreeSet<Ipv4Addr>) -> Ipv4Addr {
+fn free_address(hostname: &str, block: Option<u8>, used: &BTreeSet<Ipv4Addr>) -> Ipv4Addr {
     let first = fnv1a(hostname.bytes()) % ADDRESS_COUNT;
     (0..ADDRESS_COUNT)
         .map(|step| address((first + step) % ADDRESS_COUNT))
+        .map(|address| {
+            let [first, second, third, fourth] = address.octets();
+            Ipv4Addr::new(block.unwrap_or(first), second, third, fourth)
+        })
         .find(|address| !used.contains(address))
         .expect("invariant: MAX_VIPS is far below the number of addresses")
 }

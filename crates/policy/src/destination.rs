@@ -1,10 +1,12 @@
 //! The destinations of outbound traffic.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
 use crate::SERVICE_TAG;
 use crate::role::split_service_tag;
+use crate::services::ServiceId;
 use crate::tags::{Tags, subset_tags};
 
 /// A service name that matches every service.
@@ -14,7 +16,7 @@ pub const ANY_SERVICE: &str = "*";
 /// mirrors and clusters all refer to one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Destination {
-    /// The `kuma.io/service` tag.
+    /// The `kuma.io/service` tag, or a [`ServiceId`].
     pub service: Arc<str>,
     /// The other tags. Empty for the whole service.
     pub tags: Tags,
@@ -27,9 +29,16 @@ impl Destination {
         Self { service, tags: if tags.len() > 1 { subset_tags(tags) } else { Tags::new() } }
     }
 
-    /// Returns the name in a service tag of the form `NAME_NAMESPACE_svc_PORT`.
-    pub fn short_name(service: &str) -> Option<&str> {
-        split_service_tag(service).map(|(name, _)| name)
+    /// Returns `service`, and the other names by which a policy may refer to it.
+    pub fn names(service: &str) -> impl Iterator<Item = Cow<'_, str>> {
+        let id = ServiceId::parse(service);
+        let name = id.map(|id| id.name);
+        let namespaced = name.and_then(|name| name.rsplit_once('.'));
+        let short = namespaced.or_else(|| split_service_tag(service)).map(|(short, _)| short);
+        let tags = namespaced.zip(id).into_iter().flat_map(|((short, namespace), id)| {
+            [format!("{short}_{namespace}_svc"), format!("{short}_{namespace}_svc_{}", id.port)]
+        });
+        [Some(service), name, short].into_iter().flatten().map(Cow::from).chain(tags.map(Cow::from))
     }
 
     /// Returns the namespace in a service tag of the form `NAME_NAMESPACE_svc_PORT`.

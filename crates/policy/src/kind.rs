@@ -1,8 +1,6 @@
 //! The definition of a policy kind, and the parsing and validation that all kinds share.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use schemars::JsonSchema;
 use serde::Deserialize as _;
@@ -73,6 +71,14 @@ pub(crate) trait Conf: DeserializeOwned + JsonSchema {
     fn validate(&self, usage: Usage, at: &Field<'_>);
 }
 
+/// Validates a canonical configuration as a `C`.
+pub(crate) fn validate<C: Conf>(conf: &Value, usage: Usage, at: &Field<'_>) {
+    match C::deserialize(conf) {
+        Ok(conf) => conf.validate(usage, at),
+        Err(error) => at.reject(error.to_string()),
+    }
+}
+
 /// The traffic that a configuration is written for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Usage {
@@ -112,12 +118,6 @@ pub(crate) struct Section {
 impl Section {
     /// Describes a section whose items refer to one of `kinds`.
     pub(crate) const fn new<C: Conf>(kinds: &'static [TargetKind]) -> Self {
-        fn validate<C: Conf>(conf: &Value, usage: Usage, at: &Field<'_>) {
-            match C::deserialize(conf) {
-                Ok(conf) => conf.validate(usage, at),
-                Err(error) => at.reject(error.to_string()),
-            }
-        }
         let schema = schema::generate::<C>;
         Self { kinds, is_inline: false, has_matches: false, schema, validate: validate::<C> }
     }
@@ -240,10 +240,7 @@ impl PolicyKind {
 
     /// Returns the JSON Schema of the kind's spec, with all subschemas inlined.
     pub fn schema(&self) -> &'static Value {
-        static SCHEMAS: Mutex<BTreeMap<&str, &Value>> = Mutex::new(BTreeMap::new());
-        let mut schemas = SCHEMAS.lock().unwrap_or_else(PoisonError::into_inner);
-        let generate = || &*Box::leak(Box::new(schema::describe(self.generate(), self.about)));
-        schemas.entry(self.name).or_insert_with(generate)
+        schema::cached(self.name, || schema::describe(self.generate(), self.about))
     }
 
     fn generate(&self) -> Value {

@@ -19,11 +19,13 @@ pub mod duration;
 mod evaluate;
 mod kind;
 pub mod kinds;
+mod metadata;
 pub mod plan;
 mod policy;
 mod role;
 mod schema;
 mod selector;
+pub mod services;
 pub mod tags;
 mod target;
 pub mod violation;
@@ -35,7 +37,7 @@ pub use evaluate::{
     Severity,
 };
 pub use kind::{ParsedSpec, PolicyKind, SpecSource};
-pub use policy::{Metadata, Origin, Policy, PolicyName};
+pub use policy::{BackendName, Metadata, Origin, Policy, PolicyName};
 pub use role::{NAMESPACE_LABEL, PolicyRole, ROLE_LABEL, RoleError, SYSTEM_NAMESPACES};
 pub use selector::TagSelector;
 pub use tags::{Tags, subset_tags};

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -10,47 +9,20 @@ use serde_json::{Value, json};
 use crate::client_match::ClientMatch;
 use crate::destination::{ANY_SERVICE, Destination};
 use crate::kind::{PolicyKind, Shape, SpecSource, items, part};
+pub use crate::metadata::{Metadata, Origin, PolicyName};
 use crate::plan::Client;
 use crate::role::{DISPLAY_NAME_LABEL, PolicyRole};
 use crate::selector::{Rank, TagSelector};
+use crate::services::ServiceRef;
 use crate::target::{Inbound, Labels, Named, Proxy, TargetKind, TargetRef};
 use crate::violation::Violation;
 use crate::{SERVICE_TAG, Tags};
 
-/// The identity of a policy.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PolicyName {
-    pub kind: &'static str,
-    /// The name at the policy's owner, which is the same in every zone.
-    pub name: Arc<str>,
-    pub origin: Origin,
-    /// The name in this control plane's store. A synced copy's has a hash suffix.
-    pub stored_name: Arc<str>,
-}
-
-impl fmt::Display for PolicyName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.kind, self.name)
-    }
-}
-
-/// The control plane on which a policy was created.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Origin {
-    Global,
-    Zone(Arc<str>),
-}
-
-/// The metadata of a stored policy.
-#[derive(Debug, Clone)]
-pub struct Metadata<'a> {
-    /// See [`PolicyName`].
-    pub name: &'a str,
-    pub stored_name: &'a str,
-    pub origin: Origin,
-    pub labels: &'a Labels,
-    /// The creation time in Unix milliseconds, which breaks ties between legacy policies.
-    pub created: i64,
+/// A backend of a route, as the policy refers to it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BackendName {
+    Tag(Arc<str>),
+    Resource(ServiceRef),
 }
 
 /// The instance tags that a policy depends on.
@@ -59,14 +31,15 @@ pub(crate) struct References {
     /// The subsets that it routes to. The service `*` stands for the outbound's own.
     pub(crate) subsets: BTreeSet<Destination>,
     /// The services that it routes to.
-    pub(crate) services: BTreeSet<Arc<str>>,
+    pub(crate) backends: BTreeSet<BackendName>,
     /// The tag sets of instances that its retries avoid.
     pub(crate) omitted_hosts: BTreeSet<Tags>,
 }
 
 impl References {
     pub(crate) fn add(&mut self, destination: Destination) {
-        self.services.insert(destination.service.clone());
+        let service = Some(destination.service.clone()).filter(|name| **name != *ANY_SERVICE);
+        self.backends.extend(service.map(BackendName::Tag));
         self.subsets.extend((!destination.tags.is_empty()).then_some(destination));
     }
 }
@@ -181,11 +154,23 @@ impl Policy {
 
     /// Returns each pair of a called service, which may be [`ANY_SERVICE`], and another service to
     /// which the policy may send its traffic.
-    pub fn redirections(&self) -> impl Iterator<Item = (&str, &Arc<str>)> {
-        let backends = self.references.services.iter().filter(|to| ***to != *ANY_SERVICE);
+    pub fn redirections(&self) -> impl Iterator<Item = (&str, BackendName)> {
         let called = move || self.destination_names().unwrap_or_else(|| vec![ANY_SERVICE]);
-        let pairs = backends.flat_map(move |to| called().into_iter().map(move |name| (name, to)));
-        pairs.filter(|(name, to)| **name != ***to)
+        self.references.backends.iter().flat_map(move |backend| {
+            called().into_iter().filter_map(move |name| match backend {
+                // A MeshService is usually named after its tag, and has the same permissions.
+                BackendName::Tag(tag) => (**tag != *name).then(|| (name, backend.clone())),
+                BackendName::Resource(to) => {
+                    Some((name, BackendName::Resource(self.localize(to.clone()))))
+                }
+            })
+        })
+    }
+
+    /// Makes the names in a reference relative to this policy's namespace and zone.
+    pub(crate) fn localize(&self, reference: ServiceRef) -> ServiceRef {
+        let own_namespace = self.namespace().map(str::to_owned);
+        ServiceRef { own_namespace, own_zone: self.id.origin.zone().cloned(), ..reference }
     }
 
     /// Returns whether the policy configures inbounds.
@@ -252,7 +237,7 @@ impl Policy {
     }
 
     /// Returns the names of the services whose outbounds the policy configures, or `None` if it
-    /// configures inbounds as well. A name may lack the `_NAMESPACE_svc_PORT` suffix, or be
+    /// configures inbounds as well. Each is one of a service's [`Destination::names`], or
     /// [`ANY_SERVICE`].
     pub fn outbound_services(&self) -> Option<Vec<&str>> {
         (!self.has_inbound()).then(|| self.destination_names().unwrap_or_else(|| vec![ANY_SERVICE]))
@@ -264,9 +249,7 @@ impl Policy {
             return service_names(&self.destinations);
         }
         let services = self.to.iter().map(|item| &item.target);
-        services
-            .map(|to| to.display_name().filter(|_| to.kind == TargetKind::MeshService))
-            .collect()
+        services.map(|to| to.kind.service_kind().and(to.display_name())).collect()
     }
 
     /// Returns the names of the routes that the policy targets, or `None` unless it only targets
@@ -307,7 +290,7 @@ impl Policy {
 
     /// Returns the sort key of the policy's item for `to`. Greater keys override lesser ones. As in
     /// Kuma, the top-level targetRef outranks the destination, and policy `a` overrides policy `b`.
-    pub(crate) fn precedence(&self, to: &TargetRef) -> impl Ord + use<'_> {
+    pub(crate) fn precedence(&self, to: &TargetRef, is_resource: bool) -> impl Ord + use<'_> {
         // A standalone zone keeps the origin label of policies that were exported from a global.
         let is_labeled_global = self.labels.get("kuma.io/origin").is_some_and(|o| o == "global");
         let is_zone = self.id.origin != Origin::Global
@@ -317,7 +300,7 @@ impl Policy {
             self.top.specificity(),
             is_zone,
             self.role,
-            to.destination_rank(),
+            to.destination_rank(is_resource),
             name,
             &self.id.name,
             &self.id.origin,

@@ -1,5 +1,7 @@
 //! Matching and validation of targetRefs, by tags or by name and labels.
 
+mod validate;
+
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
@@ -10,8 +12,10 @@ use crate::SERVICE_TAG;
 use crate::plan::Client;
 use crate::role::{DISPLAY_NAME_LABEL, NAMESPACE_LABEL, SYSTEM_NAMESPACES, split_service_tag};
 use crate::schema;
+use crate::services::{ServiceKind, ServiceRef};
 use crate::tags::Tags;
-use crate::violation::Field;
+pub(crate) use validate::Position;
+use validate::allows;
 
 /// Labels by key.
 pub type Labels = BTreeMap<String, String>;
@@ -37,9 +41,16 @@ impl TargetKind {
         Some(match self {
             Self::MeshGateway => "Run your own gateway, and select its Dataplane.",
             Self::MeshExternalService => "Applications connect to external services directly.",
-            Self::MeshMultiZoneService => "A MeshService reference covers all zones.",
             _ => return None,
         })
+    }
+
+    pub(crate) fn service_kind(self) -> Option<ServiceKind> {
+        match self {
+            Self::MeshService => Some(ServiceKind::MeshService),
+            Self::MeshMultiZoneService => Some(ServiceKind::MeshMultiZoneService),
+            _ => None,
+        }
     }
 
     /// Restricts the schema of a `kind` field to `kinds`.
@@ -64,19 +75,20 @@ enum ProxyType {
 pub(crate) struct TargetRef {
     /// The kind of the target.
     pub(crate) kind: TargetKind,
-    /// The name of a Dataplane or MeshHTTPRoute, or a service's `kuma.io/service` tag.
+    /// The name of the target. For MeshService, it also matches a `kuma.io/service` tag.
     #[schemars(extend("format" = "name"))]
     pub(crate) name: Option<String>,
     /// The namespace of the named target. Defaults to the policy's namespace.
     #[schemars(extend("format" = "name"))]
     namespace: Option<String>,
-    /// Labels that a Dataplane or MeshHTTPRoute must all have. A service has only the labels
+    /// Labels that the target must all have. A service that is defined by its tag has only
     /// `kuma.io/display-name` and `k8s.kuma.io/namespace`.
     labels: Option<Tags>,
     /// Tags that an inbound or a client must all have, for MeshSubset and MeshServiceSubset.
     #[schemars(extend("format" = "tags"))]
     tags: Option<Tags>,
-    /// One inbound of a Dataplane: its name or, if it has none, its port.
+    /// One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its
+    /// number.
     #[serde(default)]
     pub(crate) section_name: String,
     /// The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
@@ -124,8 +136,27 @@ impl<'a> Named<'a> {
         self.namespace().and_then(short).unwrap_or(self.name)
     }
 
+    /// Returns whether a reference with `name` and `namespace`, from `own_namespace`, means this.
+    pub(crate) fn has_name(
+        self,
+        name: &str,
+        namespace: Option<&str>,
+        own_namespace: Option<&str>,
+    ) -> bool {
+        match namespace {
+            // Resources of a system namespace are stored without a namespace.
+            Some(named) if self.namespace().is_none() => {
+                name == self.name && SYSTEM_NAMESPACES.contains(&named)
+            }
+            Some(_) => name == self.short_name() && self.namespace() == namespace,
+            None => {
+                name == self.name || name == self.short_name() && self.namespace() == own_namespace
+            }
+        }
+    }
+
     /// The display name is derived from the name, because only a synced copy stores the label.
-    fn has_labels(self, required: &Tags) -> bool {
+    pub(crate) fn has_labels(self, required: &Tags) -> bool {
         required.iter().all(|(key, value)| match key.as_str() {
             DISPLAY_NAME_LABEL => value == self.name || value == self.short_name(),
             _ => self.labels.get(key) == Some(value),
@@ -165,10 +196,6 @@ impl TargetRef {
         let mut schema = schema::describe(schema::generate::<Self>(), description);
         let fields = &mut schema["properties"];
         TargetKind::restrict(&mut fields["kind"], kinds);
-        if !is_top_level {
-            let reason = "It selects a port of a MeshService resource. Select the whole service.";
-            fields["sectionName"] = json!({"description": reason, "x-unsupported": reason});
-        }
         if let Some(fields) = fields.as_object_mut() {
             fields.retain(|name, _| {
                 let is_used = kinds.iter().any(|kind| allows(*kind, name, is_top_level));
@@ -194,11 +221,29 @@ impl TargetRef {
         (self.kind, self.name.is_some(), !self.section_name.is_empty())
     }
 
-    /// Returns the sort key of a `to` reference. As in Kuma, only a reference to a resource outranks
-    /// the whole mesh; a `kuma.io/service` name does not.
-    pub(crate) fn destination_rank(&self) -> TargetKind {
-        let is_resource = self.labels.is_some() || self.kind == TargetKind::MeshHTTPRoute;
-        if is_resource { self.kind } else { TargetKind::Mesh }
+    /// Returns the sort key of a `to` reference. As in Kuma, a name outranks the whole mesh only if
+    /// the destination is a resource, not a `kuma.io/service` tag.
+    pub(crate) fn destination_rank(&self, is_resource: bool) -> (TargetKind, bool) {
+        let counts = is_resource || self.labels.is_some() || self.kind == TargetKind::MeshHTTPRoute;
+        (if counts { self.kind } else { TargetKind::Mesh }, !self.section_name.is_empty())
+    }
+
+    /// Converts a reference to a MeshService or MeshMultiZoneService.
+    pub(crate) fn to_service_ref(&self) -> Option<ServiceRef> {
+        Some(ServiceRef {
+            name: self.name.clone(),
+            namespace: self.namespace.clone(),
+            labels: self.labels.clone().unwrap_or_default(),
+            section: self.section_name.clone(),
+            ..ServiceRef::new(self.kind.service_kind()?)
+        })
+    }
+
+    /// Returns whether the reference uses only what a service that is defined by its tag has.
+    fn fits_tag(&self) -> bool {
+        let mut keys = self.labels.iter().flatten().map(|(key, _)| key);
+        self.section_name.is_empty()
+            && keys.all(|key| key == DISPLAY_NAME_LABEL || key == NAMESPACE_LABEL)
     }
 
     /// Converts a `from` reference into a client matcher.
@@ -212,17 +257,8 @@ impl TargetRef {
 
     /// Returns whether the reference selects a Dataplane or route. `namespace` is the policy's.
     pub(crate) fn selects_resource(&self, resource: Named<'_>, namespace: Option<&str>) -> bool {
-        let has_name = |name: &String| match &self.namespace {
-            // Resources of a system namespace are stored without a namespace.
-            Some(named) if resource.namespace().is_none() => {
-                name == resource.name && SYSTEM_NAMESPACES.contains(&&**named)
-            }
-            Some(named) => name == resource.short_name() && resource.namespace() == Some(named),
-            None => {
-                name == resource.name
-                    || name == resource.short_name() && resource.namespace() == namespace
-            }
-        };
+        let has_name =
+            |name: &String| resource.has_name(name, self.namespace.as_deref(), namespace);
         self.name.as_ref().is_none_or(has_name)
             && self.labels.as_ref().is_none_or(|labels| resource.has_labels(labels))
     }
@@ -274,7 +310,7 @@ impl TargetRef {
         namespace: Option<&str>,
         is_in: impl Fn(&str) -> bool,
     ) -> bool {
-        let Some(name) = self.display_name() else { return false };
+        let Some(name) = self.display_name().filter(|_| self.fits_tag()) else { return false };
         match (split_service_tag(service), self.namespace()) {
             (Some((short, actual)), named) if name == short => {
                 named.or(namespace) == Some(actual) || named.is_none() && self.labels.is_some()
@@ -287,80 +323,5 @@ impl TargetRef {
     fn matches_proxy_type(&self, proxy: &Proxy<'_>) -> bool {
         let proxy_type = if proxy.is_gateway { ProxyType::Gateway } else { ProxyType::Sidecar };
         self.proxy_types.as_ref().is_none_or(|types| types.contains(&proxy_type))
-    }
-
-    /// Validates the combination of fields.
-    pub(crate) fn validate(&self, position: Position, at: &Field<'_>) {
-        let kind = self.kind;
-        for (name, is_set) in [
-            ("name", self.name.is_some()),
-            ("namespace", self.namespace.is_some()),
-            ("labels", self.labels.is_some()),
-            ("tags", self.tags.is_some()),
-            ("sectionName", !self.section_name.is_empty()),
-            ("proxyTypes", self.proxy_types.is_some()),
-        ] {
-            if is_set && !allows(kind, name, position == Position::Top) {
-                at.field(name).reject(format!("must not be set with kind {kind:?}"));
-            }
-        }
-        if self.name.is_some() && self.labels.is_some() && allows(kind, "labels", false) {
-            return at.field("labels").reject("must not be set together with name");
-        }
-        if self.name.is_none() && allows(kind, "namespace", false) {
-            at.ensure(self.namespace.is_none(), "namespace", "requires name");
-        }
-        let has_name = self.display_name().is_some_and(|name| !name.is_empty());
-        match kind {
-            TargetKind::MeshService => self.validate_service(position, has_name, at),
-            TargetKind::MeshServiceSubset => {
-                at.ensure(self.name.is_some() && has_name, "name", "must be set")
-            }
-            TargetKind::MeshHTTPRoute => {
-                let has_labels = self.labels.as_ref().is_some_and(|labels| !labels.is_empty());
-                at.ensure(has_name || has_labels, "name", "must be set, unless labels is");
-            }
-            TargetKind::Dataplane => {
-                at.ensure(self.name.is_none() || has_name, "name", "cannot be empty")
-            }
-            _ => {}
-        }
-    }
-
-    fn validate_service(&self, position: Position, has_name: bool, at: &Field<'_>) {
-        let reason = "is not supported: select the whole service, or one inbound of a Dataplane";
-        at.ensure(self.section_name.is_empty(), "sectionName", reason);
-        let mut keys = self.labels.iter().flatten().map(|(key, _)| key);
-        if keys.any(|key| key != DISPLAY_NAME_LABEL && key != NAMESPACE_LABEL) {
-            at.field("labels").reject(format!(
-                "may contain only {DISPLAY_NAME_LABEL}, set to the service's name, and \
-                 {NAMESPACE_LABEL}; other labels are not supported yet"
-            ));
-        } else {
-            at.ensure(has_name, "name", "must be set");
-        }
-        let reason = "is not supported for clients: use the whole kuma.io/service tag as the name";
-        at.ensure(position != Position::From || self.namespace().is_none(), "namespace", reason);
-    }
-}
-
-/// The place of a reference in a policy.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Position {
-    Top,
-    To,
-    From,
-}
-
-/// Returns whether a reference of `kind` may have `field`.
-fn allows(kind: TargetKind, field: &str, is_top_level: bool) -> bool {
-    use TargetKind::{Dataplane, Mesh, MeshHTTPRoute, MeshService, MeshServiceSubset, MeshSubset};
-    match field {
-        "name" => matches!(kind, Dataplane | MeshService | MeshServiceSubset | MeshHTTPRoute),
-        "namespace" | "labels" => matches!(kind, Dataplane | MeshService | MeshHTTPRoute),
-        "tags" => matches!(kind, MeshSubset | MeshServiceSubset),
-        "sectionName" => matches!(kind, Dataplane | MeshService),
-        "proxyTypes" => matches!(kind, Mesh | MeshSubset) && is_top_level,
-        _ => false,
     }
 }

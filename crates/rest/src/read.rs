@@ -13,18 +13,34 @@ use crate::caller::Caller;
 use crate::error::{Action, ApiError};
 use crate::query::Query;
 use crate::response::ApiResponse;
+use crate::rules;
 
 pub(crate) async fn get(api: &Api, key: &Key, uri: &Uri) -> Result<ApiResponse, ApiError> {
     let (snapshot, _) = snapshot(api, Action::Get, uri).await?;
     let resource = find(&snapshot, key)?;
-    Ok(ApiResponse {
-        status: StatusCode::OK,
-        version: snapshot.version(),
-        modified_at: Some(resource.modified_at),
-        // Includes the data of a Secret, which only administrators can request.
-        body: render_secret(resource),
-        replayed: false,
-    })
+    // Includes the data of a Secret, which only administrators can request.
+    let mut body = render_secret(resource);
+    add_statuses(api, &snapshot, &[resource], std::slice::from_mut(&mut body)).await?;
+    let (version, modified_at) = (snapshot.version(), Some(resource.modified_at));
+    Ok(ApiResponse { status: StatusCode::OK, version, modified_at, body, replayed: false })
+}
+
+/// Adds the status to the rendered `items` of `resources`, if their kind has one.
+async fn add_statuses(
+    api: &Api,
+    snapshot: &Arc<Snapshot>,
+    resources: &[&Arc<Resource>],
+    items: &mut [Value],
+) -> Result<(), ApiError> {
+    if !resources.iter().any(|resource| resource.key.kind().has_status()) {
+        return Ok(());
+    }
+    let (state, zone) = (snapshot.clone(), api.role.zone().cloned());
+    let resources: Vec<_> = resources.iter().copied().cloned().collect();
+    let statuses = move || higuma_xds::statuses(&state, zone.as_deref(), &resources);
+    let statuses = rules::evaluate(api, statuses).await?;
+    items.iter_mut().zip(statuses).for_each(|(item, status)| item["status"] = status);
+    Ok(())
 }
 
 pub(crate) fn find<'a>(snapshot: &'a Snapshot, key: &Key) -> Result<&'a Arc<Resource>, ApiError> {
@@ -65,8 +81,9 @@ pub(crate) async fn list(
         .filter(|resource| resource.display_name().contains(&query.name))
         .collect();
     let total = matching.len();
-    let page = matching.into_iter().skip(query.offset).take(query.size);
-    let items: Vec<Value> = page.map(|resource| show(&snapshot, resource)).collect();
+    let page = matching.into_iter().skip(query.offset).take(query.size).collect::<Vec<_>>();
+    let mut items: Vec<Value> = page.iter().map(|resource| show(&snapshot, resource)).collect();
+    add_statuses(api, &snapshot, &page, &mut items).await?;
     let after = query.offset + items.len();
     let next = (after < total).then(|| next_page(request, &query, after));
     Ok(ApiResponse {

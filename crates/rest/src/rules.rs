@@ -35,21 +35,29 @@ pub(crate) async fn handle(api: &Api, key: &Key, request: &Parts) -> Result<ApiR
             request.method
         )));
     }
-    let failed = |error: &dyn std::error::Error| {
-        let status = StatusCode::INTERNAL_SERVER_ERROR;
-        ApiError::new(status, TITLE, error.to_string())
-    };
-    let slot = api.slots.evaluations.clone().acquire_owned().await.map_err(|e| failed(&e))?;
     let (state, _) = read::snapshot(api, Action::Get, &request.uri).await?;
     let (dataplane, version) = (find(&state, key)?.clone(), state.version());
-    let task = spawn_blocking(move || {
-        let _slot = slot;
-        higuma_xds::rules(&state, &dataplane)
-    });
-    let body = task.await.map_err(|error| failed(&error))?.map_err(|problem| {
+    let body = evaluate(api, move || higuma_xds::rules(&state, &dataplane)).await?;
+    let body = body.map_err(|problem| {
         ApiError::new(StatusCode::CONFLICT, TITLE, problem.to_string()).at(version)
     })?;
     Ok(ApiResponse { status: StatusCode::OK, version, modified_at: None, body, replayed: false })
+}
+
+/// Runs `task`, which indexes a mesh, as one of the [`MAX_EVALUATIONS`].
+pub(crate) async fn evaluate<T: Send + 'static>(
+    api: &Api,
+    task: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    let failed = |error: &dyn std::error::Error| {
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, TITLE, error.to_string())
+    };
+    let slot = api.slots.evaluations.clone().acquire_owned().await.map_err(|e| failed(&e))?;
+    let task = spawn_blocking(move || {
+        let _slot = slot;
+        task()
+    });
+    task.await.map_err(|error| failed(&error))
 }
 
 /// Finds a Dataplane by its stored name or, if it is a synced copy, by its name in its zone.

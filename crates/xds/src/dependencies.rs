@@ -12,7 +12,7 @@ use crate::config::{ResourceType, ResourceUpdate};
 use crate::envoy;
 use crate::plan::{self, BoundOutbound, ClusterPlan, HostnamePlan, ProxyPlan};
 use crate::proxy::{Problem, Proxy, ProxyKind};
-use crate::world::{Endpoints, ServiceKey, SniRoute, World};
+use crate::world::{Endpoints, ServiceKey, SniRoute, World, lookup_key};
 
 /// The inputs of a configuration, other than the proxy and the policies that select it.
 #[derive(Debug, Clone, Default)]
@@ -53,8 +53,9 @@ impl Dependencies {
         };
         let mesh = Arc::<str>::from(proxy.key.mesh());
         let names = plan.outbounds.iter().flat_map(|bound| bound.outbound.services());
-        let names = names.chain(&plan.direct_access).flat_map(|name| {
-            Destination::short_name(name).map(Arc::from).into_iter().chain([name.clone()])
+        let names = names.chain(&plan.direct_access).chain(&plan.lookups).flat_map(|name| {
+            let others = Destination::names(name).skip(1).map(Arc::from);
+            others.chain([name.clone()])
         });
         Self { services: names.map(|name| (mesh.clone(), name)).collect(), state }
     }
@@ -100,9 +101,8 @@ impl World {
             return None;
         }
         let is_changed = |name: &Arc<str>| {
-            let short_name = Destination::short_name(name);
             let mut changed = services.iter().map(|(_, changed)| &**changed);
-            changed.any(|to| to == ANY_SERVICE || to == &**name || Some(to) == short_name)
+            changed.any(|to| to == ANY_SERVICE || Destination::names(name).any(|own| own == to))
         };
         let outbounds = state.outbounds.iter_mut();
         let stale: Vec<_> =
@@ -130,6 +130,7 @@ impl World {
             (Some(a), Some(b)) => {
                 a.service(service).map(Arc::as_ptr) == b.service(service).map(Arc::as_ptr)
                     && a.policies.is_same(&b.policies)
+                    && (!service.starts_with(&*lookup_key(None)) || a.catalog.is_same(&b.catalog))
             }
             (a, b) => a.is_none() && b.is_none(),
         })

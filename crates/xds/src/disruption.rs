@@ -114,7 +114,7 @@ pub(crate) fn visible<'a>(
     for resource in resources {
         let is_visible = match resource.key.kind() {
             Kind::MtlsProgress | Kind::Secret => false,
-            Kind::ZoneIngress => true,
+            Kind::ZoneIngress | Kind::MeshService => true,
             _ if resource.is_zone_policy() && resource.owner != owner => {
                 // A zone stores only the copies that it was sent.
                 state.upstream().is_some() || resource.audience.includes(zone)

@@ -19,6 +19,7 @@ mod plan;
 mod proxy;
 mod rules;
 mod session;
+mod status;
 mod world;
 
 pub use config::{Config, Encoded, ResourceType, ResourceUpdate, Resources};
@@ -30,9 +31,10 @@ pub use plan::{InboundInspection, Inspection, OutboundInspection};
 pub use proxy::{Identity, Problem, Proxy, ProxyKind};
 pub use rules::rules;
 pub use session::{MAX_NAMES, MAX_RESPONSE_BYTES, Nack, RequestError, Session};
+pub use status::statuses;
 pub use world::{
-    Affected, AvailableServices, Hosts, ServiceKey, UndrainedService, Versions, World,
-    available_services, undrained,
+    Affected, AvailableServices, HostClaim, Hosts, ServiceKey, ServiceUpdate, UndrainedService,
+    Versions, World, available_services, undrained,
 };
 
 /// The generated configuration of a proxy.

@@ -2,9 +2,12 @@
 //! compatibility with dashboards and Kuma zones.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
+use higuma_model::fnv1a;
 use higuma_model::spec::{Protocol, Tags};
 use higuma_policy::Destination;
+use higuma_policy::services::{ServiceId, ServiceKind, ServicePort};
 use sha2::{Digest, Sha256};
 
 pub(crate) const TCP_PROXY_FILTER: &str = "envoy.filters.network.tcp_proxy";
@@ -15,6 +18,9 @@ pub(crate) const NO_BACKEND: &str = "no-backend|";
 
 /// The longest SNI that TLS clients send and Envoy accepts.
 pub(crate) const MAX_SNI_BYTES: usize = 255;
+
+/// Longer names are truncated in the SNI of a resource.
+const MAX_SNI_PART_BYTES: usize = 62;
 
 /// Length of the hash that distinguishes a service's clusters. Collisions are infeasible.
 const CLUSTER_HASH_BYTES: usize = 16;
@@ -73,9 +79,32 @@ pub(crate) fn control_plane() -> String {
     format!("control-plane{SEPARATOR}ads")
 }
 
-/// Returns the SNI that an ingress routes by: `service{mesh=m,tag=value}`, sorted by key.
+/// Returns the SNI that an ingress routes by: `service{mesh=m,tag=value}`, sorted by key, or
+/// `aHASH.NAME.PORT.MESH.KIND` for a port of a resource.
 pub(crate) fn sni(mesh: &str, service: &str, tags: &Tags) -> String {
-    sni_with(mesh, service, tags, |text| text, |tag| tag)
+    let Some(ServiceId { kind, name, port, .. }) = ServiceId::parse(service) else {
+        return sni_with(mesh, service, tags, |text| text, |tag| tag);
+    };
+    let hash = fnv1a(format!("{name};{mesh};").bytes());
+    let [name, mesh] = [name, mesh].map(|text| match text.get(..MAX_SNI_PART_BYTES) {
+        Some(start) if start != text => format!("{start}x"),
+        _ => text.to_owned(),
+    });
+    let kind = if kind == ServiceKind::MeshService { "ms" } else { "mzms" };
+    format!("a{hash:016x}.{name}.{port}.{mesh}.{kind}")
+}
+
+/// Returns the name of a port's cluster in statistics, `MESH_NAME_NAMESPACE_ZONE_KIND_PORT`.
+pub(crate) fn port_stat(mesh: &str, ServicePort { meta, spec, .. }: &ServicePort) -> String {
+    let (name, namespace) = (meta.display_name(), meta.namespace().unwrap_or_default());
+    let kind = if meta.kind == ServiceKind::MeshService { "msvc" } else { "mzsvc" };
+    let zone = meta.zone.as_deref().unwrap_or_default();
+    stat(&format!("{mesh}_{name}_{namespace}_{zone}_{kind}_{}", spec.port))
+}
+
+/// Returns the name of a service in host headers, statistics and access logs.
+pub(crate) fn short(service: &Arc<str>) -> Arc<str> {
+    ServiceId::parse(service).map_or_else(|| service.clone(), |id| id.name.into())
 }
 
 /// Returns a regular expression for the lowercase [`sni`] of every subset of `tags`.

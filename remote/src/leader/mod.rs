@@ -6,6 +6,7 @@ pub(crate) mod gc;
 pub(crate) mod global;
 mod inbox;
 mod mtls;
+pub(crate) mod services;
 pub(crate) mod vips;
 
 use std::sync::Arc;

@@ -1,19 +1,24 @@
 //! VIP allocation for service host names. Performs no I/O.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use higuma_model::spec::Dataplane;
+use higuma_model::spec::{Dataplane, Vip};
 use higuma_model::vip::{self, Changes, Claims, changes};
 use higuma_model::{Check, Draft, Kind, Operation, Spec};
-use higuma_xds::World;
+use higuma_xds::{HostClaim, World};
+use imbl::{OrdMap, OrdSet};
 use tokio::time::Instant;
 
 use crate::replica::registrar::plan::Planner;
 
-/// Time a VIP is retained after its service disappears, so that a redeployed service keeps its
-/// address.
-const VIP_RETENTION: Duration = Duration::from_secs(3600);
+/// Time a VIP or generated MeshService is retained after its instances disappear, so that a
+/// redeployed service keeps its host names.
+pub(super) const RETENTION: Duration = Duration::from_secs(3600);
+
+/// The VIPs and the generated host names that an allocation ran on.
+pub(crate) type AllocationInputs = (OrdMap<Arc<str>, Arc<Vip>>, OrdSet<HostClaim>);
 
 /// The time at which each name became unclaimed, by name and mesh.
 #[derive(Debug, Default)]
@@ -32,9 +37,9 @@ impl UnclaimedNames {
             let name = (name.to_owned(), mesh.to_owned());
             let since = previous.get(&name).copied().unwrap_or(now);
             self.0.insert(name, since);
-            now < since + VIP_RETENTION
+            now < since + RETENTION
         });
-        let expiry = self.0.values().map(|since| *since + VIP_RETENTION);
+        let expiry = self.0.values().map(|since| *since + RETENTION);
         (changes, expiry.filter(|expiry| *expiry > now).min())
     }
 }
@@ -56,17 +61,27 @@ impl Planner<'_> {
         }
         let is_due = self.state.vip_deadline.is_some_and(|at| at <= self.context.now);
         let vips = world.vip_table();
-        let is_settled =
-            self.state.settled_vips.as_ref().is_some_and(|last| last.ptr_eq(vips) || last == vips);
+        let generated = world.host_claims();
+        let is_settled = self.state.settled_vips.as_ref().is_some_and(|(last, claims)| {
+            (last.ptr_eq(vips) || last == vips) && (claims.ptr_eq(generated) || claims == generated)
+        });
         if is_settled && planned.is_empty() && !is_due {
             return;
         }
         let mut claims = Claims::from_services(services);
         planned.iter().for_each(|(mesh, service)| claims.add(mesh, service, true));
+        for claim in generated {
+            claims.add_generated(
+                &claim.hostname,
+                &claim.mesh,
+                claim.holder(),
+                claim.zone.as_deref(),
+            );
+        }
         let (changes, deadline) =
             self.state.unclaimed_names.changes(world, &claims, self.context.now);
         self.state.vip_deadline = deadline;
-        self.state.settled_vips = Some(vips.clone());
+        self.state.settled_vips = Some((vips.clone(), generated.clone()));
         self.write_vips(changes);
     }
 

@@ -3,6 +3,7 @@
 //! proxies, batched into one transaction per flush.
 
 mod departed;
+mod ingresses;
 mod input;
 pub(crate) mod plan;
 mod presence;

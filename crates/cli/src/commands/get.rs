@@ -206,6 +206,9 @@ fn header(kind: Kind, zones: bool) -> Vec<&'static str> {
     if kind == Kind::Zone {
         header.push("STATUS");
     }
+    if kind.has_status() {
+        header.extend(["HOSTNAMES", "VIPS", "PORTS"]);
+    }
     header.push("AGE");
     header
 }
@@ -223,6 +226,16 @@ fn row(kind: Kind, item: &Value, zones: bool, now: OffsetDateTime) -> Vec<String
     if kind == Kind::Zone {
         let status = item.pointer("/higuma/status").and_then(Value::as_str);
         row.push(status.unwrap_or("-").to_owned());
+    }
+    if kind.has_status() {
+        let lists =
+            [("/status/addresses", "hostname"), ("/status/vips", "ip"), ("/spec/ports", "port")];
+        row.extend(lists.map(|(list, field)| {
+            let items = item.pointer(list).and_then(Value::as_array).into_iter().flatten();
+            let values: Vec<_> =
+                items.map(|item| item[field].to_string().replace('"', "")).collect();
+            if values.is_empty() { "-".to_owned() } else { values.join(",") }
+        }));
     }
     row.push(output::age(&text("creationTime"), now));
     row

@@ -80,7 +80,7 @@ pub(crate) fn read(value: Value) -> Form {
     };
     let mut metadata = object(fields.remove("metadata"));
     let mesh_label = metadata.get("labels").and_then(|labels| labels.get("kuma.io/mesh")).cloned();
-    let has_spec = kind.parse::<Kind>().ok().is_none_or(|kind| kind.info().is_target_ref_policy());
+    let has_spec = kind.parse::<Kind>().ok().is_none_or(|kind| kind.info().has_envelope());
     let mut universal = Map::new();
     universal.insert("type".to_owned(), kind.into());
     for (name, value) in [
@@ -161,7 +161,7 @@ pub(crate) fn to_kubernetes(universal: &Value) -> Value {
     ["creationTime", "modificationTime", "status"].iter().for_each(|name| drop(take(name)));
     let kind = kind.unwrap_or_default();
     let known = kind.as_str().and_then(|kind| kind.parse::<Kind>().ok());
-    let has_spec = known.is_some_and(|kind| kind.info().is_target_ref_policy());
+    let has_spec = known.is_some_and(|kind| kind.info().has_envelope());
     let is_secret = known == Some(Kind::Secret);
     // Labels set by the control plane. A zone's policy keeps its zone, so that applying it
     // elsewhere fails instead of widening its scope.

@@ -177,7 +177,7 @@ fn validate_entry(
             entry.name
         ));
     }
-    if let (Direction::ToGlobal(zone), true) = (direction, resource.is_zone_policy()) {
+    if let (Direction::ToGlobal(zone), true) = (direction, kind.info().has_envelope()) {
         resource.check_zone_copy_name(zone).map_err(|violation| violation.to_string())?;
     }
     match local.get(&resource.key) {

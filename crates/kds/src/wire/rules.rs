@@ -36,17 +36,18 @@ impl Direction {
     }
 
     /// Returns the kinds that a receiver with the `local` state subscribes to. A global asks for
-    /// policies only once all its nodes can store them.
+    /// policies and MeshServices only once all its nodes can store them.
     pub(crate) fn subscribed_kinds(&self, local: &Snapshot) -> impl Iterator<Item = Kind> + use<> {
-        let with_policies = matches!(self, Self::ToZone(_))
-            || local.cluster_version() >= ClusterVersion::ZONE_POLICIES;
-        let kinds = self.kinds().iter().copied();
-        kinds.filter(move |kind| with_policies || !kind.info().is_target_ref_policy())
+        let (is_zone, version) = (matches!(self, Self::ToZone(_)), local.cluster_version());
+        self.kinds().iter().copied().filter(move |kind| {
+            let since = kind.info().since.max(ClusterVersion::ZONE_POLICIES);
+            is_zone || !kind.info().has_envelope() || version >= since
+        })
     }
 
-    /// Returns the kinds of this direction that are not targetRef policies.
+    /// Returns the kinds of this direction that are neither targetRef policies nor services.
     pub(crate) fn kinds_except_policies(&self) -> BTreeSet<Kind> {
-        self.kinds().iter().copied().filter(|kind| !kind.info().is_target_ref_policy()).collect()
+        self.kinds().iter().copied().filter(|kind| !kind.info().has_envelope()).collect()
     }
 
     pub fn zone(&self) -> &Arc<str> {
@@ -116,7 +117,9 @@ impl Direction {
     /// Returns the audience to which a received resource is forwarded.
     pub(super) fn audience(&self, kind: Kind, owner: &Owner) -> Audience {
         match self {
-            Self::ToGlobal(_) if kind == Kind::ZoneIngress => Audience::AllExcept(owner.clone()),
+            Self::ToGlobal(_) if kind.info().sync_scope == SyncScope::OtherZones => {
+                Audience::AllExcept(owner.clone())
+            }
             Self::ToGlobal(_) | Self::ToZone(_) => Audience::None,
         }
     }

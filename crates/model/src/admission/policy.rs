@@ -12,6 +12,7 @@ impl Admission<'_> {
     /// Rejects a policy that would take the name of a zone's copy or exceed its zone's limit.
     pub(super) fn check_policy(&self, draft: &Draft) -> Result<(), Rejection> {
         match self.role {
+            _ if draft.key.kind().has_status() => check_display_name(draft),
             _ if !draft.key.kind().info().is_target_ref_policy() => Ok(()),
             Role::Global => self.check_not_zone_copy(&draft.key),
             Role::Zone(zone) => {
@@ -57,7 +58,7 @@ impl Admission<'_> {
 
     /// Names the owner if `key` is missing here, but is the original name of a synced policy.
     pub(super) fn check_not_synced_policy(&self, key: &Key) -> Result<(), Rejection> {
-        if !key.kind().info().is_target_ref_policy() || self.snapshot.get(key).is_some() {
+        if !key.kind().info().has_envelope() || self.snapshot.get(key).is_some() {
             return Ok(());
         }
         let mut policies = self.snapshot.in_mesh(key.kind(), key.mesh());
@@ -68,7 +69,7 @@ impl Admission<'_> {
         }
     }
 
-    /// Rejects the deletion of a mesh in which zones own policies. Only those zones can delete
+    /// Rejects the deletion of a mesh in which zones own policies or services. Only those zones can delete
     /// them, and they would take effect again in a new mesh of the same name.
     pub(super) fn check_no_zone_policies(&self, mesh: &str) -> Result<(), Rejection> {
         let is_blocking = |policy: &&Resource| match (self.role, &policy.owner) {
@@ -77,7 +78,9 @@ impl Admission<'_> {
             }
             _ => false,
         };
-        let mut policies = self.snapshot.zone_policies().filter(is_blocking);
+        let services = self.snapshot.in_mesh(Kind::MeshService, mesh).map(AsRef::as_ref);
+        let services = services.filter(|service| !service.is_generated());
+        let mut policies = self.snapshot.zone_policies().chain(services).filter(is_blocking);
         let describe = |policy: &Resource| {
             format!("{} {} in {}", policy.key.kind(), policy.display_name(), policy.owner)
         };
@@ -103,6 +106,6 @@ fn check_display_name(draft: &Draft) -> Result<(), Rejection> {
     if draft.labels.get(labels::DISPLAY_NAME).is_none_or(|label| label == expected) {
         return Ok(());
     }
-    let reason = format!("must be {expected} in a zone; remove the label");
+    let reason = format!("must be {expected} here; remove the label");
     Err(Rejection::invalid(&path::key("labels", labels::DISPLAY_NAME), reason))
 }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use higuma_policy::services::MeshService;
 use serde::Serialize;
 
 use super::{
@@ -167,6 +168,11 @@ impl Admission<'_> {
                 self.role.set_ingress_fields(&mut ingress, stored);
                 Ok((encode(&ingress)?, true))
             }
+            Kind::MeshService => {
+                let stored = stored.and_then(|stored| stored.decode().ok());
+                let MeshService { identities, state, .. } = stored.unwrap_or_default();
+                Ok((encode(&MeshService { identities, state, ..decode(key, &spec)? })?, true))
+            }
             _ => Ok((spec, false)),
         }
     }
@@ -227,7 +233,7 @@ fn check_immutable_labels(
     let mut violations = Violations::default();
     // Only the Kubernetes format gives a namespaced policy a display name, and a zone recovers its
     // policies from the global without one.
-    let is_scoped = stored.is_some_and(|stored| stored.key.kind().info().is_target_ref_policy())
+    let is_scoped = stored.is_some_and(|stored| stored.key.kind().info().has_envelope())
         && [labels::NAMESPACE, labels::ZONE].iter().any(|label| computed.contains_key(*label));
     let is_exempt = |label: &&str| is_scoped && *label == labels::DISPLAY_NAME;
     for label in IMMUTABLE_LABELS.into_iter().filter(|label| !is_exempt(label)) {

@@ -46,8 +46,17 @@ impl Role {
         name: &str,
         spec: &T,
     ) -> Result<Draft, Vec<Violation>> {
-        let key = Key::new(T::KIND, mesh, name);
-        Ok(self.draft_with(key, &Labels::new(), canonical_spec(spec)?))
+        self.labeled_draft(Key::new(T::KIND, mesh, name), &Labels::new(), spec)
+    }
+
+    /// Like [`draft`](Self::draft), with further labels.
+    pub fn labeled_draft<T: KindSpec + Serialize>(
+        &self,
+        key: Key,
+        labels: &Labels,
+        spec: &T,
+    ) -> Result<Draft, Vec<Violation>> {
+        Ok(self.draft_with(key, labels, canonical_spec(spec)?))
     }
 
     pub(crate) fn draft_with(&self, key: Key, user_labels: &Labels, spec: Spec) -> Draft {
@@ -151,7 +160,7 @@ impl Role {
                 format!("must match the resource's mesh ({})", key.mesh()),
             );
         }
-        if self.is_zone_policy(key.kind())
+        if (self.is_zone_policy(key.kind()) || key.kind() == Kind::MeshService)
             && let Err(violation) = policy_scope::check_zone_metadata(key.name(), user_labels)
         {
             violations.add(violation.field, violation.reason);
@@ -189,6 +198,10 @@ impl Role {
 
 fn zone_only_message(kind: Kind) -> String {
     let command = match kind {
+        Kind::MeshService => {
+            return "MeshService belongs to a zone: apply it to that zone's control plane"
+                .to_owned();
+        }
         Kind::Dataplane => "`higuma dp run --dataplane-file …`",
         _ => "`higuma ingress run`",
     };
@@ -200,7 +213,7 @@ fn zone_only_message(kind: Kind) -> String {
 
 /// Returns whether resources of this kind originate in zones.
 fn is_zone_owned(kind: Kind) -> bool {
-    matches!(kind, Kind::Dataplane | Kind::DataplaneInsight | Kind::ZoneIngress)
+    kind.info().author == Author::Zone || kind == Kind::DataplaneInsight
 }
 
 fn proxy_type(kind: Kind, spec: &Spec) -> Option<&'static str> {

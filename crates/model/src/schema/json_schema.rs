@@ -19,8 +19,10 @@ impl Kind {
         if info.author == Author::ControlPlane {
             return None;
         }
-        let mut spec = match (info.policy, self) {
-            (Some(policy), _) => policy.schema().clone(),
+        let generated = info.policy.map(|policy| policy.schema());
+        let generated = generated.or_else(|| Some(info.spec?.schema()));
+        let mut spec = match (generated, self) {
+            (Some(schema), _) => schema.clone(),
             (None, Self::Secret) => message(system::SECRET),
             (None, _) => message(schema_for(self)),
         };
@@ -28,9 +30,17 @@ impl Kind {
         let description = spec.get("description").cloned().unwrap_or_else(|| summary(self).into());
         let mut properties = envelope(self);
         let mut required = vec![json!("type"), json!("name")];
-        if info.is_target_ref_policy() {
+        if info.has_envelope() {
             spec.as_object_mut()?.retain(|key, _| !matches!(&**key, "$schema" | "title"));
-            spec["description"] = "The proxies that the policy selects, and their settings.".into();
+            spec["description"] = match info.policy {
+                Some(_) => "The proxies that the policy selects, and their settings.".into(),
+                None => format!("The definition of the {self}.").into(),
+            };
+            if self.has_status() {
+                let status = json!({"type": "object", "readOnly": true, "description":
+                    "The host names, VIPs and members of the service, as the queried zone sees them."});
+                properties.insert("status".to_owned(), status);
+            }
             properties.insert("spec".to_owned(), spec);
             required.push(json!("spec"));
         } else {

@@ -17,7 +17,8 @@ pub(super) const MESH: &[Field] = &[
     field(7, "constraints", Message(CONSTRAINTS)).doc("Limits on which proxies may join the mesh."),
     field(8, "skipCreatingInitialPolicies", List(&Text))
         .doc("Accepted for compatibility with Kuma: Higuma never creates default policies."),
-    field(9, "meshServices", Message(MESH_SERVICES)).doc("How services are identified."),
+    field(9, "meshServices", Message(MESH_SERVICES))
+        .doc("How MeshServices are generated and used."),
 ];
 
 const MTLS: &[Field] = &[
@@ -165,10 +166,11 @@ const TAG_RULES: Shape = List(&Message(&[
     field(1, "tags", TAGS).doc("Tags that must all match. An asterisk matches any value.")
 ]));
 
-const MESH_SERVICES: &[Field] = &[field(1, "mode", MESH_SERVICES_MODE)
-    .doc("Must be Disabled: services are identified by the kuma.io/service tag.")];
+const MESH_SERVICES: &[Field] = &[field(1, "mode", MESH_SERVICES_MODE).doc(
+    "Unless it is Disabled, zones generate a MeshService for each kuma.io/service tag. With \
+     ReachableBackends, a proxy gets only the MeshServices in its reachableBackends. With Exclusive, \
+     a proxy that has reachableBackends gets only the .mesh names in its reachableServices.",
+)];
 
-const MESH_SERVICES_MODE: Shape = Enum {
-    names: &["Disabled", "Everywhere", "ReachableBackends", "Exclusive"],
-    unsupported: &["Everywhere", "ReachableBackends", "Exclusive"],
-};
+const MESH_SERVICES_MODE: Shape =
+    Enum { names: &["Disabled", "Everywhere", "ReachableBackends", "Exclusive"], unsupported: &[] };

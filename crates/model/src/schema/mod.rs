@@ -135,10 +135,10 @@ pub(crate) fn canonicalize_partial(
     spec: &Map<String, Value>,
     source: Source,
 ) -> (CanonicalSpec, Violations) {
-    if let Some(policy) = kind.info().policy {
-        let source = if source == Source::Operator { SpecSource::User } else { SpecSource::Stored };
-        let ParsedSpec { canonical, violations: found, unknown } =
-            policy.parse(&Value::Object(spec.clone()), source);
+    let spec_source =
+        if source == Source::Operator { SpecSource::User } else { SpecSource::Stored };
+    if let Some(parsed) = parse_typed(kind, spec, spec_source) {
+        let ParsedSpec { canonical, violations: found, unknown } = parsed;
         let mut violations = Violations::default();
         found.into_iter().for_each(|violation| violations.add(violation.field, violation.reason));
         return (CanonicalSpec { spec: canonical, unknown, ignored: Vec::new() }, violations);
@@ -147,6 +147,17 @@ pub(crate) fn canonicalize_partial(
     let object = walker.message(schema_for(kind), spec, "");
     let spec = Value::Object(object);
     (CanonicalSpec { spec, unknown: walker.unknown, ignored: walker.ignored }, walker.violations)
+}
+
+/// Parses a spec whose schema is generated from its type. Returns `None` for other kinds.
+pub(crate) fn parse_typed(
+    kind: Kind,
+    spec: &Map<String, Value>,
+    source: SpecSource,
+) -> Option<ParsedSpec> {
+    let value = || Value::Object(spec.clone());
+    let policy = kind.info().policy.map(|policy| policy.parse(&value(), source));
+    policy.or_else(|| Some(kind.info().spec?.parse(&value(), source)))
 }
 
 /// Encodes a typed spec that the control plane writes into its stored form.
@@ -241,7 +252,7 @@ fn schema_for(kind: Kind) -> &'static [Field] {
         Kind::Vip => system::VIP,
         Kind::MtlsProgress => system::MTLS_PROGRESS,
         Kind::Presence => system::PRESENCE,
-        // Each policy has its own schema.
+        // The other schemas are generated from types.
         _ => &[],
     }
 }

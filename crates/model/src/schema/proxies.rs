@@ -89,15 +89,23 @@ const SERVICE_PROBE: &[Field] = &[
 const OUTBOUND: &[Field] = &[
     field(3, "address", Text).doc("The IP address of the local listener. Defaults to 127.0.0.1."),
     field(4, "port", Port).doc("The local port to which the application connects. Required."),
-    field(5, "tags", TAGS).doc("The tags of the destination. kuma.io/service is required."),
-    unsupported(6, "backendRef", Message(BACKEND_REF)),
+    field(5, "tags", TAGS).doc("The tags of the destination, including kuma.io/service."),
+    field(6, "backendRef", Message(BACKEND_REF))
+        .doc("A port of a MeshService or MeshMultiZoneService, instead of tags."),
 ];
 
+const BACKEND_KIND: Field = field(1, "kind", Text).doc("MeshService or MeshMultiZoneService.");
+const BACKEND_NAME: Field =
+    field(2, "name", Text).doc("The name of the resource. A MeshService must be in this zone.");
+
 const BACKEND_REF: &[Field] = &[
-    field(1, "kind", Text),
-    field(2, "name", Text),
-    field(3, "port", Uint32),
-    field(4, "labels", TAGS),
+    BACKEND_KIND,
+    BACKEND_NAME,
+    field(3, "port", Port).doc("The port of the resource. Required."),
+    field(4, "labels", TAGS).doc(
+        "Labels that the resource must all have, instead of name. Of several matches, one in this \
+         zone is preferred, then the oldest.",
+    ),
 ];
 
 const GATEWAY: &[Field] = &[
@@ -124,22 +132,25 @@ const TRANSPARENT_PROXYING: &[Field] = &[
     ),
     field(6, "ip_family_mode", IP_FAMILY_MODE)
         .doc("The address families that the proxy accepts. Defaults to those of its host."),
-    unsupported(
-        7,
-        "reachable_backends",
-        Message(&[field(1, "refs", List(&Message(REACHABLE_BACKEND_REF)))]),
+    field(7, "reachable_backends", Message(REACHABLE_BACKENDS)).doc(
+        "The MeshServices and MeshMultiZoneServices that the application calls by name. Defaults \
+         to none if reachableServices is set, and otherwise follows permissions in the same way.",
     ),
 ];
 
 const IP_FAMILY_MODE: Shape =
     Enum { names: &["UnSpecified", "DualStack", "IPv4", "IPv6"], unsupported: &[] };
 
+const REACHABLE_BACKENDS: &[Field] =
+    &[field(1, "refs", List(&Message(REACHABLE_BACKEND_REF))).doc("Any entry may match.")];
+
 const REACHABLE_BACKEND_REF: &[Field] = &[
-    field(1, "kind", Text),
-    field(2, "name", Text),
-    field(3, "namespace", Text),
-    field(4, "port", Optional(&Uint32)),
-    field(5, "labels", TAGS),
+    BACKEND_KIND,
+    BACKEND_NAME,
+    field(3, "namespace", Text)
+        .doc("The namespace of the named resource. Defaults to the proxy's."),
+    field(4, "port", Optional(&Port)).doc("One port of the resource. Defaults to all."),
+    field(5, "labels", TAGS).doc("Labels that the resources must all have, instead of name."),
 ];
 
 const PROBES: &[Field] = &[

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{MetricsBackend, Protocol, Tags, TransparentProxying};
+use super::{BackendRef, MetricsBackend, Protocol, Tags, TransparentProxying};
 use super::{PROTOCOL_TAG, SERVICE_TAG};
 use crate::{Kind, KindSpec};
 
@@ -175,6 +175,9 @@ pub struct Outbound {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
     pub tags: Tags,
+    /// The destination, if there are no tags.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backend_ref: Option<Box<BackendRef>>,
 }
 
 impl Outbound {

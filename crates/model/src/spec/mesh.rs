@@ -31,6 +31,26 @@ pub struct Mesh {
     /// Default policies that Kuma should not create. Higuma never creates any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skip_creating_initial_policies: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mesh_services: Option<MeshServices>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MeshServices {
+    pub mode: MeshServicesMode,
+}
+
+/// Whether MeshServices are generated, and which proxies get them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MeshServicesMode {
+    #[default]
+    Disabled,
+    Everywhere,
+    /// Only proxies that list a MeshService get it.
+    ReachableBackends,
+    /// Proxies that list MeshServices get no other services, unless they list those too.
+    Exclusive,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +72,10 @@ impl KindSpec for Mesh {
 }
 
 impl Mesh {
+    pub fn services_mode(&self) -> MeshServicesMode {
+        self.mesh_services.as_ref().map(|services| services.mode).unwrap_or_default()
+    }
+
     /// Returns the enabled CA backend, if mTLS is on.
     pub fn enabled_backend(&self) -> Option<&CaBackend> {
         let mtls = self.mtls.as_ref()?;

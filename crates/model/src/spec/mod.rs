@@ -28,7 +28,8 @@ pub use insight::{
 };
 pub use mesh::{
     CaBackend, CaParams, CaType, Constraints, DpCert, MAX_CERT_LIFETIME, MIN_CERT_LIFETIME, Mesh,
-    MeshNetworking, MeshOutbound, Mtls, MtlsMode, ProxyConstraints, Rotation, Routing, TagRule,
+    MeshNetworking, MeshOutbound, MeshServices, MeshServicesMode, Mtls, MtlsMode, ProxyConstraints,
+    Rotation, Routing, TagRule,
 };
 pub use metrics::{
     ApplicationMetrics, EnvoyMetrics, METRICS_SERVICE, Metrics, MetricsBackend, Prometheus,
@@ -36,7 +37,7 @@ pub use metrics::{
 pub use mtls_progress::MtlsProgress;
 pub use policy::Selectors;
 pub use presence::Presence;
-pub use transparent::{IpFamilyMode, Redirect, TransparentProxying};
+pub use transparent::{BackendRef, IpFamilyMode, ReachableBackends, Redirect, TransparentProxying};
 pub use vip::Vip;
 pub use zone::{Zone, ZoneStatus};
 

@@ -2,7 +2,11 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use higuma_policy::services::{ServiceKind, ServiceRef};
+use higuma_policy::{Proxy, Tags};
 use serde::{Deserialize, Serialize};
+
+use crate::labels;
 
 /// The settings of a proxy whose host redirects traffic to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +23,44 @@ pub struct TransparentProxying {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reachable_services: Vec<String>,
     pub ip_family_mode: IpFamilyMode,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reachable_backends: Option<ReachableBackends>,
+}
+
+/// The MeshServices and MeshMultiZoneServices that an application calls by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReachableBackends {
+    pub refs: Vec<BackendRef>,
+}
+
+/// A Dataplane's reference to a MeshService or MeshMultiZoneService.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackendRef {
+    pub kind: String,
+    pub name: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub namespace: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+    pub labels: Tags,
+}
+
+impl BackendRef {
+    /// Returns the reference as seen from `proxy`, or `None` if its kind is not supported.
+    pub fn to_service_ref(&self, proxy: &Proxy<'_>) -> Option<ServiceRef> {
+        let if_set = |text: &String| (!text.is_empty()).then(|| text.clone());
+        Some(ServiceRef {
+            name: if_set(&self.name),
+            namespace: if_set(&self.namespace),
+            labels: self.labels.clone(),
+            port: self.port,
+            own_namespace: proxy.labels.get(labels::NAMESPACE).cloned(),
+            own_zone: Some(proxy.zone.into()),
+            ..ServiceRef::new(ServiceKind::from_name(&self.kind)?)
+        })
+    }
 }
 
 /// The address families whose redirected connections the proxy accepts.

@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use higuma_policy::services::ServiceKind;
 use serde_json::Value;
 
 use super::tags::{self, TagContext};
 use super::{Report, address, meta, metrics};
-use crate::spec::{Dataplane, Inbound, Networking, Outbound, PROTOCOL_TAG, ProbeSettings, Probes};
+use crate::spec::{
+    BackendRef, Dataplane, Inbound, Networking, Outbound, PROTOCOL_TAG, ProbeSettings, Probes,
+};
 use crate::violation::path;
 
 /// Maximum number of inbounds per proxy. Each adds a listener, a certificate SAN and a service.
@@ -69,9 +72,7 @@ pub(super) fn check(dataplane: &Dataplane, spec: &Value, report: &mut Report) {
     }
     for (index, outbound) in networking.outbound.iter().enumerate() {
         let at = path::index("networking.outbound", index);
-        // An outbound with a `backendRef` has no tags.
-        let by_tags = spec["networking"]["outbound"][index].get("backendRef").is_none();
-        check_outbound(outbound, by_tags, &at, report);
+        check_outbound(outbound, &at, report);
         listeners.add(outbound.bind_address(), outbound.port, at, report);
     }
     check_transparent(networking, report);
@@ -134,6 +135,14 @@ fn check_inbound(inbound: &Inbound, networking: &Networking, at: &str, report: &
 fn check_transparent(networking: &Networking, report: &mut Report) {
     let Some(settings) = &networking.transparent_proxying else { return };
     let at = "networking.transparentProxying";
+    let backends = settings.reachable_backends.iter().flat_map(|backends| &backends.refs);
+    for (index, backend) in backends.enumerate() {
+        check_backend(
+            backend,
+            &path::index(&format!("{at}.reachableBackends.refs"), index),
+            report,
+        );
+    }
     if !settings.is_enabled() {
         let reason = "has no effect unless redirectPortInbound and redirectPortOutbound are set";
         return report.warn(at, reason);
@@ -199,19 +208,41 @@ fn check_probe(settings: &ProbeSettings, at: &str, report: &mut Report) {
     }
 }
 
-fn check_outbound(outbound: &Outbound, by_tags: bool, at: &str, report: &mut Report) {
+fn check_outbound(outbound: &Outbound, at: &str, report: &mut Report) {
     if outbound.port == 0 {
         report.reject(path::field(at, "port"), INVALID_PORT);
     }
     address::check_optional_ip(&outbound.address, &path::field(at, "address"), report);
-    if by_tags {
-        tags::check_with_service(
-            &outbound.tags,
-            TagContext::Proxy,
-            &path::field(at, "tags"),
-            report,
-        );
+    let tags = path::field(at, "tags");
+    let Some(backend) = &outbound.backend_ref else {
+        return tags::check_with_service(&outbound.tags, TagContext::Proxy, &tags, report);
+    };
+    if !outbound.tags.is_empty() {
+        report.reject(tags, "must not be set together with backendRef");
     }
+    let at = path::field(at, "backendRef");
+    check_backend(backend, &at, report);
+    if backend.port.is_none() {
+        report.reject(path::field(&at, "port"), INVALID_PORT);
+    }
+}
+
+fn check_backend(backend: &BackendRef, at: &str, report: &mut Report) {
+    let mut ensure = |is_valid: bool, field: &str, reason: &str| {
+        if !is_valid {
+            report.reject(path::field(at, field), reason);
+        }
+    };
+    let reason = match &*backend.kind {
+        "MeshExternalService" => "MeshExternalService is not supported yet",
+        _ => "must be MeshService or MeshMultiZoneService",
+    };
+    ensure(ServiceKind::from_name(&backend.kind).is_some(), "kind", reason);
+    let (has_name, has_labels) = (!backend.name.is_empty(), !backend.labels.is_empty());
+    ensure(has_name || has_labels, "name", "must be set, unless labels is");
+    ensure(!has_name || !has_labels, "labels", "must not be set together with name");
+    ensure(has_name || backend.namespace.is_empty(), "namespace", "requires name");
+    ensure(backend.port != Some(0), "port", INVALID_PORT);
 }
 
 fn or_default<'a>(address: &'a str, default: &'a str) -> &'a str {

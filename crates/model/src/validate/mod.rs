@@ -16,7 +16,7 @@ mod zone;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use higuma_policy::{PolicyKind, SpecSource};
+use higuma_policy::{ParsedSpec, SpecSource};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -25,6 +25,7 @@ use crate::schema::{self, Source};
 use crate::spec::{Dataplane, Mesh, Zone, ZoneIngress};
 use crate::violation::{Violation, Violations, path};
 use crate::{Kind, SecretBytes, Spec};
+pub(crate) use meta::is_dns_label;
 
 /// The canonical spec of a valid document.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,8 +53,9 @@ pub(crate) struct Validation {
 pub(crate) fn run(document: &Document, strict: bool) -> Validation {
     let mut report = Report::default();
     meta::check(document, &mut report.violations);
-    let spec = match (document.kind, document.kind.info().policy) {
-        (_, Some(kind)) => check_policy(document, kind, strict, &mut report),
+    let parsed = schema::parse_typed(document.kind, &document.spec, SpecSource::User);
+    let spec = match (document.kind, parsed) {
+        (_, Some(parsed)) => check_typed(document.kind, parsed, strict, &mut report),
         (Kind::Secret | Kind::GlobalSecret, _) => check_secret(document, &mut report.violations),
         _ => check_json(document, strict, &mut report),
     };
@@ -125,18 +127,23 @@ fn check_kind(kind: Kind, spec: &Value, report: &mut Report) -> Result<(), serde
     Ok(())
 }
 
-/// Validates a policy. Unknown fields of a targetRef policy are always rejected, because they would
-/// silently have no effect.
-fn check_policy(document: &Document, kind: &PolicyKind, strict: bool, report: &mut Report) -> Spec {
-    let parsed = kind.parse(&Value::Object(document.spec.clone()), SpecSource::User);
-    let root = if kind.is_legacy() { "" } else { "spec" };
+/// Reports the result of parsing a policy or service. Unknown fields under `spec` are always rejected,
+/// because they would silently have no effect.
+fn check_typed(kind: Kind, parsed: ParsedSpec, strict: bool, report: &mut Report) -> Spec {
+    let has_envelope = kind.info().has_envelope();
+    let root = if has_envelope { "spec" } else { "" };
     for field in parsed.unknown {
         // `Document::parse` has already reported a misplaced `spec`.
-        if !kind.is_legacy() || strict && field != "spec" {
-            report.reject(path::join(root, &field), format!("is not a field of {}", kind.name));
+        if has_envelope || strict && field != "spec" {
+            report.reject(path::join(root, &field), format!("is not a field of {kind}"));
         } else {
-            report.warn(&field, &format!("is not a field of {} and was ignored", kind.name));
+            report.warn(&field, &format!("is not a field of {kind} and was ignored"));
         }
+    }
+    let generator = (kind == Kind::HostnameGenerator).then_some(&parsed.canonical);
+    if generator.is_some_and(|spec| spec["selector"].get("meshExternalService").is_some()) {
+        let reason = "selects nothing, because MeshExternalService is not supported yet";
+        report.warn("spec.selector.meshExternalService", reason);
     }
     for violation in parsed.violations {
         report.reject(path::join(root, &violation.field), violation.reason);

@@ -9,7 +9,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::spec::{Mesh, MtlsMode};
+use crate::spec::{Dataplane, Mesh, MeshServicesMode, MtlsMode};
 use crate::{Key, Kind, Snapshot};
 
 /// Maximum number of warnings per category.
@@ -30,6 +30,7 @@ pub fn change_warnings(before: &Snapshot, after: &Snapshot, written: &[Key]) -> 
     let (mut lines, mut budget) = (Vec::new(), calls::MAX_EVALUATIONS);
     for mesh in &meshes {
         lines.extend(mtls_warning(before, after, mesh));
+        lines.extend(services_mode_warning(before, after, mesh));
         append_truncated(&mut lines, excluded_proxies(before, after, mesh));
         let denied = calls::newly_denied(before, after, mesh, &mut budget);
         let pairs = denied.pairs.iter();
@@ -82,6 +83,39 @@ fn excluded_proxies(before: &Snapshot, after: &Snapshot, mesh: &str) -> Vec<Stri
         Some(format!("proxy {name} in mesh {mesh} will be rejected when it restarts: {reason}"))
     });
     excluded.collect()
+}
+
+/// Warns about a `meshServices.mode` that takes host names away from transparent proxies.
+fn services_mode_warning(before: &Snapshot, after: &Snapshot, mesh: &str) -> Option<String> {
+    let mode = |state: &Snapshot| {
+        Some(state.get(&Key::mesh_resource(mesh))?.decode::<Mesh>().ok()?.services_mode())
+    };
+    let (old, new) = mode(before).zip(mode(after)).filter(|(old, new)| old != new)?;
+    let proxies = after.in_mesh(Kind::Dataplane, mesh).filter_map(|proxy| proxy.decode().ok());
+    let settings = proxies.filter_map(|proxy: Dataplane| proxy.networking.transparent().cloned());
+    let count = |has_backends: bool| {
+        let unlisted = settings.filter(|settings| settings.reachable_services.is_empty());
+        let count = unlisted.filter(|s| s.reachable_backends.is_some() == has_backends).count();
+        Some(count).filter(|count| *count > 0)
+    };
+    let effect = match new {
+        MeshServicesMode::Disabled => {
+            let mut services = after.in_mesh(Kind::MeshService, mesh);
+            services.find(|service| service.is_generated())?;
+            "its generated MeshServices and their host names are deleted in one hour".to_owned()
+        }
+        MeshServicesMode::ReachableBackends if old != MeshServicesMode::Disabled => format!(
+            "{} proxies without reachableBackends can no longer call MeshServices by name",
+            count(false)?
+        ),
+        MeshServicesMode::Exclusive => format!(
+            "{} proxies with reachableBackends can no longer call .mesh names, unless they list \
+             them in reachableServices",
+            count(true)?
+        ),
+        _ => return None,
+    };
+    Some(format!("mesh {mesh} switches meshServices.mode to {new:?}: {effect}"))
 }
 
 /// Warns about disabling mTLS, or enabling it without going through PERMISSIVE mode.

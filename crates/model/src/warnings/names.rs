@@ -16,13 +16,15 @@ pub(super) const MAX_REFERENCES: usize = 1000;
 
 /// Returns whether resources of this kind can reference proxies.
 pub(super) fn references_proxies(kind: Kind) -> bool {
-    kind != Kind::Mesh && kind.info().author == Author::Operator
+    !matches!(kind, Kind::Mesh | Kind::HostnameGenerator) && kind.info().author == Author::Operator
 }
 
 /// The services, tags and proxies of a mesh across all zones.
 pub(super) struct Inventory {
     mesh: String,
     services: BTreeSet<String>,
+    /// The names and display names of MeshServices.
+    resources: BTreeSet<String>,
     /// The distinct tag sets of inbounds, gateways and available services.
     tag_sets: BTreeSet<Tags>,
     /// The name, labels and spec of each proxy.
@@ -47,7 +49,10 @@ impl Inventory {
             tag_sets.extend(available.map(|service| service.tags));
         }
         let services = tag_sets.iter().filter_map(|tags| tags.get(SERVICE_TAG).cloned()).collect();
-        Self { mesh: mesh.to_owned(), services, tag_sets, proxies }
+        let names = state.in_mesh(Kind::MeshService, mesh).map(|service| service.name_at_owner());
+        let resources = names.flat_map(|name| [name, name.rsplit_once('.').map_or(name, |n| n.0)]);
+        let resources = resources.map(str::to_owned).collect();
+        Self { mesh: mesh.to_owned(), services, resources, tag_sets, proxies }
     }
 
     /// Returns a warning for each unmatched reference. `budget` is the remainder of
@@ -105,6 +110,9 @@ impl Inventory {
         let service = selector.get(SERVICE_TAG).filter(|service| *service != "*");
         match service {
             Some(service) if service == METRICS_SERVICE => return None,
+            Some(service) if self.resources.contains(service) && selector.len() == 1 => {
+                return None;
+            }
             Some(service) if !self.services.contains(service) => {
                 return Some(format!("no proxy offers {service}{}", self.suggestion(service)));
             }

@@ -3,6 +3,7 @@
 //! Everything that needs to know a policy's effect goes through here: Envoy's configuration,
 //! `inspect`, and the warnings of `apply`.
 
+mod layers;
 mod merge;
 mod policies;
 mod report;
@@ -11,18 +12,21 @@ mod select;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 pub use policies::Policies;
 pub use report::{Effective, Note, Place, Report, Severity};
 pub use select::{Selection, Selector};
 
 use crate::destination::{Destination, Protocol};
-use crate::kind::{Phase, PolicyKind, items};
+use crate::kind::{Phase, PolicyKind};
 use crate::kinds::Logging;
 use crate::plan::{Client, ClusterSettings, InboundPlan, OutboundPlan, RoutePlan, RuleId};
 use crate::policy::{Item, Policy, PolicyName};
 use crate::role::PolicyRole;
+use crate::services::{ServiceId, ServicePort, ServiceRef};
 use crate::target::TargetKind;
+use layers::{by_client, has_rule, is_for_service, service_layers};
 use merge::{Layer, Origins};
 
 /// The settings of a mesh that policies depend on.
@@ -44,6 +48,16 @@ pub trait Services {
 
     /// Returns whether the service has instances in this zone, and none of them is in `namespace`.
     fn runs_locally_outside(&self, service: &str, namespace: &str) -> bool;
+
+    /// Returns the port that `service` stands for, unless it is a `kuma.io/service` tag.
+    fn port(&self, _service: &str) -> Option<Arc<ServicePort>> {
+        None
+    }
+
+    /// Returns the service name of the best match for a reference.
+    fn resolve(&self, _reference: &ServiceRef) -> Option<Arc<str>> {
+        None
+    }
 }
 
 /// The inputs of an evaluation besides the policies.
@@ -91,6 +105,11 @@ impl<'a> Apply<'a> {
     /// Returns the policy that set `field`.
     pub(crate) fn set_by(&self, field: &str) -> &'a PolicyName {
         &self.origin(field).id
+    }
+
+    /// Resolves a reference in `field`, relative to the policy that set it.
+    pub(crate) fn resolve(&self, field: &str, reference: ServiceRef) -> Option<Arc<str>> {
+        self.cx.services.resolve(&self.origin(field).localize(reference))
     }
 
     /// Returns whether a producer policy set `field`. Its author does not run the proxy.
@@ -191,14 +210,16 @@ impl Selection {
     fn items<'a>(
         &'a self,
         kind: &PolicyKind,
+        service: &str,
         section: fn(&Policy) -> &[Item],
     ) -> Vec<(&'a Policy, &'a Item)> {
         let policies = self.0.iter().filter(|policy| policy.kind == kind);
         let items =
             policies.flat_map(|policy| section(policy).iter().map(|item| (&**policy, item)));
         let mut items: Vec<_> = items.collect();
+        let is_resource = ServiceId::parse(service).is_some();
         // The sort is stable, so the later item of a policy wins.
-        items.sort_by_key(|(policy, item)| policy.precedence(&item.target));
+        items.sort_by_key(|(policy, item)| policy.precedence(&item.target, is_resource));
         items
     }
 
@@ -219,7 +240,11 @@ impl Selection {
         }
         for kind in self.kinds() {
             let items =
-                self.items(kind, |policy| if policy.fails_closed { &[] } else { &policy.inbound });
+                self.items(
+                    kind,
+                    service,
+                    |policy| if policy.fails_closed { &[] } else { &policy.inbound },
+                );
             let all: Vec<_> = items.iter().map(|(policy, item)| (*policy, &item.conf)).collect();
             if evaluation.is_overridden(&all) {
                 continue;
@@ -250,7 +275,8 @@ impl Selection {
         let (routes, settings) =
             kinds.split_at(kinds.partition_point(|k| k.phase == Phase::Routes));
         for kind in routes {
-            let layers = service_layers(&self.items(kind, |policy| &policy.to), service, cx);
+            let layers =
+                service_layers(&self.items(kind, service, |policy| &policy.to), service, cx);
             if !evaluation.is_overridden(&layers) {
                 evaluation.apply(layers, &mut Target::Outbound(&mut plan), Some(Place::Outbound));
             }
@@ -259,7 +285,7 @@ impl Selection {
         // The routes of an outbound without instances serve only a listener that used to be HTTP.
         evaluation.protocol = plan.protocol.unwrap_or(Protocol::Http);
         for kind in settings {
-            let items = self.items(kind, |policy| &policy.to);
+            let items = self.items(kind, service, |policy| &policy.to);
             let common = service_layers(&items, service, cx);
             if evaluation.is_overridden(&common) {
                 continue;
@@ -293,7 +319,8 @@ impl Selection {
         let (mut settings, mut report) = (ClusterSettings::OUTBOUND, Report::default());
         let mut evaluation = Evaluation::new(cx, Protocol::Http, String::new(), &mut report);
         for kind in self.kinds().into_iter().filter(|kind| kind.phase == Phase::Settings) {
-            let layers = service_layers(&self.items(kind, |policy| &policy.to), service, cx);
+            let layers =
+                service_layers(&self.items(kind, service, |policy| &policy.to), service, cx);
             if !evaluation.is_overridden(&layers) {
                 evaluation.apply(layers, &mut Target::Cluster(&mut settings), None);
             }
@@ -336,50 +363,4 @@ impl Selection {
             layers.map(|(policy, item)| (*policy, &item.conf)).collect()
         })
     }
-}
-
-/// Returns whether a `to` item applies to all traffic to `service`.
-fn is_for_service((policy, item): &(&Policy, &Item), service: &str, cx: Context<'_>) -> bool {
-    let is_in = |namespace: &str| cx.services.runs_in(service, namespace, None);
-    match item.target.kind {
-        TargetKind::Mesh => policy.top.kind != TargetKind::MeshHTTPRoute,
-        TargetKind::MeshService => item.target.names_service(service, policy.namespace(), is_in),
-        _ => false,
-    }
-}
-
-fn service_layers<'a>(
-    items: &[(&'a Policy, &'a Item)],
-    service: &str,
-    cx: Context<'_>,
-) -> Vec<Layer<'a>> {
-    let items = items.iter().filter(|entry| is_for_service(entry, service, cx));
-    items.map(|(policy, item)| (*policy, &item.conf)).collect()
-}
-
-/// Returns whether a MeshHTTPRoute has a rule with the same `matches` for `service`.
-fn has_rule(route: &Policy, rule: &RuleId, service: &str, cx: Context<'_>) -> bool {
-    let to = route.to.iter().filter(|item| is_for_service(&(route, item), service, cx));
-    let mut rules = to.flat_map(|item| items(&item.conf["rules"]));
-    rules.any(|other| serde_json::to_string(&other["matches"]).is_ok_and(|m| m == rule.matches))
-}
-
-/// Groups an inbound's items into the configurations to apply. Unless they add up, each distinct
-/// matcher merges the items that cover it, and a narrower matcher outranks any policy.
-fn by_client<'a>(
-    mut items: Vec<(&'a Client, Layer<'a>)>,
-    is_additive: bool,
-) -> Vec<(&'a Client, Vec<Layer<'a>>)> {
-    if is_additive {
-        return items.into_iter().map(|(client, layer)| (client, vec![layer])).collect();
-    }
-    items.sort_by_key(|(client, _)| client.specificity());
-    let mut groups = Vec::<(&Client, Vec<Layer<'a>>)>::new();
-    for &(client, _) in &items {
-        if !groups.iter().any(|(known, _)| *known == client) {
-            let covering = items.iter().filter(|(wider, _)| wider.includes(client));
-            groups.push((client, covering.map(|(_, layer)| *layer).collect()));
-        }
-    }
-    groups
 }

@@ -7,9 +7,10 @@ use super::Services;
 use super::policies::ByName;
 use crate::destination::Destination;
 use crate::kind::Phase;
-use crate::policy::{Origin, Policy};
-use crate::role::{PolicyRole, split_service_tag};
+use crate::policy::Policy;
+use crate::role::PolicyRole;
 use crate::selector::Rank;
+use crate::services::ServiceId;
 use crate::target::Proxy;
 
 /// The policies that select one proxy.
@@ -64,12 +65,15 @@ impl Selector<'_> {
                 selection.add(policy);
             }
         };
-        let short_name = split_service_tag(service).map(|(name, _)| name);
-        let named = [service].into_iter().chain(short_name);
-        let named = named.filter_map(|name| self.by_service.get(name)).flatten();
-        for policy in self.any_service.iter().copied().chain(named) {
+        let named = Destination::names(service).filter_map(|name| self.by_service.get(&*name));
+        // As in Kuma, legacy policies apply only to services that are defined by their tag.
+        let is_tag = ServiceId::parse(service).is_none();
+        for policy in self.any_service.iter().copied().chain(named.flatten()) {
             if policy.kind.is_legacy() {
-                selection.add_legacy(policy, policy.outbound_rank(self.proxy, service));
+                selection.add_legacy(
+                    policy,
+                    policy.outbound_rank(self.proxy, service).filter(|_| is_tag),
+                );
             } else if policy.selects(self.proxy) {
                 add(&mut selection, policy);
             }
@@ -91,10 +95,7 @@ impl Selector<'_> {
 /// Returns whether a producer policy comes from a namespace and zone that run the service.
 pub(super) fn owns(policy: &Policy, service: &str, services: &dyn Services) -> bool {
     let Some(namespace) = policy.namespace() else { return false };
-    let zone = match &policy.id.origin {
-        Origin::Global => None,
-        Origin::Zone(zone) => Some(&**zone),
-    };
+    let zone = policy.id.origin.zone().map(|zone| &**zone);
     // Another zone cannot take over a local service by declaring an instance with its name.
     if zone.is_some() && services.runs_locally_outside(service, namespace) {
         return false;

@@ -5,9 +5,10 @@ use serde::Deserialize;
 
 use crate::SERVICE_TAG;
 use crate::destination::Destination;
+use crate::evaluate::Apply;
 use crate::plan::Backend;
-use crate::policy::References;
-use crate::schema::Unsupported;
+use crate::policy::{BackendName, References};
+use crate::services::ServiceRef;
 use crate::tags::{Tags, subset_tags};
 use crate::target::TargetKind;
 use crate::violation::Field;
@@ -15,32 +16,34 @@ use crate::violation::Field;
 /// Why a producer policy cannot use a backend.
 pub(super) const FOREIGN: &str = "does not run in the namespace and zone of this producer policy";
 
-/// A service, or a subset of its instances, in any zone.
+/// A port of a MeshService or MeshMultiZoneService, or else the instances with a service tag in all
+/// zones.
 #[derive(Debug, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct BackendRef {
     /// The kind of the backend.
     #[schemars(schema_with = "kind_schema")]
     kind: TargetKind,
-    /// The service's `kuma.io/service` tag.
+    /// The name of the resource if port or sectionName is set, and otherwise a `kuma.io/service` tag.
     #[schemars(length(min = 1, max = 255), extend("format" = "name", "examples" = ["api"]))]
-    name: String,
+    name: Option<String>,
     /// The tags that the instances must all have, for MeshServiceSubset.
     #[schemars(extend("format" = "tags"))]
     tags: Option<Tags>,
     /// The backend's share of the traffic, relative to the others. Defaults to 1.
     weight: Option<u32>,
-    /// It selects a MeshService resource. Set name to the kuma.io/service tag.
-    #[serde(rename = "namespace")]
-    _namespace: Option<Unsupported>,
-    /// It selects a MeshService resource. Set name to the kuma.io/service tag.
-    #[serde(rename = "labels")]
-    _labels: Option<Unsupported>,
-    /// It selects a port of a MeshService resource. Set only name, to the kuma.io/service tag.
-    #[serde(rename = "port")]
-    _port: Option<Unsupported>,
-    /// It selects a port of a MeshService resource. Set only name, to the kuma.io/service tag.
-    #[serde(rename = "sectionName")]
-    _section_name: Option<Unsupported>,
+    /// The namespace of the named resource. Defaults to the policy's namespace.
+    #[schemars(extend("format" = "name"))]
+    namespace: Option<String>,
+    /// Labels that the resource must all have, instead of name. Of several matches, one in the
+    /// caller's zone is preferred, then the oldest.
+    labels: Option<Tags>,
+    /// The port of the resource.
+    #[schemars(range(min = 1))]
+    port: Option<u16>,
+    /// The name of the resource's port, instead of port.
+    #[serde(default)]
+    section_name: String,
 }
 
 fn kind_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
@@ -52,9 +55,31 @@ fn kind_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
 }
 
 impl BackendRef {
-    pub(super) fn destination(&self) -> Destination {
+    fn to_service_ref(&self) -> Option<ServiceRef> {
+        let has_port = self.port.is_some() || !self.section_name.is_empty();
+        Some(ServiceRef {
+            name: self.name.clone(),
+            namespace: self.namespace.clone(),
+            labels: self.labels.clone().unwrap_or_default(),
+            port: self.port,
+            section: self.section_name.clone(),
+            ..ServiceRef::new(self.kind.service_kind().filter(|_| has_port)?)
+        })
+    }
+
+    fn by_tags(&self) -> Destination {
         let tags = self.tags.as_ref().map(subset_tags).unwrap_or_default();
-        Destination { service: self.name.as_str().into(), tags }
+        Destination { service: self.name.as_deref().unwrap_or_default().into(), tags }
+    }
+
+    /// Returns the destination of this backend in `field`.
+    ///
+    /// # Errors
+    /// Returns the reference if no resource matches it.
+    pub(super) fn destination(&self, field: &str, cx: &Apply<'_>) -> Result<Destination, String> {
+        let Some(reference) = self.to_service_ref() else { return Ok(self.by_tags()) };
+        let service = cx.resolve(field, reference.clone()).ok_or_else(|| reference.to_string())?;
+        Ok(Destination { service, tags: Tags::new() })
     }
 
     pub(super) fn weight(&self) -> u32 {
@@ -69,12 +94,32 @@ impl BackendRef {
         let is_subset = self.kind == TargetKind::MeshServiceSubset;
         at.ensure(is_subset || self.tags.is_none(), "tags", "requires kind MeshServiceSubset");
         let service = self.tags.as_ref().and_then(|tags| tags.get(SERVICE_TAG));
-        let at = at.field("tags").key(SERVICE_TAG);
-        at.ensure(service.is_none_or(|service| *service == self.name), "", "must equal name");
+        let is_consistent = service.is_none() || service == self.name.as_ref();
+        at.field("tags").key(SERVICE_TAG).ensure(is_consistent, "", "must equal name");
+        let has_labels = self.labels.as_ref().is_some_and(|labels| !labels.is_empty());
+        at.ensure(self.name.is_some() || has_labels, "name", "must be set, unless labels is");
+        let reason = "must not be set together with name";
+        at.ensure(self.name.is_none() || self.labels.is_none(), "labels", reason);
+        at.ensure(self.name.is_some() || self.namespace.is_none(), "namespace", "requires name");
+        let (has_port, has_section) = (self.port.is_some(), !self.section_name.is_empty());
+        at.ensure(!has_port || !has_section, "sectionName", "must not be set together with port");
+        let needs_port = self.kind == TargetKind::MeshMultiZoneService
+            || self.labels.is_some()
+            || self.namespace.is_some();
+        if is_subset {
+            let reason = "must be MeshService to use labels, namespace, port or sectionName";
+            at.ensure(!needs_port && !has_port && !has_section, "kind", reason);
+        } else {
+            let reason = "must be set to refer to a resource, unless sectionName is";
+            at.ensure(!needs_port || has_port || has_section, "port", reason);
+        }
     }
 
     pub(super) fn add_to(&self, references: &mut References) {
-        references.add(self.destination());
+        match self.to_service_ref() {
+            Some(reference) => drop(references.backends.insert(BackendName::Resource(reference))),
+            None => references.add(self.by_tags()),
+        }
     }
 }
 

@@ -66,12 +66,12 @@ impl PolicyType for MeshTcpRoute {
     fn outbound(conf: &Self, cx: &mut Apply<'_>, plan: &mut OutboundPlan) -> Applied {
         const FIELD: &str = "rules[0].default.backendRefs";
         let shares = conf.backends().filter(|backend| backend.weight() > 0).map(|backend| {
-            let destination = backend.destination();
-            if cx.may_route(FIELD, &destination.service) {
-                return (Some(destination), backend.weight());
-            }
-            let (service, reason) = (destination.service, backend::FOREIGN);
-            let message = format!("backend {service:?} {reason}, so its connections are closed");
+            let reason = match backend.destination(FIELD, cx) {
+                Ok(to) if cx.may_route(FIELD, &to.service) => return (Some(to), backend.weight()),
+                Ok(to) => format!("{:?} {}", to.service, backend::FOREIGN),
+                Err(reference) => format!("{reference} does not exist"),
+            };
+            let message = format!("backend {reason}, so its connections are closed");
             cx.note(FIELD, Severity::Skipped, message);
             (None, backend.weight())
         });

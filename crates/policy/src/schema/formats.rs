@@ -76,6 +76,14 @@ fn duration(text: &str, is_positive: bool, source: SpecSource) -> Result<String,
     Ok(GoDuration(duration).to_string())
 }
 
+/// Checks a port number or the name of an inbound.
+pub(super) fn port_or_name(value: &Value) -> Result<Value, String> {
+    let is_port = value.as_u64().is_some_and(|port| (1..=u16::MAX.into()).contains(&port));
+    let is_name = value.as_str().is_some_and(|name| (1..=63).contains(&name.len()));
+    let reason = "must be a port from 1 to 65535, or the name of an inbound";
+    (is_port || is_name).then(|| value.clone()).ok_or_else(|| reason.to_owned())
+}
+
 fn spiffe_id(text: &str, source: SpecSource) -> Result<(), String> {
     let id = text.strip_prefix("spiffe://").unwrap_or_default();
     let is_valid_char = |c: u8| c.is_ascii_alphanumeric() || b"-._/:".contains(&c);
@@ -122,7 +130,7 @@ pub(crate) fn file_path(text: &str) -> Result<(), String> {
     if text.contains('\'') { Err("must not contain a single quote".to_owned()) } else { Ok(()) }
 }
 
-fn is_hostname(text: &str) -> bool {
+pub(crate) fn is_hostname(text: &str) -> bool {
     let is_label = |label: &str| {
         let is_valid = |c: u8| c.is_ascii_alphanumeric() || b"-_".contains(&c);
         (1..=63).contains(&label.len()) && label.bytes().all(is_valid) && !label.starts_with('-')

@@ -15,6 +15,8 @@ pub(crate) mod regex;
 mod walk;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -24,7 +26,7 @@ use serde_json::{Map, Value, json};
 pub(crate) use walk::Walker;
 
 /// A field that Kuma has and Higuma rejects by name. The field's doc comment is the reason.
-#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct Unsupported;
 
 impl JsonSchema for Unsupported {
@@ -46,6 +48,13 @@ pub(crate) fn generate<T: JsonSchema>() -> Value {
     let mut schema = settings.into_generator().into_root_schema_for::<T>().to_value();
     normalize(&mut schema);
     schema
+}
+
+/// Returns the schema of a kind, which is generated on first use.
+pub(crate) fn cached(kind: &'static str, generate: impl FnOnce() -> Value) -> &'static Value {
+    static SCHEMAS: Mutex<BTreeMap<&str, &Value>> = Mutex::new(BTreeMap::new());
+    let mut schemas = SCHEMAS.lock().unwrap_or_else(PoisonError::into_inner);
+    schemas.entry(kind).or_insert_with(|| Box::leak(Box::new(generate())))
 }
 
 /// Builds the schema of an object from its fields.

@@ -69,6 +69,7 @@ impl Walker {
         }
         let checked = match (schema["type"].as_str(), value) {
             _ if schema["format"] == "percent" => formats::percent(value),
+            _ if schema["format"] == "port-or-name" => formats::port_or_name(value),
             (None, _) | (Some("boolean"), Value::Bool(_)) => Ok(value.clone()),
             (Some("object"), Value::Object(fields)) if schema["properties"].is_object() => {
                 let is_empty = fields.values().all(Value::is_null);

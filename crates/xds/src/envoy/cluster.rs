@@ -31,8 +31,8 @@ const MAX_WEIGHT: u64 = 100_000;
 pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
     let keepalive =
         if plan.probes_peers { protocol::proxy_keepalive() } else { protocol::keepalive() };
-    let tls = |UpstreamTls { mesh, service, sni }: &UpstreamTls| {
-        tls::upstream(mesh, service, sni.clone())
+    let tls = |UpstreamTls { mesh, services, sni }: &UpstreamTls| {
+        tls::upstream(mesh, services, sni.clone())
     };
     let mut cluster = pb::Cluster {
         name: plan.name.to_string(),

@@ -19,7 +19,7 @@ pub(super) const CLIENT_ALPN: &str = "kuma";
 pub(super) fn downstream(mesh: &str) -> core::TransportSocket {
     let peers = prefix(names::spiffe_id(mesh, ""));
     socket(pack(pb::DownstreamTlsContext {
-        common_tls_context: Some(common(mesh, peers)),
+        common_tls_context: Some(common(mesh, [peers])),
         require_client_certificate: boolean(true),
         ..Default::default()
     }))
@@ -27,8 +27,12 @@ pub(super) fn downstream(mesh: &str) -> core::TransportSocket {
 
 /// Builds the client context, which verifies the server's service identity. Ingresses route by
 /// `sni`, and sidecars ignore it.
-pub(super) fn upstream(mesh: &str, service: &str, sni: Option<String>) -> core::TransportSocket {
-    let mut common = common(mesh, exact(names::spiffe_id(mesh, service)));
+pub(super) fn upstream(
+    mesh: &str,
+    services: &[Arc<str>],
+    sni: Option<String>,
+) -> core::TransportSocket {
+    let mut common = common(mesh, services.iter().map(|tag| exact(names::spiffe_id(mesh, tag))));
     common.alpn_protocols = vec![CLIENT_ALPN.to_owned()];
     socket(pack(pb::UpstreamTlsContext {
         common_tls_context: Some(common),
@@ -62,17 +66,17 @@ pub(super) fn secrets(mesh: &str, identity: &Identity) -> Resources {
     Resources::from([leaf, roots])
 }
 
-fn common(mesh: &str, peers: StringMatcher) -> pb::CommonTlsContext {
+fn common(mesh: &str, peers: impl IntoIterator<Item = StringMatcher>) -> pb::CommonTlsContext {
     use pb::common_tls_context::{CombinedCertificateValidationContext, ValidationContextType};
     let sds_config = |name: String| pb::SdsSecretConfig { name, sds_config: Some(ads()) };
-    let uri = pb::SubjectAltNameMatcher {
+    let uri = |peer| pb::SubjectAltNameMatcher {
         san_type: pb::subject_alt_name_matcher::SanType::Uri.into(),
-        matcher: Some(peers),
+        matcher: Some(peer),
         ..Default::default()
     };
     let validation = CombinedCertificateValidationContext {
         default_validation_context: Some(pb::CertificateValidationContext {
-            match_typed_subject_alt_names: vec![uri],
+            match_typed_subject_alt_names: peers.into_iter().map(uri).collect(),
             ..Default::default()
         }),
         validation_context_sds_secret_config: Some(sds_config(names::ca_secret(mesh))),

@@ -1,10 +1,12 @@
 //! The effective policies of a proxy, from the evaluation that also configures its Envoy.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use higuma_model::Key;
 use higuma_model::spec::METRICS_SERVICE;
-use higuma_policy::{Context, Destination, Protocol, Report, Tags};
+use higuma_policy::services::ServicePort;
+use higuma_policy::{Context, Destination, Protocol, Report, Services as _, Tags};
 
 use super::find;
 use crate::proxy::{Problem, Proxy};
@@ -39,6 +41,8 @@ pub struct InboundInspection {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutboundInspection {
     pub destination: Destination,
+    /// Set unless the destination is defined by its tag.
+    pub port: Option<Arc<ServicePort>>,
     /// Whether the Dataplane lists it. The proxy reaches other services only by their host names.
     pub is_declared: bool,
     /// `None` while no backend has an instance.
@@ -79,7 +83,13 @@ impl World {
             });
 
         let declared = mesh.outbounds(key).into_iter();
-        let declared = declared.map(|outbound| (Destination::from_tags(&outbound.tags), true));
+        let declared = declared.filter_map(|outbound| {
+            let Some(backend) = &outbound.backend_ref else {
+                return Some((Destination::from_tags(&outbound.tags), true));
+            };
+            let service = mesh.resolve(&backend.to_service_ref(&target)?)?;
+            Some((Destination { service, tags: Tags::new() }, true))
+        });
         let others = mesh.services().map(|service| service.name.clone());
         let others = others.map(|service| (Destination { service, tags: Tags::new() }, false));
         let mut seen = BTreeSet::new();
@@ -88,7 +98,8 @@ impl World {
             let (mut report, selection) =
                 (Report::detailed(), policies.outbound(&destination.service, mesh));
             let protocol = selection.outbound(&destination, cx, &mut report).protocol;
-            OutboundInspection { destination, is_declared, protocol, report }
+            let port = mesh.port(&destination.service);
+            OutboundInspection { destination, port, is_declared, protocol, report }
         });
         Ok(Inspection {
             inbounds: inbounds.collect(),

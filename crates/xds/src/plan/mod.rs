@@ -59,6 +59,8 @@ pub(crate) struct ProxyPlan {
     pub(crate) subsets: Vec<Arc<Subset>>,
     /// The services, or `*`, whose instances have their own listeners.
     pub(crate) direct_access: Vec<Arc<str>>,
+    /// The lookups of the Dataplane's own references to resources.
+    pub(crate) lookups: Vec<Arc<str>>,
     /// Two services claim the same SNI at an ingress.
     pub(crate) has_conflict: bool,
 }
@@ -187,6 +189,8 @@ enum SkipReason {
     InvalidBindAddress(String),
     #[error("missing tag {}; skipped", higuma_policy::SERVICE_TAG)]
     NoService,
+    #[error("{0} does not exist; skipped")]
+    NoBackend(String),
     #[error("a newer `higuma dp` is required; skipped")]
     MetricsUnsupported,
     #[error("address already in use by another listener; skipped")]

@@ -3,10 +3,12 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use higuma_policy::plan::{OutboundPlan, UNDELIVERED_HEADER};
+use higuma_model::spec::BackendRef;
+use higuma_policy::plan::{ClusterSettings, OutboundPlan, UNDELIVERED_HEADER};
+use higuma_policy::services::{ServicePort, ServiceRef};
 use higuma_policy::{
     Context, Destination, MeshContext, Note, Protocol, Report, Selection, Services, Tags,
 };
@@ -17,7 +19,7 @@ use super::{
 };
 use crate::cache::Shared;
 use crate::names;
-use crate::world::{MeshWorld, ServiceFacts, Subset, VipClaim};
+use crate::world::{MeshWorld, ServiceFacts, Subset, VipClaim, lookup_key};
 
 /// Port of every VIP listener, regardless of the instances' ports.
 pub(super) const VIP_PORT: u16 = 80;
@@ -47,6 +49,8 @@ struct Inputs {
     backends: Vec<(Arc<str>, Selection)>,
     /// `None` for a service without instances.
     services: Vec<(Arc<str>, Option<Arc<ServiceFacts>>)>,
+    /// The references to resources, with the services that they resolved to.
+    lookups: BTreeMap<ServiceRef, Option<Arc<str>>>,
 }
 
 impl Outbound {
@@ -67,6 +71,7 @@ pub(crate) struct BoundOutbound {
 struct Recorder<'a> {
     mesh: &'a MeshWorld,
     services: RefCell<BTreeSet<Arc<str>>>,
+    lookups: RefCell<BTreeMap<ServiceRef, Option<Arc<str>>>>,
 }
 
 impl Recorder<'_> {
@@ -92,22 +97,65 @@ impl Services for Recorder<'_> {
     fn runs_locally_outside(&self, service: &str, namespace: &str) -> bool {
         self.record(service).runs_locally_outside(service, namespace)
     }
+
+    fn port(&self, service: &str) -> Option<Arc<ServicePort>> {
+        self.record(service).port(service)
+    }
+
+    fn resolve(&self, reference: &ServiceRef) -> Option<Arc<str>> {
+        let found = self.record(&lookup_key(reference.required_name())).resolve(reference);
+        self.lookups.borrow_mut().insert(reference.clone(), found.clone());
+        found
+    }
 }
 
 impl Sidecar<'_> {
     pub(super) fn add_declared_outbounds(&mut self) {
         for outbound in self.mesh.outbounds(&self.proxy.key) {
             let text = outbound.bind_address();
-            let address = match text.parse::<IpAddr>() {
-                Err(_) => Err(SkipReason::InvalidBindAddress(text.to_owned())),
-                Ok(_) if outbound.service().is_empty() => Err(SkipReason::NoService),
-                Ok(ip) => self.bind((ip, outbound.port)).map(|()| (ip, outbound.port)),
+            let destination = match &outbound.backend_ref {
+                Some(backend) => self.resolve(backend),
+                None if outbound.service().is_empty() => Err(SkipReason::NoService),
+                None => Ok(Destination::from_tags(&outbound.tags)),
             };
-            match address {
-                Ok(address) => self.add_outbound(address, &Destination::from_tags(&outbound.tags)),
+            let ip =
+                text.parse::<IpAddr>().map_err(|_| SkipReason::InvalidBindAddress(text.into()));
+            let bound = ip.and_then(|ip| Ok(((ip, outbound.port), destination?)));
+            match bound.and_then(|bound| self.bind(bound.0).map(|()| bound)) {
+                Ok((address, destination)) => self.add_outbound(address, &destination),
                 Err(reason) => self.report(format!("outbound on port {}: {reason}", outbound.port)),
             }
         }
+    }
+
+    fn resolve(&mut self, backend: &BackendRef) -> Result<Destination, SkipReason> {
+        let proxy = self.mesh.proxy(self.world.zone(), &self.proxy.key, self.dataplane);
+        let reference = backend.to_service_ref(&proxy);
+        let reference = reference.ok_or_else(|| SkipReason::NoBackend(backend.kind.clone()))?;
+        self.plan.lookups.push(lookup_key(reference.required_name()));
+        let service = self.mesh.resolve(&reference);
+        let service = service.ok_or_else(|| SkipReason::NoBackend(reference.to_string()))?;
+        Ok(Destination { service, tags: Tags::new() })
+    }
+
+    /// Adds an outbound for each generated host name and port of a service. Returns the names.
+    pub(super) fn add_generated_hosts(&mut self, service: &str) -> Vec<(Arc<str>, Ipv4Addr)> {
+        let Some(service) = self.mesh.service(service) else { return Vec::new() };
+        let mut names = Vec::new();
+        for host in &service.hosts {
+            match self.world.host_claim(&self.mesh_name, &service.name, &host.name) {
+                Some(VipClaim::Owned(ip)) if self.bind((ip.into(), host.port)).is_ok() => {
+                    let to = Destination { service: service.name.clone(), tags: host.tags.clone() };
+                    self.add_outbound((ip.into(), host.port), &to);
+                    names.push((host.name.clone(), ip));
+                }
+                Some(VipClaim::TakenBy(owner)) => {
+                    self.report_taken(&host.name, &owner, &service.name)
+                }
+                _ => {}
+            }
+        }
+        names
     }
 
     /// Adds an outbound on each service VIP, for calls to `http://<service>.mesh/`. An explicit
@@ -119,6 +167,7 @@ impl Sidecar<'_> {
         let present = self.mesh.services().map(|service| &*service.name);
         let services: BTreeSet<&str> = present.chain(owners.map(String::as_str)).collect();
         for service in services {
+            self.add_generated_hosts(service);
             for (name, claim) in self.world.vip_claims(mesh, service) {
                 match claim {
                     VipClaim::Owned(ip) if self.bind((ip.into(), VIP_PORT)).is_ok() => {
@@ -194,7 +243,7 @@ impl Sidecar<'_> {
 
     /// Adds the route table or filter of an outbound, and returns the handler that refers to it.
     fn add_handler(&mut self, Outbound { plan, route, .. }: &Outbound) -> Handler {
-        let (service, connection) = (&plan.destination.service, plan.connection);
+        let (service, connection) = (&names::short(&plan.destination.service), plan.connection);
         let logs = self.resolve_logs(&plan.logs, service, Direction::Outbound);
         let (name, stat_prefix) = (route.name.clone(), service.clone());
         if plan.is_http() {
@@ -227,16 +276,18 @@ impl Sidecar<'_> {
     }
 
     fn has_inputs(&self, inputs: &Inputs, selection: &Selection) -> bool {
-        let Inputs { mesh, context, sends_mtls, backends, services, .. } = inputs;
+        let Inputs { mesh, context, sends_mtls, backends, services, lookups, .. } = inputs;
         (mesh, context, *sends_mtls)
             == (&self.mesh_name, &self.mesh.context, self.mesh.mtls.sends_tls)
             && inputs.selection == *selection
             && services.iter().all(|(service, facts)| self.mesh.facts(service) == facts.as_ref())
+            && lookups.iter().all(|(reference, found)| self.mesh.resolve(reference) == *found)
             && backends.iter().all(|(to, known)| self.policies.outbound(to, self.mesh) == *known)
     }
 
     fn plan_outbound(&self, destination: &Destination, selection: &Selection) -> Outbound {
-        let recorder = Recorder { mesh: self.mesh, services: RefCell::default() };
+        let (services, lookups) = Default::default();
+        let recorder = Recorder { mesh: self.mesh, services, lookups };
         let (cx, mut report) =
             (Context { services: &recorder, ..self.context() }, Report::default());
         let mut plan = selection.outbound(destination, cx, &mut report);
@@ -245,19 +296,12 @@ impl Sidecar<'_> {
             let select = || self.policies.outbound(&to.service, recorder.record(&to.service));
             let settings =
                 backends.entry(to.service.clone()).or_insert_with(select).cluster(&to.service, cx);
-            let sni = names::sni(&self.mesh_name, &to.service, &to.tags);
-            let tls = self.mesh.mtls.sends_tls.then(|| UpstreamTls {
-                mesh: self.mesh_name.clone(),
-                service: to.service.clone(),
-                sni: (sni.len() <= names::MAX_SNI_BYTES).then_some(sni),
-            });
-            let cluster = ClusterPlan::service(&names::backend(Some(to)).into(), &settings);
-            let cluster = ClusterPlan { tls, balancer: plan.balancer, ..cluster };
+            let cluster = ClusterPlan { balancer: plan.balancer, ..self.cluster(to, &settings) };
             clusters.push((to.clone(), self.world.cache().clusters.intern(&cluster)));
         }
         let route = self.world.cache().routes.intern(&RouteTable {
             name: format!("outbound:{}", names::backend(Some(destination))).into(),
-            host: destination.service.clone(),
+            host: names::short(&destination.service),
             routes: std::mem::take(&mut plan.routes),
             authorization: None,
             remove_from_requests: &[],
@@ -275,8 +319,26 @@ impl Sidecar<'_> {
             services: services
                 .map(|name| (name.clone(), self.mesh.facts(&name).cloned()))
                 .collect(),
+            lookups: recorder.lookups.take(),
         };
         Outbound { plan, notes: report.notes, route, clusters, inputs }
+    }
+
+    fn cluster(&self, to: &Destination, settings: &ClusterSettings) -> ClusterPlan {
+        let facts = self.mesh.facts(&to.service);
+        let identities = facts.map(|facts| &facts.identities).filter(|all| !all.is_empty());
+        let sni = names::sni(&self.mesh_name, &to.service, &to.tags);
+        let mut cluster = ClusterPlan::service(&names::backend(Some(to)).into(), settings);
+        cluster.tls = self.mesh.mtls.sends_tls.then(|| UpstreamTls {
+            mesh: self.mesh_name.clone(),
+            services: identities
+                .map_or(vec![to.service.clone()], |all| Vec::from_iter(all.clone())),
+            sni: (sni.len() <= names::MAX_SNI_BYTES).then_some(sni),
+        });
+        if let Some(port) = facts.and_then(|facts| facts.port.as_ref()) {
+            cluster.stat_name = names::port_stat(&self.mesh_name, port);
+        }
+        cluster
     }
 
     /// Returns a subset. For an unknown service it is empty, so requests fail fast.

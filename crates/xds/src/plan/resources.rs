@@ -204,7 +204,8 @@ pub(crate) struct HttpPool {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct UpstreamTls {
     pub(crate) mesh: Arc<str>,
-    pub(crate) service: Arc<str>,
+    /// The service tags of which the server must have one. Never empty.
+    pub(crate) services: Vec<Arc<str>>,
     /// `None` if it would be too long, which makes other zones unreachable.
     pub(crate) sni: Option<String>,
 }

@@ -38,7 +38,8 @@ impl Sidecar<'_> {
         let direct = &settings.direct_access_services;
         let is_direct = |name: &str| direct.iter().any(|own| own == name || own == ANY_SERVICE);
         if !direct.is_empty() {
-            let services = self.mesh.services().filter(|service| is_direct(&service.name));
+            let services =
+                self.mesh.services().filter(|service| service.is_tag() && is_direct(&service.name));
             services.for_each(|service| self.add_direct_access(service));
             self.plan.direct_access = direct.iter().map(|name| name.as_str().into()).collect();
         }
@@ -71,6 +72,9 @@ impl Sidecar<'_> {
 
     /// Adds the host names of a service, with outbounds on port 80 and on the service's own ports.
     fn add_named_outbounds(&mut self, service: &Arc<str>) {
+        for (name, address) in self.add_generated_hosts(service) {
+            self.add_hostname(&HostnamePlan { name, address });
+        }
         let destination = Destination { service: service.clone(), tags: Tags::new() };
         let ports = self.mesh.service(service).into_iter().flat_map(|service| &service.ports);
         for (name, claim) in self.world.vip_claims(&self.mesh_name.clone(), service) {
@@ -81,19 +85,22 @@ impl Sidecar<'_> {
                             self.add_outbound((ip.into(), port), &destination);
                         }
                     }
-                    let hostname = HostnamePlan { name: name.into(), address: ip };
-                    self.plan.hostnames.push(self.world.cache().hostnames.intern(&hostname));
+                    self.add_hostname(&HostnamePlan { name: name.into(), address: ip });
                 }
                 VipClaim::TakenBy(owner) => self.report_taken(&name, &owner, service),
             }
         }
     }
 
+    fn add_hostname(&mut self, hostname: &HostnamePlan) {
+        self.plan.hostnames.push(self.world.cache().hostnames.intern(hostname));
+    }
+
     /// Adds a listener for each instance of a service in this zone, which connects only to it.
     fn add_direct_access(&mut self, service: &Service) {
         let name = Arc::<str>::from(format!("direct_access:{}", service.name));
-        let (mesh, to) = (self.mesh_name.clone(), service.name.clone());
-        let tls = self.mesh.mtls.sends_tls.then_some(UpstreamTls { mesh, service: to, sni: None });
+        let (mesh, to) = (self.mesh_name.clone(), vec![service.name.clone()]);
+        let tls = self.mesh.mtls.sends_tls.then_some(UpstreamTls { mesh, services: to, sni: None });
         let selection = self.policies.outbound(&service.name, self.mesh);
         let ClusterSettings { connect, .. } = selection.cluster(&service.name, self.context());
         let cluster = ClusterPlan {

@@ -67,11 +67,12 @@ impl KindRules<'_> {
             by_tags.extend(entry(subsets));
             by_identity.extend(entry(self.rules_by_identity(inbound)));
         }
-        let to = self.outbound_rules(inspection);
-        let is_empty = [&to, &by_tags, &by_identity].iter().all(|rules| rules.is_empty());
+        let (to, to_resources) = (self.outbound_rules(inspection), self.resource_rules(inspection));
+        let is_empty =
+            [&to, &to_resources, &by_tags, &by_identity].iter().all(|rules| rules.is_empty());
         (!is_empty || !warnings.is_empty()).then(|| {
-            json!({"type": self.kind, "toRules": to, "toResourceRules": [], "fromRules": by_tags,
-                "inboundRules": by_identity, "warnings": warnings})
+            json!({"type": self.kind, "toRules": to, "toResourceRules": to_resources,
+                "fromRules": by_tags, "inboundRules": by_identity, "warnings": warnings})
         })
     }
 
@@ -93,8 +94,8 @@ impl KindRules<'_> {
     fn outbound_rules(&self, inspection: &Inspection) -> Vec<Value> {
         let (mut rules, mut seen) = (Vec::new(), BTreeSet::new());
         // Policies select whole services, so all subsets of one have the same rules.
-        for outbound in inspection.outbounds.iter().filter(|o| seen.insert(&o.destination.service))
-        {
+        let by_tags = inspection.outbounds.iter().filter(|outbound| outbound.port.is_none());
+        for outbound in by_tags.filter(|outbound| seen.insert(&outbound.destination.service)) {
             let mut own: Vec<_> = self.applied(&outbound.report).collect();
             // A client may take the first match, so the routes come before their service.
             own.sort_by_key(|effective| effective.place == Place::Outbound);
@@ -108,6 +109,33 @@ impl KindRules<'_> {
                 let tags = tags
                     .filter_map(|(key, value)| Some(Matcher { key, value: value?, not: false }));
                 rules.push(self.rule(&tags.collect::<Vec<_>>(), effective));
+            }
+        }
+        rules
+    }
+
+    /// Returns the rules for the ports of resources, and for the routes of their traffic.
+    fn resource_rules(&self, inspection: &Inspection) -> Vec<Value> {
+        let mut rules = Vec::new();
+        for outbound in &inspection.outbounds {
+            let Some(port) = &outbound.port else { continue };
+            for effective in self.applied(&outbound.report) {
+                let (kind, name, section) = match &effective.place {
+                    Place::Route(rule) => {
+                        (json!(rule.policy.kind), &*rule.policy.stored_name, None)
+                    }
+                    _ => (json!(port.meta.kind), &*port.meta.stored_name, Some(port.section())),
+                };
+                let origin = self.origins(effective).map(|meta| json!({"resourceMeta": meta}));
+                let rule = json!({
+                    "resourceMeta": {"type": kind, "mesh": self.mesh, "name": name},
+                    "resourceSectionName": section.unwrap_or_default(),
+                    "conf": [effective.conf],
+                    "origin": origin.collect::<Value>(),
+                });
+                if matches!(effective.place, Place::Outbound) || !rules.contains(&rule) {
+                    rules.push(rule);
+                }
             }
         }
         rules

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use higuma_model::spec::{AvailableService, SERVICE_TAG, Tags};
 use higuma_model::{MAX_AVAILABLE_SERVICES_BYTES, fair_order};
+use higuma_policy::services::ServiceId;
 
 use super::service::MAX_PORTS;
 use super::{Ingress, World};
@@ -36,7 +37,7 @@ pub fn available_services(world: &World) -> AvailableServices {
     let mut sets = Sets::new();
     // Cross-zone traffic requires mTLS, so it must stop before proxies stop accepting mTLS.
     for (mesh, mesh_world) in world.meshes.iter().filter(|(_, mesh)| mesh.mtls.sends_tls) {
-        for service in mesh_world.services.values() {
+        for service in mesh_world.services().filter(|service| service.is_tag()) {
             for (tags, count) in service.members.sets.iter().filter(|(_, count)| count.ready > 0) {
                 *sets.entry((mesh.clone(), tags.clone())).or_default() +=
                     count.ready - count.silent;
@@ -134,7 +135,9 @@ fn truncate(world: &World, sets: &mut Sets, published: &PublishedCounts<'_>) -> 
 pub(super) fn ingress_services(ingress: &Ingress) -> BTreeSet<(Arc<str>, Arc<str>)> {
     let sets = ingress.spec.available_services.iter();
     let services = sets.filter_map(|set| {
-        Some((Arc::from(&*set.mesh), Arc::from(set.tags.get(SERVICE_TAG)?.as_str())))
+        // Another zone must not be able to add endpoints to a MeshService of this one.
+        let tag = set.tags.get(SERVICE_TAG).filter(|tag| ServiceId::parse(tag).is_none())?;
+        Some((Arc::from(&*set.mesh), Arc::from(tag.as_str())))
     });
     services.collect()
 }

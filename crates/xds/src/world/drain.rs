@@ -81,7 +81,11 @@ impl World {
         let mut subsets = Vec::new();
         for mesh in self.meshes.values().filter(|mesh| !mesh.dataplanes.is_empty()) {
             // A Dataplane does not say whether its proxy calls services by host name, so assume that it does.
-            subsets.extend(mesh.services().flat_map(|service| service.shared_subsets()));
+            subsets.extend(
+                mesh.services()
+                    .filter(|service| service.is_tag())
+                    .flat_map(|service| service.shared_subsets()),
+            );
             for key in mesh.dataplanes.keys() {
                 subsets.extend(plan(self, &Proxy::new(key.clone(), self.zone.clone())).subsets);
             }

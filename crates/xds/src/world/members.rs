@@ -19,6 +19,8 @@ impl MeshWorld {
             && self.policies.is_empty()
             && self.members.is_empty()
             && self.services.is_empty()
+            && self.catalog.is_empty()
+            && self.virtual_outbounds.is_empty()
     }
 
     pub(super) fn update_members(&mut self, service: &Arc<str>, update: impl FnOnce(&mut Members)) {
@@ -38,7 +40,7 @@ impl MeshWorld {
         }
         for (service, backend) in policy.redirections() {
             let backends = self.route_backends.entry(service.into()).or_default();
-            count(backends, backend.clone(), is_added);
+            count(backends, backend, is_added);
             if backends.is_empty() {
                 self.route_backends.remove(service);
             }

@@ -11,8 +11,13 @@
 mod address;
 mod affected;
 mod available;
+mod catalog;
 mod drain;
+mod generated;
+mod hostnames;
 mod members;
+mod mesh;
+mod refresh;
 mod scope;
 mod service;
 mod sni_routes;
@@ -21,28 +26,28 @@ mod update;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::ops::Bound;
 use std::sync::Arc;
 
-use higuma_model::spec::Vip;
-use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Outbound, Prometheus, Tags};
-use higuma_model::spec::{ZoneIngress, ZoneStatus};
-use higuma_model::{ClusterVersion, Delta, Key, Kind, Loopback, Resource, Snapshot, vip};
-use higuma_policy::{Labels, MeshContext, Policies, Protocol, Proxy, Services};
+use higuma_model::spec::{MtlsProgress, Vip, ZoneIngress, ZoneStatus};
+use higuma_model::{ClusterVersion, Delta, Key, Loopback, Snapshot, vip};
 use imbl::{OrdMap, OrdSet};
 
 pub use address::Hosts;
 pub use affected::{Affected, ServiceKey};
 pub use available::{AvailableServices, available_services};
 pub use drain::{UndrainedService, undrained};
+pub use generated::ServiceUpdate;
+pub use hostnames::HostClaim;
 
+pub(crate) use catalog::lookup_key;
+pub(crate) use mesh::MeshWorld;
 pub(crate) use service::{MeshSettings, Service, ServiceFacts};
 pub(crate) use sni_routes::{Fallback, SniRoute};
 pub(crate) use subset::{Endpoint, Endpoints, Subset};
 
 use crate::plan::PlanCache;
 use crate::proxy::Problem;
-use scope::{Callers, Scope};
+use hostnames::Generators;
 use service::Members;
 
 /// The only cluster version at which a zone can have replicas that reject ECDS subscriptions: earlier
@@ -77,6 +82,8 @@ pub struct World {
     zone_statuses: OrdMap<Arc<str>, ZoneStatus>,
     /// Service host names, with their VIPs and owners.
     vips: OrdMap<Arc<str>, Arc<Vip>>,
+    generators: Generators,
+    host_claims: OrdSet<HostClaim>,
     /// Resolved addresses of the DNS names that proxies use instead of an IP address.
     hosts: Arc<Hosts>,
     /// The DNS names that each proxy uses.
@@ -93,38 +100,6 @@ pub(crate) enum VipClaim {
     Owned(Ipv4Addr),
     /// Another service in the mesh owns the name.
     TakenBy(String),
-}
-
-/// The indexed state of one mesh.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct MeshWorld {
-    pub(crate) spec: Option<Arc<Mesh>>,
-    /// The stored progress of the mTLS rollout, if any.
-    progress: Option<Arc<MtlsProgress>>,
-    /// The mTLS state in effect.
-    pub(crate) mtls: Arc<MtlsProgress>,
-    /// Tags by which permissions select the metrics endpoint, or `None` if metrics are disabled.
-    metrics_tags: Option<Arc<Tags>>,
-    /// The Dataplanes without their outbounds. See [`Self::outbounds`].
-    pub(crate) dataplanes: OrdMap<Key, Arc<Dataplane>>,
-    /// The Dataplane resources, kept for their labels and outbounds.
-    labels: OrdMap<Key, Arc<Resource>>,
-    /// Index of Dataplanes by service.
-    by_service: OrdSet<(Arc<str>, Key)>,
-    pub(crate) context: Arc<MeshContext>,
-    pub(crate) policies: Policies<Key>,
-    services: OrdMap<Arc<str>, Arc<Service>>,
-    members: OrdMap<Arc<str>, Members>,
-    /// Reference counts of the subsets that routes use as destinations.
-    route_subsets: OrdMap<(Arc<str>, Tags), usize>,
-    /// Reference counts of the tag sets whose instances retries avoid.
-    omitted_hosts: OrdMap<Tags, usize>,
-    /// Reference counts of the other services to which routes send a service's traffic.
-    route_backends: OrdMap<Arc<str>, OrdMap<Arc<str>, usize>>,
-    /// The scopes of the transparent proxies.
-    scopes: OrdMap<Key, Arc<Scope>>,
-    /// The callers of each service that has instances or still holds a host name.
-    callers: OrdMap<Arc<str>, Arc<Callers>>,
 }
 
 /// A ZoneIngress and the zone that it belongs to.
@@ -149,6 +124,8 @@ impl World {
             ingresses: OrdMap::new(),
             zone_statuses: OrdMap::new(),
             vips: OrdMap::new(),
+            generators: Generators::new(),
+            host_claims: OrdSet::new(),
             hosts: Arc::default(),
             host_refs: OrdSet::new(),
             problems: OrdMap::new(),
@@ -203,6 +180,11 @@ impl World {
             };
             Some((name, step))
         })
+    }
+
+    /// Returns the number of MeshServices that this zone owns in a mesh.
+    pub fn own_services(&self, mesh: &str) -> usize {
+        self.mesh(mesh).map_or(0, |mesh| mesh.catalog.stored.len())
     }
 
     pub(crate) fn serves_ecds(&self) -> bool {
@@ -285,90 +267,5 @@ impl World {
             mtls: mesh.mtls.sends_tls,
             locality_aware: mesh.spec.as_ref().is_some_and(|spec| spec.prefers_local_zone()),
         }
-    }
-}
-
-impl MeshWorld {
-    /// Recomputes the fields derived from the Mesh and its mTLS progress.
-    fn recompute(&mut self) {
-        let goal = || self.spec.as_ref().map(|mesh| Arc::new(MtlsProgress::target(mesh)));
-        self.mtls = self.progress.clone().or_else(goal).unwrap_or_default();
-        let logging = self.spec.as_ref().and_then(|mesh| mesh.logging.clone());
-        self.context = Arc::new(MeshContext { logging });
-        let metrics = self.spec.as_ref().and_then(|mesh| mesh.metrics.as_ref()?.enabled());
-        let tags = |conf: Option<&Prometheus>| conf.cloned().unwrap_or_default().tags();
-        self.metrics_tags = metrics.map(|backend| Arc::new(tags(backend.conf.as_ref())));
-    }
-
-    /// Returns a proxy's metrics configuration, if metrics are enabled.
-    pub(crate) fn metrics(&self, dataplane: &Dataplane) -> Option<Prometheus> {
-        let enabled = self.spec.as_ref()?.metrics.as_ref()?.enabled()?;
-        let conf = enabled.conf.clone().unwrap_or_default();
-        Some(conf.for_proxy(dataplane))
-    }
-
-    pub(crate) fn service(&self, name: &str) -> Option<&Arc<Service>> {
-        self.services.get(name)
-    }
-
-    /// Returns what policies can know about a service, or `None` if it has no instances.
-    pub(crate) fn facts(&self, name: &str) -> Option<&Arc<ServiceFacts>> {
-        self.service(name).map(|service| &service.facts)
-    }
-
-    pub(crate) fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
-        self.services.values()
-    }
-
-    /// Returns the view of a proxy used for policy matching. The metrics endpoint, if any, is the
-    /// last inbound.
-    pub(crate) fn proxy<'a>(
-        &'a self,
-        zone: &'a str,
-        key: &'a Key,
-        dataplane: &'a Dataplane,
-    ) -> Proxy<'a> {
-        static NO_LABELS: Labels = Labels::new();
-        let resource = self.labels.get(key);
-        let name = resource.map_or_else(|| key.name(), |resource| resource.name_at_owner());
-        let labels = resource.map_or(&NO_LABELS, |resource| &resource.labels);
-        dataplane.to_proxy(name, zone, labels, self.metrics_tags.as_deref())
-    }
-
-    /// Decodes a Dataplane's outbounds. Decoded, they take four times the memory of the stored JSON,
-    /// and only that proxy's plan needs them.
-    pub(crate) fn outbounds(&self, key: &Key) -> Vec<Outbound> {
-        let dataplane = self.labels.get(key).and_then(|stored| stored.decode::<Dataplane>().ok());
-        dataplane.map(|dataplane| dataplane.networking.outbound).unwrap_or_default()
-    }
-
-    /// Returns the Dataplanes of a service.
-    fn dataplanes_for<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Key> {
-        let from = (Arc::<str>::from(service), Key::new(Kind::ALL[0], "", ""));
-        let range = self.by_service.range((Bound::Included(from), Bound::Unbounded));
-        range.take_while(move |(name, _)| **name == *service).map(|(_, key)| key)
-    }
-}
-
-impl Services for MeshWorld {
-    fn protocol(&self, service: &str) -> Option<Protocol> {
-        self.facts(service)?.protocol
-    }
-
-    fn exists(&self, service: &str) -> bool {
-        self.services.contains_key(service)
-    }
-
-    fn runs_in(&self, service: &str, namespace: &str, zone: Option<&str>) -> bool {
-        let mut homes = self.facts(service).into_iter().flat_map(|facts| &facts.namespaces);
-        homes.any(|home| home.0 == namespace && zone.is_none_or(|zone| *home.1 == *zone))
-    }
-
-    fn runs_locally_outside(&self, service: &str, namespace: &str) -> bool {
-        self.services.get(service).is_some_and(|service| {
-            let homes = service.facts.namespaces.iter();
-            let mut local = homes.filter(|home| home.1 == service.settings.zone).peekable();
-            local.peek().is_some() && local.all(|home| home.0 != namespace)
-        })
     }
 }

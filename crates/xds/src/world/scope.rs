@@ -6,28 +6,38 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use higuma_model::spec::{Dataplane, SERVICE_TAG, Tags, ZONE_TAG};
-use higuma_model::{Key, vip};
+use higuma_model::spec::{Dataplane, MeshServicesMode, SERVICE_TAG, Tags, ZONE_TAG};
+use higuma_model::{Backing, Key, vip};
 use higuma_policy::plan::{Access, Caller, Client};
+use higuma_policy::services::{ServiceId, ServiceRef};
 use higuma_policy::{
-    ANY_SERVICE, Context, Destination, Inbound, Labels, NAMESPACE_LABEL, Protocol, Proxy, Report,
-    Selection,
+    ANY_SERVICE, BackendName, Context, Destination, Inbound, Labels, NAMESPACE_LABEL, Policy,
+    Protocol, Proxy, Report, Selection,
 };
 
 use super::affected::{Affected, ServiceKey};
+use super::refresh::Stale;
 use super::service::Members;
 use super::{MeshWorld, World};
 
 /// Maximum number of callers that a zone lists for a service. More are published as any caller.
 const MAX_PUBLISHED_CALLERS: usize = 32;
 
-/// How a transparent proxy's destinations are chosen.
+/// If more inbound policies change at once, all callers are recomputed instead of matching each.
+const MAX_MATCHED_POLICIES: usize = 16;
+
+/// The previous callers of a service, or `None` if it did not exist.
+type Replaced = Option<Arc<Callers>>;
+
+/// What decides a transparent proxy's destinations.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Scope {
-    /// By `reachableServices`.
-    Listed(BTreeSet<String>),
-    /// By the permissions for this identity.
-    Permitted(Caller),
+pub(crate) struct Scope {
+    /// The identity whose permissions decide where no list does.
+    caller: Caller,
+    /// `reachableServices`
+    services: Option<BTreeSet<String>>,
+    /// `reachableBackends`
+    backends: Option<Vec<ServiceRef>>,
 }
 
 /// The clients that at least one instance of a service may accept.
@@ -43,20 +53,22 @@ pub(crate) struct Callers {
 
 impl Scope {
     /// Returns `None` unless the proxy is transparent.
-    pub(super) fn new(key: &Key, dataplane: &Dataplane) -> Option<Self> {
-        let listed = &dataplane.networking.transparent()?.reachable_services;
-        if !listed.is_empty() {
-            return Some(Self::Listed(listed.iter().cloned().collect()));
-        }
+    pub(super) fn new(proxy: &Proxy<'_>, dataplane: &Dataplane) -> Option<Self> {
+        let settings = dataplane.networking.transparent()?;
+        let services = Some(&settings.reachable_services).filter(|listed| !listed.is_empty());
+        let services = services.map(|listed| listed.iter().cloned().collect());
+        let backends = settings.reachable_backends.as_ref().map(|backends| {
+            backends.refs.iter().filter_map(|backend| backend.to_service_ref(proxy)).collect()
+        });
         let networking = &dataplane.networking;
         let inbounds = networking.inbound.iter().map(|inbound| &inbound.tags);
         let tags = inbounds.chain(networking.gateway.iter().map(|gateway| &gateway.tags)).flatten();
         let mut caller: Caller = tags.map(|(key, value)| (key.clone(), value.clone())).collect();
         if caller.is_empty() {
             // The path of its SPIFFE ID.
-            caller.insert((SERVICE_TAG.to_owned(), format!("dataplane/{}", key.name())));
+            caller.insert((SERVICE_TAG.to_owned(), format!("dataplane/{}", proxy.name)));
         }
-        Some(Self::Permitted(caller))
+        Some(Self { caller, services, backends })
     }
 }
 
@@ -83,16 +95,39 @@ impl MeshWorld {
     }
 
     fn reaches(&self, mesh: &str, scope: &Scope, service: &str) -> bool {
-        let caller = match scope {
-            _ if !self.callers.contains_key(service) => return false,
-            Scope::Listed(services) => return services.contains(service),
-            Scope::Permitted(_) if !self.is_strict() => return true,
-            Scope::Permitted(caller) => caller,
+        let allows = |to: &str| {
+            self.callers.get(to).is_some_and(|callers| callers.includes(mesh, &scope.caller))
         };
-        let allows = |to: &str| self.callers.get(to).is_some_and(|all| all.includes(mesh, caller));
-        let names = [Some(service), Destination::short_name(service), Some(ANY_SERVICE)];
-        let routes = names.into_iter().flatten().filter_map(|name| self.route_backends.get(name));
-        allows(service) || routes.flat_map(|backends| backends.keys()).any(|to| allows(to))
+        let allows_backend = |backend: &BackendName| match backend {
+            BackendName::Tag(to) => allows(to),
+            BackendName::Resource(to) => self.catalog.resolve(to).is_some_and(|to| allows(&to.id)),
+        };
+        self.callers.contains_key(service)
+            && self.listed(scope, service).unwrap_or_else(|| {
+                !self.is_strict() || allows(service) || self.backends(service).any(allows_backend)
+            })
+    }
+
+    /// Returns whether a proxy's lists include a service, or `None` if permissions decide.
+    fn listed(&self, Scope { services, backends, .. }: &Scope, service: &str) -> Option<bool> {
+        let mode = self.services_mode();
+        match (self.catalog.port(service), services, backends) {
+            (Some(port), _, Some(backends)) => Some(backends.iter().any(|to| to.matches(port))),
+            (Some(_), ..) => {
+                (services.is_some() || mode == MeshServicesMode::ReachableBackends).then_some(false)
+            }
+            (None, Some(services), _) => Some(services.contains(service)),
+            (None, ..) => {
+                (backends.is_some() && mode == MeshServicesMode::Exclusive).then_some(false)
+            }
+        }
+    }
+
+    /// Returns the other services to which a route may send a service's traffic.
+    fn backends<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a BackendName> {
+        let names = (!self.route_backends.is_empty()).then(|| Destination::names(service));
+        let names = names.into_iter().flatten().chain([ANY_SERVICE.into()]);
+        names.filter_map(|name| self.route_backends.get(&*name)).flat_map(|all| all.keys())
     }
 
     fn access(&self, service: &str, selection: &Selection) -> Access {
@@ -102,12 +137,34 @@ impl MeshWorld {
 
     /// Selects the inbound policies of an instance of which only the tags are known.
     fn select_by_tags(&self, zone: &str, tags: &Tags) -> Selection {
-        let labels = [NAMESPACE_LABEL, ZONE_TAG].into_iter();
-        let labels: Labels =
-            labels.filter_map(|key| Some((key.to_owned(), tags.get(key)?.clone()))).collect();
-        let inbounds = vec![Inbound { port: 0, name: "", tags }];
-        let proxy = Proxy { name: "", zone, labels: &labels, is_gateway: false, inbounds };
-        self.policies.selector(&proxy).inbound(0)
+        with_proxy(zone, tags, |proxy| self.policies.selector(proxy).inbound(0))
+    }
+
+    /// Returns the tags that a service without instances is expected to have.
+    fn expected_tags(&self, service: &str) -> Tags {
+        let mut tags = match self.catalog.backing(service) {
+            Some(Backing::Local(selector)) => selector.dataplane_tags.clone().unwrap_or_default(),
+            Some(Backing::Remote { tags, .. }) => tags.clone(),
+            _ => Tags::new(),
+        };
+        let name = ServiceId::parse(service).map_or(service, |id| id.name);
+        tags.entry(SERVICE_TAG.to_owned()).or_insert_with(|| name.to_owned());
+        tags
+    }
+
+    /// Returns whether a policy may select an instance of a service.
+    fn is_selected(&self, zone: &str, service: &str, policy: &Policy) -> bool {
+        let by_tags = |tags: &Tags| with_proxy(zone, tags, |proxy| policy.selects(proxy));
+        let Some(members) = self.members.get(service) else {
+            return by_tags(&self.expected_tags(service));
+        };
+        let mut local = members
+            .instances
+            .keys()
+            .filter_map(|(key, _)| Some(self.proxy(zone, key, self.dataplanes.get(key)?)));
+        let remote = members.remotes.values().flat_map(|remote| &remote.sets).map(|(tags, _)| tags);
+        local.any(|proxy| policy.selects(&proxy))
+            || members.sets.keys().map(|tags| &**tags).chain(remote).any(by_tags)
     }
 
     fn compute_callers(&self, zone: &str, service: &str) -> Callers {
@@ -139,8 +196,7 @@ impl MeshWorld {
             callers.remote.extend(remote.callers.iter().cloned());
         }
         if members.is_empty() {
-            let tags = Tags::from([(SERVICE_TAG.to_owned(), service.to_owned())]);
-            selections.push(self.select_by_tags(zone, &tags));
+            selections.push(self.select_by_tags(zone, &self.expected_tags(service)));
         }
         selections.dedup();
         for access in selections.iter().map(|selection| self.access(service, selection)) {
@@ -156,6 +212,15 @@ impl MeshWorld {
     }
 }
 
+/// Calls `select` with a proxy of which only the tags of one inbound are known.
+fn with_proxy<T>(zone: &str, tags: &Tags, select: impl FnOnce(&Proxy<'_>) -> T) -> T {
+    let labels = [NAMESPACE_LABEL, ZONE_TAG].into_iter();
+    let labels: Labels =
+        labels.filter_map(|key| Some((key.to_owned(), tags.get(key)?.clone()))).collect();
+    let inbounds = vec![Inbound { port: 0, name: "", tags }];
+    select(&Proxy { name: "", zone, labels: &labels, is_gateway: false, inbounds })
+}
+
 /// Returns the one service that a matcher requires, or [`ANY_SERVICE`].
 fn calling_service(client: &Client) -> String {
     let service = match client {
@@ -167,58 +232,73 @@ fn calling_service(client: &Client) -> String {
 }
 
 impl World {
-    /// Recomputes the callers of `stale`, and adds the transparent proxies that this affects or that
-    /// reach a service in `renamed`.
-    pub(super) fn refresh_scopes(
-        &mut self,
-        stale: &BTreeSet<ServiceKey>,
-        renamed: &BTreeSet<ServiceKey>,
-        affected: &mut Affected,
-    ) {
-        let mut services = BTreeSet::new();
-        for (name, service) in stale {
-            if **service != *ANY_SERVICE {
-                services.insert((name.clone(), service.clone()));
+    /// Recomputes the callers that may have changed, and adds the transparent proxies that this
+    /// affects or that reach a service with other host names.
+    pub(super) fn refresh_scopes(&mut self, stale: &Stale, affected: &mut Affected) {
+        let mut renamed = stale.names.clone();
+        for (name, holder) in &stale.names {
+            let ports =
+                self.mesh(name).into_iter().flat_map(|mesh| mesh.catalog.services_of(holder));
+            renamed.extend(ports.map(|port| (name.clone(), port)));
+        }
+        let mut services: BTreeSet<ServiceKey> = stale.services.union(&renamed).cloned().collect();
+        let mut meshes = stale.meshes.clone();
+        for (name, policy) in &stale.permissions {
+            let Some(mesh) = self.mesh(name).filter(|mesh| mesh.is_strict()) else { continue };
+            if stale.permissions.len() > MAX_MATCHED_POLICIES {
+                meshes.insert(name.clone());
                 continue;
             }
+            let selected =
+                mesh.callers.keys().filter(|to| mesh.is_selected(&self.zone, to, policy));
+            services.extend(selected.map(|service| (name.clone(), service.clone())));
+        }
+        for name in &meshes {
             let known = self.mesh(name).into_iter().flat_map(|mesh| mesh.callers.keys().cloned());
             let owners = self.vips.values().filter_map(|vip| vip.services.get(&**name));
             let all = known.chain(owners.map(|owner| owner.as_str().into()));
             services.extend(all.map(|service| (name.clone(), service)));
         }
-        services.iter().for_each(|(mesh, service)| self.refresh_callers(mesh, service, affected));
+        for (mesh, service) in &services {
+            let before = self.refresh_callers(mesh, service);
+            if let Some(before) = before.filter(|_| !stale.is_initial) {
+                self.add_changed_clients((mesh, service), before.as_deref(), affected);
+            }
+        }
+        renamed.retain(|_| !stale.is_initial);
         renamed.iter().for_each(|(mesh, service)| self.add_clients(mesh, service, affected));
     }
 
-    /// Recomputes the callers of a service, and adds the proxies that gain or lose a destination.
-    fn refresh_callers(
-        &mut self,
-        mesh_name: &Arc<str>,
-        service: &Arc<str>,
+    /// Recomputes the callers of a service. If they changed, returns the previous value.
+    fn refresh_callers(&mut self, name: &str, service: &Arc<str>) -> Option<Replaced> {
+        let has_vip = vip::names(service).any(|host| self.held_vip(name, service, &host).is_some());
+        let mesh = self.meshes.get_mut(name)?;
+        let exists = mesh.services.contains_key(service) || has_vip && mesh.spec.is_some();
+        match exists.then(|| Arc::new(mesh.compute_callers(&self.zone, service))) {
+            after if after.as_ref() == mesh.callers.get(service) => None,
+            Some(after) => Some(mesh.callers.insert(service.clone(), after)),
+            None => Some(mesh.callers.remove(service)),
+        }
+    }
+
+    /// Adds the proxies that gain or lose a destination, because a service's callers have changed.
+    fn add_changed_clients(
+        &self,
+        (name, service): (&str, &str),
+        before: Option<&Callers>,
         affected: &mut Affected,
     ) {
-        let holds = |name: String| self.vips.get(&*name)?.services.get(&**mesh_name).cloned();
-        let has_vip = vip::names(service).filter_map(holds).any(|owner| owner == **service);
-        let name = mesh_name;
-        let Some(mesh) = self.meshes.get_mut(name) else { return };
-        let exists = mesh.members.contains_key(service) || has_vip && mesh.spec.is_some();
-        let after = exists.then(|| Arc::new(mesh.compute_callers(&self.zone, service)));
-        let before = match after.clone() {
-            after if after.as_ref() == mesh.callers.get(service) => return,
-            Some(after) => mesh.callers.insert(service.clone(), after),
-            None => mesh.callers.remove(service),
-        };
-        let is_strict = mesh.is_strict();
-        let includes = |callers: &Option<Arc<Callers>>, scope: &Scope| {
-            callers.as_ref().is_some_and(|callers| match scope {
-                Scope::Listed(services) => services.contains(&**service),
-                Scope::Permitted(caller) => !is_strict || callers.includes(name, caller),
-            })
-        };
+        let Some(mesh) = self.mesh(name) else { return };
+        let after = mesh.callers.get(service).map(Arc::as_ref);
         let is_new_or_gone = before.is_some() != after.is_some();
+        let is_routed = mesh.backends(service).next().is_some();
         let is_changed = |scope: &Scope| {
-            includes(&before, scope) != includes(&after, scope)
-                || is_new_or_gone && mesh.is_routed(service) && matches!(scope, Scope::Permitted(_))
+            let allows =
+                |all: Option<&Callers>| all.is_some_and(|all| all.includes(name, &scope.caller));
+            // Even if a list decides on this service, it may be the backend of another.
+            scope.services.is_none() && allows(before) != allows(after)
+                || is_new_or_gone
+                    && mesh.listed(scope, service).unwrap_or(is_routed || !mesh.is_strict())
         };
         let changed = mesh.scopes.iter().filter(|(_, scope)| is_changed(scope));
         affected.proxies.extend(changed.map(|(key, _)| key.clone()));
@@ -229,13 +309,5 @@ impl World {
         let Some(mesh) = self.mesh(name) else { return };
         let clients = mesh.scopes.iter().filter(|(_, scope)| mesh.reaches(name, scope, service));
         affected.proxies.extend(clients.map(|(key, _)| key.clone()));
-    }
-}
-
-impl MeshWorld {
-    /// Returns whether a route sends a service's traffic to another service.
-    fn is_routed(&self, service: &str) -> bool {
-        let names = [Some(service), Destination::short_name(service), Some(ANY_SERVICE)];
-        names.into_iter().flatten().any(|name| self.route_backends.contains_key(name))
     }
 }

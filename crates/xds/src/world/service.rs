@@ -6,10 +6,12 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use higuma_model::Key;
-use higuma_model::spec::{PROTOCOL_TAG, Protocol, Tags, ZoneStatus};
+use higuma_model::spec::{PROTOCOL_TAG, Protocol, SERVICE_TAG, Tags, ZoneStatus};
+use higuma_policy::services::ServicePort;
 use higuma_policy::{Destination, NAMESPACE_LABEL, subset_tags};
 use imbl::OrdMap;
 
+use super::hostnames::Host;
 use super::members;
 use super::sni_routes::{SniRoute, sni_routes};
 use super::subset::Subset;
@@ -69,6 +71,8 @@ pub(crate) struct Service {
     pub(crate) facts: Arc<ServiceFacts>,
     /// The ports on which its applications listen, in any zone.
     pub(crate) ports: Vec<u16>,
+    /// Its host names other than those under `.mesh` that its tag implies.
+    pub(crate) hosts: Vec<Host>,
     /// The tag sets whose instances retries avoid, and that endpoints are therefore labeled with.
     pub(crate) omitted_hosts: OrdMap<Tags, usize>,
     /// Cached subsets: the whole service and those that routes select. Others are built on demand.
@@ -83,6 +87,10 @@ pub(crate) struct ServiceFacts {
     /// The namespaces that have instances, each with its zone. If there are any, an empty name
     /// stands for the instances without a namespace.
     pub(crate) namespaces: BTreeSet<(String, Arc<str>)>,
+    /// Set unless the service is defined by its tag.
+    pub(crate) port: Option<Arc<ServicePort>>,
+    /// For a port, the service tags of its instances.
+    pub(crate) identities: BTreeSet<Arc<str>>,
 }
 
 /// The local instances and remote endpoints of a service.
@@ -182,7 +190,9 @@ impl ServiceDiff {
             let any = before.is_some() || after.is_some();
             return Self { any, for_clients: any, sni_routes: any };
         };
-        let for_clients = before.settings != after.settings || before.facts != after.facts;
+        let for_clients = before.settings != after.settings
+            || before.facts != after.facts
+            || before.hosts != after.hosts;
         let sni_routes = before.settings != after.settings
             || !before.subsets.keys().eq(after.subsets.keys())
             || !before.members.readiness().eq(after.members.readiness());
@@ -222,6 +232,7 @@ impl Service {
             settings: settings.clone(),
             members,
             facts: Arc::default(),
+            hosts: Vec::new(),
             omitted_hosts,
             subsets: all.map(|tags| (tags, OnceLock::new())).collect(),
             sni_routes: OnceLock::new(),
@@ -229,8 +240,40 @@ impl Service {
         service.facts = Arc::new(ServiceFacts {
             protocol: service.protocol(),
             namespaces: service.namespaces(),
+            ..ServiceFacts::default()
         });
         service
+    }
+
+    /// Creates the service for a port of a MeshService or MeshMultiZoneService.
+    pub(super) fn for_port(
+        port: &Arc<ServicePort>,
+        settings: &MeshSettings,
+        members: Members,
+        omitted_hosts: OrdMap<Tags, usize>,
+    ) -> Self {
+        let settings = MeshSettings { locality_aware: true, ..settings.clone() };
+        let service = Self::new(&port.id, &settings, members, BTreeSet::new(), omitted_hosts);
+        let home = port.meta.namespace().map(str::to_owned).zip(port.meta.zone.clone());
+        let tags = service.all_tag_sets().filter_map(|tags| tags.get(SERVICE_TAG));
+        let facts = ServiceFacts {
+            protocol: service.facts.protocol.map(|common| common.min(port.spec.protocol())),
+            namespaces: home.into_iter().collect(),
+            port: Some(port.clone()),
+            identities: tags.map(|tag| tag.as_str().into()).collect(),
+        };
+        Self { facts: Arc::new(facts), ports: Vec::new(), ..service }
+    }
+
+    /// Returns whether the service is defined by its tag, and not a port of a resource.
+    pub(crate) fn is_tag(&self) -> bool {
+        self.facts.port.is_none()
+    }
+
+    /// Returns the tag sets of the instances in all zones.
+    pub(super) fn all_tag_sets(&self) -> impl Iterator<Item = &Tags> {
+        let remote = self.remotes().flat_map(|remote| remote.sets.iter().map(|(tags, _)| tags));
+        self.members.sets.keys().map(|tags| &**tags).chain(remote)
     }
 
     fn namespaces(&self) -> BTreeSet<(String, Arc<str>)> {

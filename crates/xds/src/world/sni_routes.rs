@@ -45,7 +45,8 @@ pub(super) fn sni_routes<'a>(
     route_subsets: impl Iterator<Item = &'a Tags>,
 ) -> Arc<[Arc<SniRoute>]> {
     let mut sets: BTreeSet<Tags> = route_subsets.cloned().collect();
-    for full in service.tag_sets() {
+    // The SNI of a port has no tags.
+    for full in service.tag_sets().into_iter().filter(|_| service.is_tag()) {
         sets.extend(full.iter().map(|(key, value)| Tags::from([(key.clone(), value.clone())])));
         sets.insert(full);
     }

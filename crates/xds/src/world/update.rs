@@ -1,31 +1,20 @@
 //! Incremental updates of the `World`.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, SERVICE_TAG, Tags};
 use higuma_model::spec::{Vip, ZONE_TAG, ZoneIngress, ZoneStatus};
 use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError};
-use higuma_policy::{ANY_SERVICE, NAMESPACE_LABEL, Policy};
+use higuma_policy::NAMESPACE_LABEL;
 
-use super::affected::{self, Affected, ServiceKey};
+use super::affected::{self, Affected};
 use super::available::ingress_services;
+use super::refresh::Stale;
 use super::scope::Scope;
-use super::service::{Instance, RemoteEndpoints, Service, ServiceDiff};
-use super::{Ingress, MeshWorld, World};
+use super::service::{Instance, RemoteEndpoints};
+use super::{Ingress, World};
 use crate::proxy::Problem;
-
-/// Services to rebuild after a change. A mesh entry covers all of its services.
-#[derive(Default)]
-struct Stale {
-    services: BTreeSet<ServiceKey>,
-    meshes: BTreeSet<Arc<str>>,
-    /// Services of which only the callers may have changed. [`ANY_SERVICE`] covers a whole mesh.
-    callers: BTreeSet<ServiceKey>,
-    /// Services whose host names changed.
-    names: BTreeSet<ServiceKey>,
-}
 
 impl World {
     /// Applies a delta and returns the affected proxies.
@@ -41,14 +30,22 @@ impl World {
     /// Applies a delta and returns only the effects of service changes.
     pub(super) fn index(&mut self, delta: &Delta) -> Affected {
         let mut stale = Stale::default();
-        for resource in &delta.removed {
-            self.remove(&resource.key, &mut stale);
-        }
-        for resource in &delta.upserts {
-            self.remove(&resource.key, &mut stale);
-            if let Err(problem) = self.insert(resource, &mut stale) {
-                self.set_problems(&resource.key, vec![problem]);
-            }
+        stale.is_initial = self.meshes.is_empty();
+        let removed = delta.removed.iter().map(|resource| (&resource.key, None));
+        let upserts = delta.upserts.iter().map(|resource| (&resource.key, Some(resource)));
+        // A new Dataplane finds its MeshServices in an index, but a new MeshService has to search.
+        let (first, rest): (Vec<_>, Vec<_>) = upserts.partition(|(key, _)| key.kind().has_status());
+        for (key, resource) in removed.chain(first).chain(rest) {
+            self.problems.remove(key);
+            let result = match key.kind() {
+                kind if kind.has_status() => self.set_service(key, resource, &mut stale),
+                Kind::HostnameGenerator => self.set_generator(key, resource, &mut stale),
+                _ => {
+                    self.remove(key, &mut stale);
+                    resource.map_or(Ok(()), |resource| self.insert(resource, &mut stale))
+                }
+            };
+            self.set_problems(key, result.err().into_iter().collect());
         }
         self.refresh(stale)
     }
@@ -92,6 +89,11 @@ impl World {
                 stale.mark_names(&vip);
                 self.vips.insert(key.name().into(), vip);
             }
+            Kind::VirtualOutbound => {
+                let spec = Arc::new(decode(resource)?);
+                self.meshes.entry(mesh.clone()).or_default().virtual_outbounds.insert(key, spec);
+                stale.meshes.insert(mesh);
+            }
             _ => {
                 let ignored = |reason| Problem::new(&key, format!("ignored: {reason}"));
                 let Some(policy) = resource.to_policy().map_err(ignored)? else { return Ok(()) };
@@ -127,22 +129,20 @@ impl World {
         }
         dataplane.networking.outbound = Vec::new();
         let dataplane = Arc::new(dataplane);
-        self.add_instances(resource, &dataplane, stale);
         let world = self.meshes.entry(mesh).or_default();
         for service in dataplane.services() {
             world.by_service.insert((service.into(), key.clone()));
         }
-        world
-            .scopes
-            .extend(Scope::new(&key, &dataplane).map(|scope| (key.clone(), Arc::new(scope))));
         world.labels.insert(key.clone(), resource.clone());
-        world.dataplanes.insert(key, dataplane);
+        let scope = Scope::new(&world.proxy(&self.zone, &key, &dataplane), &dataplane);
+        world.scopes.extend(scope.map(|scope| (key.clone(), Arc::new(scope))));
+        world.dataplanes.insert(key, dataplane.clone());
+        self.add_instances(resource, &dataplane, stale);
         Ok(())
     }
 
     /// Removes a resource from the index.
     fn remove(&mut self, key: &Key, stale: &mut Stale) {
-        self.problems.remove(key);
         self.untrack_hosts(key);
         let mesh = Arc::<str>::from(key.mesh());
         match key.kind() {
@@ -163,17 +163,27 @@ impl World {
             }
             Kind::Dataplane => {
                 let Some(world) = self.meshes.get_mut(&mesh) else { return };
-                world.labels.remove(key);
-                world.scopes.remove(key);
-                let Some(dataplane) = world.dataplanes.remove(key) else { return };
+                let Some(dataplane) = world.dataplanes.get(key).cloned() else { return };
                 for service in dataplane.services() {
                     world.by_service.remove(&(service.into(), key.clone()));
                 }
                 for (index, inbound) in dataplane.networking.inbound.iter().enumerate() {
-                    let service = Arc::<str>::from(inbound.service());
-                    world.update_members(&service, |members| members.remove(&(key.clone(), index)));
-                    stale.services.insert((mesh.clone(), service));
+                    let (service, id) = (Arc::<str>::from(inbound.service()), (key.clone(), index));
+                    let instance =
+                        world.members.get(&service).and_then(|all| all.instances.get(&id));
+                    let ports = instance.map(|instance| world.ports_of(&id, instance));
+                    for service in ports.into_iter().flatten().chain([service]) {
+                        world.update_members(&service, |members| members.remove(&id));
+                        stale.services.insert((mesh.clone(), service));
+                    }
                 }
+                world.labels.remove(key);
+                world.scopes.remove(key);
+                world.dataplanes.remove(key);
+            }
+            Kind::VirtualOutbound => {
+                self.meshes.get_mut(&mesh).map(|world| world.virtual_outbounds.remove(key));
+                stale.meshes.insert(mesh);
             }
             Kind::ZoneIngress => {
                 if let Some(ingress) = self.ingresses.remove(key) {
@@ -190,9 +200,6 @@ impl World {
                     stale.mark_references(&mesh, &policy);
                 }
             }
-        }
-        if self.meshes.get(&mesh).is_some_and(MeshWorld::is_empty) {
-            self.meshes.remove(&mesh);
         }
     }
 
@@ -229,11 +236,13 @@ impl World {
             let (port, ready) = (inbound.port, inbound.is_ready());
             let service_port = inbound.application_port();
             let instance = Instance { dataplane, address, port, service_port, tags, ready, silent };
-            let service = Arc::<str>::from(inbound.service());
-            self.meshes.entry(mesh.clone()).or_default().update_members(&service, |members| {
-                members.insert((key.clone(), index), instance);
-            });
-            stale.services.insert((mesh.clone(), service));
+            let (world, id) = (self.meshes.entry(mesh.clone()).or_default(), (key.clone(), index));
+            for service in
+                world.ports_of(&id, &instance).into_iter().chain([inbound.service().into()])
+            {
+                world.update_members(&service, |all| all.insert(id.clone(), instance.clone()));
+                stale.services.insert((mesh.clone(), service));
+            }
         }
         self.set_problems(key, problems);
     }
@@ -301,80 +310,12 @@ impl World {
             self.problems.insert(key.clone(), problems.into());
         }
     }
-
-    /// Rebuilds the stale services and returns the effects.
-    fn refresh(&mut self, mut stale: Stale) -> Affected {
-        let mut affected = Affected::default();
-        for name in &stale.meshes {
-            if let Some(world) = self.meshes.get(name) {
-                let all = world.members.keys().map(|service| (name.clone(), service.clone()));
-                stale.services.extend(all.collect::<Vec<_>>());
-            }
-        }
-        stale.callers.extend(stale.services.iter().chain(&stale.names).cloned());
-        stale.callers.extend(stale.meshes.iter().map(|mesh| (mesh.clone(), ANY_SERVICE.into())));
-        for (name, service) in stale.services {
-            let Some(settings) = self.meshes.get(&name).map(|mesh| self.settings(&name, mesh))
-            else {
-                continue;
-            };
-            let Some(mesh) = self.meshes.get_mut(&name) else { continue };
-            let before = mesh.services.get(&service).cloned();
-            let members = mesh.members.get(&service).cloned();
-            let after = members.map(|members| {
-                let route_subsets = mesh.route_subsets_for(&service);
-                let omitted_hosts = mesh.omitted_hosts.clone();
-                Arc::new(Service::new(&service, &settings, members, route_subsets, omitted_hosts))
-            });
-            let diff = ServiceDiff::between(before.as_deref(), after.as_deref());
-            if diff == ServiceDiff::NONE {
-                continue;
-            }
-            let ports = [&before, &after].map(|service| service.as_ref().map(|s| &s.ports));
-            if ports[0] != ports[1] {
-                stale.names.insert((name.clone(), service.clone()));
-            }
-            affected.add_service((name, service.clone()), diff);
-            match after {
-                Some(after) => mesh.services.insert(service, after),
-                None => mesh.services.remove(&service),
-            };
-        }
-        self.refresh_scopes(&stale.callers, &stale.names, &mut affected);
-        let empty = self.meshes.iter().filter(|(_, mesh)| mesh.is_empty());
-        for name in empty.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-            self.meshes.remove(&name);
-        }
-        affected
-    }
 }
 
-impl Stale {
-    fn mark_names(&mut self, vip: &Vip) {
-        let owners = vip.services.iter();
-        self.names
-            .extend(owners.map(|(mesh, owner)| (mesh.as_str().into(), owner.as_str().into())));
-    }
-
-    /// Marks the services whose instance tags a policy refers to.
-    fn mark_references(&mut self, mesh: &Arc<str>, policy: &Policy) {
-        if policy.has_inbound() {
-            self.callers.insert((mesh.clone(), ANY_SERVICE.into()));
-        }
-        let services = policy.subsets().iter().map(|subset| &subset.service);
-        if !policy.omitted_hosts().is_empty()
-            || services.clone().any(|service| **service == *ANY_SERVICE)
-        {
-            self.meshes.insert(mesh.clone());
-        }
-        self.services.extend(services.map(|service| (mesh.clone(), service.clone())));
-    }
-}
-
-fn ignored(error: SpecDecodeError) -> Problem {
+pub(super) fn ignored(error: SpecDecodeError) -> Problem {
     Problem::new(&error.key, format!("ignored: {}", error.reason))
 }
 
-fn decode<T: KindSpec>(resource: &Resource) -> Result<T, Problem> {
+pub(super) fn decode<T: KindSpec>(resource: &Resource) -> Result<T, Problem> {
     resource.decode().map_err(ignored)
 }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use higuma_model::{ApplyRejection, Check, Key, Operation, Resource, Snapshot};
+use higuma_model::{ApplyRejection, Check, ClusterVersion, Key, Operation, Resource, Snapshot};
 
 use crate::replica::quota;
 
@@ -33,13 +33,17 @@ impl<'a> Input<'a> {
 
     /// Calls [`quota::growth`]. Every write changes the total, so this read is not recorded: retry
     /// a failure on a timer.
-    pub(super) fn growth(
+    pub(crate) fn growth(
         &self,
         quota: u64,
         pending: u64,
         operations: &[Operation],
     ) -> Result<u64, ApplyRejection> {
         quota::growth(self.state, quota, pending, operations)
+    }
+
+    pub(crate) fn cluster_version(&self) -> ClusterVersion {
+        self.state.cluster_version()
     }
 
     /// Returns a check that fails if there was an election since this state.

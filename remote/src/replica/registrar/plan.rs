@@ -6,22 +6,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use higuma_model::spec::{
-    AvailableService, DataplaneInsight, DiscoverySubscription, Presence, Vip, ZoneIngress,
-};
+use higuma_model::spec::{DataplaneInsight, DiscoverySubscription, Presence};
 use higuma_model::vip::Services;
 use higuma_model::{
     Admission, Check, Document, Draft, Key, Kind, KindSpec, Loopback, Operation, RequestId,
     Resource, Role, Snapshot, Timestamp, rfc3339,
 };
-use higuma_xds::{World, available_services};
-use imbl::OrdMap;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::input::{Dependencies, Input};
 use super::presence::format_stream_id;
-use crate::leader::vips::UnclaimedNames;
+use crate::leader::services::UnusedServices;
+use crate::leader::vips::{AllocationInputs, UnclaimedNames};
 use crate::replica::connected::{ConnectedProxy, ProxyTable};
 use crate::replica::health;
 use crate::replica::peers::ReplicaView;
@@ -39,8 +36,11 @@ pub(crate) struct PlannerState {
     /// Inputs of the last plan; `None` forces a full replan.
     last_inputs: Option<LastInputs>,
     dependencies: Dependencies,
-    /// The VIPs that allocation last ran on; `None` if the services changed since.
-    pub(crate) settled_vips: Option<OrdMap<Arc<str>, Arc<Vip>>>,
+    /// `None` if the services changed since allocation last ran.
+    pub(crate) settled_vips: Option<AllocationInputs>,
+    pub(crate) unused_services: UnusedServices,
+    /// Whether the last plan could not generate all MeshServices.
+    pub(crate) omits_services: bool,
     pub(crate) absences: Absences,
     /// Times at which to replan proxies even if nothing changes.
     deadlines: BTreeMap<Key, Instant>,
@@ -50,7 +50,7 @@ pub(crate) struct PlannerState {
     /// took over.
     pub(super) claimed: BTreeMap<Key, u64>,
     /// Number of tag sets not advertised to other zones.
-    omitted_tag_sets: usize,
+    pub(super) omitted_tag_sets: usize,
 }
 
 #[derive(Debug)]
@@ -147,15 +147,17 @@ pub(crate) fn plan(
         }
     }
     planner.register_ingresses(connected, &view.world);
+    let mut expiry = None;
     if context.is_leader {
+        expiry = planner.reconcile_services(&view.world);
         planner.allocate_vips(&view.world);
     } else {
         // A deadline left over from leadership would never be cleared and would cause a busy loop.
         (planner.state.unclaimed_names, planner.state.vip_deadline) = Default::default();
-        planner.state.settled_vips = None;
+        (planner.state.settled_vips, planner.state.unused_services) = Default::default();
     }
     let deadlines = planner.state.deadlines.values().chain(&planner.state.vip_deadline);
-    planner.plan.wake_at = deadlines.min().copied();
+    planner.plan.wake_at = deadlines.chain(&expiry).min().copied();
     planner.plan
 }
 
@@ -213,7 +215,7 @@ pub(crate) struct Planner<'a> {
     pub(crate) state: &'a mut PlannerState,
     pub(crate) plan: Plan,
     /// Bytes that the plan's registrations add.
-    growth: u64,
+    pub(crate) growth: u64,
 }
 
 impl Planner<'_> {
@@ -279,44 +281,6 @@ impl Planner<'_> {
     pub(crate) fn replan_at(&mut self, key: &Key, at: Instant) {
         let earliest = self.state.deadlines.entry(key.clone()).or_insert(at);
         *earliest = at.min(*earliest);
-    }
-
-    /// Registers the ingresses with the services that they expose to other zones.
-    fn register_ingresses(&mut self, connected: &ProxyTable, world: &World) {
-        let ingresses = connected.ingresses().filter_map(|key| Some((key, connected.get(key)?)));
-        let ingresses = ingresses.filter(|(key, proxy)| !proxy.leaving && self.holds(key, proxy));
-        let ingresses: Vec<_> = ingresses.map(|(_, ingress)| ingress).collect();
-        if ingresses.is_empty() {
-            return;
-        }
-        let offered = available_services(world);
-        if offered.omitted > 0 && offered.omitted != self.state.omitted_tag_sets {
-            let (offered, omitted) = (offered.services.len(), offered.omitted);
-            tracing::warn!(
-                offered,
-                omitted,
-                "too many tag sets for an ingress: other zones cannot reach the omitted \
-                 ones; use fewer or shorter tags"
-            );
-        }
-        self.state.omitted_tag_sets = offered.omitted;
-        for ingress in ingresses {
-            self.register_ingress(ingress, &offered.services);
-        }
-    }
-
-    fn register_ingress(&mut self, proxy: &ConnectedProxy, services: &[AvailableService]) {
-        let spec = serde_json::Value::Object(proxy.verified.document().unpack().spec);
-        match serde_json::from_value::<ZoneIngress>(spec) {
-            Ok(mut ingress) => {
-                ingress.zone = self.role.zone().map_or_else(String::new, |zone| zone.to_string());
-                ingress.available_services = services.to_vec();
-                self.put("", proxy.verified.document().name(), &ingress);
-            }
-            Err(error) => {
-                tracing::warn!(name = proxy.verified.document().name(), %error, "failed to decode ingress")
-            }
-        }
     }
 
     /// Returns whether the proxy is stored and belongs to this zone.

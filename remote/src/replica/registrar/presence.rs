@@ -61,7 +61,7 @@ impl Planner<'_> {
     }
 
     /// Makes the plan conditional on a resource being unchanged.
-    pub(super) fn require_unchanged(&mut self, record: Key) {
+    pub(crate) fn require_unchanged(&mut self, record: Key) {
         self.plan.checks.push(match self.snapshot.get(&record) {
             Some(stored) => Check::Unchanged { modified_at: stored.modified_at, key: record },
             None => Check::Absent(record),

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use higuma_model::spec::{Selector, Selectors};
-use higuma_model::{Kind, Labels, SYSTEM_NAMESPACES, hashed_name, labels, unhashed_name};
+use higuma_model::{Kind, KindInfo, Labels, SYSTEM_NAMESPACES, hashed_name, labels, unhashed_name};
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -135,7 +135,7 @@ fn zonal(entries: &[Entry]) -> Vec<bool> {
 pub(super) fn select(entries: &mut [Entry], zones: ZonePolicies<'_>) {
     let zonal = zonal(entries);
     for (entry, zonal) in entries.iter_mut().zip(zonal) {
-        match (zones, zonal && entry.has_target_ref()) {
+        match (zones, zonal && (entry.has_target_ref() || entry.is(Kind::MeshService))) {
             (ZonePolicies::Merge, _) | (ZonePolicies::Skip, false) => {}
             (ZonePolicies::Skip, true) => {
                 entry.mark(Outcome::Skipped, "created in a zone: import it there with --zone");
@@ -159,15 +159,22 @@ pub(super) fn select(entries: &mut [Entry], zones: ZonePolicies<'_>) {
 pub(super) fn preserve(entries: &mut [Entry], standalone: bool, zones: ZonePolicies<'_>) {
     let (zonal, is_merged) = (zonal(entries), zones == ZonePolicies::Merge);
     for (entry, zonal) in entries.iter_mut().zip(&zonal) {
-        let is_legacy = entry
-            .kind()
-            .parse::<Kind>()
-            .is_ok_and(|kind| kind.info().policy.is_some_and(|policy| policy.is_legacy()));
+        let info = entry.kind().parse().ok().map(Kind::info);
+        let is_legacy = info.is_some_and(|info| info.policy.is_some_and(|kind| kind.is_legacy()));
+        let is_hashed =
+            is_legacy || entry.has_target_ref() || info.is_some_and(|i| i.spec.is_some());
+        if entry.is(Kind::MeshService) && entry.is_written() && is_merged && !standalone {
+            let reason = "it belongs to a zone: pass --skip-zone-policies, then import into each \
+                zone with --zone";
+            entry.mark(Outcome::Rejected, reason);
+        }
         // Zones may use the same name, so their merged copies keep the hash.
-        if (is_legacy || entry.has_target_ref()) && (standalone || !zonal || !is_merged) {
+        if is_hashed && (standalone || !zonal || !is_merged) {
             entry.body["name"] = entry.original_name().into();
-            let namespace =
-                entry.label(labels::NAMESPACE).filter(|_| !is_legacy).map(str::to_owned);
+            let namespace = entry
+                .label(labels::NAMESPACE)
+                .filter(|_| info.is_none_or(KindInfo::has_envelope))
+                .map(str::to_owned);
             if let (Some(namespace), Value::Object(policy)) = (namespace, &mut entry.body) {
                 move_to_namespace(policy, &namespace);
             }

@@ -85,12 +85,17 @@ impl Rule {
         self.default.backend_refs.as_deref().unwrap_or_default()
     }
 
+    /// Returns the services of the backends. `field` is the path of their list.
+    fn services(&self, field: &str, cx: &Apply<'_>) -> impl Iterator<Item = Arc<str>> {
+        self.backends().iter().filter_map(|to| Some(to.destination(field, cx).ok()?.service))
+    }
+
     /// Returns the filters, unless they are a producer's and another policy chose a backend that the
     /// producer does not own. It could otherwise rewrite calls that carry its clients' identity.
     fn permitted_filters(&self, at: &str, cx: &mut Apply<'_>) -> &[Filter] {
         let [filters, backends] = ["filters", "backendRefs"].map(|f| format!("{at}.default.{f}"));
-        let mut services = self.backends().iter().map(|backend| backend.destination().service);
-        let foreign = services
+        let foreign = self
+            .services(&backends, cx)
             .find(|service| cx.may_route(&backends, service) && !cx.may_route(&filters, service));
         let Some(service) = foreign.filter(|_| !self.filters().is_empty()) else {
             return self.filters();
@@ -136,12 +141,16 @@ impl Rule {
         cx: &mut Apply<'_>,
     ) -> Forward {
         let mut resolve = |backend: &BackendRef, field: &str, effect: &str| {
-            let destination = backend.destination();
             let field = format!("{at}.default.{field}");
+            let destination = backend.destination(&field, cx).map_err(|reference| {
+                let message = format!("backend {reference} does not exist, so {effect}");
+                cx.note(&field, Severity::Skipped, message);
+            });
+            let destination = destination.ok()?;
             let reason = match cx.cx.services.protocol(&destination.service) {
                 Some(_) if !cx.may_route(&field, &destination.service) => backend::FOREIGN,
                 Some(protocol) if protocol.is_http() => return Some(destination),
-                Some(_) => "is not an HTTP service (see its kuma.io/protocol tag)",
+                Some(_) => "is not an HTTP service (see its kuma.io/protocol tag or appProtocol)",
                 None => "has no instances",
             };
             let message = format!("backend {:?} {reason}, so {effect}", destination.service);
@@ -203,9 +212,16 @@ impl MeshHttpRoute {
     /// Returns the protocol of the destination or, if it has no instances, of its HTTP backends.
     fn protocol(&self, own: &Destination, cx: &Apply<'_>) -> Result<Protocol, String> {
         let protocol_of = |service: &str| cx.cx.services.protocol(service);
-        let backends = self.rules.iter().flat_map(Rule::backends);
-        let backends = backends.filter_map(|backend| protocol_of(&backend.destination().service));
+        let backends = self.rules.iter().enumerate().flat_map(|(index, rule)| {
+            Vec::from_iter(rule.services(&format!("rules[{index}].default.backendRefs"), cx))
+        });
+        let backends = backends.filter_map(|service| protocol_of(&service));
         match protocol_of(&own.service).or_else(|| backends.filter(|p| p.is_http()).min()) {
+            Some(Protocol::Tcp) if cx.cx.services.port(&own.service).is_some() => {
+                Err("the port is TCP: set its appProtocol, and the tag kuma.io/protocol on its \
+                     inbounds"
+                    .to_owned())
+            }
             Some(Protocol::Tcp) => {
                 Err("the service is TCP: set the tag kuma.io/protocol on its inbounds".to_owned())
             }

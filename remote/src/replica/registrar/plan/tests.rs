@@ -203,7 +203,7 @@ fn ingress_lists_available_services() {
     fixture.step(0, "cp");
     fixture.step(1, "cp");
     let ingress = fixture.resources.iter().find(|resource| resource.key == key).unwrap();
-    let spec: ZoneIngress = ingress.decode().unwrap();
+    let spec: higuma_model::spec::ZoneIngress = ingress.decode().unwrap();
     assert_eq!((spec.zone.as_str(), spec.available_services.len()), ("east", 1));
     assert_eq!(spec.available_services[0].tags.get("kuma.io/service").unwrap(), "web");
     assert_eq!(fixture.step(2, "cp"), Plan::default());

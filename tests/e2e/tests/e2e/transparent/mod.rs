@@ -12,8 +12,9 @@ const CURL_RESOLVE_FAILED: i32 = 6;
 
 /// Waits until `url` responds, and returns the name of the responding workload.
 async fn instance(lab: &Lab, client: &str, url: &str) -> Result<Value> {
-    let request = || curl(lab, client, url).args(["--fail"]).json();
-    Ok(eventually(&format!("{client} reaches {url}"), request).await?["instance"].take())
+    let request = || curl(lab, client, url).args(["--fail"]).ok();
+    let output = eventually(&format!("{client} reaches {url}"), request).await?;
+    Ok(serde_json::from_str::<Value>(&output.stdout)?["instance"].take())
 }
 
 async fn assert_refused(lab: &Lab, client: &str, url: &str) -> Result<()> {

@@ -1,0 +1,118 @@
+//! Parsing of kind names, including the Kuma kinds that are not supported yet.
+
+use std::str::FromStr;
+
+use super::{Author, Kind};
+
+/// An error from parsing a [`Kind`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum UnknownKind {
+    #[error("Higuma does not support Kuma's {name} yet{}", alternative(.0), name = .0)]
+    Unsupported(String),
+    #[error("{0} is a Kong Mesh type, which Higuma does not support")]
+    KongMesh(String),
+    #[error("unknown type {given:?}{}; expected one of {}", hint(.given), writable_kinds())]
+    Unknown { given: String },
+}
+
+/// Returns a message suffix that suggests an alternative to an unsupported kind.
+fn alternative(name: &str) -> &'static str {
+    match name {
+        "MeshMetric" => "; configure metrics in the Mesh instead",
+        "MeshTLS" => "; set the mTLS mode in the Mesh instead",
+        "MeshIdentity" | "MeshTrust" => "; enable mTLS in the Mesh to issue identities",
+        "HealthCheck" | "MeshHealthCheck" => {
+            "; instances that fail their serviceProbe receive no traffic"
+        }
+        "CircuitBreaker" | "MeshCircuitBreaker" => {
+            "; unreachable instances are temporarily ejected by default"
+        }
+        "MeshGateway" | "MeshGatewayRoute" | "MeshGatewayInstance" => {
+            "; run your own gateway with a Dataplane that sets networking.gateway"
+        }
+        "ExternalService" | "MeshExternalService" | "MeshPassthrough" | "ZoneEgress" => {
+            "; applications connect to external services directly"
+        }
+        _ => "",
+    }
+}
+
+/// Lists the kinds that manifests may use.
+fn writable_kinds() -> String {
+    let writable = Kind::ALL.into_iter().filter(|kind| kind.info().author != Author::ControlPlane);
+    writable.map(Kind::name).collect::<Vec<_>>().join(", ")
+}
+
+fn hint(given: &str) -> String {
+    let matches = |kind: &Kind| kind.name().eq_ignore_ascii_case(given);
+    match Kind::ALL.into_iter().find(matches) {
+        Some(kind) => format!(" (did you mean {kind}?)"),
+        None => String::new(),
+    }
+}
+
+impl FromStr for Kind {
+    type Err = UnknownKind;
+
+    fn from_str(name: &str) -> Result<Self, UnknownKind> {
+        if let Some(kind) = Self::ALL.into_iter().find(|kind| kind.name() == name) {
+            return Ok(kind);
+        }
+        if KUMA_KINDS.contains(&name) {
+            return Err(UnknownKind::Unsupported(name.to_owned()));
+        }
+        if KONG_KINDS.contains(&name) {
+            return Err(UnknownKind::KongMesh(name.to_owned()));
+        }
+        Err(UnknownKind::Unknown { given: name.chars().take(64).collect() })
+    }
+}
+
+/// The types that only Kong Mesh has.
+const KONG_KINDS: &[&str] = &[
+    "AccessAudit",
+    "AccessRole",
+    "AccessRoleBinding",
+    "MeshGlobalRateLimit",
+    "MeshOPA",
+    "OPAPolicy",
+];
+
+/// The remaining types of Kuma v2.13, including Kubernetes-only ones. They are reported as
+/// unsupported instead of unknown.
+const KUMA_KINDS: &[&str] = &[
+    "CircuitBreaker",
+    "Config",
+    "ContainerPatch",
+    "ExternalService",
+    "FaultInjection",
+    "HealthCheck",
+    "MeshCircuitBreaker",
+    "MeshExternalService",
+    "MeshFaultInjection",
+    "MeshGateway",
+    "MeshGatewayConfig",
+    "MeshGatewayInstance",
+    "MeshGatewayRoute",
+    "MeshHealthCheck",
+    "MeshIdentity",
+    "MeshInsight",
+    "MeshLoadBalancingStrategy",
+    "MeshMetric",
+    "MeshOpenTelemetryBackend",
+    "MeshPassthrough",
+    "MeshProxyPatch",
+    "MeshRateLimit",
+    "MeshTLS",
+    "MeshTrace",
+    "MeshTrust",
+    "MeshZoneAddress",
+    "ProxyTemplate",
+    "RateLimit",
+    "ServiceInsight",
+    "TrafficTrace",
+    "Workload",
+    "ZoneEgress",
+    "ZoneEgressInsight",
+    "ZoneIngressInsight",
+];

@@ -1,0 +1,159 @@
+//! The host names that HostnameGenerators and VirtualOutbounds give to services.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use higuma_model::Key;
+use higuma_model::spec::Tags;
+use higuma_policy::services::{HostnameGenerator, ServiceId, ServiceMeta};
+use imbl::{OrdMap, OrdSet};
+
+use super::service::Service;
+use super::{MeshWorld, VipClaim, World};
+
+/// Maximum number of generated host names and ports of one service. Each is a listener.
+const MAX_HOSTS: usize = 256;
+
+/// A host name and port that lead to a subset of a service.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Host {
+    pub(crate) name: Arc<str>,
+    pub(crate) port: u16,
+    pub(crate) tags: Tags,
+}
+
+/// A generated host name that needs a VIP.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HostClaim {
+    pub mesh: Arc<str>,
+    service: Arc<str>,
+    pub hostname: Arc<str>,
+    /// The zone that runs the service, unless this one does.
+    pub zone: Option<Arc<str>>,
+}
+
+impl HostClaim {
+    /// Returns the service, or for a port its resource, that would hold the name.
+    pub fn holder(&self) -> &str {
+        holder(&self.service)
+    }
+}
+
+fn holder(service: &str) -> &str {
+    ServiceId::parse(service).map_or(service, |id| id.resource)
+}
+
+/// The stored HostnameGenerators and the built-in ones.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Generators {
+    stored: OrdMap<Key, (String, HostnameGenerator)>,
+    /// By name. A stored generator replaces the built-in one with its name.
+    effective: Arc<BTreeMap<String, HostnameGenerator>>,
+}
+
+impl Generators {
+    pub(super) fn new() -> Self {
+        let mut generators = Self::default();
+        generators.recompute();
+        generators
+    }
+
+    pub(super) fn set(&mut self, key: &Key, named: Option<(String, HostnameGenerator)>) {
+        match named {
+            Some(named) => self.stored.insert(key.clone(), named),
+            None => self.stored.remove(key),
+        };
+        self.recompute();
+    }
+
+    fn recompute(&mut self) {
+        let defaults = HostnameGenerator::defaults().map(|(name, spec)| (name.to_owned(), spec));
+        self.effective = Arc::new(defaults.chain(self.stored.values().cloned()).collect());
+    }
+}
+
+impl World {
+    /// Returns the generated host names. The set is cheap to clone and compare.
+    pub fn host_claims(&self) -> &OrdSet<HostClaim> {
+        &self.host_claims
+    }
+
+    /// Returns each generator that selects a service, with the host name or the template's error.
+    pub(crate) fn generate_hostnames<'a>(
+        &'a self,
+        mesh: &'a str,
+        service: &'a ServiceMeta,
+    ) -> impl Iterator<Item = (&'a str, Result<String, String>)> {
+        self.generators.effective.iter().filter_map(move |(name, generator)| {
+            Some((name.as_str(), generator.hostname(service, mesh, &self.zone)?))
+        })
+    }
+
+    /// Returns the result of a service's claim to a host name, or `None` until it has a VIP.
+    pub(crate) fn host_claim(&self, mesh: &str, service: &str, name: &str) -> Option<VipClaim> {
+        let vip = self.vips.get(name)?;
+        Some(match vip.services.get(mesh)? {
+            owner if owner == holder(service) => VipClaim::Owned(vip.address),
+            owner => VipClaim::TakenBy(owner.clone()),
+        })
+    }
+
+    /// Returns the VIP of a host name, if `service` holds it.
+    pub(crate) fn held_vip(&self, mesh: &str, service: &str, name: &str) -> Option<Ipv4Addr> {
+        match self.host_claim(mesh, service, name)? {
+            VipClaim::Owned(address) => Some(address),
+            VipClaim::TakenBy(_) => None,
+        }
+    }
+
+    pub(super) fn hosts_of(&self, mesh: &MeshWorld, service: &Service) -> Vec<Host> {
+        let mut hosts = BTreeSet::new();
+        if let Some(port) = &service.facts.port {
+            let names = self.generate_hostnames(&service.settings.mesh, &port.meta);
+            let host =
+                |name: String| Host { name: name.into(), port: port.spec.port, tags: Tags::new() };
+            hosts.extend(names.filter_map(|(_, name)| name.ok()).map(host));
+        } else {
+            for outbound in mesh.virtual_outbounds.values() {
+                let found = service.all_tag_sets().filter_map(|tags| outbound.apply(tags));
+                hosts.extend(found.map(|(name, port, tags)| Host {
+                    name: name.into(),
+                    port,
+                    tags,
+                }));
+            }
+        }
+        let mut hosts: Vec<_> = hosts.into_iter().take(MAX_HOSTS).collect();
+        // Of several subsets for one address, the one with the most tags is used.
+        hosts.sort_by_key(|host| std::cmp::Reverse(host.tags.len()));
+        hosts
+    }
+
+    /// Records the claims of a rebuilt service.
+    pub(super) fn replace_host_claims(
+        &mut self,
+        before: Option<&Service>,
+        after: Option<&Service>,
+    ) {
+        let [before, after] = [before, after]
+            .map(|service| service.into_iter().flat_map(claims).collect::<BTreeSet<_>>());
+        before.difference(&after).for_each(|claim| drop(self.host_claims.remove(claim)));
+        self.host_claims.extend(after.difference(&before).cloned());
+    }
+}
+
+fn claims(service: &Service) -> impl Iterator<Item = HostClaim> {
+    let members = &service.members;
+    let zone = match &service.facts.port {
+        Some(port) => port.meta.zone.as_ref().filter(|zone| **zone != service.settings.zone),
+        None if members.instances.is_empty() => members.remotes.values().next().map(|at| &at.zone),
+        None => None,
+    };
+    service.hosts.iter().map(move |host| HostClaim {
+        mesh: service.settings.mesh.clone(),
+        service: service.name.clone(),
+        hostname: host.name.clone(),
+        zone: zone.cloned(),
+    })
+}

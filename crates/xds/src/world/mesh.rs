@@ -1,0 +1,144 @@
+//! The index of one mesh.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Outbound, Prometheus, Tags};
+use higuma_model::{Key, Kind, Resource};
+use higuma_policy::services::{ServicePort, ServiceRef, VirtualOutbound};
+use higuma_policy::{BackendName, Labels, MeshContext, Policies, Protocol, Proxy, Services};
+use imbl::{OrdMap, OrdSet};
+
+use super::ServiceUpdate;
+use super::catalog::Catalog;
+use super::scope::{Callers, Scope};
+use super::service::{Members, Service, ServiceFacts};
+
+/// The indexed state of one mesh.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct MeshWorld {
+    pub(crate) spec: Option<Arc<Mesh>>,
+    /// The stored progress of the mTLS rollout, if any.
+    pub(super) progress: Option<Arc<MtlsProgress>>,
+    /// The mTLS state in effect.
+    pub(crate) mtls: Arc<MtlsProgress>,
+    /// Tags by which permissions select the metrics endpoint, or `None` if metrics are disabled.
+    pub(super) metrics_tags: Option<Arc<Tags>>,
+    /// The Dataplanes without their outbounds. See [`Self::outbounds`].
+    pub(crate) dataplanes: OrdMap<Key, Arc<Dataplane>>,
+    /// The Dataplane resources, kept for their labels and outbounds.
+    pub(super) labels: OrdMap<Key, Arc<Resource>>,
+    /// Index of Dataplanes by service.
+    pub(super) by_service: OrdSet<(Arc<str>, Key)>,
+    pub(crate) context: Arc<MeshContext>,
+    pub(crate) policies: Policies<Key>,
+    pub(super) services: OrdMap<Arc<str>, Arc<Service>>,
+    pub(super) members: OrdMap<Arc<str>, Members>,
+    /// Reference counts of the subsets that routes use as destinations.
+    pub(super) route_subsets: OrdMap<(Arc<str>, Tags), usize>,
+    /// Reference counts of the tag sets whose instances retries avoid.
+    pub(super) omitted_hosts: OrdMap<Tags, usize>,
+    /// Reference counts of the other services to which routes send a service's traffic.
+    pub(super) route_backends: OrdMap<Arc<str>, OrdMap<BackendName, usize>>,
+    pub(crate) catalog: Catalog,
+    pub(super) virtual_outbounds: OrdMap<Key, Arc<VirtualOutbound>>,
+    /// This zone's MeshServices that differ from what they should be, by name.
+    pub(super) service_updates: OrdMap<Arc<str>, ServiceUpdate>,
+    /// The scopes of the transparent proxies.
+    pub(super) scopes: OrdMap<Key, Arc<Scope>>,
+    /// The callers of each service that has instances or still holds a host name.
+    pub(super) callers: OrdMap<Arc<str>, Arc<Callers>>,
+}
+
+impl MeshWorld {
+    /// Recomputes the fields derived from the Mesh and its mTLS progress.
+    pub(super) fn recompute(&mut self) {
+        let goal = || self.spec.as_ref().map(|mesh| Arc::new(MtlsProgress::target(mesh)));
+        self.mtls = self.progress.clone().or_else(goal).unwrap_or_default();
+        let logging = self.spec.as_ref().and_then(|mesh| mesh.logging.clone());
+        self.context = Arc::new(MeshContext { logging });
+        let metrics = self.spec.as_ref().and_then(|mesh| mesh.metrics.as_ref()?.enabled());
+        let tags = |conf: Option<&Prometheus>| conf.cloned().unwrap_or_default().tags();
+        self.metrics_tags = metrics.map(|backend| Arc::new(tags(backend.conf.as_ref())));
+    }
+
+    /// Returns a proxy's metrics configuration, if metrics are enabled.
+    pub(crate) fn metrics(&self, dataplane: &Dataplane) -> Option<Prometheus> {
+        let enabled = self.spec.as_ref()?.metrics.as_ref()?.enabled()?;
+        let conf = enabled.conf.clone().unwrap_or_default();
+        Some(conf.for_proxy(dataplane))
+    }
+
+    pub(crate) fn service(&self, name: &str) -> Option<&Arc<Service>> {
+        self.services.get(name)
+    }
+
+    /// Returns what policies can know about a service, or `None` if it has no instances.
+    pub(crate) fn facts(&self, name: &str) -> Option<&Arc<ServiceFacts>> {
+        self.service(name).map(|service| &service.facts)
+    }
+
+    pub(crate) fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.services.values()
+    }
+
+    /// Returns the view of a proxy used for policy matching. The metrics endpoint, if any, is the
+    /// last inbound.
+    pub(crate) fn proxy<'a>(
+        &'a self,
+        zone: &'a str,
+        key: &'a Key,
+        dataplane: &'a Dataplane,
+    ) -> Proxy<'a> {
+        static NO_LABELS: Labels = Labels::new();
+        let resource = self.labels.get(key);
+        let name = resource.map_or_else(|| key.name(), |resource| resource.name_at_owner());
+        let labels = resource.map_or(&NO_LABELS, |resource| &resource.labels);
+        dataplane.to_proxy(name, zone, labels, self.metrics_tags.as_deref())
+    }
+
+    /// Decodes a Dataplane's outbounds. Decoded, they take four times the memory of the stored JSON,
+    /// and only that proxy's plan needs them.
+    pub(crate) fn outbounds(&self, key: &Key) -> Vec<Outbound> {
+        let dataplane = self.labels.get(key).and_then(|stored| stored.decode::<Dataplane>().ok());
+        dataplane.map(|dataplane| dataplane.networking.outbound).unwrap_or_default()
+    }
+
+    /// Returns the Dataplanes of a service.
+    pub(super) fn dataplanes_for<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Key> {
+        let from = (Arc::<str>::from(service), Key::new(Kind::ALL[0], "", ""));
+        let range = self.by_service.range((Bound::Included(from), Bound::Unbounded));
+        range.take_while(move |(name, _)| **name == *service).map(|(_, key)| key)
+    }
+}
+
+impl Services for MeshWorld {
+    fn protocol(&self, service: &str) -> Option<Protocol> {
+        self.facts(service)?.protocol
+    }
+
+    fn exists(&self, service: &str) -> bool {
+        self.services.contains_key(service)
+    }
+
+    fn runs_in(&self, service: &str, namespace: &str, zone: Option<&str>) -> bool {
+        let mut homes = self.facts(service).into_iter().flat_map(|facts| &facts.namespaces);
+        homes.any(|home| home.0 == namespace && zone.is_none_or(|zone| *home.1 == *zone))
+    }
+
+    fn runs_locally_outside(&self, service: &str, namespace: &str) -> bool {
+        self.services.get(service).is_some_and(|service| {
+            let homes = service.facts.namespaces.iter();
+            let mut local = homes.filter(|home| home.1 == service.settings.zone).peekable();
+            local.peek().is_some() && local.all(|home| home.0 != namespace)
+        })
+    }
+
+    fn port(&self, service: &str) -> Option<Arc<ServicePort>> {
+        self.catalog.port(service).cloned()
+    }
+
+    fn resolve(&self, reference: &ServiceRef) -> Option<Arc<str>> {
+        self.catalog.resolve(reference).map(|port| port.id.clone())
+    }
+}
