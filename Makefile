@@ -84,6 +84,7 @@ clean: ## Remove build output and downloaded tools
 
 ##@ Slow tests (most need root)
 
+POSTGRES = $(shell apt-cache depends postgresql | sed -n 's/.*Depends: postgresql-\([0-9]*\)$$/postgres=postgresql-\1 psql=postgresql-client-\1/p')
 LONG := lint-workflows simulate e2e-long recipes chaos-all mutants rolling-upgrade
 
 test-long: ## Run the nightly suites (ONLY="chaos-all mutants" selects some)
@@ -92,7 +93,7 @@ test-long: ## Run the nightly suites (ONLY="chaos-all mutants" selects some)
 
 e2e-long: build ## Run the slow end-to-end tests, including the Compose lab
 	-@scripts/setup-docker
-	@$(STEP) $@ $(E2E) --test-threads 1 long:: --skip upgrade::
+	@PATH=$$(scripts/unpack $(POSTGRES)) $(STEP) $@ $(E2E) --test-threads 1 long:: --skip upgrade::
 
 rolling-upgrade: build ## Upgrade a mesh under load from an earlier commit (OLD=commit)
 	@old=$$(scripts/build-commit $(OLD)) && HIGUMA_OLD=$$old $(STEP) $@ $(E2E) --test-threads 1 upgrade::
@@ -137,10 +138,15 @@ fuzz: ## Fuzz the network-facing parsers with nightly Rust (TARGET=dns TIME=60)
 
 ##@ Release
 
-bench-%: setup ## Run a benchmark: store, xds, kds, lab or operations (RECORD=1 ARGS=--help)
+PEERS_store := etcd=etcd-server
+PEERS_dns := unbound=unbound dnsperf=dnsperf
+PEERS_traffic := wrk=wrk
+
+bench-%: setup ## Run a benchmark: store, xds, kds, lab, operations, dns, traffic or transparent (RECORD=1 ARGS=--help)
+	@scripts/setup-chaos
 	cargo build --release $(PRODUCT) --package higuma-bench --bin higuma-bench
 	$(if $(filter operations,$*),cargo build --release --locked --package higuma-store --example log_append)
-	$(TARGET_DIR)/release/higuma-bench $* $(if $(filter store,$*),--etcd "$$(scripts/setup-etcd)") $(ARGS)
+	PATH=$$(scripts/unpack $(PEERS_$*)) $(TARGET_DIR)/release/higuma-bench $* $(ARGS)
 
 package: setup ## Build Debian packages in target/package
 	cargo build --release $(PRODUCT)

@@ -124,19 +124,19 @@ services:
       --upstream backend=http://backend.mesh --upstream billing=http://billing.mesh
     depends_on: {setup: {condition: service_completed_successfully}}
     healthcheck: {<<: *health, test: [CMD, ready, billing.mesh, "80", /]} # `--wait` covers cross-zone traffic.
-    dns: ["${HIGUMA_NET:-172.30}.11.10"]
     networks:
       zone-east: {ipv4_address: "${HIGUMA_NET:-172.30}.11.21"}
       into-west: {ipv4_address: "${HIGUMA_NET:-172.30}.22.21"}
   web-dp: &sidecar
     <<: *proxy
     labels: {higuma.role: proxy, higuma.zone: east}
-    command: dp run --bind-outbounds --dataplane-file /lab/dataplane.yaml --dataplane-token-file web.token
+    command: dp run --dataplane-file /lab/dataplane.yaml --dataplane-token-file web.token
       --dataplane-var mesh=default,name=web,service=web,version=v1,address=${HIGUMA_NET:-172.30}.11.21
     environment: *east
     network_mode: service:web
-    user: "0" # --bind-outbounds needs NET_ADMIN, which Docker grants only to root.
-    cap_add: [NET_ADMIN]
+    entrypoint: [sh, /lab/sidecar]
+    user: "0" # Only until the entrypoint has installed the redirect rules.
+    cap_add: [NET_ADMIN, SETUID, SETGID]
     sysctls: {}
 
   # Zone west.
@@ -168,14 +168,13 @@ services:
     command: demo-app --bind 0.0.0.0:8080 --service billing --version v1 --zone west --instance billing
       --upstream backend=http://backend.mesh
     healthcheck: {<<: *health, test: [CMD, ready, 127.0.0.1, "8080", /]}
-    dns: ["${HIGUMA_NET:-172.30}.12.10"]
     networks:
       zone-west: {ipv4_address: "${HIGUMA_NET:-172.30}.12.22"}
       into-east: {ipv4_address: "${HIGUMA_NET:-172.30}.21.22"}
   billing-dp:
     <<: *sidecar
     labels: {higuma.role: proxy, higuma.zone: west}
-    command: dp run --bind-outbounds --dataplane-file /lab/dataplane.yaml --dataplane-token-file billing.token
+    command: dp run --dataplane-file /lab/dataplane.yaml --dataplane-token-file billing.token
       --dataplane-var mesh=default,name=billing,service=billing,version=v1,address=${HIGUMA_NET:-172.30}.12.22
     environment: *west
     network_mode: service:billing

@@ -1,4 +1,4 @@
-# Higuma's images: `higuma` (control planes), `proxy` (with Envoy), `demo` (an application
+# Higuma's images: `higuma` (control planes), `proxy` (with Envoy and nft), `demo` (an application
 # with curl). There are two ways to build them:
 #
 #   docker build -f deploy/Dockerfile --target higuma .         compiles in BUILD_IMAGE
@@ -28,6 +28,10 @@ ARG INPUTS
 LABEL higuma.inputs=${INPUTS}
 
 FROM higuma AS proxy
+USER root
+RUN command -v nft >/dev/null || { apt-get update \
+    && apt-get install -y --no-install-recommends nftables && rm -rf /var/lib/apt/lists/*; }
+USER higuma
 COPY --from=build /out/envoy /usr/local/bin/envoy
 
 FROM higuma AS demo

@@ -5,11 +5,10 @@ name: "{{ name }}"
 networking:
   address: "{{ address }}"
   inbound:
-  - port: 8000
-    serviceAddress: 127.0.0.1
-    servicePort: 8080
+  - port: 8080
     tags: {kuma.io/service: "{{ service }}", version: "{{ version }}", kuma.io/protocol: http}
-  # Every service is reachable as SERVICE.mesh. These two also have a port that works without DNS.
+  transparentProxying: {redirectPortInbound: 15006, redirectPortOutbound: 15001}
+  # Every permitted service is reachable as SERVICE.mesh. These two also have a port that works without DNS.
   outbound:
   - {address: 127.0.0.1, port: 10001, tags: {kuma.io/service: backend}}
   - {address: 127.0.0.1, port: 10002, tags: {kuma.io/service: billing}}

@@ -12,12 +12,10 @@ x-east-app: &east-app
   sysctls: {net.ipv4.ip_forward: 0}
   labels: {higuma.role: app, higuma.zone: east}
   healthcheck: {test: [CMD, ready, 127.0.0.1, "8080", /], interval: 5s, timeout: 4s, retries: 30}
-  dns: ["${HIGUMA_NET:-172.30}.11.10"]
 x-east-sidecar: &east-sidecar
   extends: {file: docker-compose.yml, service: web-dp}
 x-west-app: &west-app
   extends: {file: docker-compose.yml, service: billing}
-  dns: &west-dns ["${HIGUMA_NET:-172.30}.12.13", "${HIGUMA_NET:-172.30}.12.14"] # Appended to the first replica.
 x-west-sidecar: &west-sidecar
   extends: {file: docker-compose.yml, service: billing-dp}
   environment: &west
@@ -52,7 +50,6 @@ services:
     networks:
       zone-west: {ipv4_address: "${HIGUMA_NET:-172.30}.12.12"}
       into-west: {ipv4_address: "${HIGUMA_NET:-172.30}.22.12"}
-  billing: {dns: *west-dns}
   billing-dp: {environment: *west}
 
   # Service `backend`, with one version in each zone.
@@ -64,7 +61,7 @@ services:
       into-west: {ipv4_address: "${HIGUMA_NET:-172.30}.22.22"}
   backend-v1-dp:
     <<: *east-sidecar
-    command: dp run --bind-outbounds --dataplane-file /lab/dataplane.yaml --dataplane-token-file backend-v1.token
+    command: dp run --dataplane-file /lab/dataplane.yaml --dataplane-token-file backend-v1.token
       --dataplane-var mesh=default,name=backend-v1,service=backend,version=v1,address=${HIGUMA_NET:-172.30}.11.22
     network_mode: service:backend-v1
   backend-v2:
@@ -75,7 +72,7 @@ services:
       into-east: {ipv4_address: "${HIGUMA_NET:-172.30}.21.21"}
   backend-v2-dp:
     <<: *west-sidecar
-    command: dp run --bind-outbounds --dataplane-file /lab/dataplane.yaml --dataplane-token-file backend-v2.token
+    command: dp run --dataplane-file /lab/dataplane.yaml --dataplane-token-file backend-v2.token
       --dataplane-var mesh=default,name=backend-v2,service=backend,version=v2,address=${HIGUMA_NET:-172.30}.12.21
     network_mode: service:backend-v2
 
@@ -89,8 +86,9 @@ services:
       into-west: {ipv4_address: "${HIGUMA_NET:-172.30}.22.23"}
   gateway-dp:
     <<: *east-sidecar
-    command: dp run --bind-outbounds --dataplane-file /lab/gateway.yaml --dataplane-token-file gateway.token
+    command: dp run --dataplane-file /lab/gateway.yaml --dataplane-token-file gateway.token
       --dataplane-var address=${HIGUMA_NET:-172.30}.11.23
+    environment: {HIGUMA_NO_INBOUND: "true"} # The gateway accepts connections itself.
     network_mode: service:gateway
 
   # Mesh `partner`, which has its own `web` and `billing`.
@@ -103,7 +101,7 @@ services:
       into-west: {ipv4_address: "${HIGUMA_NET:-172.30}.22.24"}
   partner-web-dp:
     <<: *east-sidecar
-    command: dp run --bind-outbounds --dataplane-file /lab/dataplane.yaml --dataplane-token-file partner-web.token
+    command: dp run --dataplane-file /lab/dataplane.yaml --dataplane-token-file partner-web.token
       --dataplane-var mesh=partner,name=partner-web,service=web,version=v1,address=${HIGUMA_NET:-172.30}.11.24
     network_mode: service:partner-web
   partner-billing:
@@ -114,7 +112,7 @@ services:
       into-east: {ipv4_address: "${HIGUMA_NET:-172.30}.21.23"}
   partner-billing-dp:
     <<: *west-sidecar
-    command: dp run --bind-outbounds --dataplane-file /lab/dataplane.yaml --dataplane-token-file partner-billing.token
+    command: dp run --dataplane-file /lab/dataplane.yaml --dataplane-token-file partner-billing.token
       --dataplane-var mesh=partner,name=partner-billing,service=billing,version=v1,address=${HIGUMA_NET:-172.30}.12.23
     network_mode: service:partner-billing
 
@@ -130,7 +128,7 @@ services:
   web-2-dp:
     <<: *east-sidecar
     profiles: [spare]
-    command: dp run --bind-outbounds --dataplane-file /lab/dataplane.yaml --dataplane-token-file web-2.token
+    command: dp run --dataplane-file /lab/dataplane.yaml --dataplane-token-file web-2.token
       --dataplane-var mesh=default,name=web-2,service=web,version=v1,address=${HIGUMA_NET:-172.30}.11.25
     network_mode: service:web-2
   backend-v1-2:
@@ -143,7 +141,7 @@ services:
   backend-v1-2-dp:
     <<: *east-sidecar
     profiles: [spare]
-    command: dp run --bind-outbounds --dataplane-file /lab/dataplane.yaml --dataplane-token-file backend-v1-2.token
+    command: dp run --dataplane-file /lab/dataplane.yaml --dataplane-token-file backend-v1-2.token
       --dataplane-var mesh=default,name=backend-v1-2,service=backend,version=v1,address=${HIGUMA_NET:-172.30}.11.26
     network_mode: service:backend-v1-2
   backend-v2-2:
@@ -156,7 +154,7 @@ services:
   backend-v2-2-dp:
     <<: *west-sidecar
     profiles: [spare]
-    command: dp run --bind-outbounds --dataplane-file /lab/dataplane.yaml --dataplane-token-file backend-v2-2.token
+    command: dp run --dataplane-file /lab/dataplane.yaml --dataplane-token-file backend-v2-2.token
       --dataplane-var mesh=default,name=backend-v2-2,service=backend,version=v2,address=${HIGUMA_NET:-172.30}.12.25
     network_mode: service:backend-v2-2
   billing-2:
@@ -170,7 +168,7 @@ services:
   billing-2-dp:
     <<: *west-sidecar
     profiles: [spare]
-    command: dp run --bind-outbounds --dataplane-file /lab/dataplane.yaml --dataplane-token-file billing-2.token
+    command: dp run --dataplane-file /lab/dataplane.yaml --dataplane-token-file billing-2.token
       --dataplane-var mesh=default,name=billing-2,service=billing,version=v1,address=${HIGUMA_NET:-172.30}.12.24
     network_mode: service:billing-2
 

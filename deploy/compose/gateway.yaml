@@ -5,3 +5,4 @@ name: gateway
 networking:
   address: "{{ address }}"
   gateway: {type: DELEGATED, tags: {kuma.io/service: gateway}}
+  transparentProxying: {redirectPortInbound: 15006, redirectPortOutbound: 15001}

@@ -21,13 +21,12 @@ services:
     command: demo-app --bind 0.0.0.0:8080 --service web --version v1 --zone solo --instance solo-web
       --upstream backend=http://backend.mesh
     depends_on: {setup-solo: {condition: service_completed_successfully}}
-    dns: !override ["${HIGUMA_NET:-172.30}.13.10"]
     networks: !override {zone-solo: {ipv4_address: "${HIGUMA_NET:-172.30}.13.21"}}
   solo-web-dp:
     extends: {file: docker-compose.yml, service: billing-dp}
     labels: *zone
     environment: {HIGUMA_CP: "${HIGUMA_NET:-172.30}.13.10:5678"}
-    command: dp run --bind-outbounds --dataplane-file /lab/dataplane.yaml --dataplane-token-file solo-web.token
+    command: dp run --dataplane-file /lab/dataplane.yaml --dataplane-token-file solo-web.token
       --dataplane-var mesh=default,name=solo-web,service=web,version=v1,address=${HIGUMA_NET:-172.30}.13.21
     network_mode: service:solo-web
   solo-backend:
@@ -35,13 +34,12 @@ services:
     labels: *zone
     command: demo-app --bind 0.0.0.0:8080 --service backend --version v1 --zone solo --instance solo-backend
     depends_on: {setup-solo: {condition: service_completed_successfully}}
-    dns: !override ["${HIGUMA_NET:-172.30}.13.10"]
     networks: !override {zone-solo: {ipv4_address: "${HIGUMA_NET:-172.30}.13.22"}}
   solo-backend-dp:
     extends: {file: docker-compose.yml, service: billing-dp}
     labels: *zone
     environment: {HIGUMA_CP: "${HIGUMA_NET:-172.30}.13.10:5678"}
-    command: dp run --bind-outbounds --dataplane-file /lab/dataplane.yaml --dataplane-token-file solo-backend.token
+    command: dp run --dataplane-file /lab/dataplane.yaml --dataplane-token-file solo-backend.token
       --dataplane-var mesh=default,name=solo-backend,service=backend,version=v1,address=${HIGUMA_NET:-172.30}.13.22
     network_mode: service:solo-backend
 

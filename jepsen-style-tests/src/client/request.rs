@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::dns::{self, Transport};
 use super::{ApiResponse, Call, CallError, Connection, build_request, exchange};
 use crate::cluster::Cluster;
 
@@ -19,25 +20,27 @@ pub(crate) enum ConnectionMode {
     PerRequest,
 }
 
-/// HTTP client for one outbound of a workload.
+/// The host's resolver. A transparent proxy captures the queries to it.
+const RESOLVER: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 53);
+
+/// HTTP client of a workload for one host. It resolves a name for each new connection.
 pub(crate) struct Caller {
     cluster: Arc<dyn Cluster>,
     node: String,
-    outbound: SocketAddr,
+    host: String,
     mode: ConnectionMode,
     idle: Option<Connection>,
 }
 
 impl Caller {
-    /// Creates a client on `node` for the outbound listening on loopback `port`.
+    /// Creates a client on `node` for port 80 of a host name or IPv4 address.
     pub(crate) fn new(
         cluster: Arc<dyn Cluster>,
         node: &str,
-        port: u16,
+        host: &str,
         mode: ConnectionMode,
     ) -> Self {
-        let outbound = (Ipv4Addr::LOCALHOST, port).into();
-        Self { cluster, node: node.to_owned(), outbound, mode, idle: None }
+        Self { cluster, node: node.to_owned(), host: host.to_owned(), mode, idle: None }
     }
 
     /// Sends a request and returns the response, whatever its status. Retries on a new connection
@@ -72,9 +75,20 @@ impl Caller {
         }
     }
 
+    async fn resolve(&self) -> anyhow::Result<Ipv4Addr> {
+        if let Ok(address) = self.host.parse() {
+            return Ok(address);
+        }
+        let (server, query) = (RESOLVER.into(), (&*self.host, 1));
+        let answer = dns::resolve(&self.cluster, &self.node, server, Transport::Udp, query).await?;
+        let address = answer.addresses.first().copied();
+        address.ok_or_else(|| anyhow::anyhow!("not resolved (response code {})", answer.code))
+    }
+
     async fn connect(&self) -> Result<Connection, CallError> {
-        let not_sent = |reason: String| CallError::NotSent(format!("{}: {reason}", self.outbound));
-        let stream = self.cluster.connect(&self.node, self.outbound).await;
+        let not_sent = |reason: String| CallError::NotSent(format!("{}: {reason}", self.host));
+        let address = self.resolve().await.map_err(|error| not_sent(format!("{error:#}")))?;
+        let stream = self.cluster.connect(&self.node, SocketAddr::from((address, 80))).await;
         let stream = stream.map_err(|error| not_sent(error.to_string()))?;
         Connection::new(stream).await.map_err(|error| not_sent(error.to_string()))
     }
@@ -116,7 +130,7 @@ mod tests {
     #[tokio::test]
     async fn keep_alive_reuses_connection_and_reconnects() {
         let (cluster, mut tasks) = serve(vec![2, 1]).await;
-        let mut caller = Caller::new(cluster, "web", 10001, ConnectionMode::KeepAlive);
+        let mut caller = Caller::new(cluster, "web", "127.0.0.1", ConnectionMode::KeepAlive);
         for _ in 0..2 {
             assert_eq!(caller.get().await.unwrap().body["instance"], "web");
         }
@@ -131,7 +145,7 @@ mod tests {
     #[tokio::test]
     async fn per_request_mode_reconnects_and_reports_errors() {
         let (cluster, mut tasks) = serve(vec![1, 1, 0]).await;
-        let mut caller = Caller::new(cluster, "web", 10001, ConnectionMode::PerRequest);
+        let mut caller = Caller::new(cluster, "web", "127.0.0.1", ConnectionMode::PerRequest);
         for _ in 0..2 {
             assert_eq!(caller.get().await.unwrap().status, 200);
         }

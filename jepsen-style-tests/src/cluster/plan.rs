@@ -4,12 +4,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use higuma_lab::{Compose, Lab, Namespaces, Requirement, Settings, Topology, Workload};
+use serde_json::json;
 
 use crate::args::Database;
 use crate::workload::WORKLOADS;
 
 /// The capabilities that every run with `--database processes` needs.
-pub(crate) const REQUIREMENTS: [Requirement; 4] = [
+pub(crate) const REQUIREMENTS: [Requirement; 5] = [
+    Requirement::Binary("nft"),
     Requirement::Namespaces,
     Requirement::LoopDevices,
     Requirement::Binary("mkfs.ext4"),
@@ -102,8 +104,8 @@ fn add_proxies(topology: Topology, zone: &str) -> Topology {
     specs.fold(topology.ingress(zone), |topology, spec| {
         let version = if spec.name.contains("-v2") { "v2" } else { "v1" };
         let workload = Workload::new(spec.name).service(spec.service).tag("version", version);
-        let upstreams = spec.calls.iter().map(|(service, _)| *service);
-        let topology = topology.workload(zone, upstreams.fold(workload, Workload::upstream));
+        let listed = json!({"reachableServices": if spec.is_scoped() { &[] } else { spec.calls }});
+        let topology = topology.workload(zone, workload.transparent_with(listed));
         if spec.spare { topology.spare() } else { topology }
     })
 }

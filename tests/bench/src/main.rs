@@ -1,5 +1,6 @@
 //! Black-box benchmarks of the `higuma` binary. See `docs/benchmarks.md` for methods and results.
 
+mod dns;
 mod kds;
 mod lab;
 mod operations;
@@ -7,6 +8,8 @@ mod process;
 mod report;
 mod store;
 mod support;
+mod traffic;
+mod transparent;
 mod xds;
 
 use std::path::PathBuf;
@@ -39,6 +42,12 @@ enum Benchmark {
     Lab(lab::Args),
     /// Measure log appends, restarts, a large state and leader stability
     Operations(operations::Args),
+    /// Compare the DNS servers with Unbound (about 2 minutes, as root)
+    Dns(dns::Args),
+    /// Compare two sidecars with two hand-configured Envoys (about 2 minutes, as root)
+    Traffic(traffic::Args),
+    /// Measure a mesh of 2,000 transparent proxies (about 5 minutes, as root)
+    Transparent(transparent::Args),
 }
 
 #[tokio::main]
@@ -56,6 +65,11 @@ async fn main() -> Result<()> {
         Benchmark::Lab(args) => lab::run(&args, &mut report).await.map(|()| "lab"),
         Benchmark::Operations(args) => {
             operations::run(&args, &mut report).await.map(|()| "operations")
+        }
+        Benchmark::Dns(args) => dns::run(&args, &mut report).await.map(|()| "dns"),
+        Benchmark::Traffic(args) => traffic::run(&args, &mut report).await.map(|()| "traffic"),
+        Benchmark::Transparent(args) => {
+            transparent::run(&args, &mut report).await.map(|()| "transparent")
         }
     }?;
     if record {

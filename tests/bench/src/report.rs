@@ -47,6 +47,15 @@ pub(crate) fn cell(&(_, value, target): &Row) -> String {
     }
 }
 
+/// Formats a ratio and compares it with a lower bound.
+pub(crate) fn at_least(ratio: f64, target: Option<f64>) -> String {
+    match target {
+        None => format!("{ratio:.2}"),
+        Some(target) if ratio >= target => format!("{ratio:.2} (≥ {target})"),
+        Some(target) => format!("**{ratio:.2} (≥ {target}, missed)**"),
+    }
+}
+
 /// The results of one benchmark, printed as they are added.
 #[derive(Default)]
 pub(crate) struct Report {
@@ -123,7 +132,7 @@ mod tests {
     #[test]
     fn recording_replaces_only_its_own_results() {
         let document = include_str!("../../../docs/benchmarks.md");
-        for name in ["store", "xds", "kds", "lab", "operations"] {
+        for name in ["store", "xds", "kds", "lab", "operations", "dns", "traffic", "transparent"] {
             let first = replace_results(document, name, "FIRST").unwrap();
             let second = replace_results(&first, name, "SECOND").unwrap();
             assert!(second.contains("SECOND") && !second.contains("FIRST"));

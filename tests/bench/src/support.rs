@@ -41,6 +41,22 @@ pub(crate) async fn poll<T>(
     }
 }
 
+/// Returns the item with the median key.
+pub(crate) fn median<T>(mut items: Vec<T>, key: impl Fn(&T) -> f64) -> Option<T> {
+    items.sort_by(|a, b| key(a).total_cmp(&key(b)));
+    let middle = items.len() / 2;
+    items.into_iter().nth(middle)
+}
+
+/// Applies resources to a control plane, without waiting for proxies.
+pub(crate) async fn apply(lab: &Lab, cluster: &str, resources: &[Value]) -> Result<()> {
+    for chunk in resources.chunks(250) {
+        let documents: String = chunk.iter().map(|resource| format!("---\n{resource}\n")).collect();
+        lab.cli_at(cluster, "apply --yes -f - --api-timeout 60s").stdin(&documents).ok().await?;
+    }
+    Ok(())
+}
+
 pub(crate) async fn metric(lab: &Lab, node: &str, name: &str) -> Result<f64> {
     lab.metrics(node).await?.remove(name).with_context(|| format!("metric {name} not found"))
 }

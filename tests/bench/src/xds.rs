@@ -2,6 +2,7 @@
 
 mod fleet;
 mod policies;
+mod scopes;
 
 use std::num::NonZero;
 use std::time::{Duration, Instant};
@@ -16,6 +17,7 @@ use crate::process::{cpu_time, idle_cpu, memory};
 use crate::report::{Report, Row, cell, millis, percentile, progress};
 use crate::support::{Api, permission, send};
 use fleet::Fleet;
+pub(crate) use scopes::run as scopes;
 
 const MESH: &str = "default";
 const ZONE: &str = "east";
@@ -41,20 +43,22 @@ pub(crate) struct Args {
 
 /// The size and connectivity of the simulated mesh.
 #[derive(Debug, Clone, Copy)]
-struct Case {
+pub(crate) struct Case {
     proxies: usize,
     services: usize,
     /// Number of services that each proxy calls.
     upstreams: usize,
+    /// Whether permissions decide what a proxy calls, instead of its outbounds.
+    is_transparent: bool,
 }
 
 impl Case {
-    fn parse(text: &str) -> Result<Self> {
+    pub(crate) fn parse(text: &str) -> Result<Self> {
         match text.split(',').map(str::parse).collect::<Result<Vec<_>, _>>().as_deref() {
             Ok(&[proxies, services @ 1..=usize::MAX, upstreams @ 1..=usize::MAX])
                 if proxies >= services =>
             {
-                Ok(Self { proxies, services, upstreams })
+                Ok(Self { proxies, services, upstreams, is_transparent: false })
             }
             _ => bail!("expected PROXIES,SERVICES,UPSTREAMS with at least one proxy per service"),
         }
@@ -78,7 +82,10 @@ impl Case {
     fn dataplane(self, id: usize, outbounds: usize) -> Value {
         let service = |offset: usize| service((id + offset) % self.services);
         let outbound = |n| json!({"port": 10_000 + n, "tags": {"kuma.io/service": service(n)}});
+        let outbounds = if self.is_transparent { 0 } else { outbounds };
+        let redirect = json!({"redirectPortInbound": 15_006, "redirectPortOutbound": 15_001});
         json!({"type": "Dataplane", "mesh": MESH, "name": format!("p-{id:05}"), "networking": {
+            "transparentProxying": self.is_transparent.then_some(redirect),
             "address": format!("10.{}.{}.{}", id >> 14, (id >> 7) & 0x7f, (id & 0x7f) + 1),
             "inbound": [{
                 "port": 80, "servicePort": 8080, "serviceAddress": "127.0.0.1",
@@ -89,7 +96,7 @@ impl Case {
     }
 }
 
-fn service(index: usize) -> String {
+pub(crate) fn service(index: usize) -> String {
     format!("s-{index:04}")
 }
 
@@ -101,11 +108,7 @@ struct CaseResult {
 }
 
 pub(crate) async fn run(args: &Args, report: &mut Report) -> Result<()> {
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
-    let needed = args.case.iter().map(|case| case.proxies as u64).max().unwrap_or(0) + EXTRA_FDS;
-    ensure!(maximum.is_none_or(|limit| limit >= needed), "raise `ulimit -Hn` to {needed}");
-
+    raise_file_limit(args.case.iter().map(|case| case.proxies).max().unwrap_or(0))?;
     let (mut header, mut results) = ("proxies, services, upstreams".to_owned(), Vec::new());
     for &case in &args.case {
         let title = format!("{}, {}, {}", case.proxies, case.services, case.upstreams);
@@ -129,6 +132,14 @@ pub(crate) async fn run(args: &Args, report: &mut Report) -> Result<()> {
     if results.len() > 1 {
         report.table("scaling exponent|endpoint CPU|endpoint latency|initial sync", rows);
     }
+    Ok(())
+}
+
+fn raise_file_limit(proxies: usize) -> Result<()> {
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    let needed = proxies as u64 + EXTRA_FDS;
+    ensure!(maximum.is_none_or(|limit| limit >= needed), "raise `ulimit -Hn` to {needed}");
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 //! Tests wait for conditions instead of sleeping, and report the last observed state on failure.
 
 mod address;
+pub mod applications;
 mod envoy;
 mod wait;
 

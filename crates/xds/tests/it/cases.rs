@@ -41,7 +41,8 @@ impl Case {
     pub(crate) fn proxies(&self) -> Vec<Proxy> {
         let proxy = |resource: &Arc<Resource>| Proxy {
             // Cases that define VIPs test the VIP listeners.
-            bind_outbounds: self.snapshot.of_kind(Kind::Vip).next().is_some(),
+            bind_outbounds: self.snapshot.of_kind(Kind::Vip).next().is_some()
+                && self.name() != "transparent",
             metrics: Some(([127, 0, 0, 1], 9990).into()),
             ..Proxy::new(resource.key.clone(), ZONE.into())
         };
@@ -80,10 +81,13 @@ fn resource(index: usize, document: Json) -> Resource {
         (Kind::ZoneIngress | Kind::Dataplane | Kind::Vip | Kind::MtlsProgress, _) => {
             Owner::zone(ZONE)
         }
+        (Kind::MeshService, _) => {
+            Owner::zone(fields["labels"]["kuma.io/zone"].as_str().expect("zone label"))
+        }
         _ => Owner::Global,
     };
     let labels = fields.shift_remove("labels").map(serde_json::from_value::<Labels>);
-    if kind.info().is_target_ref_policy() {
+    if kind.info().has_envelope() {
         let Some(Json::Object(spec)) = fields.shift_remove("spec") else {
             panic!("{name}: no spec")
         };

@@ -35,6 +35,10 @@ pub(crate) fn document(config: &Config, problems: &[Problem]) -> Json {
             document.insert(name.to_owned(), decoded(resources));
         }
     }
+    if !config.hostnames.is_empty() {
+        document
+            .insert("hostnames".to_owned(), config.hostnames.keys().map(|name| &**name).collect());
+    }
     if !secrets.is_empty() {
         document.insert("secrets".to_owned(), json!(secrets));
     }

@@ -137,7 +137,7 @@ impl Observations<'_> {
     fn callers(&self, workload: &str) -> Vec<&'static str> {
         let zone = self.topology.zone(workload);
         let local = WORKLOADS.iter().filter(|w| !w.spare && self.topology.zone(w.name) == zone);
-        let calls = local.filter(|w| w.calls.iter().any(|(to, _)| *to == service(workload)));
+        let calls = local.filter(|w| w.calls.iter().any(|to| *to == service(workload)));
         calls.map(|w| w.name).collect()
     }
 
@@ -148,7 +148,7 @@ impl Observations<'_> {
             path = path.merge(self.topology.request_path(caller, service(workload)));
         }
         for called in WORKLOADS.iter().filter(|w| w.name == workload).flat_map(|w| w.calls) {
-            path = path.merge(self.topology.request_path(workload, called.0));
+            path = path.merge(self.topology.request_path(workload, *called));
         }
         self.topology.exemptions(&path, self.faults)
     }

@@ -31,13 +31,21 @@ pub(crate) struct Workload {
     pub(crate) zone: &'static str,
     /// Does not run until it joins.
     pub(crate) spare: bool,
-    /// The services that it calls, with their outbound ports.
-    pub(crate) calls: &'static [(&'static str, u16)],
+    /// The services that it calls, by name.
+    pub(crate) calls: &'static [&'static str],
+}
+
+impl Workload {
+    /// Returns whether permissions decide which services the proxy gets. The others list theirs, so
+    /// that the destinations' proxies deny calls too.
+    pub(crate) fn is_scoped(&self) -> bool {
+        self.service != "billing"
+    }
 }
 
 pub(crate) const WORKLOADS: [Workload; 8] = {
-    const FROM_WEB: &[(&str, u16)] = &[("backend", 10001), ("billing", 10002)];
-    const FROM_BILLING: &[(&str, u16)] = &[("backend", 10001)];
+    const FROM_WEB: &[&str] = &["backend", "billing"];
+    const FROM_BILLING: &[&str] = &["backend"];
     [
         workload("web", "web", "east", false, FROM_WEB),
         workload("backend-v1", "backend", "east", false, &[]),
@@ -55,7 +63,7 @@ const fn workload(
     service: &'static str,
     zone: &'static str,
     spare: bool,
-    calls: &'static [(&'static str, u16)],
+    calls: &'static [&'static str],
 ) -> Workload {
     Workload { name, service, zone, spare, calls }
 }
@@ -65,14 +73,19 @@ const fn workload(
 pub(crate) struct Pair {
     pub(crate) from: &'static str,
     pub(crate) service: &'static str,
-    port: u16,
+}
+
+impl Pair {
+    fn caller(self, context: &Context, mode: ConnectionMode) -> Caller {
+        Caller::new(context.cluster.clone(), self.from, &format!("{}.mesh", self.service), mode)
+    }
 }
 
 /// Returns the pairs of the selected workloads.
 pub(crate) fn pairs(selected: impl Fn(&Workload) -> bool) -> Vec<Pair> {
     let selected = WORKLOADS.iter().filter(|workload| selected(workload));
     let calls = selected.flat_map(|workload| {
-        workload.calls.iter().map(|&(service, port)| Pair { from: workload.name, service, port })
+        workload.calls.iter().map(|&service| Pair { from: workload.name, service })
     });
     calls.collect()
 }
@@ -128,7 +141,7 @@ impl Lane {
     pub(crate) fn new(context: &Context, pair: Pair, mode: ConnectionMode) -> Self {
         let kind = if mode == ConnectionMode::KeepAlive { "open" } else { "new" };
         let client = format!("{} to {} ({kind})", pair.from, pair.service);
-        let caller = Caller::new(context.cluster.clone(), pair.from, pair.port, mode);
+        let caller = pair.caller(context, mode);
         let rng = Rng::new(context.seed, &client);
         Self { pair, mode, client, caller, rng }
     }
@@ -191,8 +204,7 @@ fn to_response(response: &client::ApiResponse) -> Response {
 /// Sends one request per pair on a new connection and returns the first failure.
 pub(crate) async fn probe_all(context: &Context, pairs: &[Pair]) -> Result<(), String> {
     for pair in pairs {
-        let cluster = context.cluster.clone();
-        let mut caller = Caller::new(cluster, pair.from, pair.port, ConnectionMode::PerRequest);
+        let mut caller = pair.caller(context, ConnectionMode::PerRequest);
         let failure = match caller.get().await {
             Ok(response) if response.status == 200 => continue,
             Ok(response) => response.status.to_string(),

@@ -1,17 +1,18 @@
 //! Checkers for the `traffic` workload.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::operator::{self, ActionOp};
 use super::policy::{Kind, Policy};
 use super::timeline::Timeline;
 use super::{PROGRESS, ProgressOp, names};
-use crate::history;
+use crate::history::{self, Outcome};
 use crate::run::{FaultEvent, RunDir, history_lost_at};
 use crate::verdict::{CheckResult, Verdict};
 use crate::workload::requests::check::{self, seconds};
 use crate::workload::requests::path::Topology;
-use crate::workload::requests::{self, RequestOp, Response};
+use crate::workload::requests::{self, RequestOp, Response, WORKLOADS};
 
 /// With fewer acknowledged changes, the result is undecided.
 const MIN_CHANGES: usize = 3;
@@ -19,18 +20,21 @@ const MIN_CHANGES: usize = 3;
 const MAX_REPORTED: usize = 4;
 
 const FORBIDDEN: u16 = 403;
+const NXDOMAIN: &str = "(response code 3)";
 
 pub(super) fn check(dir: &Path) -> anyhow::Result<Vec<Verdict>> {
     let dir = RunDir::open(dir);
     let path = dir.history();
     let faults = dir.faults()?;
     let topology = Topology::read(&dir)?;
-    let requests: Vec<RequestOp> = history::read_classes(&path, &requests::classes())?;
+    let mut requests: Vec<RequestOp> = history::read_classes(&path, &requests::classes())?;
     let actions: Vec<ActionOp> = history::read_classes(&path, &operator::classes())?;
     let progress: Vec<ProgressOp> = history::read_classes(&path, &[PROGRESS])?;
     let queries: Vec<names::QueryOp> = history::read_classes(&path, &names::CLASSES)?;
+    let (verdict, out_of_scope) = policies(&requests, &actions, &progress, &topology, &faults);
+    requests.retain(|request| !out_of_scope.contains(&request.id));
     Ok(vec![
-        policies(&requests, &actions, &progress, &topology, &faults),
+        verdict,
         check::verdict(&requests, &topology, &faults, |_, response| response.status == FORBIDDEN),
         names::verdict(&queries, &topology, &faults),
     ])
@@ -46,13 +50,14 @@ struct PolicyChecker {
     constrained: usize,
 }
 
+/// Also returns the IDs of the requests that failed because their proxy lacked a denied service.
 fn policies(
     requests: &[RequestOp],
     actions: &[ActionOp],
     progress: &[ProgressOp],
     topology: &Topology,
     faults: &[FaultEvent],
-) -> Verdict {
+) -> (Verdict, BTreeSet<u64>) {
     // Versions are not comparable once the global loses history, so stop there. Other checkers
     // cover fencing.
     let until = history_lost_at(faults);
@@ -66,6 +71,21 @@ fn policies(
     };
     let (permissions, routes) = (timeline(0), timeline(1));
     let mut checker = PolicyChecker::default();
+    let is_scoped = |node: &str| WORKLOADS.iter().any(|w| w.name == node && w.is_scoped());
+    let out_of_scope = requests.iter().filter(|request| {
+        let is_failure = request.outcome.response().is_none_or(|r| ![200, FORBIDDEN].contains(&r.status));
+        let denies = |zone| {
+            let effective = permissions.effective(zone, request.start, request.end);
+            effective.policies.iter().any(|p| !p.allows(&request.call.service))
+        };
+        // After a loss of history, an unknown name goes unchecked like any other denial.
+        let is_unchecked = request.end >= until
+            && matches!(&request.outcome, Outcome::Rejected { reason } if reason.ends_with(NXDOMAIN));
+        is_scoped(&request.node)
+            && (is_unchecked || is_failure && topology.zone(&request.node).is_some_and(denies))
+    });
+    let out_of_scope: BTreeSet<_> = out_of_scope.map(|request| request.id).collect();
+    checker.denied += out_of_scope.len();
     let within = requests.iter().filter(|request| request.end < until);
     for request in within {
         let Some(response) = request.outcome.response() else { continue };
@@ -79,7 +99,7 @@ fn policies(
         }
     }
     let changes = permissions.changes() + routes.changes();
-    checker.verdict(changes)
+    (checker.verdict(changes), out_of_scope)
 }
 
 impl PolicyChecker {

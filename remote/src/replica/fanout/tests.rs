@@ -1,4 +1,5 @@
 mod policies;
+mod services;
 
 use higuma_model::spec::ZoneStatus;
 use higuma_model::testing::{

@@ -36,6 +36,8 @@ pub(super) struct Counters {
     pub(super) resources: usize,
     /// Number of proxies that have received the route of [`ROUTED_SERVICE`] in this round.
     pub(super) routed: usize,
+    /// Number of proxies that have received anything in this round.
+    pub(super) updated: usize,
     round: usize,
     pub(super) bytes: usize,
     pub(super) last_ack: Instant,
@@ -65,6 +67,7 @@ impl Fleet {
             responses: 0,
             resources: 0,
             routed: 0,
+            updated: 0,
             round: 0,
             bytes: 0,
             last_ack,
@@ -104,11 +107,11 @@ impl Fleet {
         self.wait("responses stop", |now| now.last_ack.elapsed() >= QUIET_PERIOD).await
     }
 
-    /// Waits until responses stop, then resets [`Counters::routed`].
+    /// Waits until responses stop, then starts a new round.
     pub(super) async fn start_round(&self) -> Result<Counters> {
         self.wait_quiet().await?;
         let mut counters = self.lock();
-        (counters.round, counters.routed) = (counters.round + 1, 0);
+        (counters.round, counters.routed, counters.updated) = (counters.round + 1, 0, 0);
         Ok(*counters)
     }
 
@@ -122,7 +125,10 @@ impl Fleet {
         let mut client = AdsClient::new(&[
             ("dataplane.resource", self.case.dataplane(id, outbounds).to_string()),
             ("higuma.instance", format!("bench-{id}")),
-            ("higuma.bind-outbounds", self.case.calls_all().to_string()),
+            (
+                "higuma.bind-outbounds",
+                (self.case.calls_all() && !self.case.is_transparent).to_string(),
+            ),
         ]);
         let mut backoff_ms = RECONNECT_BASE_MS;
         loop {
@@ -161,7 +167,7 @@ impl Fleet {
             .connect()
             .await?;
         let mut stream = AdsStream::open(channel, Some(&self.token), client.connect()).await?;
-        let (routed_service, mut routed_in) = (service(ROUTED_SERVICE), None);
+        let (routed_service, mut routed_in, mut updated_in) = (service(ROUTED_SERVICE), None, None);
         loop {
             let response = stream.receive().await?;
             stream.send(client.accept(&response).inspect_err(|error| {
@@ -178,6 +184,7 @@ impl Fleet {
             counters.resources += response.resources.len() + response.removed_resources.len();
             let round = counters.round;
             counters.routed += usize::from(has_route && routed_in.replace(round) != Some(round));
+            counters.updated += usize::from(updated_in.replace(round) != Some(round));
             counters.bytes += bytes;
             counters.last_ack = Instant::now();
         }

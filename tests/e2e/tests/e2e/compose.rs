@@ -11,6 +11,9 @@ mod long {
         let compose = Compose::up(&[])?;
         assert_eq!(call(&compose, "web", "billing").await?["zone"], "west");
         check_dns(&compose).await?;
+        let billing = compose.address_on("billing", "zone-west")?;
+        let plaintext = format!("ready {billing} {} /", port::APP);
+        compose.exec("remote-west", &plaintext).exits(1).await?;
 
         let filter = format!("--filter=label=com.docker.compose.project={}", compose.project());
         drop(compose);
@@ -86,7 +89,6 @@ async fn check_isolation(compose: &Compose) -> Result<()> {
         ("web", "ingress-west", "into-west", port::INGRESS, true),
         ("web", "ingress-west-2", "into-west", port::INGRESS, true),
         ("web", "ingress-west", "zone-west", port::INGRESS, false),
-        ("web", "billing", "zone-west", port::INBOUND, false),
         ("web", "billing", "zone-west", port::APP, false),
         ("web", "billing", "into-east", port::APP, false),
         ("web", "remote-west", "zone-west", port::ADS, false),
@@ -103,8 +105,11 @@ async fn check_isolation(compose: &Compose) -> Result<()> {
         let script = format!("exec 3<>/dev/tcp/{}/{port}", compose.address_on(server, network)?);
         // A rejected connection exits with 1, and a dropped one with 124.
         let (seconds, codes) = if reachable { (60, &[0][..]) } else { (3, &[1, 124][..]) };
+        // The proxy accepts every connection of its application, so only its own user sees the network.
+        let (client, user) =
+            if client == "web" { ("web-dp", "setpriv --reuid 10002") } else { (client, "") };
         let output = compose
-            .exec(client, &format!("timeout {seconds} bash -c"))
+            .exec(client, &format!("{user} timeout {seconds} bash -c"))
             .args([script])
             .run()
             .await?;

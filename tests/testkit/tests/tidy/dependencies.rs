@@ -28,7 +28,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("lab", &[]),
     ("e2e", &["lab"]),
     ("jepsen-style-tests", &["lab"]),
-    ("bench", &["lab", "testkit"]),
+    ("bench", &["e2e", "lab", "testkit"]),
     ("fuzz", &["model", "kds", "xds", "dns", "tokens"]),
     (
         "simulation",

@@ -24,7 +24,6 @@ const ALLOW: &str = "type: TrafficPermission\nname: all\nmesh: default\n\
 /// The application's location relative to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Location {
-    Direct,
     OneZone,
     TwoZones,
 }
@@ -109,10 +108,6 @@ impl Mesh {
 
     pub(super) fn route(&self, service: usize, location: Location) -> Route {
         match location {
-            Location::Direct => {
-                let addr = unique_port(self.near[service].inbounds[0].ip());
-                Route { outbound: addr, applications: vec![addr], inbounds: Vec::new() }
-            }
             Location::OneZone => self.near[service].clone(),
             Location::TwoZones => self.far[service].clone(),
         }

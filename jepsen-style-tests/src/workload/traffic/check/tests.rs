@@ -66,7 +66,7 @@ fn check_policies(
     actions: &[ActionOp],
     reports: &[ProgressOp],
 ) -> CheckResult {
-    policies(requests, actions, reports, &both_zones(), &[]).result
+    policies(requests, actions, reports, &both_zones(), &[]).0.result
 }
 
 const BOTH: &[&str] = &["east", "west"];
@@ -203,7 +203,8 @@ fn ignores_requests_after_history_loss() {
     let (actions, reports) = three_changes();
     let invalid = [request_at(9, 4, "billing", 200)];
     let empty = |from| event(Fault::Empty { nodes: vec!["global-1".to_owned()] }, from, from + 1);
-    let check = |from| policies(&invalid, &actions, &reports, &both_zones(), &[empty(from)]).result;
+    let check =
+        |from| policies(&invalid, &actions, &reports, &both_zones(), &[empty(from)]).0.result;
     assert!(matches!(check(3), CheckResult::Undecided { .. }));
     assert!(matches!(check(6), CheckResult::Violated { .. }));
 }
@@ -216,6 +217,17 @@ fn ignores_changes_after_history_loss() {
     actions.push(change(50, 20, 4, only("backend")));
     let valid = [request_at(9, 8, "billing", 200)];
     let emptied = event(Fault::Empty { nodes: vec!["global-1".to_owned()] }, 15, 16);
-    let result = policies(&valid, &actions, &reports, &both_zones(), &[emptied]).result;
+    let result = policies(&valid, &actions, &reports, &both_zones(), &[emptied]).0.result;
     assert!(!matches!(result, CheckResult::Violated { .. }), "{result:?}");
+}
+
+#[test]
+fn failure_is_excused_only_while_the_callers_zone_may_deny_it() {
+    let (actions, reports) = three_changes();
+    let failed = |id, at, service| RequestOp {
+        outcome: Outcome::Rejected { reason: NXDOMAIN.to_owned() },
+        ..request_at(id, at, service, 200)
+    };
+    let requests = [failed(10, 4, "billing"), failed(11, 8, "billing"), failed(12, 4, "backend")];
+    assert_eq!(policies(&requests, &actions, &reports, &both_zones(), &[]).1, [10].into());
 }

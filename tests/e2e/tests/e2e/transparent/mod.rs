@@ -1,7 +1,9 @@
 //! Transparent proxying in network namespaces.
 
+mod applications;
 mod dns;
 mod install;
+mod services;
 mod traffic;
 
 use std::net::IpAddr;

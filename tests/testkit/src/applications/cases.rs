@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use super::script::Step::{self, *};
 
-pub(super) struct Case {
-    pub(super) name: &'static str,
+/// The scripts of a client and its application.
+#[derive(Clone)]
+pub struct Case {
+    pub name: &'static str,
     /// The service's `kuma.io/protocol`.
-    pub(super) protocol: &'static str,
-    pub(super) ipv6: bool,
+    pub protocol: &'static str,
+    pub ipv6: bool,
     pub(super) client: Vec<Step>,
     pub(super) application: Vec<Step>,
 }
@@ -45,12 +47,12 @@ fn exchange(name: &'static str, request: &str, response: &str) -> Case {
 const GET: &str = "GET / HTTP/1.1\nhost: api\n\n";
 const OK: &str = "HTTP/1.1 200 OK\ncontent-length: 4\n\nfine";
 const ERROR: &str = "HTTP/1.1 500 Oh\ncontent-length: 4\n\nfail";
-pub(super) const LARGE_BODY_BYTES: usize = 64 << 20;
+pub const LARGE_BODY_BYTES: usize = 64 << 20;
 /// Header count and size that common servers accept but Envoy's defaults reject.
 const HEADER_COUNT: usize = 110;
 const LARGE_HEADER_BYTES: usize = 200 << 10;
 
-pub(super) fn all() -> Vec<Case> {
+pub fn all() -> Vec<Case> {
     [requests(), spoofed_headers(), upgrades(), slow(), connections()]
         .into_iter()
         .flatten()
