@@ -197,7 +197,7 @@ impl Lab {
         let (network, resolv_conf) = (self.backend.network(&node)?, self.resolv_conf(&node));
         // A namespace has no route to the host's name servers.
         if node.workload().is_some_and(|it| it.transparent.is_some()) && !resolv_conf.exists() {
-            crate::lab::write(&resolv_conf, "nameserver 127.0.0.1\n")?;
+            self.set_resolv_conf(&node.name, "nameserver 127.0.0.1\n")?;
         }
         let mut command = clean_env(if resolv_conf.exists() {
             let script = r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#;

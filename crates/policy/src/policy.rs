@@ -44,6 +44,15 @@ impl References {
     }
 }
 
+/// The circumstances that the order of policies depends on.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Order {
+    /// Whether the destination is a resource, not a `kuma.io/service` tag.
+    pub(crate) is_resource: bool,
+    /// Whether one of the policies selects its Dataplane by name.
+    pub(crate) has_named_dataplane: bool,
+}
+
 /// A parsed and validated policy.
 #[derive(Debug)]
 pub struct Policy {
@@ -290,17 +299,17 @@ impl Policy {
 
     /// Returns the sort key of the policy's item for `to`. Greater keys override lesser ones. As in
     /// Kuma, the top-level targetRef outranks the destination, and policy `a` overrides policy `b`.
-    pub(crate) fn precedence(&self, to: &TargetRef, is_resource: bool) -> impl Ord + use<'_> {
+    pub(crate) fn precedence(&self, to: &TargetRef, order: Order) -> impl Ord + use<'_> {
         // A standalone zone keeps the origin label of policies that were exported from a global.
         let is_labeled_global = self.labels.get("kuma.io/origin").is_some_and(|o| o == "global");
         let is_zone = self.id.origin != Origin::Global
             && (!is_labeled_global || self.id.name != self.id.stored_name);
         let name = Reverse(self.display_name());
         (
-            self.top.specificity(),
+            self.top.specificity(order.has_named_dataplane),
             is_zone,
             self.role,
-            to.destination_rank(is_resource),
+            to.destination_rank(order.is_resource),
             name,
             &self.id.name,
             &self.id.origin,

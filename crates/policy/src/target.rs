@@ -216,9 +216,11 @@ impl TargetRef {
         self.namespace.as_ref().or_else(from_label).map(String::as_str)
     }
 
-    /// Returns the sort key of a top-level reference.
-    pub(crate) fn specificity(&self) -> (TargetKind, bool, bool) {
-        (self.kind, self.name.is_some(), !self.section_name.is_empty())
+    /// Returns the sort key of a top-level reference. In Kuma, one to all Dataplanes ties both with
+    /// names and with labels. Here it ties with names if `has_names`, and otherwise with labels.
+    pub(crate) fn specificity(&self, has_names: bool) -> (TargetKind, bool, bool) {
+        let is_all = self.kind == TargetKind::Dataplane && self.labels.is_none();
+        (self.kind, self.name.is_some() || is_all && has_names, !self.section_name.is_empty())
     }
 
     /// Returns the sort key of a `to` reference. As in Kuma, a name outranks the whole mesh only if

@@ -189,20 +189,12 @@ fn assert_unsupported(cases: impl IntoIterator<Item = Case>) {
 
 #[test]
 fn rejects_unsupported_mesh_fields() {
-    assert_unsupported([
-        Case(
-            Kind::Mesh,
-            json!({"routing": {"zoneEgress": true}}),
-            "routing.zoneEgress",
-            UNSUPPORTED_FIELD,
-        ),
-        Case(
-            Kind::Mesh,
-            json!({"meshServices": {"mode": "Exclusive"}}),
-            "meshServices.mode",
-            "Higuma does not support \"Exclusive\" yet",
-        ),
-    ]);
+    assert_unsupported([Case(
+        Kind::Mesh,
+        json!({"routing": {"zoneEgress": true}}),
+        "routing.zoneEgress",
+        UNSUPPORTED_FIELD,
+    )]);
 }
 
 #[test]

@@ -22,10 +22,10 @@ use crate::destination::{Destination, Protocol};
 use crate::kind::{Phase, PolicyKind};
 use crate::kinds::Logging;
 use crate::plan::{Client, ClusterSettings, InboundPlan, OutboundPlan, RoutePlan, RuleId};
-use crate::policy::{Item, Policy, PolicyName};
+use crate::policy::{Item, Order, Policy, PolicyName};
 use crate::role::PolicyRole;
 use crate::services::{ServiceId, ServicePort, ServiceRef};
-use crate::target::TargetKind;
+use crate::target::{TargetKind, TargetRef};
 use layers::{by_client, has_rule, is_for_service, service_layers};
 use merge::{Layer, Origins};
 
@@ -218,8 +218,12 @@ impl Selection {
             policies.flat_map(|policy| section(policy).iter().map(|item| (&**policy, item)));
         let mut items: Vec<_> = items.collect();
         let is_resource = ServiceId::parse(service).is_some();
+        let is_named = |top: &TargetRef| top.kind == TargetKind::Dataplane && top.name.is_some();
+        // Only for resources, so that an upgrade reorders no existing policies.
+        let has_named_dataplane = is_resource && items.iter().any(|(by, _)| is_named(&by.top));
+        let order = Order { is_resource, has_named_dataplane };
         // The sort is stable, so the later item of a policy wins.
-        items.sort_by_key(|(policy, item)| policy.precedence(&item.target, is_resource));
+        items.sort_by_key(|(policy, item)| policy.precedence(&item.target, order));
         items
     }
 

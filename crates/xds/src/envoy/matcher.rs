@@ -32,7 +32,7 @@ pub(super) fn sidecar(mtls: Option<String>, plaintext: Option<String>) -> Matche
     Matcher { matcher_type, on_no_match: plaintext.or(mtls).map(select).map(Box::new) }
 }
 
-/// Accepts only SNIs of services (`service{tags}`), so that a client cannot select a bootstrap cluster.
+/// Accepts only SNIs of services, so that a client cannot select a bootstrap cluster.
 /// Selects `chain`, unless the SNI has no cluster but matches a fallback. `clusters` must be sorted.
 pub(super) fn ingress(chain: &str, clusters: &[(Arc<str>, Option<Fallback>)]) -> Matcher {
     let on_sni = |pattern, on_match| when(pack(ServerNameInput {}), pattern, on_match);
@@ -55,8 +55,9 @@ pub(super) fn ingress(chain: &str, clusters: &[(Arc<str>, Option<Fallback>)]) ->
         let prefix = MatchPattern::Prefix(service_prefix(&snis[0].0).to_owned());
         on_sni(prefix, OnMatch { on_match: Some(nested), keep_matching: false })
     });
-    let others = on_sni(MatchPattern::Suffix("}".to_owned()), select(chain.to_owned()));
-    Matcher { matcher_type: Some(first_of(services.chain([others]))), on_no_match: None }
+    let others = ["}", ".ms", ".mzms"]
+        .map(|suffix| on_sni(MatchPattern::Suffix(suffix.to_owned()), select(chain.to_owned())));
+    Matcher { matcher_type: Some(first_of(services.chain(others))), on_no_match: None }
 }
 
 /// Returns the `service{` of an SNI.
