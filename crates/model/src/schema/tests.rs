@@ -217,12 +217,6 @@ fn rejects_unsupported_dataplane_fields() {
     assert_unsupported([
         Case(
             Kind::Dataplane,
-            json!({"networking": {"transparentProxying": {"redirectPortInbound": 15006}}}),
-            "networking.transparentProxying",
-            UNSUPPORTED_FIELD,
-        ),
-        Case(
-            Kind::Dataplane,
             json!({"networking": {"gateway": {"type": "BUILTIN"}}}),
             "networking.gateway.type",
             "Higuma does not support \"BUILTIN\" yet",

@@ -24,6 +24,36 @@ listeners:
                     type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
               valueMatch:
                 suffix: "}"
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: ingress
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+              valueMatch:
+                suffix: .ms
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: ingress
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+              valueMatch:
+                suffix: .mzms
     filterChains:
     - filters:
       - name: envoy.filters.network.sni_cluster

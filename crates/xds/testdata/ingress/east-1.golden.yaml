@@ -834,6 +834,36 @@ listeners:
                     type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
               valueMatch:
                 suffix: "}"
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: ingress
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+              valueMatch:
+                suffix: .ms
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: ingress
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+              valueMatch:
+                suffix: .mzms
     filterChains:
     - filters:
       - name: envoy.filters.network.sni_cluster
@@ -885,6 +915,8 @@ availableServices:
     version: v2
   instances: 1
   mesh: default
+  ports:
+  - 8081
 - tags:
     kuma.io/protocol: http
     kuma.io/service: api
@@ -892,9 +924,13 @@ availableServices:
     version: v1
   instances: 1
   mesh: default
+  ports:
+  - 8081
 - tags:
     kuma.io/protocol: tcp
     kuma.io/service: db
     kuma.io/zone: east
   instances: 1
   mesh: default
+  ports:
+  - 5433

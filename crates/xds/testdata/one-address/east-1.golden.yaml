@@ -617,6 +617,36 @@ listeners:
                     type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
               valueMatch:
                 suffix: "}"
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: ingress
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+              valueMatch:
+                suffix: .ms
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: ingress
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+              valueMatch:
+                suffix: .mzms
     filterChains:
     - filters:
       - name: envoy.filters.network.sni_cluster
@@ -657,6 +687,8 @@ availableServices:
     kuma.io/zone: east
   instances: 1
   mesh: default
+  ports:
+  - 8081
 - tags:
     kuma.io/protocol: http
     kuma.io/service: api
@@ -664,9 +696,13 @@ availableServices:
     version: v2
   instances: 1
   mesh: default
+  ports:
+  - 8081
 - tags:
     kuma.io/protocol: http
     kuma.io/service: web
     kuma.io/zone: east
   instances: 1
   mesh: default
+  ports:
+  - 8081

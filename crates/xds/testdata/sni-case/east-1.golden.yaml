@@ -443,6 +443,36 @@ listeners:
                     type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
               valueMatch:
                 suffix: "}"
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: ingress
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+              valueMatch:
+                suffix: .ms
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: ingress
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+              valueMatch:
+                suffix: .mzms
     filterChains:
     - filters:
       - name: envoy.filters.network.sni_cluster
@@ -483,6 +513,8 @@ availableServices:
     kuma.io/zone: east
   instances: 1
   mesh: default
+  ports:
+  - 8081
 - tags:
     kuma.io/protocol: http
     kuma.io/service: api
@@ -490,6 +522,8 @@ availableServices:
     version: V1
   instances: 1
   mesh: default
+  ports:
+  - 8081
 - tags:
     kuma.io/protocol: http
     kuma.io/service: api
@@ -497,3 +531,5 @@ availableServices:
     version: v1
   instances: 1
   mesh: default
+  ports:
+  - 8081

@@ -551,6 +551,36 @@ listeners:
                     type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
               valueMatch:
                 suffix: "}"
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: ingress
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+              valueMatch:
+                suffix: .ms
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: ingress
+          predicate:
+            singlePredicate:
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.ServerNameInput
+              valueMatch:
+                suffix: .mzms
     filterChains:
     - filters:
       - name: envoy.filters.network.sni_cluster
@@ -586,9 +616,13 @@ availableServices:
     t3: xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx
   instances: 1
   mesh: default
+  ports:
+  - 8081
 - tags:
     kuma.io/protocol: http
     kuma.io/service: web
     kuma.io/zone: east
   instances: 1
   mesh: default
+  ports:
+  - 8081

@@ -1,0 +1,262 @@
+clusters:
+  "application|10.0.0.2:5433|tcp":
+    altStatName: localhost_5433
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    connectTimeout: 10s
+    loadAssignment:
+      clusterName: application|10.0.0.2:5433|tcp
+      endpoints:
+      - lbEndpoints:
+        - endpoint:
+            address:
+              socketAddress:
+                address: "10.0.0.2"
+                portValue: 5433
+    name: application|10.0.0.2:5433|tcp
+    type: STATIC
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 30
+        keepaliveProbes: 4
+        keepaliveTime: 300
+  "application|10.0.0.2:80|tcp":
+    altStatName: localhost_80
+    circuitBreakers:
+      thresholds:
+      - maxConnections: 2147483647
+        maxPendingRequests: 2147483647
+        maxRequests: 2147483647
+        maxRetries: 2147483647
+    connectTimeout: 10s
+    loadAssignment:
+      clusterName: application|10.0.0.2:80|tcp
+      endpoints:
+      - lbEndpoints:
+        - endpoint:
+            address:
+              socketAddress:
+                address: "10.0.0.2"
+                portValue: 80
+    name: application|10.0.0.2:80|tcp
+    type: STATIC
+    upstreamConnectionOptions:
+      tcpKeepalive:
+        keepaliveInterval: 30
+        keepaliveProbes: 4
+        keepaliveTime: 300
+listeners:
+  "inbound:10.0.0.2:5432":
+    accessLog:
+    - filter:
+        orFilter:
+          filters:
+          - responseFlagFilter: {}
+          - extensionFilter:
+              name: envoy.access_loggers.extension_filters.cel
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.access_loggers.filters.cel.v3.ExpressionFilter
+                expression: connection.termination_details.startsWith('rbac_access_denied')
+      name: envoy.access_loggers.stderr
+      typedConfig:
+        "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+        logFormat:
+          textFormatSource:
+            inlineString: |
+              [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+    address:
+      socketAddress:
+        address: "10.0.0.2"
+        portValue: 5432
+    continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: mtls-0
+    filterChains:
+    - filters:
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+        name: inbound:10.0.0.2:5432|envoy.filters.network.rbac
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: inbound:10.0.0.2:5432|envoy.filters.network.tcp_proxy
+      name: mtls-0
+      transportSocket:
+        name: envoy.transport_sockets.tls
+        typedConfig:
+          "@type": >-
+            type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext
+          commonTlsContext:
+            combinedValidationContext:
+              defaultValidationContext:
+                matchTypedSubjectAltNames:
+                - matcher:
+                    prefix: spiffe://default/
+                  sanType: URI
+              validationContextSdsSecretConfig:
+                name: mesh_ca:secret:default
+                sdsConfig:
+                  ads: {}
+                  resourceApiVersion: V3
+            tlsCertificateSdsSecretConfigs:
+            - name: identity_cert:secret:default
+              sdsConfig:
+                ads: {}
+                resourceApiVersion: V3
+          requireClientCertificate: true
+    listenerFilters:
+    - name: envoy.filters.listener.tls_inspector
+      typedConfig:
+        "@type": >-
+          type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
+    listenerFiltersTimeout: 1s
+    name: inbound:10.0.0.2:5432
+    tcpKeepalive:
+      keepaliveInterval: 30
+      keepaliveProbes: 4
+      keepaliveTime: 300
+    trafficDirection: INBOUND
+  "inbound:10.0.0.2:8000":
+    accessLog:
+    - filter:
+        orFilter:
+          filters:
+          - responseFlagFilter: {}
+          - extensionFilter:
+              name: envoy.access_loggers.extension_filters.cel
+              typedConfig:
+                "@type": >-
+                  type.googleapis.com/envoy.extensions.access_loggers.filters.cel.v3.ExpressionFilter
+                expression: connection.termination_details.startsWith('rbac_access_denied')
+      name: envoy.access_loggers.stderr
+      typedConfig:
+        "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StderrAccessLog
+        logFormat:
+          textFormatSource:
+            inlineString: |
+              [call][in] %RESPONSE_FLAGS%	%RESPONSE_CODE%	%RESPONSE_CODE_DETAILS%%CONNECTION_TERMINATION_DETAILS%	%UPSTREAM_CLUSTER_RAW%	%UPSTREAM_HOST%	%UPSTREAM_TRANSPORT_FAILURE_REASON%	%DOWNSTREAM_PEER_URI_SAN%	%DOWNSTREAM_LOCAL_ADDRESS%
+    address:
+      socketAddress:
+        address: "10.0.0.2"
+        portValue: 8000
+    continueOnListenerFiltersTimeout: true
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: mtls-0
+    filterChains:
+    - filters:
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+        name: inbound:10.0.0.2:8000|envoy.filters.network.rbac
+      - configDiscovery:
+          configSource:
+            ads: {}
+            initialFetchTimeout: 0s
+            resourceApiVersion: V3
+          typeUrls:
+          - type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+        name: inbound:10.0.0.2:8000|envoy.filters.network.tcp_proxy
+      name: mtls-0
+      transportSocket:
+        name: envoy.transport_sockets.tls
+        typedConfig:
+          "@type": >-
+            type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext
+          commonTlsContext:
+            combinedValidationContext:
+              defaultValidationContext:
+                matchTypedSubjectAltNames:
+                - matcher:
+                    prefix: spiffe://default/
+                  sanType: URI
+              validationContextSdsSecretConfig:
+                name: mesh_ca:secret:default
+                sdsConfig:
+                  ads: {}
+                  resourceApiVersion: V3
+            tlsCertificateSdsSecretConfigs:
+            - name: identity_cert:secret:default
+              sdsConfig:
+                ads: {}
+                resourceApiVersion: V3
+          requireClientCertificate: true
+    listenerFilters:
+    - name: envoy.filters.listener.tls_inspector
+      typedConfig:
+        "@type": >-
+          type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector
+    listenerFiltersTimeout: 1s
+    name: inbound:10.0.0.2:8000
+    tcpKeepalive:
+      keepaliveInterval: 30
+      keepaliveProbes: 4
+      keepaliveTime: 300
+    trafficDirection: INBOUND
+filters:
+  "inbound:10.0.0.2:5432|envoy.filters.network.rbac":
+    name: inbound:10.0.0.2:5432|envoy.filters.network.rbac
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+      rules: {}
+      statPrefix: inbound_10_0_0_2_5432.
+  "inbound:10.0.0.2:5432|envoy.filters.network.tcp_proxy":
+    name: inbound:10.0.0.2:5432|envoy.filters.network.tcp_proxy
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      cluster: application|10.0.0.2:5433|tcp
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: application_10_0_0_2_5433_tcp
+  "inbound:10.0.0.2:8000|envoy.filters.network.rbac":
+    name: inbound:10.0.0.2:8000|envoy.filters.network.rbac
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+      rules:
+        policies:
+          MeshTrafficPermission:
+            permissions:
+            - any: true
+            principals:
+            - authenticated:
+                principalName:
+                  exact: spiffe://default/web
+      statPrefix: inbound_10_0_0_2_8000.
+  "inbound:10.0.0.2:8000|envoy.filters.network.tcp_proxy":
+    name: inbound:10.0.0.2:8000|envoy.filters.network.tcp_proxy
+    typedConfig:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+      cluster: application|10.0.0.2:80|tcp
+      idleTimeout: 0s
+      maxConnectAttempts: 5
+      statPrefix: application_10_0_0_2_80_tcp
+secrets:
+- identity_cert:secret:default
+- mesh_ca:secret:default
