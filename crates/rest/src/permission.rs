@@ -183,7 +183,11 @@ mod tests {
         let read = |kind, scope: MeshScope| permissions(&[(Read, kind, scope)]);
         let and_policies = |kinds: &[Kind], access, scope: MeshScope| {
             let policies = Kind::ALL.into_iter().filter(|kind| kind.info().policy.is_some());
-            let kinds = kinds.iter().copied().chain(policies);
+            let mut services = vec![Kind::MeshMultiZoneService, Kind::VirtualOutbound];
+            if scope == MeshScope::All {
+                services.insert(1, Kind::HostnameGenerator);
+            }
+            let kinds = kinds.iter().copied().chain(policies).chain(services);
             kinds.map(|kind| (access, kind, scope.clone())).collect::<Vec<_>>()
         };
         let all_of_mesh = |access, name: &str| and_policies(&[Kind::Mesh], access, mesh(name));

@@ -103,7 +103,7 @@ async fn find_by_display_name(
     key: &Key,
 ) -> Result<Option<Key>, Failure> {
     let (kind, mesh, name) = (args.kind, key.mesh(), key.name());
-    if !kind.info().syncs_to_global || args.at.is_some() {
+    if !(kind.info().syncs_to_global || kind.info().has_envelope()) || args.at.is_some() {
         return Ok(None);
     }
     let request = with_consistency(Request::list(kind, Some(mesh)).query("name", name), args.stale);

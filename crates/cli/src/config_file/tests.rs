@@ -232,6 +232,10 @@ fn systemd_units_use_valid_commands() {
             continue;
         };
         let argv: Vec<&str> = line.split(' ').collect();
+        if argv[1] == "install" {
+            command().try_get_matches_from(argv).expect(line);
+            continue;
+        }
         let [_, component, run, config, _, flags @ ..] = &*argv else { panic!("{line}") };
         assert_eq!((argv[0], *config), ("/usr/bin/higuma", "--config"), "{line}");
         let path = [*component, *run];

@@ -227,12 +227,6 @@ fn rejects_unsupported_dataplane_fields() {
             "networking.inbound[0].state",
             "Higuma does not support \"Ignored\" yet",
         ),
-        Case(
-            Kind::Dataplane,
-            json!({"networking": {"outbound": [{"backendRef": {"kind": "MeshService"}}]}}),
-            "networking.outbound[0].backendRef",
-            UNSUPPORTED_FIELD,
-        ),
     ]);
 }
 

@@ -11,15 +11,10 @@ const UNSUPPORTED: &str = "Higuma does not support";
 /// Returns a message suffix that suggests an alternative to an unsupported field or value.
 pub(super) fn alternative(name: &str) -> &'static str {
     match name {
-        "reachable_backends" => ": list the services in reachableServices",
         "requestTimeout" | "request_timeout" => {
             ": the CA runs inside the control plane and needs no timeout"
         }
-        "backendRef" => ": select the service with the kuma.io/service tag",
         "BUILTIN" => ": run your own gateway with type DELEGATED",
-        "Everywhere" | "ReachableBackends" | "Exclusive" => {
-            ": services are identified by kuma.io/service, as in mode \"Disabled\""
-        }
         _ => "",
     }
 }

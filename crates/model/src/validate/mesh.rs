@@ -241,7 +241,7 @@ mod tests {
         }));
         let warnings = result.unwrap().warnings;
         let fields: Vec<_> = warnings.iter().map(|text| text.split(':').next().unwrap()).collect();
-        assert_eq!(fields, ["tracing", "networking.outbound.passthrough"]);
+        assert_eq!(fields, ["tracing"]);
     }
 
     #[test]

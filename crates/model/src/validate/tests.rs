@@ -32,8 +32,7 @@ fn violations_explain_problem_and_fix() {
     let ca = |backend: Value| json!({"type": "Mesh", "name": "n", "mtls": {"backends": [backend]}});
     let by_reference = json!({"port": 1, "backendRef": {"kind": "MeshService", "name": "shop"}});
     let other_type = |name: &str| json!({"type": name, "name": "n"});
-    let outbound = "networking.outbound[0].backendRef: Higuma does not support this field yet: \
-        select the service with the kuma.io/service tag";
+    let outbound = "networking.outbound[0].backendRef.port: port must be in the range [1, 65535]";
     let kuma_0 = "is not a field of Mesh, and unknown mtls fields are never ignored. To enable \
         mTLS, add a CA to backends (name: ca-1, type: builtin) and set enabledBackend: ca-1";
     for (document, expected) in [
@@ -81,7 +80,8 @@ fn violations_explain_problem_and_fix() {
             &["type: unknown type \"mesh\" (did you mean Mesh?); expected one of Mesh, \
                  Secret, Zone, ZoneIngress, Dataplane, TrafficPermission, TrafficRoute, \
                  MeshTrafficPermission, MeshTimeout, MeshHTTPRoute, MeshTCPRoute, MeshRetry, \
-                 MeshAccessLog, Retry, Timeout, TrafficLog"],
+                 MeshAccessLog, Retry, Timeout, TrafficLog, \
+                 MeshService, MeshMultiZoneService, HostnameGenerator, VirtualOutbound"],
         ),
     ] {
         for strict in [true, false] {

@@ -194,10 +194,10 @@ fn reports_every_violation_with_its_path() {
         (
             &MESH_HTTP_ROUTE,
             rule("{matches: [{path: {type: RegularExpression, value: '(open'}, method: get}], default: \
-                {backendRefs: [{kind: MeshService, name: a, port: 80}], filters: [{type: URLRewrite}]}}"),
+                {backendRefs: [{kind: MeshService, name: a, namespace: b}], filters: [{type: URLRewrite}]}}"),
             &[
-                "to[0].rules[0].matches[0].method", "to[0].rules[0].default.backendRefs[0].port",
-                "to[0].rules[0].matches[0].path.value", "to[0].rules[0].default.filters[0].urlRewrite",
+                "to[0].rules[0].matches[0].method", "to[0].rules[0].matches[0].path.value",
+                "to[0].rules[0].default.filters[0].urlRewrite", "to[0].rules[0].default.backendRefs[0].port",
             ],
         ),
         (

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use higuma_model::Key;
 use higuma_model::spec::Tags;
+use higuma_model::{Key, vip};
 use higuma_policy::services::{HostnameGenerator, ServiceId, ServiceMeta};
 use imbl::{OrdMap, OrdSet};
 
+use super::affected::ServiceKey;
 use super::service::Service;
 use super::{MeshWorld, VipClaim, World};
 
@@ -105,6 +106,19 @@ impl World {
             VipClaim::Owned(address) => Some(address),
             VipClaim::TakenBy(_) => None,
         }
+    }
+
+    /// Returns the services that claim one of `names`, whether or not they hold it.
+    pub(super) fn claimants(&self, names: &BTreeSet<Arc<str>>) -> Vec<ServiceKey> {
+        let mut claimants = Vec::new();
+        for (mesh_name, mesh) in &self.meshes {
+            let claiming = mesh.services.values().filter(|service| {
+                service.hosts.iter().any(|host| names.contains(&host.name))
+                    || vip::names(&service.name).any(|name| names.contains(&*name))
+            });
+            claimants.extend(claiming.map(|service| (mesh_name.clone(), service.name.clone())));
+        }
+        claimants
     }
 
     pub(super) fn hosts_of(&self, mesh: &MeshWorld, service: &Service) -> Vec<Host> {

@@ -27,6 +27,8 @@ pub(super) struct Stale {
     pub(super) permissions: Vec<(Arc<str>, Arc<Policy>)>,
     /// Services, or resources with all their ports, whose host names or labels changed.
     pub(super) names: BTreeSet<ServiceKey>,
+    /// Host names whose VIP or holder changed.
+    pub(super) hostnames: BTreeSet<Arc<str>>,
     /// References to resources that may resolve differently. See [`lookup_key`].
     lookups: BTreeSet<ServiceKey>,
     /// This zone's MeshServices that were written, by name.
@@ -34,7 +36,8 @@ pub(super) struct Stale {
 }
 
 impl Stale {
-    pub(super) fn mark_names(&mut self, vip: &Vip) {
+    pub(super) fn mark_names(&mut self, hostname: &str, vip: &Vip) {
+        self.hostnames.insert(hostname.into());
         let owners = vip.services.iter();
         self.names
             .extend(owners.map(|(mesh, owner)| (mesh.as_str().into(), owner.as_str().into())));

@@ -241,6 +241,9 @@ impl World {
                 self.mesh(name).into_iter().flat_map(|mesh| mesh.catalog.services_of(holder));
             renamed.extend(ports.map(|port| (name.clone(), port)));
         }
+        if !stale.is_initial && !stale.hostnames.is_empty() {
+            renamed.extend(self.claimants(&stale.hostnames));
+        }
         let mut services: BTreeSet<ServiceKey> = stale.services.union(&renamed).cloned().collect();
         let mut meshes = stale.meshes.clone();
         for (name, policy) in &stale.permissions {

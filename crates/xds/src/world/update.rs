@@ -86,7 +86,7 @@ impl World {
             Kind::ZoneStatus => self.set_zone_status(key.name(), decode(resource)?, stale),
             Kind::Vip => {
                 let vip = Arc::new(decode::<Vip>(resource)?);
-                stale.mark_names(&vip);
+                stale.mark_names(key.name(), &vip);
                 self.vips.insert(key.name().into(), vip);
             }
             Kind::VirtualOutbound => {
@@ -191,7 +191,9 @@ impl World {
                 }
             }
             Kind::ZoneStatus => self.set_zone_status(key.name(), ZoneStatus::default(), stale),
-            Kind::Vip => self.vips.remove(key.name()).iter().for_each(|vip| stale.mark_names(vip)),
+            Kind::Vip => {
+                self.vips.remove(key.name()).inspect(|vip| stale.mark_names(key.name(), vip));
+            }
             _ => {
                 if let Some(world) = self.meshes.get_mut(&mesh)
                     && let Some(policy) = world.policies.remove(key)

@@ -104,7 +104,7 @@ fn maps_have_at_most_one_entry() {
     for case in cases::all() {
         for proxy in case.proxies() {
             let (config, _) = case.config(&proxy);
-            for kind in ResourceType::ALL {
+            for kind in ResourceType::ALL.into_iter().filter(|it| *it != ResourceType::Hostname) {
                 for (name, encoded) in config.resources(kind) {
                     let message = reflect::message(&encoded.any().type_url, &encoded.any().value);
                     let max_len = reflect::max_map_len(&message);

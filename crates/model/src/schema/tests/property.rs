@@ -102,8 +102,9 @@ fn equivalent_form(shape: &Shape, value: &Value) -> Value {
 }
 
 fn any_spec() -> impl Strategy<Value = (Kind, Value)> {
-    // Policies have their own schemas.
-    let kinds = Kind::ALL.into_iter().filter(|kind| kind.info().policy.is_none());
+    // Policies and services have their own schemas.
+    let is_protobuf = |kind: &Kind| kind.info().policy.is_none() && kind.info().spec.is_none();
+    let kinds = Kind::ALL.into_iter().filter(is_protobuf);
     Union::new(
         kinds.map(|kind| message(schema_for(kind)).prop_map(move |spec| (kind, spec)).boxed()),
     )

@@ -74,7 +74,8 @@ impl Client {
     }
 
     pub(super) fn assert_has_config(&self, config: &Config) {
-        for kind in ResourceType::ALL {
+        // Envoy does not subscribe to host names.
+        for kind in ResourceType::ALL.into_iter().filter(|kind| *kind != ResourceType::Hostname) {
             let actual = self.envoy.resources(XdsType::from_url(&kind.url()).unwrap());
             let actual = actual.iter().map(|(name, applied)| (&**name, &*applied.version));
             let expected = config.resources(kind).iter().map(|(name, e)| (&**name, e.version()));

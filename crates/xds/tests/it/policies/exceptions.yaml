@@ -9,15 +9,12 @@ It must agree with the field that is set beside it, so it cannot change alone:
 It is required and has one supported value:
 - MeshAccessLog.from[].targetRef.kind
 - MeshTimeout.from[].targetRef.kind
-- MeshHTTPRoute.to[].targetRef.kind
-- MeshTCPRoute.to[].targetRef.kind
 It only permits tags, and a subset without tags is the whole service:
-- "*.backendRefs[].kind"
-- "*.backendRef.kind"
 - MeshTrafficPermission.from[].targetRef.kind
 Validation rejects every value but the default:
 - MeshHTTPRoute.*.requestMirror.backendRef.weight
 - MeshTrafficPermission.from[].targetRef.namespace
+- MeshTrafficPermission.from[].targetRef.sectionName
 It selects an inbound, so validation rejects it for a kind that configures only outbounds:
 - MeshHTTPRoute.targetRef.sectionName
 - MeshTCPRoute.targetRef.sectionName

@@ -2,6 +2,7 @@
 # selects any of them.
 type: Mesh
 name: default
+meshServices: {mode: ReachableBackends}
 mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}
 logging:
   defaultBackend: file
@@ -35,6 +36,25 @@ networking:
   - {port: 9002, tags: {kuma.io/service: rpc}}
   - {port: 9003, tags: {kuma.io/service: db}}
   - {port: 9004, tags: {kuma.io/service: absent}}
+  - {port: 9005, backendRef: {kind: MeshService, name: api.shop, port: 2}}
+  - {port: 9006, backendRef: {kind: MeshService, name: api.shop, port: 3}}
+---
+type: MeshService
+name: api.shop
+mesh: default
+labels: {kuma.io/zone: east, kuma.io/display-name: api, k8s.kuma.io/namespace: shop}
+spec:
+  selector: {dataplaneTags: {version: v1}}
+  ports:
+  - {name: http, port: 2, targetPort: 80, appProtocol: http}
+  - {name: tcp, port: 3, targetPort: 83}
+---
+type: MeshMultiZoneService
+name: api
+mesh: default
+spec:
+  selector: {meshService: {matchLabels: {kuma.io/display-name: api}}}
+  ports: [{name: http, port: 2, appProtocol: http}, {name: tcp, port: 3}]
 ---
 type: ZoneIngress
 name: east-1

@@ -116,8 +116,8 @@ mod long {
         eventually("psql connects", || psql("create table released ()")).await?;
 
         let blocked = psql(
-            "do $$ begin while not exists (select from released) loop perform pg_sleep(0.1); \
-             end loop; end $$",
+            "do $$ begin while not exists (select from released) loop \
+             perform pg_sleep_for('100 ms'); end loop; end $$",
         );
         let restart = async {
             let is_blocked = "select count(*) from pg_stat_activity where query like 'do %'";
