@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use higuma_model::vip::{DOMAIN, GENERATED_DOMAIN};
+use higuma_model::vip::is_mesh_name;
 
 use crate::NameTable;
 
@@ -51,10 +51,7 @@ pub enum Answer {
 /// ```
 pub fn answer(names: &NameTable, query: &Query<'_>) -> Answer {
     let name = query.name.strip_suffix('.').unwrap_or(query.name).to_ascii_lowercase();
-    let is_under = |domain: &str| {
-        name.strip_suffix(domain).is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('.'))
-    };
-    if !is_under(DOMAIN) && !is_under(GENERATED_DOMAIN) && names.address(&name).is_none() {
+    if !is_mesh_name(&name) && names.address(&name).is_none() {
         return Answer::Forward;
     }
     if names.is_unloaded() {

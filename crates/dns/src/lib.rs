@@ -26,6 +26,6 @@ pub use forward::{Forwarder, ForwarderError, MAX_FORWARDS};
 pub use hosts::{HostAddresses, HostResolver, LookupError};
 pub use metrics::QueryCounts;
 pub use names::NameTable;
-pub use proxy::DnsProxy;
+pub use proxy::{DnsProxy, Resolver};
 pub use server::{ServeError, Sockets, serve};
 pub use tcp::{IDLE_TIMEOUT, MAX_CONNECTIONS};

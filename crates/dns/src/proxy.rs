@@ -1,12 +1,14 @@
 //! The DNS proxy of an agent. It answers the names in its table, and relays all other queries and
 //! their responses byte for byte.
 
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, Metadata, ResponseCode};
+use higuma_model::vip::is_mesh_name;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -20,16 +22,37 @@ use crate::tcp::{self, CloseReason};
 use crate::{MAX_FORWARDS, NameTable, Sockets};
 
 const HEADER_BYTES: usize = 12;
+const ID_BYTES: usize = 2;
+/// Fits the responses for more than 10,000 names. Clients that send cookies never repeat a query.
+const MAX_CACHE_BYTES: usize = 2 << 20;
 /// Larger than any payload size that clients advertise.
 const MAX_DATAGRAM_BYTES: usize = 8 << 10;
 /// Timeout for one server. glibc waits 5 s for the proxy, which leaves time for a second server.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The host's resolver settings.
+#[derive(Debug, Default)]
+pub struct Resolver {
+    /// The servers to forward to, in order.
+    pub servers: Vec<SocketAddr>,
+    /// The domains that clients append to names, in lower case and without outer dots.
+    pub search: Vec<String>,
+}
+
+impl Resolver {
+    /// Returns whether `name` is a mesh name followed by a search domain. A server with a wildcard
+    /// record would otherwise divert calls to that service.
+    fn is_expanded(&self, name: &str) -> bool {
+        let name = name.trim_end_matches('.').to_ascii_lowercase();
+        let relative = |domain: &String| name.strip_suffix(&**domain)?.strip_suffix('.');
+        self.search.iter().filter_map(relative).any(|name| name.contains('.') && is_mesh_name(name))
+    }
+}
+
 /// Answers and forwards the queries of one host.
 pub struct DnsProxy {
     pub names: watch::Receiver<Arc<NameTable>>,
-    /// The servers to forward to, in order.
-    pub servers: watch::Receiver<Arc<[SocketAddr]>>,
+    pub resolver: watch::Receiver<Arc<Resolver>>,
     pub counts: QueryCounts,
     /// Called with each mesh name that the table lacks.
     pub on_unknown: Box<dyn Fn(&str) + Send + Sync>,
@@ -39,6 +62,33 @@ pub struct DnsProxy {
 enum Transport {
     Udp,
     Tcp,
+}
+
+/// Encoded responses for known names, by the query without its ID.
+#[derive(Default)]
+struct Cache {
+    responses: HashMap<Box<[u8]>, (QueryResult, Box<[u8]>)>,
+    bytes: usize,
+}
+
+impl Cache {
+    fn get(&mut self, query: &[u8]) -> Option<(QueryResult, &[u8])> {
+        let (id, rest) = query.split_at(ID_BYTES);
+        let (result, response) = self.responses.get_mut(rest)?;
+        response.get_mut(..ID_BYTES)?.copy_from_slice(id);
+        Some((*result, response))
+    }
+
+    fn insert(&mut self, query: &[u8], result: QueryResult, response: &[u8]) {
+        if self.bytes > MAX_CACHE_BYTES {
+            *self = Self::default();
+        }
+        // Each query for an unknown name is reported.
+        if matches!(result, QueryResult::Answered | QueryResult::Empty) {
+            self.bytes += query.len() + response.len();
+            self.responses.insert(query[ID_BYTES..].into(), (result, response.into()));
+        }
+    }
 }
 
 impl DnsProxy {
@@ -52,13 +102,26 @@ impl DnsProxy {
 
     async fn serve_udp(self: &Arc<Self>, socket: Arc<UdpSocket>) -> Infallible {
         let (mut buffer, mut forwards) = (vec![0; MAX_DATAGRAM_BYTES], JoinSet::new());
+        let (mut cache, mut names) = (Cache::default(), self.names.clone());
         loop {
             let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
             let query = &buffer[..length];
             if !is_query(query) {
                 continue;
             }
-            let mut response = self.answer(query);
+            // An error means that the table no longer changes.
+            if names.has_changed().unwrap_or(false) {
+                names.mark_unchanged();
+                cache = Cache::default();
+            }
+            if let Some((result, response)) = cache.get(query) {
+                self.counts.count(result);
+                drop(socket.send_to(response, client).await);
+                continue;
+            }
+            let answer = self.answer(query);
+            answer.iter().for_each(|(result, response)| cache.insert(query, *result, response));
+            let mut response = answer.map(|(_, response)| response);
             if response.is_none() {
                 while forwards.try_join_next().is_some() {}
                 if forwards.len() < MAX_FORWARDS {
@@ -77,18 +140,21 @@ impl DnsProxy {
     }
 
     /// Returns the response, or `None` if the query must be forwarded.
-    fn answer(&self, query: &[u8]) -> Option<Vec<u8>> {
+    fn answer(&self, query: &[u8]) -> Option<(QueryResult, Vec<u8>)> {
         let request = Message::from_vec(query).ok()?;
         let [question] = &request.queries[..] else { return None };
         let answer = lookup(&self.names.borrow(), question);
-        let mut reply = Reply::local(answer, question)?;
+        let name = || question.name().to_ascii();
         if answer == Answer::NoSuchName {
-            (self.on_unknown)(question.name().to_ascii().trim_end_matches('.'));
+            (self.on_unknown)(name().trim_end_matches('.'));
         }
+        let is_expanded = answer == Answer::Forward && self.resolver.borrow().is_expanded(&name());
+        let mut reply =
+            Reply::local(if is_expanded { Answer::NoSuchName } else { answer }, question)?;
         if let Err(code) = validate(&request.metadata, request.edns.as_ref(), Some(question)) {
             reply = Reply::failure(QueryResult::Refused, code);
         }
-        Some(self.encode(request, reply))
+        Some((reply.result, self.encode(request, reply)))
     }
 
     /// A local response has one record, so it always fits a datagram.
@@ -112,8 +178,8 @@ impl DnsProxy {
 
     /// Tries each server until one does not fail or refuse, as a stub resolver does.
     async fn forward(&self, query: &[u8], transport: Transport) -> Vec<u8> {
-        let (servers, mut last) = (self.servers.borrow().clone(), None);
-        for &server in servers.iter() {
+        let (resolver, mut last) = (self.resolver.borrow().clone(), None);
+        for &server in &resolver.servers {
             let exchange = async {
                 match transport {
                     Transport::Udp => exchange_udp(server, query).await,
@@ -143,7 +209,7 @@ impl tcp::Responder for DnsProxy {
             return Err(CloseReason::InvalidQuery);
         }
         Ok(match self.answer(&query) {
-            Some(response) => response,
+            Some((_, response)) => response,
             None => self.forward(&query, Transport::Tcp).await,
         })
     }

@@ -10,7 +10,8 @@ use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode}
 use hickory_proto::rr::rdata::{A, SOA};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use higuma_dns::{
-    Forwarder, IDLE_TIMEOUT, MAX_CONNECTIONS, NameTable, QueryCounts, ServeError, Sockets, serve,
+    DnsProxy, Forwarder, IDLE_TIMEOUT, MAX_CONNECTIONS, NameTable, QueryCounts, ServeError,
+    Sockets, serve,
 };
 use higuma_model::testing::{dataplane, snapshot, vip};
 use higuma_model::{Owner, Snapshot};
@@ -482,4 +483,25 @@ async fn few_clients_cannot_exhaust_connections() {
         held.push(socket.connect(fixture.client.peer_addr().unwrap()).await.unwrap());
     }
     assert_eq!(addresses(&fixture.query_tcp(&query(1, "web.mesh.", RecordType::A)).await), [WEB]);
+}
+
+#[tokio::test]
+async fn proxy_answers_repeated_queries_from_latest_table() {
+    let table = |ip| Arc::new(NameTable::from_addresses([("web.mesh", ip)].into_iter()));
+    let ((tables, names), resolver) =
+        (watch::channel(table(WEB)), watch::channel(Arc::default()).1);
+    let (counts, on_unknown) = (QueryCounts::default(), Box::new(|_: &str| {}));
+    let (sockets, client, mut tasks) = (sockets().await, socket().await, JoinSet::new());
+    client.connect(sockets.udp.local_addr().unwrap()).await.unwrap();
+    tasks.spawn(Arc::new(DnsProxy { names, resolver, counts, on_unknown }).serve(sockets));
+    let resolve = async |id| {
+        client.send(&query(id, "web.mesh.", RecordType::A).to_vec().unwrap()).await.unwrap();
+        let mut bytes = Vec::with_capacity(512);
+        timeout(TIMEOUT, client.recv_buf(&mut bytes)).await.unwrap().unwrap();
+        let response = Message::from_vec(&bytes).unwrap();
+        (response.metadata.id, addresses(&response))
+    };
+    assert_eq!([resolve(1).await, resolve(2).await], [(1, vec![WEB]), (2, vec![WEB])]);
+    tables.send_replace(table(Ipv4Addr::BROADCAST));
+    assert_eq!(resolve(3).await, (3, vec![Ipv4Addr::BROADCAST]));
 }

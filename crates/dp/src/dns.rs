@@ -1,32 +1,51 @@
 //! The agent's DNS proxy, to which a transparent proxy's host redirects its queries.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use higuma_dns::{DnsProxy, NameTable, QueryCounts, Sockets};
+use higuma_dns::{DnsProxy, NameTable, QueryCounts, Resolver, Sockets};
 use higuma_model::printable;
 use higuma_serve::{LogRateLimiter, Metrics, Tasks};
+use rustix::net::netdevice::name_to_index;
 use tokio::sync::watch;
 
+const DNS_PORT: u16 = 53;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const MAX_RESOLV_CONF_BYTES: u64 = 64 << 10;
 /// glibc ignores further servers.
 const MAX_SERVERS: usize = 3;
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns the host's name servers. Without any, resolvers use the local host.
-pub(crate) fn name_servers() -> Vec<IpAddr> {
+/// Returns the host's resolver settings.
+pub(crate) fn resolver() -> Resolver {
     let text = higuma_files::read_text(Path::new(RESOLV_CONF), MAX_RESOLV_CONF_BYTES);
-    parse_name_servers(&text.unwrap_or_default())
+    parse_resolver(&text.unwrap_or_default())
 }
 
-fn parse_name_servers(text: &str) -> Vec<IpAddr> {
-    let values = text.lines().filter_map(|line| line.strip_prefix("nameserver"));
-    let servers = values.filter_map(|value| value.split_whitespace().next()?.parse().ok());
-    let servers: Vec<_> = servers.take(MAX_SERVERS).collect();
-    if servers.is_empty() { vec![Ipv4Addr::LOCALHOST.into()] } else { servers }
+fn parse_resolver(text: &str) -> Resolver {
+    let values = |keys: &'static [&str]| {
+        let lines = text.lines().map(str::split_whitespace);
+        lines.filter_map(move |mut words| keys.contains(&words.next()?).then_some(words))
+    };
+    let servers = values(&["nameserver"]).filter_map(|mut words| parse_server(words.next()?));
+    let mut servers: Vec<_> = servers.take(MAX_SERVERS).collect();
+    // Without any, resolvers use the local host.
+    servers.extend(servers.is_empty().then_some(SocketAddr::from((Ipv4Addr::LOCALHOST, DNS_PORT))));
+    let search = values(&["search", "domain"]).next_back().into_iter().flatten();
+    let search = search.map(|domain| domain.trim_matches('.').to_ascii_lowercase());
+    Resolver { servers, search: search.collect() }
+}
+
+/// Parses an address, or a link-local one with its interface.
+fn parse_server(text: &str) -> Option<SocketAddr> {
+    let Some((address, interface)) = text.split_once('%') else {
+        return Some((text.parse::<IpAddr>().ok()?, DNS_PORT).into());
+    };
+    let index = || name_to_index(std::net::UdpSocket::bind("[::]:0").ok()?, interface).ok();
+    let scope = interface.parse().ok().or_else(index).unwrap_or_default();
+    Some(SocketAddrV6::new(address.parse().ok()?, DNS_PORT, 0, scope).into())
 }
 
 /// Returns whether the host has IPv6.
@@ -44,8 +63,8 @@ pub(crate) fn start(
     metrics: &Metrics,
     (tasks, done): (&mut Tasks, &tokio_util::sync::CancellationToken),
 ) -> anyhow::Result<()> {
-    let current = || name_servers().into_iter().map(|ip| (ip, 53).into()).collect::<Arc<[_]>>();
-    let (sender, servers) = watch::channel(current());
+    let current = || Arc::new(resolver());
+    let (sender, resolver) = watch::channel(current());
     let (counts, limiter) = (QueryCounts::default(), LogRateLimiter::default());
     metrics.register(|registry| counts.register(registry));
     let on_unknown = Box::new(move |name: &str| {
@@ -58,7 +77,7 @@ pub(crate) fn start(
             );
         });
     });
-    let proxy = Arc::new(DnsProxy { names, servers, counts, on_unknown });
+    let proxy = Arc::new(DnsProxy { names, resolver, counts, on_unknown });
     let v6 = has_ipv6().then_some(IpAddr::from(Ipv6Addr::LOCALHOST));
     for ip in [Ipv4Addr::LOCALHOST.into()].into_iter().chain(v6) {
         let serve = proxy.clone().serve(bind(SocketAddr::new(ip, port))?);
@@ -106,12 +125,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_name_servers() {
-        let parse = |text| format!("{:?}", parse_name_servers(text));
-        assert_eq!(
-            parse("# nameserver 1.1.1.1\nnameserver\t10.0.0.1 # a\nnameserver ::1"),
-            "[10.0.0.1, ::1]"
-        );
-        assert_eq!(parse("search example.org\nnameserver invalid"), "[127.0.0.1]");
+    fn parses_resolv_conf() {
+        let text = "# nameserver 1.1.1.1\nnameserver fe80::1%lo\nnameserver bad\ndomain old\n\
+                    nameserver\t10.0.0.1 # own\nsearch A.test. b.test\n";
+        let Resolver { servers, search } = parse_resolver(text);
+        assert_eq!(format!("{servers:?}"), "[[fe80::1%1]:53, 10.0.0.1:53]");
+        assert_eq!(search, ["a.test", "b.test"]);
+        assert_eq!(format!("{:?}", parse_resolver("").servers), "[127.0.0.1:53]");
     }
 }

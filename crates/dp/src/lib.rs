@@ -73,7 +73,8 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
         (ProxyDocument::read(file, Kind::Dataplane, &args.proxy.variables()?)?, None)
     } else {
         args.service.validate(args.bind_outbounds)?;
-        let (document, reserved_port) = args.service.document(&args.proxy.cp).await?;
+        let (document, reserved_port) =
+            args.service.document(&args.proxy.cp, args.dns_port).await?;
         (document, Some(reserved_port))
     };
     let transparent = document.dataplane().and_then(|own| own.networking.transparent().cloned());
@@ -83,7 +84,7 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
             "a transparent proxy needs no --bind-outbounds: omit it"
         );
         if reserved_port.is_none() {
-            redirect::check(settings).await?;
+            redirect::check(settings, args.dns_port).await?;
         }
         if settings.ip_family_mode == IpFamilyMode::UnSpecified && !dns::has_ipv6() {
             document.set_ipv4_only();

@@ -21,9 +21,9 @@ use crate::access_log::AccessLogs;
 use crate::bootstrap::{Progress, Request};
 use crate::envoy::{Binary, STOP_TIMEOUT, StartOptions};
 use crate::ports::{Ports, ReservedPort, listeners};
-use crate::replicas;
 use crate::settings::Settings;
 use crate::{Admin, BoundOutbounds, Envoy, Launcher, ProxyArgs, ProxyDocument, health, scrape};
+use crate::{redirect, replicas};
 use agent::Agent;
 use leave::{LEAVE_TIMEOUT, LeaveRequest};
 use metrics::ProxyMetrics;
@@ -242,6 +242,9 @@ impl Proxy {
             }
             never = self.watch_readiness(probe.0, probe.1) => match never {},
             never = replicas => match never {},
+            never = redirect::monitor(&self.readiness), if self.sidecar.dns_port.is_some() => {
+                match never {}
+            }
             error = health::wait_for_failure(&mut health_checks) => return Err(error),
             () = self.stop.cancelled() => {}
         }

@@ -7,6 +7,7 @@ mod args;
 mod host;
 mod rules;
 
+use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -15,10 +16,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use higuma_model::spec::TransparentProxying;
 use higuma_model::vip;
+use higuma_serve::Readiness;
 use rustix::io::Errno;
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::watch;
 
 use crate::dns;
+use crate::health::is_listening;
 use crate::outbounds::{Change, RouteType, route};
 pub use args::InstallArgs;
 use args::PortRange;
@@ -30,6 +34,9 @@ const UNIT_ENVIRONMENT: &str = "/etc/higuma/transparent-proxy.env";
 
 /// Redirection is immediate, so a slower connection was not redirected.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The component name in `/ready`.
+const COMPONENT: &str = "redirection";
 
 /// The result of a command: its output, and notes for the operator.
 #[derive(Debug, Default)]
@@ -50,21 +57,30 @@ impl InstallArgs {
             inbound != outbound && ![inbound, outbound].contains(&self.dns_port),
             "--redirect-inbound-port, --redirect-outbound-port and --dns-port must differ"
         );
-        let ssh = host::ssh_ports().into_iter().filter(|_| !self.redirect_ssh);
+        let ssh = Vec::from_iter(host::ssh_ports().into_iter().filter(|_| !self.redirect_ssh));
+        let is_own = |port: &u16| [inbound, outbound, self.dns_port].contains(port);
+        if let Some(port) = ssh.iter().copied().find(is_own) {
+            bail!("port {port} belongs to SSH: choose another port for the proxy");
+        }
+        ensure!(
+            self.no_dns || !self.exclude_outbound_ports.contains(&PortRange(53, 53)),
+            "--exclude-outbound-ports does not apply to DNS: use --no-dns instead of port 53"
+        );
         let ports = self.exclude_inbound_ports.iter().copied();
         let users = self.exclude_users.iter().map(|user| host::uid(user));
         Ok(Rules {
             proxy_uid,
-            inbound_port: (!self.no_inbound).then_some(inbound),
+            redirects_inbound: !self.no_inbound,
+            inbound_port: inbound,
             outbound_port: outbound,
             dns_port: self.dns_port,
-            dns: match dns::name_servers().iter().any(|server| server.is_loopback()) {
+            dns: match dns::resolver().servers.iter().any(is_local) {
                 _ if self.no_dns => DnsCapture::None,
-                true => DnsCapture::Loopback,
+                true => DnsCapture::Local,
                 false => DnsCapture::All,
             },
             inbound: Exclusions {
-                ports: ports.chain(ssh.map(|port| PortRange(port, port))).collect(),
+                ports: ports.chain(ssh.into_iter().map(|port| PortRange(port, port))).collect(),
                 networks: self.exclude_inbound_networks.clone(),
             },
             outbound: Exclusions {
@@ -98,6 +114,13 @@ impl InstallArgs {
         let variables = variables.into_iter().filter(|(_, value)| !value.is_empty());
         variables.map(|(name, value)| format!("HIGUMA_{name}={value}\n")).collect()
     }
+}
+
+/// Returns whether the address belongs to this host.
+fn is_local(server: &SocketAddr) -> bool {
+    let mut address = *server;
+    address.set_port(0);
+    server.ip().is_loopback() || std::net::UdpSocket::bind(address).is_ok()
 }
 
 /// Installs or replaces the rules (`higuma install transparent-proxy`).
@@ -158,7 +181,9 @@ pub fn uninstall(dry_run: bool) -> Result<Outcome> {
         result => result.context("failed to remove the route for VIPs")?,
     }
     let output = if existed { "removed" } else { "was not installed" };
-    Ok(Outcome { output: format!("transparent proxy {output}"), notes: Vec::new() })
+    let note = "Applications now accept connections without mTLS. Stop the proxy if it still runs.";
+    let notes = existed.then(|| note.to_owned()).into_iter().collect();
+    Ok(Outcome { output: format!("transparent proxy {output}"), notes })
 }
 
 /// Returns whether systemd has the unit, and would run it in this network namespace.
@@ -176,27 +201,72 @@ fn persist(environment: &str) -> Result<()> {
     host::run("systemctl", &["enable", UNIT], "").map(drop)
 }
 
-/// Checks that the rules are installed, and that they exempt this process.
+/// Checks that the rules are installed for these ports, and that they exempt this process.
 ///
 /// # Errors
 /// The proxy's own connections would be redirected to it, or nothing would be.
-pub(crate) async fn check(settings: &TransparentProxying) -> Result<()> {
+pub(crate) async fn check(settings: &TransparentProxying, dns_port: u16) -> Result<()> {
+    let ports = [
+        ("--redirect-inbound-port", settings.redirect_port_inbound),
+        ("--redirect-outbound-port", settings.redirect_port_outbound),
+        ("--dns-port", dns_port),
+    ];
+    let addresses = ports.map(|(_, port)| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    // A draining predecessor listens instead, and a port conflict is reported later.
+    let _listeners = addresses.map(|address| (!is_listening(address)).then(|| listen(address)));
+    check_exempt().await?;
+    for ((flag, port), address) in ports.into_iter().zip(addresses) {
+        ensure!(
+            !matches!(probe(address).await, Some(Ok(()))),
+            "the host does not redirect traffic to port {port}: run `higuma install \
+             transparent-proxy` with {flag} {port}"
+        );
+    }
+    Ok(())
+}
+
+/// Reports in the log and in `readiness` whenever the rules are missing.
+pub(crate) async fn monitor(readiness: &watch::Sender<Readiness>) -> Infallible {
+    let mut was_missing = false;
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let result = check_exempt().await;
+        match (&result, std::mem::replace(&mut was_missing, result.is_err())) {
+            (Err(error), false) => {
+                tracing::error!("traffic bypasses mTLS and permissions: {error}");
+                readiness.send_modify(|readiness| readiness.wait(COMPONENT, error.to_string()));
+            }
+            (Ok(()), true) => {
+                tracing::info!("the host redirects traffic again");
+                readiness.send_modify(|readiness| readiness.done(COMPONENT));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseport(true)?;
-    let port = SocketAddr::from((Ipv4Addr::LOCALHOST, settings.redirect_port_outbound));
-    // A draining predecessor accepts the probe instead, and a port conflict is reported later.
-    let is_free = !crate::health::is_listening(port);
-    let _listener = is_free.then(|| socket.bind(port).and_then(|()| socket.listen(1)));
+    socket.bind(address)?;
+    socket.listen(1)
+}
+
+/// Returns `None` on a timeout.
+async fn probe(address: SocketAddr) -> Option<std::io::Result<()>> {
+    let connected = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
+    Some(connected.ok()?.map(drop))
+}
+
+/// Connects to a VIP, which the rules refuse only for the proxy's user.
+async fn check_exempt() -> Result<()> {
     let uid = rustix::process::geteuid().as_raw();
-    match tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect((vip::RANGE.0, 9))).await {
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
-        Ok(Ok(_)) => bail!(
-            "the host redirects this process's own connections: run it as the --proxy-user of \
-             `higuma install transparent-proxy`, not as user {uid}"
-        ),
+    match probe((vip::RANGE.0, 9).into()).await {
+        Some(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
         _ => bail!(
-            "the Dataplane uses transparent proxying, but the host does not redirect traffic: run \
-             `higuma install transparent-proxy --proxy-user USER`, and this proxy as that user"
+            "the Dataplane uses transparent proxying, but the host does not redirect traffic to \
+             user {uid}: run `higuma install transparent-proxy --proxy-user USER`, and this proxy \
+             as that user"
         ),
     }
 }

@@ -123,10 +123,14 @@ impl ServiceArgs {
     }
 
     /// Returns the Dataplane for validated flags, and a reservation to hold while the proxy runs.
-    pub(crate) async fn document(&self, cp: &[String]) -> Result<(ProxyDocument, ReservedPort)> {
+    pub(crate) async fn document(
+        &self,
+        cp: &[String],
+        dns_port: u16,
+    ) -> Result<(ProxyDocument, ReservedPort)> {
         // Without an exemption, resolving --cp would hang.
         if let Some(settings) = self.transparent_proxying() {
-            crate::redirect::check(&settings).await?;
+            crate::redirect::check(&settings, dns_port).await?;
         }
         let address = match self.address {
             Some(address) => address,

@@ -11,8 +11,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
-use higuma_policy::services::ServiceKind;
+use higuma_policy::services::{ServiceKind, VirtualOutbound};
 
 use crate::names::fnv1a;
 use crate::resource::{Owner, Resource};
@@ -23,7 +24,7 @@ use crate::{Key, Kind, Snapshot};
 pub const DOMAIN: &str = "mesh";
 
 /// The domain of the host names that the built-in HostnameGenerators yield.
-pub const GENERATED_DOMAIN: &str = "mesh.local";
+const GENERATED_DOMAIN: &str = "mesh.local";
 
 /// The network and prefix length of all VIPs.
 pub const RANGE: (Ipv4Addr, u8) = (Ipv4Addr::new(240, 0, 0, 0), 4);
@@ -44,6 +45,12 @@ const FIRST_OCTETS: u64 = 13;
 /// Excludes 0 and 255, which some systems treat as network and broadcast addresses.
 const LAST_OCTETS: u64 = 254;
 const ADDRESS_COUNT: u64 = FIRST_OCTETS * (1 << 16) * LAST_OCTETS;
+
+/// Returns whether a lowercase name is in one of the domains that only the mesh answers for.
+pub fn is_mesh_name(name: &str) -> bool {
+    let prefixes = [DOMAIN, GENERATED_DOMAIN].map(|domain| name.strip_suffix(domain));
+    prefixes.into_iter().flatten().any(|prefix| prefix.is_empty() || prefix.ends_with('.'))
+}
 
 /// Returns the lowercase `<service>.mesh`, or `None` if that is not a valid DNS name.
 pub fn hostname(service: &str) -> Option<String> {
@@ -144,7 +151,12 @@ impl Services {
 #[derive(Debug, Default)]
 pub struct Claims {
     names: BTreeMap<String, Claim>,
+    /// The names that these can yield are retained like a service's own.
+    pub templates: Templates,
 }
+
+/// VirtualOutbounds, each with its mesh.
+pub type Templates = Vec<(Arc<str>, Arc<VirtualOutbound>)>;
 
 #[derive(Debug, Default)]
 struct Claim {
@@ -233,8 +245,11 @@ pub fn changes<'a>(
         let claim = claims.names.get(name);
         let mut vip = record.clone();
         vip.services.retain(|mesh, service| {
+            let mut templates = claims.templates.iter().filter(|(of, _)| **of == **mesh);
             claim.is_some_and(|claim| claim.contains(mesh, service))
-                || names(service).any(|own| own == name) && is_retained(name, mesh)
+                || (names(service).any(|own| own == name)
+                    || templates.any(|(_, template)| template.may_generate(service, name)))
+                    && is_retained(name, mesh)
         });
         if let Some(claim) = claim {
             claim.assign_holders(&mut vip);

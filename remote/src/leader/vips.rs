@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::spec::{Dataplane, Vip};
-use higuma_model::vip::{self, Changes, Claims, changes};
+use higuma_model::vip::{self, Changes, Claims, Templates, changes};
 use higuma_model::{Check, Draft, Kind, Operation, Spec};
 use higuma_xds::{HostClaim, World};
 use imbl::{OrdMap, OrdSet};
@@ -18,7 +18,7 @@ use crate::replica::registrar::plan::Planner;
 pub(super) const RETENTION: Duration = Duration::from_secs(3600);
 
 /// The VIPs and the generated host names that an allocation ran on.
-pub(crate) type AllocationInputs = (OrdMap<Arc<str>, Arc<Vip>>, OrdSet<HostClaim>);
+pub(crate) type AllocationInputs = (OrdMap<Arc<str>, Arc<Vip>>, OrdSet<HostClaim>, Templates);
 
 /// The time at which each name became unclaimed, by name and mesh.
 #[derive(Debug, Default)]
@@ -61,14 +61,20 @@ impl Planner<'_> {
         }
         let is_due = self.state.vip_deadline.is_some_and(|at| at <= self.context.now);
         let vips = world.vip_table();
-        let generated = world.host_claims();
-        let is_settled = self.state.settled_vips.as_ref().is_some_and(|(last, claims)| {
-            (last.ptr_eq(vips) || last == vips) && (claims.ptr_eq(generated) || claims == generated)
+        let (generated, templates) = (world.host_claims(), world.templates());
+        let is_settled = self.state.settled_vips.as_ref().is_some_and(|(last, claims, known)| {
+            (last.ptr_eq(vips) || last == vips)
+                && (claims.ptr_eq(generated) || claims == generated)
+                && known
+                    .iter()
+                    .map(|(_, it)| Arc::as_ptr(it))
+                    .eq(templates.iter().map(|(_, it)| Arc::as_ptr(it)))
         });
         if is_settled && planned.is_empty() && !is_due {
             return;
         }
         let mut claims = Claims::from_services(services);
+        claims.templates.clone_from(&templates);
         planned.iter().for_each(|(mesh, service)| claims.add(mesh, service, true));
         for claim in generated {
             claims.add_generated(
@@ -81,7 +87,7 @@ impl Planner<'_> {
         let (changes, deadline) =
             self.state.unclaimed_names.changes(world, &claims, self.context.now);
         self.state.vip_deadline = deadline;
-        self.state.settled_vips = Some((vips.clone(), generated.clone()));
+        self.state.settled_vips = Some((vips.clone(), generated.clone(), templates));
         self.write_vips(changes);
     }
 

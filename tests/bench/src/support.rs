@@ -50,7 +50,7 @@ pub(crate) fn median<T>(mut items: Vec<T>, key: impl Fn(&T) -> f64) -> Option<T>
 
 /// Applies resources to a control plane, without waiting for proxies.
 pub(crate) async fn apply(lab: &Lab, cluster: &str, resources: &[Value]) -> Result<()> {
-    for chunk in resources.chunks(250) {
+    for chunk in resources.chunks(128) {
         let documents: String = chunk.iter().map(|resource| format!("---\n{resource}\n")).collect();
         lab.cli_at(cluster, "apply --yes -f - --api-timeout 60s").stdin(&documents).ok().await?;
     }

@@ -22,7 +22,7 @@ const VIPS: &str = "240.0.0.0-255.255.255.254";
 pub(super) enum DnsCapture {
     None,
     /// Those to a resolver on this host. Capturing that resolver's own queries would create a loop.
-    Loopback,
+    Local,
     All,
 }
 
@@ -36,8 +36,8 @@ pub(super) struct Exclusions {
 #[derive(Debug, Clone)]
 pub(super) struct Rules {
     pub(super) proxy_uid: u32,
-    /// `None` leaves inbound traffic alone.
-    pub(super) inbound_port: Option<u16>,
+    pub(super) redirects_inbound: bool,
+    pub(super) inbound_port: u16,
     pub(super) outbound_port: u16,
     pub(super) dns_port: u16,
     pub(super) dns: DnsCapture,
@@ -52,9 +52,11 @@ impl Rules {
         // Container runtimes translate addresses at -100. Published ports are theirs, but DNS is not.
         let chains = [
             ("inbound", "nat hook prerouting priority -90", self.inbound_chain()),
+            ("inbound_guard", "filter hook input priority filter", self.inbound_guard_chain()),
             ("outbound", "nat hook output priority -110", self.outbound_chain()),
             ("dns_zone", "filter hook output priority raw", self.dns_zone_chain()),
             ("guard", "filter hook output priority filter", self.guard_chain()),
+            ("source", "nat hook postrouting priority srcnat", self.source_chain()),
         ];
         let chains = chains.into_iter().filter(|(.., rules)| !rules.is_empty());
         let chains = chains.map(|(name, hook, rules)| {
@@ -64,18 +66,36 @@ impl Rules {
     }
 
     fn inbound_chain(&self) -> Vec<String> {
-        let Some(port) = self.inbound_port else { return Vec::new() };
-        let mut rules = vec!["fib daddr type != local return".to_owned(), NOT_SYN.to_owned()];
-        rules.extend(self.inbound.rules("saddr"));
-        rules.push(format!("meta l4proto tcp redirect to :{port}"));
-        rules
+        let redirect = format!("meta l4proto tcp redirect to :{}", self.inbound_port);
+        self.for_inbound("fib daddr type != local return", redirect)
+    }
+
+    /// A client can avoid the redirection: a stray ACK creates a connection tracking entry, and a
+    /// SYN that reuses it is not translated.
+    fn inbound_guard_chain(&self) -> Vec<String> {
+        self.for_inbound("iif lo return", format!("tcp dport != {} drop", self.inbound_port))
+    }
+
+    /// Returns a chain that applies `action` to the new connections that are not excluded.
+    fn for_inbound(&self, first: &str, action: String) -> Vec<String> {
+        let rules = [first, NOT_SYN].map(str::to_owned).into_iter();
+        let rules = rules.chain(self.inbound.rules("saddr")).chain([action]);
+        rules.filter(|_| self.redirects_inbound).collect()
+    }
+
+    /// Applications may trust `::1`, so they see the proxy's connections come from their own address.
+    fn source_chain(&self) -> Vec<String> {
+        let source = TransparentProxying::source_for(Ipv6Addr::UNSPECIFIED.into());
+        let proxy = format!("meta skuid {} ip6 saddr {source}", self.proxy_uid);
+        vec![format!("{proxy} ip6 daddr != {source} meta l4proto tcp snat ip6 to ip6 daddr")]
     }
 
     fn outbound_chain(&self) -> Vec<String> {
         let Self { proxy_uid: uid, outbound_port, dns_port, .. } = self;
         let mut rules = vec![NOT_SYN.to_owned()];
         // The proxy's call to its own instance must pass through its inbound, like any other.
-        if let Some(port) = self.inbound_port {
+        if self.redirects_inbound {
+            let port = self.inbound_port;
             let v4 = TransparentProxying::source_for(Ipv4Addr::UNSPECIFIED.into());
             let v6 = TransparentProxying::source_for(Ipv6Addr::UNSPECIFIED.into());
             let ports = set("tcp dport != ", &self.inbound.ports, " ").unwrap_or_default();
@@ -92,13 +112,12 @@ impl Rules {
         rules.extend(set("meta skuid ", &self.excluded_uids, " return"));
         rules.push(format!("ip daddr {VIPS} meta l4proto tcp redirect to :{outbound_port}"));
         rules.extend(self.outbound.networks("daddr"));
-        let servers: &[&str] = match self.dns {
-            DnsCapture::None => &[],
-            DnsCapture::Loopback => &["ip daddr 127.0.0.0/8 ", "ip6 daddr ::1 "],
-            DnsCapture::All => &[""],
-        };
-        let dns = "meta l4proto { tcp, udp } th dport 53";
-        rules.extend(servers.iter().map(|to| format!("{to}{dns} redirect to :{dns_port}")));
+        let dns = format!("meta l4proto {{ tcp, udp }} th dport 53 redirect to :{dns_port}");
+        rules.extend(match self.dns {
+            DnsCapture::None => None,
+            DnsCapture::Local => Some(format!("fib daddr type local {dns}")),
+            DnsCapture::All => Some(dns),
+        });
         rules.push("tcp dport 53 return".to_owned());
         rules.push("fib daddr type local return".to_owned());
         rules.extend(set("tcp dport ", &self.outbound.ports, " return"));
@@ -113,13 +132,17 @@ impl Rules {
         if self.dns == DnsCapture::None { Vec::new() } else { vec![rule] }
     }
 
-    /// Keeps the proxy from passing a connection through to itself, and VIPs from leaving the host.
+    /// Keeps the proxy from passing a connection through to itself, other users from answering in its
+    /// place, and VIPs from leaving the host. The agent relies on the first rule to check the ports.
     fn guard_chain(&self) -> Vec<String> {
-        let ports = self.inbound_port.into_iter().chain([self.outbound_port]);
-        let own = format!("meta skuid {} fib daddr type local tcp dport ", self.proxy_uid);
-        let reject = " reject with tcp reset";
-        let looped = set(&own, ports, &format!(" ct status & dnat == 0{reject}"));
-        looped.into_iter().chain([format!("ip daddr {VIPS} meta l4proto tcp{reject}")]).collect()
+        let Self { proxy_uid: uid, inbound_port, outbound_port, dns_port, .. } = self;
+        let ports = format!("{{ {inbound_port}, {outbound_port}, {dns_port} }}");
+        let (direct, reject) = ("ct status & dnat == 0", "reject with tcp reset");
+        vec![
+            format!("meta skuid {uid} fib daddr type local tcp dport {ports} {direct} {reject}"),
+            format!("meta skuid != {uid} th sport {ports} ct status dnat ct direction reply drop"),
+            format!("ip daddr {VIPS} meta l4proto tcp {reject}"),
+        ]
     }
 }
 

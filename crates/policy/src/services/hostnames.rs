@@ -200,6 +200,18 @@ impl VirtualOutbound {
         is_hostname(&host).then(|| (host, port, subset_tags(&subset)))
     }
 
+    /// Returns whether an instance of `service` could get the host name, with suitable tags.
+    pub fn may_generate(&self, service: &str, name: &str) -> bool {
+        let mut selected = self.selectors.iter().map(|selector| selector.tags.get(SERVICE_TAG));
+        let value_of = |p: &Parameter| Some(if p.tag() == SERVICE_TAG { service } else { "*" });
+        let pattern = self.render(&self.conf.host, value_of).unwrap_or_default().to_lowercase();
+        let matches = match (pattern.split_once('*'), pattern.rsplit_once('*')) {
+            (Some((start, _)), Some((_, end))) => name.starts_with(start) && name.ends_with(end),
+            _ => name == pattern,
+        };
+        matches && selected.any(|tag| tag.is_none_or(|tag| tag == service || tag == "*"))
+    }
+
     fn render<'a>(
         &self,
         template: &str,

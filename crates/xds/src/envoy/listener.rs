@@ -58,6 +58,16 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             // Without ECDS, any change of the rules replaces the chain.
             chains::encode(listener, &History::tcp(ecds.then(permitted).flatten()), refs)
         }
+        Handler::Direct(proxy) => {
+            let mut refs = References::default();
+            let proxy = filter::in_listener(proxy, false, &mut refs);
+            let mut listener = listener(plan, |_| vec![proxy.clone()]);
+            // If the address is one of this host's, the proxy's own connection arrives here again.
+            let source_type = pb::filter_chain_match::ConnectionSourceType::External.into();
+            listener.filter_chains[0].filter_chain_match =
+                Some(pb::FilterChainMatch { source_type, ..Default::default() });
+            Encoded::new(listener, refs)
+        }
         Handler::Redirected(passthrough) => {
             let refs = References::clusters(passthrough.iter().cloned());
             Encoded::new(redirected(plan, passthrough), refs)

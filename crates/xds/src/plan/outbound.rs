@@ -328,7 +328,9 @@ impl Sidecar<'_> {
         let facts = self.mesh.facts(&to.service);
         let identities = facts.map(|facts| &facts.identities).filter(|all| !all.is_empty());
         let sni = names::sni(&self.mesh_name, &to.service, &to.tags);
-        let mut cluster = ClusterPlan::service(&names::backend(Some(to)).into(), settings);
+        let is_remote = facts.is_some_and(|facts| facts.is_remote);
+        let mut cluster =
+            ClusterPlan::service(&names::backend(Some(to)).into(), settings, is_remote);
         cluster.tls = self.mesh.mtls.sends_tls.then(|| UpstreamTls {
             mesh: self.mesh_name.clone(),
             services: identities

@@ -21,8 +21,8 @@ pub(crate) type Address = (IpAddr, u16);
 const INGRESS_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// As long as Linux retries a connection by default, so that the application's own timeout applies.
 const PASSTHROUGH_CONNECT_TIMEOUT: Duration = Duration::from_secs(127);
-/// Connections between proxies are replaced after this many requests, because an ingress balances
-/// connections. Each handshake costs about half a millisecond.
+/// Connections to a service in other zones are replaced after this many requests, because an ingress
+/// balances connections. Each handshake costs about two milliseconds of CPU time.
 const MAX_REQUESTS_PER_CONNECTION: u32 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -93,6 +93,8 @@ pub(crate) enum Handler {
     /// Hands it to the listener with its original destination. Without one, passes it to this cluster
     /// or refuses it.
     Redirected(Result<Arc<str>, Refusal>),
+    /// Forwards TCP to the instance at the listener's address.
+    Direct(Shared<FilterPlan>),
     /// Serves a platform's health probes with this route table.
     Probes(Arc<str>),
     /// Passes TLS through to the one of these clusters that is named after its SNI, or else to the
@@ -271,8 +273,8 @@ impl ClusterPlan {
     }
 
     /// Returns the cluster of other proxies. They speak HTTP/2, regardless of the service's version.
-    pub(super) fn service(name: &Arc<str>, settings: &ClusterSettings) -> Self {
-        let max_requests = Some(MAX_REQUESTS_PER_CONNECTION);
+    pub(super) fn service(name: &Arc<str>, settings: &ClusterSettings, is_remote: bool) -> Self {
+        let max_requests = is_remote.then_some(MAX_REQUESTS_PER_CONNECTION);
         Self {
             connect_timeout: settings.connect,
             http: Some(HttpPool { max_requests, ..HttpPool::new(true, settings) }),

@@ -35,6 +35,10 @@ impl Sidecar<'_> {
         for service in self.mesh.reachable(&self.proxy.key) {
             self.add_named_outbounds(service);
         }
+        // Forwarding a query for an unreachable service could send its calls out of the mesh.
+        for (name, address) in self.world.public_names(self.proxy.key.mesh()) {
+            self.add_hostname(&HostnamePlan { name: name.clone(), address });
+        }
         let direct = &settings.direct_access_services;
         let is_direct = |name: &str| direct.iter().any(|own| own == name || own == ANY_SERVICE);
         if !direct.is_empty() {
@@ -122,8 +126,9 @@ impl Sidecar<'_> {
         let proxy: Shared<_> = self.world.cache().filters.intern(&proxy);
         for instance in service.members.instances.values() {
             let address = (instance.address, instance.port);
-            if self.is_virtual(address) && self.bind(address).is_ok() {
-                let handler = Handler::Tcp { rbac: None, proxy: proxy.clone(), ecds: false };
+            let is_own = self.dataplane.networking.address.parse() == Ok(instance.address);
+            if !is_own && self.is_virtual(address) && self.bind(address).is_ok() {
+                let handler = Handler::Direct(proxy.clone());
                 let listener = ListenerPlan {
                     service: Some(service.name.clone()),
                     is_virtual: true,

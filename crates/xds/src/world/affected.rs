@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use higuma_model::spec::METRICS_SERVICE;
+use higuma_model::vip::is_mesh_name;
 use higuma_model::{Key, Kind};
 use higuma_policy::Policy;
 
@@ -107,6 +108,9 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
             let vips = [before, after].map(|world| world.vips.get(key.name()));
             if vips[0] != vips[1] {
                 for vip in vips.into_iter().flatten() {
+                    let meshes = vip.services.keys().filter(|_| !is_mesh_name(key.name()));
+                    let scopes = meshes.filter_map(|mesh| Some(&after.mesh(mesh)?.scopes));
+                    affected.proxies.extend(scopes.flat_map(|scopes| scopes.keys().cloned()));
                     affected
                         .vip_meshes
                         .extend(vip.services.keys().map(|mesh| Arc::from(mesh.as_str())));

@@ -1,6 +1,7 @@
 //! The host names that HostnameGenerators and VirtualOutbounds give to services.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::repeat;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -78,6 +79,20 @@ impl World {
     /// Returns the generated host names. The set is cheap to clone and compare.
     pub fn host_claims(&self) -> &OrdSet<HostClaim> {
         &self.host_claims
+    }
+
+    /// Returns the VirtualOutbounds of all meshes.
+    pub fn templates(&self) -> vip::Templates {
+        let meshes = self.meshes.iter();
+        let all = meshes.flat_map(|(name, mesh)| repeat(name).zip(mesh.virtual_outbounds.values()));
+        all.map(|(mesh, template)| (mesh.clone(), template.clone())).collect()
+    }
+
+    /// Returns the host names of a mesh's services in domains that other DNS servers may answer for.
+    pub(crate) fn public_names(&self, mesh: &str) -> impl Iterator<Item = (&Arc<str>, Ipv4Addr)> {
+        let vips = self.public_names.iter().filter_map(|name| Some((name, self.vips.get(name)?)));
+        vips.filter(move |(_, vip)| vip.services.contains_key(mesh))
+            .map(|(name, vip)| (name, vip.address))
     }
 
     /// Returns each generator that selects a service, with the host name or the template's error.

@@ -82,6 +82,8 @@ pub struct World {
     zone_statuses: OrdMap<Arc<str>, ZoneStatus>,
     /// Service host names, with their VIPs and owners.
     vips: OrdMap<Arc<str>, Arc<Vip>>,
+    /// The keys of `vips` that are not under `.mesh` or `.mesh.local`.
+    public_names: OrdSet<Arc<str>>,
     generators: Generators,
     host_claims: OrdSet<HostClaim>,
     /// Resolved addresses of the DNS names that proxies use instead of an IP address.
@@ -126,6 +128,7 @@ impl World {
             vips: OrdMap::new(),
             generators: Generators::new(),
             host_claims: OrdSet::new(),
+            public_names: OrdSet::new(),
             hosts: Arc::default(),
             host_refs: OrdSet::new(),
             problems: OrdMap::new(),

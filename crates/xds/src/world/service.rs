@@ -87,6 +87,8 @@ pub(crate) struct ServiceFacts {
     /// The namespaces that have instances, each with its zone. If there are any, an empty name
     /// stands for the instances without a namespace.
     pub(crate) namespaces: BTreeSet<(String, Arc<str>)>,
+    /// Whether another zone has instances.
+    pub(crate) is_remote: bool,
     /// Set unless the service is defined by its tag.
     pub(crate) port: Option<Arc<ServicePort>>,
     /// For a port, the service tags of its instances.
@@ -237,9 +239,11 @@ impl Service {
             subsets: all.map(|tags| (tags, OnceLock::new())).collect(),
             sni_routes: OnceLock::new(),
         };
+        let is_remote = service.remotes().next().is_some();
         service.facts = Arc::new(ServiceFacts {
             protocol: service.protocol(),
             namespaces: service.namespaces(),
+            is_remote,
             ..ServiceFacts::default()
         });
         service
@@ -259,6 +263,7 @@ impl Service {
         let facts = ServiceFacts {
             protocol: service.facts.protocol.map(|common| common.min(port.spec.protocol())),
             namespaces: home.into_iter().collect(),
+            is_remote: service.facts.is_remote,
             port: Some(port.clone()),
             identities: tags.map(|tag| tag.as_str().into()).collect(),
         };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, SERVICE_TAG, Tags};
 use higuma_model::spec::{Vip, ZONE_TAG, ZoneIngress, ZoneStatus};
+use higuma_model::vip::is_mesh_name;
 use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError};
 use higuma_policy::NAMESPACE_LABEL;
 
@@ -88,6 +89,7 @@ impl World {
                 let vip = Arc::new(decode::<Vip>(resource)?);
                 stale.mark_names(key.name(), &vip);
                 self.vips.insert(key.name().into(), vip);
+                self.public_names.extend(Some(key.name()).filter(|name| !is_mesh_name(name)));
             }
             Kind::VirtualOutbound => {
                 let spec = Arc::new(decode(resource)?);
@@ -192,6 +194,7 @@ impl World {
             }
             Kind::ZoneStatus => self.set_zone_status(key.name(), ZoneStatus::default(), stale),
             Kind::Vip => {
+                self.public_names.remove(key.name());
                 self.vips.remove(key.name()).inspect(|vip| stale.mark_names(key.name(), vip));
             }
             _ => {

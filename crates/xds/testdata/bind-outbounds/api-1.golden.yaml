@@ -59,7 +59,6 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:
@@ -231,7 +230,6 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:
@@ -385,7 +383,6 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:

@@ -59,7 +59,6 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:
@@ -161,7 +160,6 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:
@@ -315,7 +313,6 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:

@@ -35,7 +35,6 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:

@@ -35,7 +35,6 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:
@@ -89,7 +88,6 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:
@@ -177,7 +175,6 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:
@@ -230,7 +227,6 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:

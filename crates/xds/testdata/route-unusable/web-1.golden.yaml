@@ -63,7 +63,6 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:
@@ -175,7 +174,6 @@ clusters:
         commonHttpProtocolOptions:
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:

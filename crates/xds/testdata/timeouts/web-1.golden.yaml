@@ -36,7 +36,6 @@ clusters:
           idleTimeout: 1200s
           maxConnectionDuration: 5s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:
@@ -126,7 +125,6 @@ clusters:
           idleTimeout: 1200s
           maxConnectionDuration: 10s
           maxHeadersCount: 1000
-          maxRequestsPerConnection: 100
           maxResponseHeadersKb: 1024
         explicitHttpConfig:
           http2ProtocolOptions:

@@ -3,7 +3,7 @@
 use higuma_e2e::*;
 use tokio::process::Child;
 
-use super::{dig, instance, resolve};
+use super::{assert_refused, dig, instance, resolve};
 
 fn dnsmasq(lab: &Lab, node: &str, flags: impl IntoIterator<Item = String>) -> Result<Child> {
     let common = "--keep-in-foreground --no-resolv --no-hosts --conf-file= --pid-file= --user=root \
@@ -14,14 +14,16 @@ fn dnsmasq(lab: &Lab, node: &str, flags: impl IntoIterator<Item = String>) -> Re
 #[tokio::test]
 async fn mesh_names_are_local_and_other_queries_are_forwarded() -> Result<()> {
     require!(Namespaces, Binary("nft"), Binary("curl"), Binary("dig"), Binary("dnsmasq"));
+    let reachable = json!({"reachableServices": ["api"]});
     let topology = Topology::new()
         .zone("solo", 1)
-        .workload("solo", Workload::new("web").transparent())
+        .workload("solo", Workload::new("web").transparent_with(reachable))
         .workload("solo", Workload::new("api").transparent())
+        .workload("solo", Workload::new("db"))
         .configure("web-dp", Settings::new().flag("--state-dir", "proxies/web-state"));
     let lab = Lab::temporary(topology, Namespaces::new()?).await?;
     let outer = lab.address("solo")?;
-    lab.set_resolv_conf("web", &format!("nameserver {outer}\n"))?;
+    lab.set_resolv_conf("web", &format!("nameserver {outer}\nsearch wild.test\n"))?;
     // Like systemd-resolved and Docker, api's resolver is on loopback and sends its own queries.
     lab.set_resolv_conf("api", "nameserver 127.0.0.53\n")?;
     let many = (1..=40).map(|host| format!("--host-record=many.test,192.0.2.{host}"));
@@ -29,6 +31,7 @@ async fn mesh_names_are_local_and_other_queries_are_forwarded() -> Result<()> {
         "--srv-host=_db._tcp.test,db.test,5432",
         "--txt-record=text.test,hello",
         "--local=/test/",
+        "--address=/wild.test/192.0.2.98",
         "--address=/mesh/192.0.2.99",
     ];
     let _outer = dnsmasq(&lab, "solo", many.chain(records.map(String::from)))?;
@@ -76,9 +79,46 @@ async fn mesh_names_are_local_and_other_queries_are_forwarded() -> Result<()> {
         assert_eq!(dig(&lab, "web", &from_port(port)).await?, vip);
     }
 
+    check_names_stay_in_mesh(&lab).await?;
+
     lab.stop("web-dp").await?;
     lab.kill("remote").await?;
     lab.spawn("web-dp").await?;
     assert_eq!(instance(&lab, "web", "api.mesh").await?, "api");
     lab.finish()
+}
+
+const PUBLIC_NAMES: &str = "
+type: VirtualOutbound
+name: public
+selectors: [{match: {kuma.io/service: db}}]
+conf: {host: '{{.s}}.wild.test', port: '80', parameters: [{name: s, tagKey: kuma.io/service}]}
+";
+
+/// The upstream server has a wildcard record, which must not get the calls to an unreachable service.
+async fn check_names_stay_in_mesh(lab: &Lab) -> Result<()> {
+    let lookup = async |name: &str| dig(lab, "web", &format!("+short +search {name}")).await;
+    let resolves_to = async |prefix: &str| {
+        eventually(&format!("db.wild.test is in {prefix}"), || async {
+            ensure!(lookup("db.wild.test").await?.starts_with(prefix));
+            Ok(())
+        })
+        .await
+    };
+    assert_eq!([lookup("other").await?, lookup("db.mesh").await?], ["192.0.2.98", ""]);
+    lab.apply(PUBLIC_NAMES).await?;
+    resolves_to("2").await?;
+    let vip = lookup("db.wild.test").await?;
+    assert_refused(lab, "web", "db.wild.test").await?;
+    lab.stop("db-dp").await?;
+    // Another name is allocated only after the zone has processed the removal.
+    lab.apply(&PUBLIC_NAMES.replace("public", "later").replace(": db", ": api")).await?;
+    eventually("api has a public name", || async {
+        ensure!(lookup("api.wild.test").await?.starts_with('2'));
+        Ok(())
+    })
+    .await?;
+    assert_eq!(lookup("db.wild.test").await?, vip);
+    lab.cli_at("solo", "delete virtualoutbound public --yes").ok().await?;
+    resolves_to("192.").await
 }

@@ -41,7 +41,10 @@ async fn install_is_atomic_and_reversible() -> Result<()> {
     lab.cli_on("vm", INSTALL).ok().await?;
     assert_eq!(state(&lab).await?, installed);
     let dp = "dp run --service web --transparent --cp 127.0.0.1:5678";
-    lab.cli_on("vm", dp).exits(1).await?.assert_stderr("not as user 0");
+    lab.cli_on("vm", dp).exits(1).await?.assert_stderr("does not redirect traffic to user 0");
+    let as_proxy = lab.exec("vm", "setpriv").args(["--reuid=5678"]).args([binary()?]);
+    let as_proxy = as_proxy.args(dp.split(' ')).args(["--dns-port=15099"]);
+    as_proxy.exits(1).await?.assert_stderr("with --dns-port 15099");
 
     for outcome in ["removed", "was not installed"] {
         lab.cli_on("vm", "uninstall transparent-proxy").ok().await?.assert_stdout(outcome);
@@ -102,5 +105,34 @@ async fn excluded_and_open_connections_bypass_the_proxy() -> Result<()> {
             assert_eq!(server.read_u8().await?, 1);
         }
     }
+    lab.finish()
+}
+
+/// Sends a bare ACK that the kernel drops without a reset, then connects from the same port.
+const STRAY_ACK: &str = r#"
+import socket, struct, sys
+source, target = sys.argv[1:]
+segment = struct.pack("!HHIIBBHHH", 40000, 80, 1, 1, 10 << 4, 0x10, 1000, 0, 0) + b"\1\1\x13\x12" + b"x" * 16
+pseudo = socket.inet_aton(source) + socket.inet_aton(target) + struct.pack("!HH", 6, len(segment))
+checksum = 0xFFFF - sum(struct.unpack("!26H", pseudo + segment)) % 0xFFFF
+raw = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_TCP)
+raw.sendto(segment[:16] + struct.pack("!H", checksum) + segment[18:], (target, 0))
+socket.create_connection((target, 80), timeout=2, source_address=(source, 40000))
+"#;
+
+#[tokio::test]
+async fn redirection_cannot_be_bypassed_or_intercepted() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("python3"), Binary("curl"));
+    let lab = hosts().await?;
+    lab.cli_on("vm", INSTALL).ok().await?;
+    let _application = lab.endpoint("vm", "vm", 80)?.listen()?;
+    let (peer, vm) = (lab.address("peer")?.to_string(), lab.address("vm")?.to_string());
+    let attack = lab.exec("peer", "python3").args(["-c", STRAY_ACK, &peer, &vm]);
+    attack.exits(1).await?.assert_stderr("timed out");
+
+    let _impostor = lab.local("vm", 15_001)?.listen()?;
+    let call = curl(&lab, "vm", "240.1.2.3").args(["--connect-timeout", "1", "--verbose"]);
+    let output = call.run().await?;
+    ensure!(output.stderr.contains("Trying") && !output.stderr.contains("> GET"), "{output}");
     lab.finish()
 }

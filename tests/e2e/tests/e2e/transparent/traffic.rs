@@ -1,5 +1,7 @@
 //! Calls by name between two zones, and the connections that have no listener of their own.
 
+use std::net::{IpAddr, Ipv6Addr};
+
 use higuma_e2e::*;
 
 use super::{CURL_RESOLVE_FAILED, assert_refused, instance, resolve};
@@ -134,6 +136,14 @@ async fn other_connections_pass_through_or_are_refused() -> Result<()> {
     }
     lab.wait_for_log("web-dp", "passthrough to false").await?;
     check_no_loops(&lab).await?;
+
+    let server = lab.network("api")?.endpoint((Ipv6Addr::UNSPECIFIED, 9_191)).listen()?;
+    let _client =
+        lab.network("solo")?.endpoint(("fd00::3".parse::<IpAddr>()?, 9_191)).connect().await?;
+    assert_eq!(server.accept().await?.1.ip().to_string(), "fd00::3", "the client appears local");
+
+    lab.network("api")?.configure("nft -f -", "flush ruleset")?;
+    lab.wait_for_log("api-dp", "traffic bypasses mTLS").await?;
     lab.finish()
 }
 
@@ -159,4 +169,26 @@ async fn check_no_loops(lab: &Lab) -> Result<()> {
     let opened = connections().await? - before;
     ensure!(opened <= 10, "10 calls opened {opened} connections");
     Ok(())
+}
+
+#[tokio::test]
+async fn direct_access_to_a_local_address_does_not_loop() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("curl"));
+    let web = Workload::new("web").transparent_with(json!({"directAccessServices": ["*"]}));
+    let lab = Lab::namespaces(Topology::new().zone("solo", 1).workload("solo", web)).await?;
+    for (node, host) in [("solo", 1), ("web", 2)] {
+        let address = format!("addr add 192.0.2.{host}/24 dev eth0");
+        lab.network(node)?.configure("ip -batch -", &address)?;
+    }
+    let inbound = json!({"port": 9999, "tags": {"kuma.io/service": "other"}});
+    let networking = json!({"address": "192.0.2.2", "inbound": [inbound]});
+    let other = json!({"type": "Dataplane", "name": "other", "networking": networking});
+    lab.apply(&other.to_string()).await?;
+    let opened = eventually("the call reaches the listener", || async {
+        assert_refused(&lab, "solo", "192.0.2.2:9999").await?;
+        let stats = lab.envoy_stats("web", "direct_access_other.upstream_cx_total$").await?;
+        stats.into_values().find(|count| *count > 0).context("no connection yet")
+    });
+    assert_eq!(opened.await?, 1);
+    lab.finish()
 }
