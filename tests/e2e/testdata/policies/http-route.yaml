@@ -270,10 +270,10 @@
   keeps:
   - {call: web db, expect: service=db}
 
-- name: rejects a backend port
+- name: rejects a backend resource without a port
   policies:
   - type: MeshHTTPRoute
-    spec: {to: [{targetRef: *api, rules: [{matches: *all, default: {backendRefs: [{kind: MeshService, name: api, port: 80}]}}]}]}
+    spec: {to: [{targetRef: *api, rules: [{matches: *all, default: {backendRefs: [{kind: MeshMultiZoneService, name: api}]}}]}]}
   error: backendRefs[0].port
 
 - name: rejects MeshExternalService

@@ -24,7 +24,8 @@ async fn every_example_applies() -> Result<()> {
             lab.start("ingress").await?;
             wait_for_ok(&lab.rest("east")?, "/zoneingresses/ingress-1").await?;
         } else {
-            let cluster = if name.starts_with("dataplane") { "east" } else { "global" };
+            let is_zonal = name.starts_with("dataplane") || name == "mesh-service.yaml";
+            let cluster = if is_zonal { "east" } else { "global" };
             lab.cli_at(cluster, "apply -f -").stdin(&manifest).ok().await.context(name)?;
             wait_for_ok(&lab.rest("east")?, "/meshes/default").await?;
         }

@@ -1,6 +1,6 @@
 //! Calls by name between two zones, and the connections that have no listener of their own.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{TcpListener, TcpStream};
 
 use higuma_e2e::*;
 
@@ -137,9 +137,10 @@ async fn other_connections_pass_through_or_are_refused() -> Result<()> {
     lab.wait_for_log("web-dp", "passthrough to false").await?;
     check_no_loops(&lab).await?;
 
-    let server = lab.network("api")?.endpoint((Ipv6Addr::UNSPECIFIED, 9_191)).listen()?;
-    let _client =
-        lab.network("solo")?.endpoint(("fd00::3".parse::<IpAddr>()?, 9_191)).connect().await?;
+    let server = lab.network("api")?.enter(|| TcpListener::bind("[::]:9191"))?;
+    server.set_nonblocking(true)?;
+    let server = tokio::net::TcpListener::from_std(server)?;
+    let _client = lab.network("solo")?.enter(|| TcpStream::connect("[fd00::3]:9191"))?;
     assert_eq!(server.accept().await?.1.ip().to_string(), "fd00::3", "the client appears local");
 
     lab.network("api")?.configure("nft -f -", "flush ruleset")?;
