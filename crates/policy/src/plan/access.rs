@@ -59,7 +59,7 @@ fn has_tags(caller: &Caller, required: &Tags) -> bool {
     required.iter().all(|(key, value)| match value.as_str() {
         "*" if key == SERVICE_TAG => true,
         "*" => caller.iter().any(|(name, _)| name == key),
-        _ => caller.contains(&(key.clone(), value.clone())),
+        _ => caller.iter().any(|tag| (&tag.0, &tag.1) == (key, value)),
     })
 }
 

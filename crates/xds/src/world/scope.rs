@@ -44,6 +44,8 @@ pub(crate) struct Scope {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Callers {
     access: Vec<Access>,
+    /// The calling services that `access` may allow. Rules out most proxies without evaluating it.
+    candidates: BTreeSet<String>,
     /// The services that other zones have published as callers.
     remote: BTreeSet<String>,
     /// The calling services of permissions that other zones cannot evaluate: they have neither this
@@ -74,10 +76,13 @@ impl Scope {
 
 impl Callers {
     fn includes(&self, mesh: &str, caller: &Caller) -> bool {
-        let mut services = caller.iter().filter(|(key, _)| key == SERVICE_TAG);
-        self.remote.contains(ANY_SERVICE)
-            || services.any(|(_, service)| self.remote.contains(service))
-            || self.access.iter().any(|access| access.authorizer(mesh)(caller))
+        let is_in = |names: &BTreeSet<String>| {
+            let mut services = caller.iter().filter(|(key, _)| key == SERVICE_TAG);
+            names.contains(ANY_SERVICE) || services.any(|(_, service)| names.contains(service))
+        };
+        is_in(&self.remote)
+            || is_in(&self.candidates)
+                && self.access.iter().any(|access| access.authorizer(mesh)(caller))
     }
 }
 
@@ -201,6 +206,8 @@ impl MeshWorld {
         selections.dedup();
         for access in selections.iter().map(|selection| self.access(service, selection)) {
             if !callers.access.contains(&access) {
+                let allowed = access.allowed().into_iter();
+                callers.candidates.extend(allowed.map(|set| calling_service(set.include)));
                 callers.access.push(access);
             }
         }
