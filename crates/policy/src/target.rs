@@ -224,10 +224,12 @@ impl TargetRef {
     }
 
     /// Returns the sort key of a `to` reference. As in Kuma, a name outranks the whole mesh only if
-    /// the destination is a resource, not a `kuma.io/service` tag.
+    /// the destination is a resource, not a `kuma.io/service` tag, and a port outranks its
+    /// service only for a MeshService.
     pub(crate) fn destination_rank(&self, is_resource: bool) -> (TargetKind, bool) {
         let counts = is_resource || self.labels.is_some() || self.kind == TargetKind::MeshHTTPRoute;
-        (if counts { self.kind } else { TargetKind::Mesh }, !self.section_name.is_empty())
+        let is_port = self.kind == TargetKind::MeshService && !self.section_name.is_empty();
+        (if counts { self.kind } else { TargetKind::Mesh }, is_port)
     }
 
     /// Converts a reference to a MeshService or MeshMultiZoneService.
