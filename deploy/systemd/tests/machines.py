@@ -104,6 +104,13 @@ class Fleet(dict):
         for name in addresses:
             self[name].finish_boot()
 
+    def reboot(self, name):
+        """Cuts a machine's power and boots it again. Only /var/lib/higuma and /srv are lost."""
+        address = self[name].address
+        self.power_off(name)
+        self[name] = Machine(name, address, self.layers, keep_files=True)
+        self[name].finish_boot()
+
     def save_image(self, name):
         """Stops a machine and uses its file system as the base of later machines."""
         self.layers.insert(0, str(self[name].upper))
@@ -115,11 +122,11 @@ class Fleet(dict):
 
 
 class Machine:
-    def __init__(self, name, address, layers):
+    def __init__(self, name, address, layers, keep_files=False):
         self.name, self.address, self.init_pid = name, address, None
         directory, etc = BASE_DIR / name, config_dir(address)
         self.root, self.upper, self.log = directory / "root", directory / "upper", directory / "console.log"
-        for path in (etc, self.root, self.upper, directory / "work"):
+        for path in () if keep_files else (etc, self.root, self.upper, directory / "work"):
             shutil.rmtree(path, ignore_errors=True)
             path.mkdir(parents=True)
         options = f"lowerdir={':'.join(layers)},upperdir={self.upper},workdir={directory / 'work'}"
