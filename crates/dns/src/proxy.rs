@@ -64,10 +64,12 @@ enum Transport {
     Tcp,
 }
 
+type CachedResponse = (QueryResult, Box<[u8]>);
+
 /// Encoded responses for known names, by the query without its ID.
 #[derive(Default)]
 struct Cache {
-    responses: HashMap<Box<[u8]>, (QueryResult, Box<[u8]>)>,
+    responses: HashMap<Box<[u8]>, CachedResponse>,
     bytes: usize,
 }
 

@@ -50,6 +50,32 @@ pub struct Sidecar {
     pub dns_port: Option<u16>,
 }
 
+async fn bind_diagnostics(
+    args: &ProxyArgs,
+    settings: &Settings,
+) -> anyhow::Result<tokio::net::TcpListener> {
+    let setting = "--diagnostics (or HIGUMA_DIAGNOSTICS)";
+    let listener = listen::bind(args.diagnostics, "the diagnostics port", setting).await?;
+    // Envoy would report the address conflict, but not the flag that fixes it.
+    if let Some(admin) = settings.admin {
+        drop(listen::bind(admin, "Envoy's admin interface", "--admin (or HIGUMA_ADMIN)").await?);
+    }
+    Ok(listener)
+}
+
+/// Serves metrics on loopback. Envoy exposes them according to the mesh's settings.
+async fn serve_metrics(
+    agent: &Agent,
+    sidecar: &Sidecar,
+    tasks: &mut Tasks,
+) -> anyhow::Result<SocketAddr> {
+    let bound = scrape::bind(agent.cached_metrics_port()).await;
+    let (listener, address) = bound.context("failed to bind a loopback port for metrics")?;
+    let router = scrape::router(agent.admin.clone(), sidecar.dns_port.is_some())?;
+    tasks.spawn("metrics", HttpServer::new(listener, router).run(tasks.token()));
+    Ok(address)
+}
+
 /// Runs Envoy for `document` until SIGTERM or SIGINT, then notifies the control plane and drains
 /// the listeners. A second signal exits immediately.
 ///
@@ -64,21 +90,8 @@ pub async fn run_proxy(
 ) -> anyhow::Result<()> {
     let settings = Settings::new(&args, &document)?;
     let binary = Binary::find(args.envoy.as_deref()).await?;
-    let setting = "--diagnostics (or HIGUMA_DIAGNOSTICS)";
-    let listener = listen::bind(args.diagnostics, "the diagnostics port", setting).await?;
-    // Envoy would report the address conflict, but not the flag that fixes it.
-    if let Some(admin) = settings.admin {
-        drop(listen::bind(admin, "Envoy's admin interface", "--admin (or HIGUMA_ADMIN)").await?);
-    }
+    let listener = bind_diagnostics(&args, &settings).await?;
     let agent = Agent::new(&args, &settings, &document, &sidecar)?;
-    let port = agent.cached_metrics_port();
-    // Envoy exposes this listener according to the mesh's metrics settings.
-    let metrics_listener = match document.kind {
-        Kind::Dataplane => {
-            Some(scrape::bind(port).await.context("failed to bind a loopback port for metrics")?)
-        }
-        _ => None,
-    };
     let vip_listener = sidecar.outbounds.as_ref().map(BoundOutbounds::listener);
     let ports =
         Ports::acquire(listeners(&document).into_iter().chain(vip_listener).collect()).await?;
@@ -94,14 +107,10 @@ pub async fn run_proxy(
     initial.wait(ENVOY, "not started");
     let (readiness, readiness_rx) = watch::channel(initial);
     let mut tasks = Tasks::new();
-    let metrics_addr = metrics_listener.as_ref().map(|(_, address)| *address);
-    if let Some((listener, _)) = metrics_listener {
-        let server = HttpServer::new(
-            listener,
-            scrape::router(agent.admin.clone(), sidecar.dns_port.is_some())?,
-        );
-        tasks.spawn("metrics", server.run(tasks.token()));
-    }
+    let metrics_addr = match document.kind {
+        Kind::Dataplane => Some(serve_metrics(&agent, &sidecar, &mut tasks).await?),
+        _ => None,
+    };
     // Serve diagnostics until Envoy exits, so that the shutdown is observable.
     let done = CancellationToken::new();
     if let Some(port) = sidecar.dns_port {

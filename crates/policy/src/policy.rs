@@ -258,7 +258,7 @@ impl Policy {
             return service_names(&self.destinations);
         }
         let services = self.to.iter().map(|item| &item.target);
-        services.map(|to| to.kind.service_kind().and(to.display_name())).collect()
+        services.map(|to| to.kind.service_kind().and_then(|_| to.display_name())).collect()
     }
 
     /// Returns the names of the routes that the policy targets, or `None` unless it only targets

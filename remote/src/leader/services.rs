@@ -38,7 +38,8 @@ impl Planner<'_> {
                 continue;
             };
             let generated = [(labels::MANAGED_BY.to_owned(), MESH_SERVICE_GENERATOR.to_owned())];
-            let labels = stored.map_or(Labels::from(generated), |stored| stored.labels.clone());
+            let labels =
+                stored.map_or_else(|| Labels::from(generated), |stored| stored.labels.clone());
             let put = match self.role.labeled_draft(key.clone(), &labels, &**spec) {
                 Ok(draft) => Operation::Put(draft),
                 Err(violations) => {

@@ -68,7 +68,7 @@ pub(super) fn check_no_kuma_rules() -> Result<()> {
 pub(super) fn uid(user: &str) -> Result<u32> {
     let from_entry = |entry: &str| {
         let mut fields = entry.split(':');
-        fields.next().filter(|name| *name == user).and(fields.nth(1))?.parse().ok()
+        fields.next().filter(|name| *name == user).and_then(|_| fields.nth(1))?.parse().ok()
     };
     let from_directory = || from_entry(&run("getent", &["passwd", "--", user], "").ok()??);
     let uid = user.parse().ok().or_else(|| read("/etc/passwd").lines().find_map(from_entry));

@@ -45,7 +45,7 @@ pub(super) fn log_missing(
     for outbound in &outbounds {
         let name = format!("outbound:{}:{}", outbound.bind_address(), outbound.port);
         let by_name = outbound.backend_ref.as_ref().map(|backend| &*backend.name);
-        let (service, mesh) = (by_name.unwrap_or(outbound.service()), &proxy.mesh);
+        let (service, mesh) = (by_name.unwrap_or_else(|| outbound.service()), &proxy.mesh);
         if placeholders.contains(&name) && logged.insert(service.to_owned()) {
             tracing::warn!(
                 "upstream {service} has no instances in mesh {mesh}; check the name, or start it"

@@ -334,7 +334,7 @@ impl Sidecar<'_> {
         cluster.tls = self.mesh.mtls.sends_tls.then(|| UpstreamTls {
             mesh: self.mesh_name.clone(),
             services: identities
-                .map_or(vec![to.service.clone()], |all| Vec::from_iter(all.clone())),
+                .map_or_else(|| vec![to.service.clone()], |all| Vec::from_iter(all.clone())),
             sni: (sni.len() <= names::MAX_SNI_BYTES).then_some(sni),
         });
         if let Some(port) = facts.and_then(|facts| facts.port.as_ref()) {

@@ -104,24 +104,7 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
                 affected.proxies.insert(key.clone());
             }
         }
-        Kind::Vip => {
-            let vips = [before, after].map(|world| world.vips.get(key.name()));
-            if vips[0] != vips[1] {
-                for vip in vips.into_iter().flatten() {
-                    let meshes = vip.services.keys().filter(|_| !is_mesh_name(key.name()));
-                    let scopes = meshes.filter_map(|mesh| Some(&after.mesh(mesh)?.scopes));
-                    affected.proxies.extend(scopes.flat_map(|scopes| scopes.keys().cloned()));
-                    affected
-                        .vip_meshes
-                        .extend(vip.services.keys().map(|mesh| Arc::from(mesh.as_str())));
-                    // An unowned VIP applies to any service with that host name.
-                    if vip.services.is_empty() {
-                        affected.vip_meshes.extend(after.meshes.keys().cloned());
-                    }
-                }
-                affected.ingresses = true;
-            }
-        }
+        Kind::Vip => add_vip(key.name(), before, after, affected),
         kind if kind.info().policy.is_some() => {
             let policies =
                 [meshes.0, meshes.1].map(|mesh| mesh.and_then(|mesh| mesh.policies.get(key)));
@@ -135,6 +118,24 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
         }
         _ => {}
     }
+}
+
+fn add_vip(name: &str, before: &World, after: &World, affected: &mut Affected) {
+    let vips = [before, after].map(|world| world.vips.get(name));
+    if vips[0] == vips[1] {
+        return;
+    }
+    for vip in vips.into_iter().flatten() {
+        let meshes = vip.services.keys().filter(|_| !is_mesh_name(name));
+        let scopes = meshes.filter_map(|mesh| Some(&after.mesh(mesh)?.scopes));
+        affected.proxies.extend(scopes.flat_map(|scopes| scopes.keys().cloned()));
+        affected.vip_meshes.extend(vip.services.keys().map(|mesh| Arc::from(mesh.as_str())));
+        // An unowned VIP applies to any service with that host name.
+        if vip.services.is_empty() {
+            affected.vip_meshes.extend(after.meshes.keys().cloned());
+        }
+    }
+    affected.ingresses = true;
 }
 
 /// Adds the proxies that a policy may configure.

@@ -135,7 +135,8 @@ impl World {
             for service in services {
                 let key = (name.clone(), service);
                 self.rebuild(&key, &mut stale, &mut affected);
-                let own_name = ServiceId::parse(&key.1).map_or(key.1.clone(), |id| id.name.into());
+                let own_name =
+                    ServiceId::parse(&key.1).map_or_else(|| key.1.clone(), |id| id.name.into());
                 stale.stored.insert((name.clone(), own_name));
                 stale.services.insert(key);
             }

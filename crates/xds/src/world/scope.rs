@@ -308,7 +308,7 @@ impl World {
             // Even if a list decides on this service, it may be the backend of another.
             scope.services.is_none() && allows(before) != allows(after)
                 || is_new_or_gone
-                    && mesh.listed(scope, service).unwrap_or(is_routed || !mesh.is_strict())
+                    && mesh.listed(scope, service).unwrap_or_else(|| is_routed || !mesh.is_strict())
         };
         let changed = mesh.scopes.iter().filter(|(_, scope)| is_changed(scope));
         affected.proxies.extend(changed.map(|(key, _)| key.clone()));

@@ -148,7 +148,7 @@ impl Observations<'_> {
             path = path.merge(self.topology.request_path(caller, service(workload)));
         }
         for called in WORKLOADS.iter().filter(|w| w.name == workload).flat_map(|w| w.calls) {
-            path = path.merge(self.topology.request_path(workload, *called));
+            path = path.merge(self.topology.request_path(workload, called));
         }
         self.topology.exemptions(&path, self.faults)
     }
