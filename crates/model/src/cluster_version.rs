@@ -18,6 +18,9 @@ impl ClusterVersion {
     /// The first version in which a zone's policies are written and synced.
     pub const ZONE_POLICIES: Self = Self(10);
 
+    /// The first version that imports resources from Kubernetes.
+    pub const KUBERNETES: Self = Self(12);
+
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)

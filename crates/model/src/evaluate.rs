@@ -59,13 +59,14 @@ impl Dataplane {
     ) -> Proxy<'a> {
         let inbounds = self.networking.inbound.iter();
         let inbounds = inbounds.map(|inbound| Inbound {
+            address: &inbound.address,
             port: inbound.port,
             name: &inbound.name,
             tags: &inbound.tags,
         });
         let gateway = self.networking.gateway.as_ref().map(|gateway| &gateway.tags);
         let portless =
-            gateway.into_iter().chain(metrics).map(|tags| Inbound { port: 0, name: "", tags });
+            gateway.into_iter().chain(metrics).map(Inbound::without_port);
         Proxy {
             name,
             zone,

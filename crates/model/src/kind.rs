@@ -264,6 +264,13 @@ kinds! {
         ..service(&services::HOSTNAME_GENERATOR)
     },
     VirtualOutbound: KindInfo { path: "virtual-outbounds", ..service(&services::VIRTUAL_OUTBOUND) },
+    /// The addresses of a Kubernetes Service. Local to a zone and specific to Higuma.
+    ClusterService: KindInfo {
+        path: "cluster-services",
+        hashed: false,
+        since: ClusterVersion::KUBERNETES,
+        ..LOCAL_DEFAULTS
+    },
 }
 
 impl Kind {

@@ -207,5 +207,11 @@ pub mod labels {
     /// Set by a zone on a Dataplane or ZoneIngress that disconnected without deregistering. Its
     /// endpoints are tried last.
     pub const SILENT: &str = "higuma.io/silent";
+    /// On a resource that comes from Kubernetes, the UID of the cluster's `kube-system` namespace.
+    pub const SOURCE_CLUSTER: &str = "higuma.io/source-cluster";
+    /// The namespace of the Kubernetes object that a resource comes from.
+    pub const SOURCE_NAMESPACE: &str = "higuma.io/source-namespace";
+    /// Set to `true` by a user, so that a write replaces a resource that has another source.
+    pub const TAKE_OVER: &str = "higuma.io/take-over";
     pub const ZONE: &str = "kuma.io/zone";
 }

@@ -111,10 +111,19 @@ pub struct Proxy<'a> {
 /// The attributes of an inbound that policies match on.
 #[derive(Debug, Clone, Copy)]
 pub struct Inbound<'a> {
+    /// Empty for the proxy's own address.
+    pub address: &'a str,
     pub port: u16,
     /// Empty if the inbound is unnamed.
     pub name: &'a str,
     pub tags: &'a Tags,
+}
+
+impl<'a> Inbound<'a> {
+    /// Creates an inbound that only its tags select.
+    pub fn without_port(tags: &'a Tags) -> Self {
+        Self { address: "", port: 0, name: "", tags }
+    }
 }
 
 /// The name and labels of a resource that a reference can select.

@@ -48,6 +48,15 @@ impl Store {
         self.administer(Operation::Promote(Promotion { id, replaces })).await.map(drop)
     }
 
+    /// Returns the ID of the node that waits to be added at the address of `member`, if there is one.
+    pub async fn successor_of(&self, member: NodeId) -> Option<NodeId> {
+        let address = self.members().remove(&member)?;
+        let mut client = self.raft_node().transport.client(member, &address, None).ok()?;
+        let hello = client.hello(proto::HelloRequest { from: self.node() });
+        let hello = tokio::time::timeout(ADMIN_TIMEOUT, hello).await.ok()?.ok()?.into_inner();
+        (hello.node != member && !hello.formed).then_some(hello.node)
+    }
+
     /// Permanently removes a member; its ID is never reused. A leader transfers leadership first.
     ///
     /// # Errors

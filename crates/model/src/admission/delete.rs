@@ -16,6 +16,19 @@ impl Admission<'_> {
         precondition: Option<Precondition>,
     ) -> Result<AdmittedChange, Rejection> {
         self.role.check_writable(key.kind())?;
+        // An operator may remove a proxy that is gone, whatever its platform.
+        if !matches!(key.kind(), Kind::Dataplane | Kind::ZoneIngress) {
+            self.check_not_imported(key)?;
+        }
+        self.delete_imported(key, precondition)
+    }
+
+    /// Admits the deletion of a resource whose Kubernetes object is gone.
+    pub fn delete_imported(
+        &self,
+        key: &Key,
+        precondition: Option<Precondition>,
+    ) -> Result<AdmittedChange, Rejection> {
         if key.kind() == Kind::Secret {
             check_not_reserved(key)?;
         }

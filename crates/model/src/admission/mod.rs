@@ -11,6 +11,7 @@ mod policy;
 mod put;
 mod role;
 mod secret;
+mod source;
 #[cfg(test)]
 mod tests;
 mod zone;
@@ -27,6 +28,7 @@ pub use ca::{
 };
 pub use role::Role;
 pub use secret::is_internal_secret;
+pub use source::{CLUSTER_KEYS_PREFIX, cluster_keys};
 pub use zone::owned_by;
 
 /// Maximum size of a resource's name, labels and canonical spec. It is below the transaction and

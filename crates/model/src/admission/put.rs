@@ -37,11 +37,24 @@ impl Admission<'_> {
     /// its provided CA from pending Secrets, so a new mesh never exists without mTLS.
     pub fn put_with(
         &self,
-        document: Document,
+        mut document: Document,
         precondition: Option<Precondition>,
         pending: &[&Document],
     ) -> Result<AdmittedChange, Rejection> {
         self.role.check_writable(document.kind)?;
+        let check = self.check_source(&mut document)?;
+        let mut admitted = self.admit(document, precondition, pending)?;
+        admitted.transaction.iter_mut().for_each(|write| write.checks.extend(check.clone()));
+        Ok(admitted)
+    }
+
+    /// Admits a write whose author may write its kind.
+    pub(super) fn admit(
+        &self,
+        document: Document,
+        precondition: Option<Precondition>,
+        pending: &[&Document],
+    ) -> Result<AdmittedChange, Rejection> {
         let key = document.key();
         let mut checks = self.require_mesh(&key)?;
         let stored = self.snapshot.get(&key);
@@ -111,7 +124,8 @@ impl Admission<'_> {
             );
             return Err(Rejection::ReadOnly { detail });
         }
-        self.put(document, None)
+        self.role.check_writable(document.kind)?;
+        self.admit(document, None, &[])
     }
 
     /// Rejects loopback addresses unless this control plane allows them.

@@ -117,7 +117,8 @@ impl Role {
         if let Some(zone) = self.origin_zone(key.kind()) {
             set(labels::ORIGIN, "zone");
             set(labels::ZONE, zone);
-            set(labels::ENV, "universal");
+            let is_imported = user_labels.contains_key(labels::SOURCE_CLUSTER);
+            set(labels::ENV, if is_imported { "kubernetes" } else { "universal" });
         }
         if let Some(proxy_type) = proxy_type(key.kind(), spec) {
             set(labels::PROXY_TYPE, proxy_type);
@@ -129,7 +130,7 @@ impl Role {
     }
 
     /// Validates the label and name rules that depend on the role.
-    pub(super) fn check(&self, key: &Key, user_labels: &Labels, violations: &mut Violations) {
+    pub(crate) fn check(&self, key: &Key, user_labels: &Labels, violations: &mut Violations) {
         let field = |label: &str| path::key("labels", label);
         let origin_zone = self.origin_zone(key.kind());
         if let Some(origin) = user_labels.get(labels::ORIGIN) {

@@ -250,6 +250,7 @@ fn schema_for(kind: Kind) -> &'static [Field] {
         Kind::DataplaneInsight => proxies::DATAPLANE_INSIGHT,
         Kind::ZoneIngress => proxies::ZONE_INGRESS,
         Kind::Vip => system::VIP,
+        Kind::ClusterService => system::CLUSTER_SERVICE,
         Kind::MtlsProgress => system::MTLS_PROGRESS,
         Kind::Presence => system::PRESENCE,
         // The other schemas are generated from types.

@@ -18,6 +18,12 @@ pub(super) const SECRET: &[Field] =
 /// Specific to Higuma and never synced.
 pub(super) const VIP: &[Field] = &[field(1, "address", Text), field(2, "services", TAGS)];
 
+/// Specific to Higuma and never synced.
+pub(super) const CLUSTER_SERVICE: &[Field] = &[
+    field(1, "addresses", List(&Text)),
+    field(2, "ports", List(&Message(&[field(1, "port", Uint32), field(2, "service", Text)]))),
+];
+
 /// Specific to Higuma.
 pub(super) const MTLS_PROGRESS: &[Field] = &[
     field(1, "takesPlain", Bool),

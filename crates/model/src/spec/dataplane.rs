@@ -158,6 +158,15 @@ impl Inbound {
         if self.service_port == 0 { self.port } else { self.service_port }
     }
 
+    /// Returns whether both inbounds expose one application port in the same way.
+    pub fn is_alias_of(&self, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|it| {
+            let application = (&it.service_address, it.application_port());
+            (&it.address, it.port, application, &it.name, it.protocol())
+        });
+        own == other
+    }
+
     pub fn is_ready(&self) -> bool {
         self.health.is_none_or(|health| health.ready)
     }

@@ -1,6 +1,7 @@
 //! Typed specs with the supported fields of each kind, encoded as Kuma's proto3 JSON.
 //! Deserialization is lenient, because admission has already handled unknown fields.
 
+mod cluster_service;
 mod dataplane;
 mod ingress;
 mod insight;
@@ -16,6 +17,7 @@ mod zone;
 
 pub use higuma_policy::{Protocol, SERVICE_TAG, TagSelector as Selector, Tags};
 
+pub use cluster_service::{ClusterService, ClusterServicePort};
 pub use dataplane::{
     Admin, Dataplane, Gateway, GatewayType, Health, Inbound, Networking, Outbound, ProbeEndpoint,
     ProbeSettings, Probes, ServiceProbe,

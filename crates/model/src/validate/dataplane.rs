@@ -63,6 +63,11 @@ pub(super) fn check(dataplane: &Dataplane, spec: &Value, report: &mut Report) {
     for (index, inbound) in networking.inbound.iter().enumerate() {
         let at = path::index("networking.inbound", index);
         check_inbound(inbound, networking, &at, report);
+        // A transparent proxy has one listener for all services on a port.
+        let mut earlier = networking.inbound[..index].iter();
+        if networking.transparent().is_some() && earlier.any(|other| inbound.is_alias_of(other)) {
+            continue;
+        }
         if !inbound.name.is_empty() && !names.insert(&inbound.name) {
             let reason = format!("{:?} is already used by another inbound", inbound.name);
             report.reject(path::field(&at, "name"), reason);

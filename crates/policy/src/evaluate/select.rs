@@ -43,14 +43,19 @@ impl Hash for Selection {
 }
 
 impl Selector<'_> {
-    /// Selects the policies for the proxy's inbound at `index`.
+    /// Selects the policies for the proxy's inbound at `index`, and for all that share its listener.
     pub fn inbound(&self, index: usize) -> Selection {
         let Some(inbound) = self.proxy.inbounds.get(index) else { return Selection::default() };
         let mut selection = Builder::default();
+        let others = self.proxy.inbounds.iter().filter(|other| {
+            other.port != 0 && (other.address, other.port) == (inbound.address, inbound.port)
+        });
+        let inbounds = [inbound].into_iter().chain(others);
         for policy in &self.inbound {
             if policy.kind.is_legacy() {
-                selection.add_legacy(policy, policy.inbound_rank(inbound));
-            } else if policy.selects_inbound(self.proxy, inbound) {
+                let ranks = inbounds.clone().filter_map(|inbound| policy.inbound_rank(inbound));
+                selection.add_legacy(policy, ranks.max());
+            } else if inbounds.clone().any(|inbound| policy.selects_inbound(self.proxy, inbound)) {
                 selection.add(policy);
             }
         }

@@ -41,6 +41,11 @@ pub struct ServiceId<'a> {
 }
 
 impl<'a> ServiceId<'a> {
+    /// Returns the service name of a MeshService's port.
+    pub fn of_port(name: &str, zone: &str, port: u16) -> String {
+        format!("{:?}/{name}@{zone}:{port}", ServiceKind::MeshService)
+    }
+
     /// Returns `None` for a `kuma.io/service` tag.
     pub fn parse(service: &'a str) -> Option<Self> {
         let (resource, port) = service.rsplit_once(':')?;

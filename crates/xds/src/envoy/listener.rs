@@ -1,5 +1,6 @@
 //! Listeners.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use envoy_types::pb::envoy::config::core::v3::{CidrRange, TrafficDirection};
@@ -68,9 +69,9 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
                 Some(pb::FilterChainMatch { source_type, ..Default::default() });
             Encoded::new(listener, refs)
         }
-        Handler::Redirected(passthrough) => {
+        Handler::Redirected(passthrough, closed) => {
             let refs = References::clusters(passthrough.iter().cloned());
-            Encoded::new(redirected(plan, passthrough), refs)
+            Encoded::new(redirected(plan, passthrough, closed), refs)
         }
         Handler::Probes(route) => {
             let refs = References { routes: vec![route.clone()], ..References::default() };
@@ -129,7 +130,7 @@ fn tls_inspector() -> pb::ListenerFilter {
 }
 
 /// Builds the listener to which the host redirects connections. It never passes a VIP through.
-fn redirected(plan: &ListenerPlan, passthrough: &Result<Arc<str>, Refusal>) -> pb::Listener {
+fn redirected(plan: &ListenerPlan, passthrough: &Result<Arc<str>, Refusal>, closed: &[IpAddr]) -> pb::Listener {
     let forward = |to: &Result<Arc<str>, Refusal>| {
         // A TCP proxy closes the connection if its cluster does not exist.
         let cluster = to.clone().unwrap_or_else(|_| names::NO_BACKEND.into());
@@ -139,13 +140,20 @@ fn redirected(plan: &ListenerPlan, passthrough: &Result<Arc<str>, Refusal>) -> p
     };
     let mut listener = listener(plan, |_| forward(passthrough));
     listener.use_original_dst = Some(BoolValue { value: true });
-    if plan.direction == Direction::Outbound && plan.address.0.is_ipv4() {
-        let (address, length) = vip::RANGE;
-        let range =
-            CidrRange { address_prefix: address.to_string(), prefix_len: uint32(length.into()) };
+    let is_ipv4 = plan.address.0.is_ipv4();
+    let vips = (plan.direction == Direction::Outbound && is_ipv4).then_some(vip::RANGE);
+    let hosts = closed.iter().filter(|ip| ip.is_ipv4() == is_ipv4);
+    let hosts = hosts.map(|ip| (*ip, if is_ipv4 { 32 } else { 128 }));
+    let ranges = vips.map(|(ip, length)| (ip.into(), length)).into_iter().chain(hosts);
+    let ranges = ranges.map(|(ip, length)| CidrRange {
+        address_prefix: ip.to_string(),
+        prefix_len: uint32(length.into()),
+    });
+    let prefix_ranges: Vec<_> = ranges.collect();
+    if !prefix_ranges.is_empty() {
         listener.filter_chains.push(pb::FilterChain {
             filter_chain_match: Some(pb::FilterChainMatch {
-                prefix_ranges: vec![range],
+                prefix_ranges,
                 ..Default::default()
             }),
             filters: forward(&Err(Refusal::NotReachable)),

@@ -57,6 +57,9 @@ impl Sidecar<'_> {
     pub(super) fn add_inbounds(&mut self) -> Vec<Application> {
         let (networking, mut applications) = (&self.dataplane.networking, Vec::new());
         for (index, inbound) in networking.inbound.iter().enumerate() {
+            if networking.inbound[..index].iter().any(|other| inbound.is_alias_of(other)) {
+                continue;
+            }
             let bound = addresses(networking, inbound)
                 .and_then(|addresses| self.bind(addresses.0).map(|()| addresses));
             let (address, application) = match bound {

@@ -92,7 +92,8 @@ pub(crate) enum Handler {
     },
     /// Hands it to the listener with its original destination. Without one, passes it to this cluster
     /// or refuses it.
-    Redirected(Result<Arc<str>, Refusal>),
+    /// It always closes those to the listed addresses.
+    Redirected(Result<Arc<str>, Refusal>, Arc<[IpAddr]>),
     /// Forwards TCP to the instance at the listener's address.
     Direct(Shared<FilterPlan>),
     /// Serves a platform's health probes with this route table.
@@ -105,7 +106,7 @@ pub(crate) enum Handler {
 /// The reason a redirected connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Refusal {
-    /// The destination is a VIP without a listener.
+    /// The destination is a VIP or a cluster IP without a listener.
     NotReachable,
     PassthroughDisabled,
     /// The mesh requires mTLS, and no inbound has the destination's address and port.

@@ -34,6 +34,7 @@ impl Sidecar<'_> {
         }
         for service in self.mesh.reachable(&self.proxy.key) {
             self.add_named_outbounds(service);
+            self.add_cluster_outbounds(service);
         }
         // Forwarding a query for an unreachable service could send its calls out of the mesh.
         for (name, address) in self.world.public_names(self.proxy.key.mesh()) {
@@ -45,7 +46,7 @@ impl Sidecar<'_> {
             let services =
                 self.mesh.services().filter(|service| service.is_tag() && is_direct(&service.name));
             services.for_each(|service| self.add_direct_access(service));
-            self.plan.direct_access = direct.iter().map(|name| name.as_str().into()).collect();
+            self.plan.direct_access.extend(direct.iter().map(|name| name.as_str().into()));
         }
     }
 
@@ -70,7 +71,10 @@ impl Sidecar<'_> {
             self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
             name
         });
-        let listener = ListenerPlan::new(direction, address, Handler::Redirected(passthrough));
+        let is_open = direction == Direction::Outbound && passthrough.is_ok();
+        let closed = if is_open { self.mesh.cluster_ips.clone() } else { Arc::default() };
+        let handler = Handler::Redirected(passthrough, closed);
+        let listener = ListenerPlan::new(direction, address, handler);
         self.plan.listeners.push(self.world.cache().listeners.intern(&listener));
     }
 
@@ -96,6 +100,21 @@ impl Sidecar<'_> {
         }
     }
 
+    /// Adds outbounds on the addresses that Kubernetes' DNS returns for a service.
+    fn add_cluster_outbounds(&mut self, service: &Arc<str>) {
+        for address in self.world.cluster_addresses(service) {
+            let Some(address) = address.map(|address| (address.ip(), address.port())) else {
+                self.mesh.service(service).inspect(|service| self.add_direct_access(service));
+                self.plan.direct_access.push(service.clone());
+                continue;
+            };
+            if self.bind(address).is_ok() {
+                let destination = Destination { service: service.clone(), tags: Tags::new() };
+                self.add_outbound(address, &destination);
+            }
+        }
+    }
+
     fn add_hostname(&mut self, hostname: &HostnamePlan) {
         self.plan.hostnames.push(self.world.cache().hostnames.intern(hostname));
     }
@@ -103,7 +122,9 @@ impl Sidecar<'_> {
     /// Adds a listener for each instance of a service in this zone, which connects only to it.
     fn add_direct_access(&mut self, service: &Service) {
         let name = Arc::<str>::from(format!("direct_access:{}", service.name));
-        let (mesh, to) = (self.mesh_name.clone(), vec![service.name.clone()]);
+        let (mesh, mut to) = (self.mesh_name.clone(), Vec::new());
+        to.extend(service.facts.identities.iter().cloned());
+        to.extend(to.is_empty().then(|| service.name.clone()));
         let tls = self.mesh.mtls.sends_tls.then_some(UpstreamTls { mesh, services: to, sni: None });
         let selection = self.policies.outbound(&service.name, self.mesh);
         let ClusterSettings { connect, .. } = selection.cluster(&service.name, self.context());

@@ -1,5 +1,6 @@
 //! The index of one mesh.
 
+use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -48,6 +49,8 @@ pub(crate) struct MeshWorld {
     pub(super) scopes: OrdMap<Key, Arc<Scope>>,
     /// The callers of each service that has instances or still holds a host name.
     pub(super) callers: OrdMap<Arc<str>, Arc<Callers>>,
+    /// With strict mTLS, the cluster IPs of its services, in order.
+    pub(crate) cluster_ips: Arc<[IpAddr]>,
 }
 
 impl MeshWorld {

@@ -12,6 +12,7 @@ mod address;
 mod affected;
 mod available;
 mod catalog;
+mod cluster;
 mod drain;
 mod generated;
 mod hostnames;
@@ -86,6 +87,7 @@ pub struct World {
     public_names: OrdSet<Arc<str>>,
     generators: Generators,
     host_claims: OrdSet<HostClaim>,
+    cluster_services: cluster::ClusterServices,
     /// Resolved addresses of the DNS names that proxies use instead of an IP address.
     hosts: Arc<Hosts>,
     /// The DNS names that each proxy uses.
@@ -129,6 +131,7 @@ impl World {
             generators: Generators::new(),
             host_claims: OrdSet::new(),
             public_names: OrdSet::new(),
+            cluster_services: Default::default(),
             hosts: Arc::default(),
             host_refs: OrdSet::new(),
             problems: OrdMap::new(),

@@ -145,6 +145,7 @@ impl World {
             self.meshes.get_mut(mesh).into_iter().for_each(|mesh| mesh.refresh_update(name));
         }
         self.refresh_scopes(&stale, &mut affected);
+        self.refresh_cluster_ips(&stale, &mut affected);
         let empty = self.meshes.iter().filter(|(_, mesh)| mesh.is_empty());
         for name in empty.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.meshes.remove(&name);

@@ -224,7 +224,7 @@ fn with_proxy<T>(zone: &str, tags: &Tags, select: impl FnOnce(&Proxy<'_>) -> T) 
     let labels = [NAMESPACE_LABEL, ZONE_TAG].into_iter();
     let labels: Labels =
         labels.filter_map(|key| Some((key.to_owned(), tags.get(key)?.clone()))).collect();
-    let inbounds = vec![Inbound { port: 0, name: "", tags }];
+    let inbounds = vec![Inbound::without_port(tags)];
     select(&Proxy { name: "", zone, labels: &labels, is_gateway: false, inbounds })
 }
 

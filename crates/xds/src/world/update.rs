@@ -40,6 +40,11 @@ impl World {
             self.problems.remove(key);
             let result = match key.kind() {
                 kind if kind.has_status() => self.set_service(key, resource, &mut stale),
+                Kind::ClusterService => {
+                    let spec = resource.map(|resource| decode(resource)).transpose();
+                    self.set_cluster_service(key, spec.clone().ok().flatten(), &mut stale);
+                    spec.map(drop)
+                }
                 Kind::HostnameGenerator => self.set_generator(key, resource, &mut stale),
                 _ => {
                     self.remove(key, &mut stale);

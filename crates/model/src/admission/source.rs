@@ -1,0 +1,109 @@
+//! The rule that a resource has one source: the REST API or a Kubernetes object.
+
+use std::sync::Arc;
+
+use super::{Admission, AdmittedChange, Rejection, Role};
+use crate::violation::Violations;
+use crate::{Author, Check, Document, Key, Kind, Labels, Resource, Snapshot, labels, validate};
+
+/// Followed by a cluster's UID, the name of the GlobalSecret with its service account public keys.
+pub const CLUSTER_KEYS_PREFIX: &str = "kubernetes-keys-";
+
+/// Returns the UID and the stored keys of each Kubernetes cluster that a control plane has watched.
+pub fn cluster_keys(snapshot: &Snapshot) -> impl Iterator<Item = (&str, &Arc<Resource>)> {
+    let secrets = snapshot.of_kind(Kind::GlobalSecret);
+    secrets.filter_map(|keys| Some((keys.key.name().strip_prefix(CLUSTER_KEYS_PREFIX)?, keys)))
+}
+
+fn takes_over(labels: &Labels) -> bool {
+    labels.get(labels::TAKE_OVER).is_some_and(|value| value == "true")
+}
+
+impl Resource {
+    /// Returns the UID of the Kubernetes cluster that the resource comes from.
+    pub fn source_cluster(&self) -> Option<&str> {
+        self.labels.get(labels::SOURCE_CLUSTER).map(String::as_str)
+    }
+
+    fn describe_source(&self) -> String {
+        match (self.source_cluster(), self.labels.get(labels::SOURCE_NAMESPACE)) {
+            (None, _) => "the REST API".to_owned(),
+            (_, Some(namespace)) => format!("a Kubernetes object in namespace {namespace}"),
+            (_, None) => "a Kubernetes object".to_owned(),
+        }
+    }
+
+    fn source_conflict(&self) -> Rejection {
+        let detail = format!(
+            "{} is managed through {}: change it there, or take it over with the label {}: \"true\"",
+            self.key,
+            self.describe_source(),
+            labels::TAKE_OVER
+        );
+        Rejection::ReadOnly { detail }
+    }
+}
+
+impl Role {
+    /// Applies the rules for a user's document that need no state, and returns its warnings.
+    ///
+    /// # Errors
+    /// Fails if admission on a control plane with this role would always reject the document.
+    pub fn validate(&self, document: &Document) -> Result<Vec<String>, Rejection> {
+        self.check_writable(document.kind)?;
+        let validation = validate::run(document, true);
+        let mut violations: Violations = validation.violations;
+        self.check(&document.key(), &document.labels, &mut violations);
+        violations.into_result().map_err(Rejection::Invalid)?;
+        Ok(validation.warnings)
+    }
+}
+
+impl Admission<'_> {
+    /// Admits a document that comes from Kubernetes, and has the labels that name its source.
+    /// `pending` is as for [`put_with`](Self::put_with).
+    pub fn put_imported(
+        &self,
+        document: Document,
+        pending: &[&Document],
+    ) -> Result<AdmittedChange, Rejection> {
+        let key = document.key();
+        if key.kind().info().author != Author::ControlPlane {
+            self.role.check_writable(key.kind())?;
+        }
+        if let Some(stored) = self.snapshot.get(&key) {
+            let namespace = labels::SOURCE_NAMESPACE;
+            let is_same = stored.source_cluster().is_some()
+                && stored.labels.get(namespace) == document.labels.get(namespace);
+            // If both sources ask to take over, the one that was applied by hand last has it.
+            let may_take = takes_over(&document.labels) && !takes_over(&stored.labels);
+            if !is_same && !may_take {
+                return Err(stored.source_conflict());
+            }
+        }
+        let mut admitted = self.admit(document, None, pending)?;
+        let check = self.unchanged_check(&key);
+        admitted.transaction.iter_mut().for_each(|write| write.checks.push(check.clone()));
+        Ok(admitted)
+    }
+
+    /// Applies the rule to a document from the REST API, and removes any source labels from it.
+    /// Returns a check that no Kubernetes object has taken the name since the snapshot.
+    pub(super) fn check_source(&self, document: &mut Document) -> Result<Option<Check>, Rejection> {
+        document.labels.remove(labels::SOURCE_CLUSTER);
+        document.labels.remove(labels::SOURCE_NAMESPACE);
+        let key = document.key();
+        if !takes_over(&document.labels) {
+            self.check_not_imported(&key)?;
+        }
+        Ok(cluster_keys(self.snapshot).next().map(|_| self.unchanged_check(&key)))
+    }
+
+    pub(super) fn check_not_imported(&self, key: &Key) -> Result<(), Rejection> {
+        let stored = self.snapshot.get(key).filter(|stored| stored.owner == self.role.owner());
+        match stored.filter(|stored| stored.source_cluster().is_some()) {
+            Some(stored) => Err(stored.source_conflict()),
+            None => Ok(()),
+        }
+    }
+}
