@@ -23,6 +23,11 @@ demo: setup ## Run a two-zone mesh through a series of failures (KEEP=1 leaves i
 	$(BUILD_DEMO)
 	@$(BIN)/demo $(if $(filter-out 0,$(KEEP)),--keep)
 
+k8s-demo: setup ## Move a service from a VM to Kubernetes (as root, or CONTEXT=name ADDRESS=ip)
+	$(BUILD_DEMO)
+	@$(if $(CONTEXT),,scripts/cluster setup)
+	@$(BIN)/demo --kubernetes $(CONTEXT) $(ADDRESS)
+
 install: ## Install higuma and Envoy (PREFIX, DESTDIR)
 	@scripts/install
 
@@ -54,6 +59,7 @@ check: build ## Run the Rust tests whose name contains TEST
 
 e2e: build ## Run end-to-end tests (TEST=name)
 	@scripts/setup-chaos
+	-@scripts/cluster setup
 	@scripts/list-skipped $(E2E) $(TEST) $(if $(findstring long,$(TEST)),,--skip long::)
 
 lint: ## Check formatting, Clippy and rustdoc
@@ -65,7 +71,7 @@ fix: ## Format the code and apply Clippy's fixes
 	cargo clippy $(SELECT) --fix --allow-dirty --allow-staged
 	cargo fmt --all
 
-generate: ## Regenerate the resource reference and the JSON Schemas from the types
+generate: ## Regenerate the resource reference, the JSON Schemas and the CRDs from the types
 	UPDATE_GOLDEN=1 cargo test $(SELECT) --quiet -- generated_files_are_current
 
 test: ## Run everything that CI runs
@@ -85,7 +91,7 @@ clean: ## Remove build output and downloaded tools
 ##@ Slow tests (most need root)
 
 POSTGRES = $(shell apt-cache depends postgresql | sed -n 's/.*Depends: postgresql-\([0-9]*\)$$/postgres=postgresql-\1 psql=postgresql-client-\1/p')
-LONG := lint-workflows simulate e2e-long recipes chaos-all mutants rolling-upgrade
+LONG := lint-workflows simulate e2e-long kubernetes recipes chaos-all mutants rolling-upgrade
 
 test-long: ## Run the nightly suites (ONLY="chaos-all mutants" selects some)
 	$(if $(filter-out $(LONG),$(ONLY)),$(error unknown suite in ONLY; choose from: $(LONG)))
@@ -93,7 +99,11 @@ test-long: ## Run the nightly suites (ONLY="chaos-all mutants" selects some)
 
 e2e-long: build ## Run the slow end-to-end tests, including the Compose lab
 	-@scripts/setup-docker
-	@PATH=$$(scripts/unpack $(POSTGRES)) $(STEP) $@ $(E2E) --test-threads 1 long:: --skip upgrade::
+	@PATH=$$(scripts/unpack $(POSTGRES)) $(STEP) $@ $(E2E) --test-threads 1 long:: --skip upgrade:: --skip kubernetes::
+
+kubernetes: build ## Inject failures into a mesh on Kubernetes
+	-@scripts/cluster setup
+	@$(STEP) $@ $(E2E) --test-threads 1 kubernetes::long::
 
 rolling-upgrade: build ## Upgrade a mesh under load from an earlier commit (OLD=commit)
 	@old=$$(scripts/build-commit $(OLD)) && HIGUMA_OLD=$$old $(STEP) $@ $(E2E) --test-threads 1 upgrade::
@@ -142,8 +152,9 @@ PEERS_store := etcd=etcd-server
 PEERS_dns := unbound=unbound dnsperf=dnsperf
 PEERS_traffic := wrk=wrk
 
-bench-%: setup ## Run a benchmark: store, xds, kds, lab, operations, dns, traffic or transparent (RECORD=1 ARGS=--help)
+bench-%: setup ## Run a benchmark: store, xds, kds, lab, operations, dns, traffic, transparent or kubernetes (RECORD=1 ARGS=--help)
 	@scripts/setup-chaos
+	@$(if $(filter kubernetes,$*),scripts/cluster setup)
 	cargo build --release $(PRODUCT) --package higuma-bench --bin higuma-bench
 	$(if $(filter operations,$*),cargo build --release --locked --package higuma-store --example log_append)
 	PATH=$$(scripts/unpack $(PEERS_$*)) $(TARGET_DIR)/release/higuma-bench $* $(ARGS)

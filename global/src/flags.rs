@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use clap::Args;
 use higuma_model::ClusterName;
-use higuma_rest::{MemberFlag, member_list};
+use higuma_rest::{MemberFlag, member_list, stateful_set};
 use higuma_serve::Transport;
 use higuma_serve::flags::{RestFlags, SecretsFlags, TlsFlags, byte_size, plaintext_ip};
 use higuma_serve::transport::TransportError;
-use higuma_store::{NodeId, Timers};
+use higuma_store::{MemberNames, NodeId, Timers};
 
 use crate::authn::{ZoneAuth, ZoneAuthenticator};
 
@@ -28,6 +28,8 @@ pub struct RunArgs {
     ///
     /// Must be listed in --members or, with --join, never have been used in the cluster.
     #[arg(long, env = "HIGUMA_NODE_ID", value_name = "N")]
+    #[arg(required = false, required_unless_present = "pod_index")]
+    #[arg(default_value_if("pod_index", clap::builder::ArgPredicate::IsPresent, "0"))]
     pub node_id: NodeId,
     /// Data directory, created if missing.
     #[arg(long, env = "HIGUMA_DATA_DIR", value_name = "DIR")]
@@ -117,6 +119,11 @@ pub struct RunArgs {
         hide_short_help = true
     )]
     pub zone_auth: Option<ZoneAuth>,
+    /// Directory with ca.pem and ca-key.pem, to renew zones' certificates.
+    ///
+    /// A zone on Kubernetes exchanges its certificate for a new one before it expires.
+    #[arg(long, env = "HIGUMA_CA_DIR", value_name = "DIR", requires = "cluster_name", hide_short_help = true)]
+    pub ca_dir: Option<PathBuf>,
     /// Maximum total size of all resources.
     ///
     /// Resources are kept in memory. Above this limit, API writes are rejected; deletes still work.
@@ -159,6 +166,8 @@ pub struct RunArgs {
         hide_short_help = true
     )]
     pub election_max_ms: u64,
+    #[command(flatten)]
+    pub kubernetes: higuma_kubernetes::KubernetesFlags,
 }
 
 const EXAMPLES: &str = "\
@@ -208,11 +217,32 @@ impl RunArgs {
     pub(crate) fn transport(&self) -> Result<Option<Transport>, TransportError> {
         let transport = self.tls.transport(&[self.raft_address(), self.kds_address()])?;
         match (transport, &self.cluster_name) {
+            (Some(transport), Some(name)) if self.kubernetes.pod_index.is_some() => {
+                transport.require_uri(&name.global_uri()).map(Some)
+            }
             (Some(transport), Some(name)) => {
                 transport.require_uri(&name.node_uri(self.node_id)).map(Some)
             }
             (transport, _) => Ok(transport),
         }
+    }
+
+    /// Returns the URIs that the members' certificates must have.
+    pub(crate) fn member_names(&self) -> Option<MemberNames> {
+        let name = self.cluster_name.clone()?;
+        Some(match self.kubernetes.pod_index {
+            Some(_) => MemberNames::Shared(name.global_uri().into()),
+            None => MemberNames::Nodes(name),
+        })
+    }
+
+    /// Sets the node ID of a StatefulSet's pod.
+    pub(crate) fn with_pod_node(mut self) -> anyhow::Result<Self> {
+        if let Some(index) = self.kubernetes.pod_index {
+            (self.node_id, self.join) = stateful_set::node(index, &self.data_dir)?;
+            self.members.retain(|_| !self.join);
+        }
+        Ok(self)
     }
 
     pub(crate) fn timers(&self) -> anyhow::Result<Timers> {

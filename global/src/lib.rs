@@ -4,6 +4,7 @@ mod authn;
 mod divergence;
 mod flags;
 mod kds;
+mod kubernetes;
 mod mutant;
 mod run;
 #[cfg(feature = "simulation")]

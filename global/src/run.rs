@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use higuma_model::{Loopback, Role};
 use higuma_rest::expiry::{self, Credentials};
-use higuma_rest::{Api, BuiltinAuthority, Slots, members_tls, roles};
+use higuma_rest::{Api, BuiltinAuthority, Slots, members_tls, roles, stateful_set};
 use higuma_serve::mutant::uses_small_log;
 use higuma_serve::{
     Metrics, Readiness, RestListeners, Tasks, Transport, diagnostics, listen, mutant, transport,
 };
-use higuma_store::{MemberNames, Options, Retention, SecretsKeys, Store};
+use higuma_store::{Options, Retention, SecretsKeys, Store};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -20,7 +20,7 @@ use crate::divergence;
 use crate::flags::RunArgs;
 use crate::mutant::Mutant;
 use crate::zones::{self, ZoneRegistry, ZonesCollector};
-use crate::{kds, zone_cas};
+use crate::{kds, kubernetes, zone_cas};
 
 /// Graceful shutdown deadline. Leadership transfer takes up to 1.5 s and request draining up to 3
 /// s.
@@ -35,6 +35,7 @@ const DIAGNOSTICS_FLAGS: &str = "--diagnostics-port or --diagnostics-bind";
 /// # Errors
 /// Returns any fatal startup or runtime error.
 pub async fn run(args: RunArgs) -> anyhow::Result<()> {
+    let args = args.with_pod_node()?;
     let (members, timers) = (args.members()?, args.timers()?);
     let mutant = mutant::from_environment(&Mutant::names())?;
     let retention = if uses_small_log()? { Retention::SMALL } else { Retention::default() };
@@ -58,8 +59,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     tracing::info!(node = args.node_id, members = ?members, "starting");
     listen::notify_ready();
 
-    let names = args.cluster_name.clone().map(MemberNames::Nodes);
-    let tls = transport.as_ref().map(|transport| members_tls(transport, names.clone()));
+    let tls = transport.as_ref().map(|transport| members_tls(transport, args.member_names()));
     let options = Options {
         data_dir: args.data_dir.clone(),
         node: args.node_id,
@@ -74,11 +74,12 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     let Some(store) = tasks.unless_stopped(Store::open_with(options, retention)).await? else {
         return tasks.run_until_signal(SHUTDOWN_TIMEOUT).await;
     };
-    let store = store?;
+    let index = args.kubernetes.pod_index;
+    let store = store.map_err(|error| stateful_set::on_error(error, index, &args.data_dir))?;
     metrics.register(|registry| registry.register_collector(store.collector()));
     tracing::info!(cluster = %store.cluster_id(), rest = %args.rest_address(), "running");
 
-    tasks.spawn("readiness", track_readiness(store.clone(), ready, tasks.token()));
+    tasks.spawn("readiness", track_readiness(store.clone(), ready.clone(), tasks.token()));
     tasks.spawn("divergence", divergence::monitor(store.clone(), metrics.clone(), tasks.token()));
     let zone_registry = serve_zones(&store, &args, &metrics, (kds, transport), &mut tasks);
     let api = Arc::new(Api {
@@ -96,6 +97,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         credentials,
     });
     expiry::monitor(&api, &metrics, &mut tasks);
+    kubernetes::start(&args.kubernetes, &api, ready, &mut tasks).await?;
     let rest = rest.run(zones::router(api, zone_registry), tasks.token());
     tasks.spawn("REST and store", serve_until_shutdown(store, rest, tasks.token()));
     tasks.run_until_signal(SHUTDOWN_TIMEOUT).await
@@ -110,6 +112,8 @@ fn serve_zones(
     tasks: &mut Tasks,
 ) -> ZoneRegistry {
     let (zone_registry, routes) = spawn_zone_tasks(store, args.state_quota, metrics, tasks);
+    let renewal = kubernetes::renewal(store.clone(), args.ca_dir.clone(), tls.clone());
+    let routes = routes.prepare().into_axum_router().merge(renewal).into();
     tasks.spawn("KDS", kds::serve(listener, routes, tls, args.zone_authenticator(), tasks.token()));
     zone_registry
 }

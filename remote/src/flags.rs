@@ -135,6 +135,8 @@ pub struct RunArgs {
     pub secrets: SecretsFlags,
     #[command(flatten)]
     pub rest: RestFlags,
+    #[command(flatten)]
+    pub kubernetes: higuma_kubernetes::KubernetesFlags,
 }
 
 /// Default KDS port of the global control plane.
@@ -175,6 +177,16 @@ impl RunArgs {
     pub(crate) fn role(&self) -> Role {
         let zone = self.zone.as_str().into();
         if self.global.is_empty() { Role::Standalone(zone) } else { Role::Zone(zone) }
+    }
+
+    /// Sets the node ID of a StatefulSet's pod.
+    pub(crate) fn with_pod_node(mut self) -> anyhow::Result<Self> {
+        if let Some(index) = self.kubernetes.pod_index {
+            let (node, joins) = higuma_rest::stateful_set::node(index, &self.data_dir)?;
+            (self.replicas.node_id, self.replicas.join) = (Some(node), joins);
+            self.replicas.members.retain(|_| !joins);
+        }
+        Ok(self)
     }
 
     /// Requires `--trust-the-network` to disable authentication on a non-loopback address, and

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use higuma_dns::{HostResolver, Sockets};
+use higuma_kubernetes::Watcher;
 use higuma_model::Role;
 use higuma_model::spec::CaParams;
 use higuma_rest::expiry::{self, Credentials};
 use higuma_rest::{
     Api, Authority, AuthorityError, BuiltinAuthority, CaPair, Roles, Slots, members_tls, roles,
-    router,
+    router, stateful_set,
 };
 use higuma_serve::axum::{Router, middleware};
 use higuma_serve::mutant::uses_small_log;
@@ -42,7 +43,7 @@ use crate::replica::fanout::Fanout;
 use crate::replica::limits::Limits;
 use crate::replica::metrics::XdsMetrics;
 use crate::replica::peers::{PeerStatus, Replicas};
-use crate::replica::{ads, bootstrap, degraded, dns, hosts, registrar, revoked};
+use crate::replica::{ads, bootstrap, degraded, dns, hosts, pods, registrar, revoked};
 use crate::start::{self, NOT_SYNCED, StartLatch};
 use crate::view::{self, View, ViewPublisher};
 use crate::zone::{Zone, random};
@@ -69,6 +70,7 @@ const DIAGNOSTICS_FLAGS: &str = "--diagnostics-port or --diagnostics-bind";
 /// # Errors
 /// Fails if the configuration is invalid, or if startup or a task fails.
 pub async fn run(args: RunArgs) -> anyhow::Result<()> {
+    let args = args.with_pod_node()?;
     args.check_zone()?;
     args.check_auth()?;
     let mutant = mutant::from_environment(&Mutant::names())?;
@@ -98,14 +100,16 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     listen::notify_ready();
     let options = options(&args, members, raft, secrets_keys, mutant.and_then(Mutant::as_store));
     // This may wait a long time for the other replicas, or for this replica to be added.
-    let Some(store) = tasks.unless_stopped(open(options, &ready)).await? else {
+    let Some(store) = tasks.unless_stopped(open(options, &args, &ready)).await? else {
         return tasks.run_until_signal(SHUTDOWN_TIMEOUT).await;
     };
     let store = store?;
     data_dir::check(&args.role(), &store.snapshot(), &args.data_dir)?;
     metrics.register(|registry| registry.register_collector(store.collector()));
     let (leader_since_tx, leader_since) = watch::channel(None);
-    let zone = assemble(&args, &store, (offline_keys, leader_since), Some(&transport), &mut tasks);
+    let watcher = pods::watch(&args, &store, &ready, &mut tasks).await?;
+    let inputs = (offline_keys, leader_since, watcher);
+    let zone = assemble(&args, &store, inputs, Some(&transport), &mut tasks);
     metrics.register(|registry| zone.metrics.register(registry));
     metrics.register(|registry| registry.register_collector(Box::new(zone.connected.clone())));
     if let Some(status_handler) = spawn_peer_tasks(&zone, &ready, &mut tasks) {
@@ -181,6 +185,7 @@ fn api(
         credentials,
     });
     expiry::monitor(&api, metrics, tasks);
+    tasks.spawn("pods", pods::run(zone.clone(), api.clone()));
     let kds_routes = match zone.role {
         Role::Standalone(_) => adopt::standalone_router(),
         _ => adopt::router(zone.clone(), sync_state),
@@ -231,6 +236,7 @@ pub(crate) fn options(
 /// the replica catches up from its peers.
 pub(crate) async fn open(
     options: Options,
+    args: &RunArgs,
     ready: &watch::Sender<Readiness>,
 ) -> anyhow::Result<Store> {
     let retention = if uses_small_log()? { Retention::SMALL } else { Retention::default() };
@@ -242,7 +248,8 @@ pub(crate) async fn open(
         };
         ready.send_modify(|ready| ready.wait("store", reason));
     }
-    let store = Store::open_with(options, retention).await?;
+    let (opened, index) = (Store::open_with(options, retention).await, args.kubernetes.pod_index);
+    let store = opened.map_err(|error| stateful_set::on_error(error, index, &args.data_dir))?;
     if is_single_node {
         let read = store.read(higuma_store::Consistency::Linearizable).await;
         read.context("failed to read the zone's store")?;
@@ -289,7 +296,7 @@ fn spawn_peer_tasks(
 pub(crate) fn assemble(
     args: &RunArgs,
     store: &Store,
-    (offline_keys, leader_since): (OfflineKeys, watch::Receiver<Option<Instant>>),
+    (offline_keys, leader_since, kubernetes): (OfflineKeys, watch::Receiver<Option<Instant>>, Option<Watcher>),
     transport: Option<&Transport>,
     tasks: &mut Tasks,
 ) -> Arc<Zone> {
@@ -311,6 +318,7 @@ pub(crate) fn assemble(
             .then(|| Replicas::new(store.node(), instance.clone(), args.proxy_address())),
         addresses: AddressIndex::default(),
         leader_since,
+        kubernetes,
         name: args.zone.as_str().into(),
         role: args.role(),
         loopback: args.loopback(),

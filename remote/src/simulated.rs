@@ -42,10 +42,10 @@ pub async fn start(
     let Flags { run: args } = Flags::try_parse_from(flags).context("flags")?;
     let ready = watch::Sender::new(Readiness::default());
     let options = options(&args, BTreeMap::new(), None, SecretsKeys::default(), None);
-    let store = open(options, &ready).await?;
+    let store = open(options, &args, &ready).await?;
     data_dir::check(&args.role(), &store.snapshot(), &args.data_dir)?;
     let (leader_since_tx, leader_since) = watch::channel(None);
-    let zone = assemble(&args, &store, (args.offline_keys()?, leader_since), None, tasks);
+    let zone = assemble(&args, &store, (args.offline_keys()?, leader_since, None), None, tasks);
     tasks.spawn("registrar", registrar::run(zone.clone()));
     tasks.spawn("ADS", serve(ads::router(zone.clone()), tasks.token()));
     let global = GlobalSync {

@@ -44,6 +44,8 @@ pub(crate) struct Zone {
     pub(crate) expiries: Expiries,
     pub(crate) rejected: watch::Sender<Rejected>,
     pub(crate) store: Store,
+    /// `None` outside Kubernetes.
+    pub(crate) kubernetes: Option<higuma_kubernetes::Watcher>,
     /// Latch that opens once the zone can serve.
     pub(crate) start: StartLatch,
     /// The zone's other replicas; `None` in a single-replica zone.

@@ -121,7 +121,12 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: IngressCommand,
     },
-    /// Install a component on this host
+    /// Run the sidecar injector on Kubernetes
+    Injector {
+        #[command(subcommand)]
+        command: InjectorCommand,
+    },
+    /// Install a component on this host or on Kubernetes
     Install {
         #[command(subcommand)]
         command: InstallCommand,
@@ -182,8 +187,20 @@ pub(crate) enum IngressCommand {
 }
 
 #[derive(Debug, Subcommand)]
+#[command(after_long_help = "Examples:\n  higuma injector run --namespace kuma-system --image higuma-proxy:0.1.0")]
+pub(crate) enum InjectorCommand {
+    /// Run the admission webhooks and renew the control plane's certificates
+    Run(Box<higuma_kubernetes::injector::RunArgs>),
+}
+
+#[derive(Debug, Subcommand)]
 #[command(after_long_help = "Examples:\n  higuma install transparent-proxy --dry-run")]
 pub(crate) enum InstallCommand {
+    /// Print the Kubernetes objects of a control plane
+    ControlPlane(crate::install::ControlPlaneArgs),
+    /// Print the CustomResourceDefinitions
+    #[command(after_long_help = "Examples:\n  higuma install crds | kubectl apply -f -")]
+    Crds,
     /// Redirect this host's traffic and DNS queries to its proxy
     TransparentProxy(Box<higuma_dp::redirect::InstallArgs>),
 }

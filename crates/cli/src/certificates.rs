@@ -23,14 +23,6 @@ pub(crate) fn paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
     (dir.join(format!("{name}.pem")), dir.join(format!("{name}-key.pem")))
 }
 
-/// Adds an IP address or DNS name as a subject alternative name.
-pub(crate) fn add_address(subject: &mut Subject, address: &str) {
-    match address.parse() {
-        Ok(ip) => subject.ips.push(ip),
-        Err(_) => subject.dns.push(address.to_owned()),
-    }
-}
-
 /// Returns whether `text` is allowed as an address in a certificate.
 pub(crate) fn is_address(text: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | ':');

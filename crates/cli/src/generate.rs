@@ -4,6 +4,7 @@ mod cluster_tls;
 mod dataplane_tls;
 mod secrets_key;
 pub(crate) mod signing_key;
+mod zone_credentials;
 
 use clap::{Args, Subcommand};
 
@@ -27,6 +28,8 @@ pub(crate) struct GenerateArgs {
 enum GenerateCommand {
     /// Create or renew the CA, node and zone certificates
     ClusterTls(cluster_tls::ClusterTlsArgs),
+    /// Create the Helm values or the certificate with which a zone joins
+    ZoneCredentials(zone_credentials::ZoneCredentialsArgs),
     /// Create a key that encrypts secrets at rest
     SecretsKey(secrets_key::SecretsKeyArgs),
     /// Create a key for signing dataplane tokens offline
@@ -46,6 +49,7 @@ enum GenerateCommand {
 pub(crate) async fn generate(args: &GenerateArgs) -> Result<(), Failure> {
     match &args.command {
         GenerateCommand::ClusterTls(args) => cluster_tls::cluster_tls(args),
+        GenerateCommand::ZoneCredentials(args) => zone_credentials::zone_credentials(args),
         GenerateCommand::DataplaneTls(args) => dataplane_tls::dataplane_tls(args),
         GenerateCommand::SecretsKey(args) => secrets_key::secrets_key(args),
         GenerateCommand::SigningKey(args) => signing_key::signing_key(args),

@@ -12,6 +12,7 @@ mod demo_app;
 mod dev;
 mod failure;
 mod generate;
+mod install;
 mod kind_argument;
 mod lab;
 mod manifest;

@@ -1,9 +1,10 @@
 //! Command dispatch.
 
 use higuma_dp::redirect;
+use higuma_kubernetes::injector;
 
 use crate::args::{
-    Command, DpCommand, GlobalCommand, IngressCommand, InstallCommand, RemoteCommand,
+    Command, DpCommand, GlobalCommand, IngressCommand, InjectorCommand, InstallCommand, RemoteCommand,
     UninstallCommand, ZoneCommand,
 };
 use crate::failure::Failure;
@@ -61,13 +62,20 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
         Command::Ingress { command: IngressCommand::Run(args) } => {
             Ok(higuma_ingress::run(*args).await?)
         }
-        Command::Install { command: InstallCommand::TransparentProxy(args) } => {
-            report(redirect::install(&args)?)
-        }
+        Command::Injector { command: InjectorCommand::Run(args) } => Ok(injector::run(*args).await?),
+        Command::Install { command } => install(command),
         Command::Uninstall { command: UninstallCommand::TransparentProxy { dry_run } } => {
             report(redirect::uninstall(dry_run)?)
         }
         Command::DemoApp(args) => Ok(demo_app::run(args).await?),
+    }
+}
+
+fn install(command: InstallCommand) -> Result<(), Failure> {
+    match command {
+        InstallCommand::ControlPlane(args) => crate::install::control_plane(&args),
+        InstallCommand::Crds => output::print(higuma_kubernetes::crds().trim_end()),
+        InstallCommand::TransparentProxy(args) => report(redirect::install(&args)?),
     }
 }
 
@@ -85,6 +93,7 @@ pub(crate) fn is_daemon(command: &Command) -> bool {
             | Command::Remote { .. }
             | Command::Dp { .. }
             | Command::Ingress { .. }
+            | Command::Injector { .. }
             | Command::Dev(_)
             | Command::DemoApp(_)
     )

@@ -97,6 +97,8 @@ pub struct RunArgs {
     pub tls_key: Option<PathBuf>,
     #[command(flatten)]
     pub proxy: ProxyArgs,
+    #[command(flatten)]
+    pub kubelet: crate::KubeletArgs,
 }
 
 /// Flags shared by all commands that run Envoy.

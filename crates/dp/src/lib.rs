@@ -23,6 +23,7 @@ mod document;
 pub mod envoy;
 mod expiry;
 mod health;
+mod kubelet;
 mod lifecycle;
 mod outbounds;
 mod ports;
@@ -43,6 +44,7 @@ pub use call::CallError;
 pub use control_plane::{ClientCertificate, ControlPlane};
 pub use document::{DocumentError, ProxyDocument};
 pub use envoy::{Envoy, ExecEnvoyArgs, Launcher, exec_envoy};
+pub use kubelet::KubeletArgs;
 pub use lifecycle::{Sidecar, run_proxy};
 pub use outbounds::{BindError, BoundOutbounds};
 pub use ports::ReservedPort;
@@ -92,8 +94,8 @@ pub async fn run(mut args: RunArgs) -> anyhow::Result<()> {
     }
     let dns_port = transparent.map(|_| args.dns_port);
     let outbounds = args.bind_outbounds.then(BoundOutbounds::bind).transpose()?;
-    let sidecar =
-        Sidecar { outbounds, health_checks: !args.no_health_checks, reserved_port, dns_port };
+    let (health_checks, kubelet) = (!args.no_health_checks, args.kubelet);
+    let sidecar = Sidecar { outbounds, health_checks, reserved_port, dns_port, kubelet };
     run_proxy(document, args.proxy, Launcher::current_exe(), sidecar).await
 }
 

@@ -22,7 +22,7 @@ use crate::bootstrap::{Progress, Request};
 use crate::envoy::{Binary, STOP_TIMEOUT, StartOptions};
 use crate::ports::{Ports, ReservedPort, listeners};
 use crate::settings::Settings;
-use crate::{Admin, BoundOutbounds, Envoy, Launcher, ProxyArgs, ProxyDocument, health, scrape};
+use crate::{Admin, BoundOutbounds, Envoy, KubeletArgs, Launcher, ProxyArgs, ProxyDocument, health, scrape};
 use crate::{redirect, replicas};
 use agent::Agent;
 use leave::{LEAVE_TIMEOUT, LeaveRequest};
@@ -48,6 +48,7 @@ pub struct Sidecar {
     pub reserved_port: Option<ReservedPort>,
     /// The port of the DNS proxy. Set for a transparent proxy.
     pub dns_port: Option<u16>,
+    pub kubelet: KubeletArgs,
 }
 
 async fn bind_diagnostics(
@@ -115,6 +116,10 @@ pub async fn run_proxy(
     let done = CancellationToken::new();
     if let Some(port) = sidecar.dns_port {
         crate::dns::start(port, agent.names(), &metrics, (&mut tasks, &done))?;
+    }
+    let status = (readiness_rx.clone(), &metrics);
+    if let Some(server) = sidecar.kubelet.server(&document, &settings.control_plane, status).await? {
+        tasks.spawn("probes", server.run(done.clone()));
     }
     let shutdown_timeout = LEAVE_TIMEOUT + args.drain_time + STOP_TIMEOUT + SHUTDOWN_MARGIN;
     let proxy = Proxy {

@@ -23,7 +23,12 @@ impl Network {
 
     /// Opens the network namespace of a process.
     pub fn from_pid(pid: u32) -> io::Result<Self> {
-        Ok(Self(Some(Arc::new(File::open(format!("/proc/{pid}/ns/net"))?))))
+        Self::from_path(format!("/proc/{pid}/ns/net").as_ref())
+    }
+
+    /// Opens a network namespace, such as one in `/run/netns`.
+    pub fn from_path(path: &std::path::Path) -> io::Result<Self> {
+        Ok(Self(Some(Arc::new(File::open(path)?))))
     }
 
     /// Creates an anonymous namespace in a helper process, since `unshare(2)` needs unsafe code.

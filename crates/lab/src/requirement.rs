@@ -28,6 +28,8 @@ pub enum Requirement {
     UserNamespaces,
     /// A reachable Docker daemon and Compose.
     Docker,
+    /// What `scripts/cluster` needs to start Kubernetes.
+    Kubernetes,
     /// A free, writable loop device.
     LoopDevices,
     /// An executable in `PATH`.
@@ -49,6 +51,10 @@ impl Requirement {
             Self::Docker => {
                 ("Docker with Compose", "timeout 60 docker info && docker compose version")
             }
+            Self::Kubernetes => (
+                "root, cgroup v1 and micromamba",
+                "test $(id -u) = 0 -a -d /sys/fs/cgroup/memory && command -v micromamba",
+            ),
             Self::LoopDevices => ("loop devices (root)", r#"test -w "$(losetup --find)""#),
             Self::Binary(name) => (name, r#"command -v "$0""#),
         };

@@ -50,6 +50,11 @@ impl ClusterName {
         format!("higuma://cluster/{self}/node/{node}")
     }
 
+    /// Returns the URI in the certificate that the nodes of a StatefulSet share.
+    pub fn global_uri(&self) -> String {
+        format!("higuma://cluster/{self}/global")
+    }
+
     /// Returns the URI in a zone control plane's certificate: `higuma://cluster/NAME/zone/ZONE`.
     pub fn zone_uri(&self, zone: &str) -> String {
         format!("higuma://cluster/{self}/zone/{zone}")

@@ -71,6 +71,12 @@ impl Action {
 }
 
 impl ApiError {
+    /// Returns the violations, or else the detail.
+    pub(crate) fn message(&self) -> String {
+        let violations = Vec::from_iter(self.violations.iter().map(ToString::to_string));
+        if violations.is_empty() { self.detail.clone() } else { violations.join("; ") }
+    }
+
     /// Creates an error with a machine-readable title and a human-readable detail.
     pub fn new(status: StatusCode, title: impl Into<String>, detail: impl Into<String>) -> Self {
         Self {

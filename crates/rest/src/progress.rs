@@ -158,7 +158,7 @@ pub(crate) async fn progress(State(api): Shared) -> ApiResponse {
 }
 
 /// Returns the reason if a zone is not expected to receive changes.
-fn exclusion(snapshot: &Snapshot, zone: &str) -> Option<&'static str> {
+pub(crate) fn exclusion(snapshot: &Snapshot, zone: &str) -> Option<&'static str> {
     if snapshot.is_disabled(zone) {
         return Some("the zone is disabled");
     }

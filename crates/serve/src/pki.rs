@@ -4,6 +4,7 @@
 //! Mesh CAs use the same code and are stored in the control plane's state.
 
 mod provided;
+mod subject;
 mod zones;
 
 pub use provided::{InvalidCa, ProvidedCa};
@@ -47,7 +48,7 @@ pub struct IssuedCert {
 }
 
 /// The subject of a certificate. A server certificate needs at least one alternative name.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
     /// Informational only; never used for authorization.
     pub common_name: String,

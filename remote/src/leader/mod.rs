@@ -61,7 +61,7 @@ impl Leader {
 
 /// Waits until this replica's leadership matches `is_leader`. A single replica is always the
 /// leader.
-async fn wait_for_leadership(zone: &Zone, is_leader: bool) {
+pub(crate) async fn wait_for_leadership(zone: &Zone, is_leader: bool) {
     if zone.replicas.is_none() {
         if !is_leader {
             std::future::pending::<()>().await;

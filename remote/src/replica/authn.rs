@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 
 use clap::ValueEnum;
+use higuma_kubernetes::{POD_UID_LABEL, PodIdentity};
 use higuma_model::spec::Dataplane;
 use higuma_model::{Key, Kind, Labels, Snapshot};
 use higuma_serve::Peer;
@@ -38,11 +39,23 @@ pub(crate) enum AuthnError {
     InvalidToken(#[from] TokenError),
     #[error(transparent)]
     NotCovered(#[from] ClaimMismatch),
+    #[error("invalid service account token: {0}")]
+    PodToken(TokenError),
+    #[error("the service account token is not that of the pod which runs this proxy")]
+    OtherPod,
 }
 
 impl AuthnError {
+    /// Returns whether the token's signing key may just not have arrived yet.
+    pub(crate) fn is_key_unknown(&self) -> bool {
+        matches!(self, Self::InvalidToken(TokenError::UnknownKey(_)) | Self::PodToken(TokenError::UnknownKey(_)))
+    }
+
     /// Formats the error with instructions for the operator.
     pub(crate) fn with_hint(&self, key: &Key) -> String {
+        if matches!(self, Self::PodToken(_) | Self::OtherPod) {
+            return self.to_string();
+        }
         if key.kind() == Kind::ZoneIngress {
             return format!(
                 "{self}: run `higuma generate zone-token --valid-for 30d` against this \
@@ -80,6 +93,14 @@ impl RequestAuth {
         let source = peer.map(|peer| peer.addr.ip().to_canonical());
         let clock = ProxyClock::from_headers(&request.headers);
         Self { token: token(&request.headers), certificate, source, clock }
+    }
+}
+
+impl RequestAuth {
+    /// Verifies the token, if it is that of a pod and this zone runs on Kubernetes.
+    pub(crate) fn pod(&self, zone: &Zone) -> Option<Result<PodIdentity, AuthnError>> {
+        let token = self.token.as_ref().filter(|_| zone.kubernetes.is_some())?;
+        Some(PodIdentity::verify(token, &zone.store.snapshot(), now())?.map_err(AuthnError::PodToken))
     }
 }
 
@@ -122,10 +143,16 @@ enum Grant {
     Dataplane(VerifiedCredential, Box<DataplaneClaims>),
     /// Any ingress of this zone.
     Ingress(VerifiedCredential),
+    /// The proxy that the zone derives from this pod. It stays valid as long as the pod exists.
+    Pod(Box<PodIdentity>),
 }
 
 impl Grant {
     fn verify(zone: &Zone, auth: &RequestAuth, key: &Key) -> Result<Self, AuthnError> {
+        if let Some((pod, cluster)) = auth.pod(zone).transpose()?.zip(zone.kubernetes.as_ref()) {
+            let may_run = pod.may_run(key, cluster.placement());
+            return may_run.then(|| Self::Pod(pod.into())).ok_or(AuthnError::OtherPod);
+        }
         if zone.auth == DataplaneAuth::None {
             return Ok(Self::Unrestricted);
         }
@@ -178,8 +205,13 @@ impl Principal {
     pub(crate) fn credential(&self) -> Option<&VerifiedCredential> {
         match &self.grant {
             Grant::Dataplane(credential, _) | Grant::Ingress(credential) => Some(credential),
-            Grant::Unrestricted | Grant::Tolerated(_) => None,
+            Grant::Unrestricted | Grant::Tolerated(_) | Grant::Pod(_) => None,
         }
+    }
+
+    /// Returns the pod that the caller authenticated as.
+    pub(crate) fn pod(&self) -> Option<&PodIdentity> {
+        if let Grant::Pod(pod) = &self.grant { Some(pod) } else { None }
     }
 
     /// Returns the authentication error, in a zone where authentication is optional.
@@ -210,6 +242,9 @@ impl Principal {
     ) -> Result<(), ClaimMismatch> {
         match &self.grant {
             Grant::Dataplane(_, claims) => claims.check_dataplane(&self.key, labels, dataplane),
+            // Only a pod's proxy has this label, and the name includes the namespace.
+            Grant::Pod(_) if labels.contains_key(POD_UID_LABEL) => Ok(()),
+            Grant::Pod(_) => Err(ClaimMismatch::Type("pod".to_owned())),
             Grant::Unrestricted | Grant::Tolerated(_) | Grant::Ingress(_) => Ok(()),
         }
     }
@@ -222,15 +257,18 @@ impl Principal {
                 claims.tags.contains_key(higuma_model::labels::NAMESPACE)
             }
             Grant::Unrestricted | Grant::Tolerated(_) => true,
-            Grant::Ingress(_) => false,
+            Grant::Ingress(_) | Grant::Pod(_) => false,
         }
     }
 
     /// Returns whether the name is unused, or the credential covers the Dataplane stored under it.
     pub(crate) fn covers_stored(&self, snapshot: &Snapshot) -> bool {
-        let (Grant::Dataplane(..), Some(stored)) = (&self.grant, snapshot.get(&self.key)) else {
-            return true;
-        };
+        let Some(stored) = snapshot.get(&self.key) else { return true };
+        match self.grant {
+            Grant::Pod(_) => return stored.labels.contains_key(POD_UID_LABEL),
+            Grant::Dataplane(..) => {}
+            _ => return true,
+        }
         stored.decode().is_ok_and(|dataplane| self.cover(&stored.labels, &dataplane).is_ok())
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::spec::SERVICE_TAG;
-use higuma_model::{Document, Key, MAX_RESOURCE_BYTES, Rejection, UniqueKeys, Violation};
+use higuma_model::{Document, Key, MAX_RESOURCE_BYTES, Rejection, Resource, UniqueKeys, Violation};
 use higuma_rest::{Action, ApiError};
 use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::rejection::JsonRejection;
@@ -16,7 +16,6 @@ use higuma_serve::axum::http::{HeaderMap, StatusCode};
 use higuma_serve::axum::middleware::{self, Next};
 use higuma_serve::axum::response::{IntoResponse, Response};
 use higuma_serve::axum::routing::post;
-use higuma_tokens::TokenError;
 use higuma_xds::{BootstrapRequest, ProxyKind, bootstrap};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -28,7 +27,7 @@ use crate::replica::handshake::{
     AdmissionError, BIND_OUTBOUNDS_KEY, DOCUMENT_KEY, INSTANCE_KEY, METRICS_KEY, check_admission,
     proxy_key,
 };
-use crate::replica::health::{InboundHealth, check_report};
+use crate::replica::health::{self, InboundHealth, check_report};
 use crate::replica::limits::{self, Caller};
 use crate::replica::revoked;
 use crate::replica::verified::{VerifiedProxy, VerifyError};
@@ -51,6 +50,7 @@ pub(crate) fn router(zone: Arc<Zone>) -> Router {
     Router::new()
         .route("/bootstrap", post(serve_bootstrap))
         .route("/leave", post(leave))
+        .route("/drained", post(drained))
         .route("/replicas", post(replicas))
         .route("/health", post(health))
         .layer(DefaultBodyLimit::max(MAX_BODY))
@@ -173,7 +173,11 @@ fn admit(
     let proxy = VerifiedProxy::verify(zone, auth, document).map_err(|error| match error {
         VerifyError::Unauthenticated(error) => unauthenticated(&error, &document.key()),
         VerifyError::Invalid(violations) => ApiError::invalid(Action::Put, violations),
+        VerifyError::Pod(error) => {
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Pod not ready", error.to_string())
+        }
     })?;
+    let document = &proxy.document().unpack();
     check_admission(zone, document).map_err(|error| match error {
         // This title makes the agent wait for the mesh.
         AdmissionError::Rejected(Rejection::MeshNotFound(_)) => {
@@ -269,17 +273,39 @@ async fn leave(
         let detail = format!("this process has no open stream for {key}");
         return Err(ApiError::new(StatusCode::NOT_FOUND, "Not found", detail));
     }
-    let removed = async {
-        let mut snapshots = zone.store.watch();
-        let removed = snapshots.wait_for(|snapshot| snapshot.get(&key).is_none()).await;
-        let version = removed.map(|snapshot| snapshot.version());
-        if let Ok(version) = version {
-            zone.wait_all_applied(version, &key).await;
-        }
-    };
-    let confirmed = tokio::time::timeout(LEAVE_TIMEOUT, removed).await.is_ok();
+    let confirmed = wait_for_proxies(&zone, &key, |stored| stored.is_none()).await;
     tracing::info!(proxy = %key, confirmed, "proxy left");
     Ok(Json(json!({"confirmed": confirmed})))
+}
+
+/// Responds once no proxy of the zone sends new requests to this one, which a pod's application
+/// waits for before it terminates.
+async fn drained(
+    State(zone): State<Arc<Zone>>,
+    auth: RequestAuth,
+    request: Result<Json<ReplicasRequest>, JsonRejection>,
+) -> Result<Json<Value>, ApiError> {
+    let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let key = validated_key(&request.mesh, &request.name, "")?;
+    authorize(&zone, &auth, &key)?;
+    let confirmed = wait_for_proxies(&zone, &key, |stored| {
+        stored.is_none_or(|stored| health::stored_report(stored).iter().all(|it| !it.ready))
+    });
+    Ok(Json(json!({"confirmed": confirmed.await})))
+}
+
+/// Waits until the stored proxy meets a condition, and the zone's other proxies have applied that.
+/// Returns false after [`LEAVE_TIMEOUT`].
+async fn wait_for_proxies(zone: &Zone, key: &Key, is_met: impl Fn(Option<&Resource>) -> bool) -> bool {
+    let applied = async {
+        let mut snapshots = zone.store.watch();
+        let met = snapshots.wait_for(|snapshot| is_met(snapshot.get(key).map(AsRef::as_ref))).await;
+        let version = met.map(|snapshot| snapshot.version());
+        if let Ok(version) = version {
+            zone.wait_all_applied(version, key).await;
+        }
+    };
+    tokio::time::timeout(LEAVE_TIMEOUT, applied).await.is_ok()
 }
 
 /// Builds a proxy's key. Lengths are limited because the values are kept in memory.
@@ -303,11 +329,8 @@ fn authorize(zone: &Zone, auth: &RequestAuth, key: &Key) -> Result<Principal, Ap
 }
 
 fn unauthenticated(error: &AuthnError, key: &Key) -> ApiError {
-    let title = match error {
-        // The key may still be on its way from the global. This title makes the agent retry.
-        AuthnError::InvalidToken(TokenError::UnknownKey(_)) => "Signing key not known",
-        _ => "Unauthenticated",
-    };
+    // The key may still be on its way from the global. That title makes the agent retry.
+    let title = if error.is_key_unknown() { "Signing key not known" } else { "Unauthenticated" };
     ApiError::new(StatusCode::UNAUTHORIZED, title, error.with_hint(key))
 }
 

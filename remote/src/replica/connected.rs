@@ -234,6 +234,18 @@ impl ConnectedProxies {
         admitted.map(|()| ConnectionGuard { proxies: self.clone(), key, stream })
     }
 
+    /// Replaces the document of a pod's proxy, unless another stream has taken over.
+    pub(super) fn update(&self, stream: u64, verified: Arc<VerifiedProxy>) {
+        self.proxies.send_if_modified(|proxies| {
+            let key = verified.key().clone();
+            let known = proxies.get(&key).filter(|it| it.stream == stream && it.verified != verified);
+            let Some(known) = known.cloned() else { return false };
+            let addresses = addresses(&verified.document().unpack()).into();
+            proxies.insert(key, ConnectedProxy { verified, addresses, ..known });
+            true
+        });
+    }
+
     /// Records an agent's health report.
     pub(crate) fn report(
         &self,
@@ -345,6 +357,12 @@ impl ConnectionGuard {
         let reports = self.proxies.reports();
         let reported = reports.get(&proxy.verified, &proxy.instance);
         reported.and_then(|(sender, _)| sender.clock()).max(proxy.verified.principal().clock())
+    }
+
+    /// Returns the proxy's current document, unless a newer stream has replaced this one.
+    pub(super) fn verified(&self) -> Option<Arc<VerifiedProxy>> {
+        let proxies = self.proxies.proxies.borrow();
+        Some(proxies.get(&self.key).filter(|it| it.stream == self.stream)?.verified.clone())
     }
 
     /// Returns false once a newer stream has replaced this one.

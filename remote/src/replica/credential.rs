@@ -38,6 +38,7 @@ pub(crate) struct Credential {
     pub(crate) identity: Identity,
     /// The CA that signed the certificate.
     issuer: Issuer,
+    uris: Arc<[String]>,
     /// The period from `notBefore` until renewal is due. Uses wall-clock time, as verifiers do.
     usable: Range<Timestamp>,
 }
@@ -121,6 +122,7 @@ impl Credential {
         let issuer = issuer(snapshot, mesh_name, backend, zone)?;
         if let Some(previous) = previous
             && previous.issuer == issuer
+            && previous.uris == *proxy.uris()
             && previous.identity.ca_pem == ca_pem
             && previous.identity.crl_pem == crl_pem
             && !previous.is_due(conditions)
@@ -152,7 +154,7 @@ impl Credential {
             ca_pem,
             crl_pem,
         };
-        Ok(Some(Self { identity, issuer, usable }))
+        Ok(Some(Self { identity, issuer, uris: proxy.uris().clone(), usable }))
     }
 }
 

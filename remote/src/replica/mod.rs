@@ -21,6 +21,7 @@ pub(crate) mod limits;
 pub(crate) mod metrics;
 mod packed;
 pub(crate) mod peers;
+pub(crate) mod pods;
 mod process;
 pub(crate) mod proxy_index;
 mod quota;

@@ -26,6 +26,7 @@ use crate::replica::handshake::{
     ACCESS_LOGS_KEY, BIND_OUTBOUNDS_KEY, METRICS_KEY, admit, metadata_str, parse_node,
 };
 use crate::replica::limits::Requests;
+use crate::replica::pods;
 use crate::replica::verified::{VerifiedProxy, VerifyError};
 use crate::view::View;
 use crate::zone::{PARTITIONED, Zone, now, random};
@@ -118,7 +119,9 @@ impl ProxyStream {
                 VerifyError::Invalid(violations) => {
                     Status::invalid_argument(Rejection::Invalid(violations).to_string())
                 }
+                VerifyError::Pod(error) => Status::unavailable(error.to_string()),
             })?;
+        let document = verified.document().unpack();
         admit(&zone, &document)?;
         let addresses = zone.admit(&verified, &instance).map_err(register_status)?;
         inbound.charge_storage(&document)?;
@@ -203,6 +206,9 @@ impl ProxyStream {
         if !principal.covers_stored(&snapshot) {
             return Err(register_status(RegisterError::NotCovered(self.proxy.key.clone())));
         }
+        if principal.pod().is_some() && pods::is_deleted(&self.zone, principal) {
+            return Err(Status::unauthenticated("the pod was deleted"));
+        }
         let (Some(credential), None) = (principal.credential(), &self.authn_error) else {
             return Ok(());
         };
@@ -276,10 +282,13 @@ impl ProxyStream {
             return;
         }
         self.registration = Registration::Registered;
+        // A pod's identity changes with its Services and labels.
+        self.verified = self.connection.verified().unwrap_or_else(|| self.verified.clone());
         self.zone.metrics.planned();
         let (identity, issue_error) = self.identity(&view);
         let configured = configure(&view.world, &self.proxy, &identity);
         let problems = configured.problems.iter().map(ToString::to_string);
+        let problems = problems.chain(self.verified.problems().iter().cloned());
         let authn_error = self.authn_error.as_ref().map(|error| error.with_hint(&self.proxy.key));
         self.skew = self.current_skew();
         let faults =

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use higuma_kubernetes::{PodError, PodProxy};
 use higuma_model::spec::Dataplane;
 use higuma_model::{Document, Key, Kind, Role, Snapshot, Spec, Violation, check, labels};
 
@@ -21,6 +22,8 @@ pub(crate) struct VerifiedProxy {
     document: PackedDocument,
     role: Role,
     uris: Arc<[String]>,
+    /// The settings of a pod that were ignored.
+    problems: Vec<String>,
 }
 
 /// The reason a proxy's document was rejected.
@@ -28,10 +31,12 @@ pub(crate) struct VerifiedProxy {
 pub(crate) enum VerifyError {
     Unauthenticated(AuthnError),
     Invalid(Vec<Violation>),
+    Pod(PodError),
 }
 
 impl VerifiedProxy {
     /// Authenticates the caller, validates its document and checks that the credential covers it.
+    /// Of a pod's document, only the name is used.
     pub(crate) fn verify(
         zone: &Zone,
         auth: &RequestAuth,
@@ -39,6 +44,9 @@ impl VerifiedProxy {
     ) -> Result<Arc<Self>, VerifyError> {
         let principal = Principal::authenticate(zone, auth, &document.key());
         let mut principal = principal.map_err(VerifyError::Unauthenticated)?;
+        if let Some(derived) = Self::for_pod(zone, &principal) {
+            return derived;
+        }
         let dataplane = canonical(&zone.role, document).map_err(VerifyError::Invalid)?;
         if let Err(error) = principal.cover(&document.labels, &dataplane) {
             principal.fail(zone, error.into()).map_err(VerifyError::Unauthenticated)?;
@@ -54,7 +62,23 @@ impl VerifiedProxy {
         if let Some((label, namespace)) = namespace.filter(|_| principal.may_claim_namespace()) {
             document.labels.entry(label.clone()).or_insert_with(|| namespace.clone());
         }
-        Ok(Arc::new(Self { principal, document: document.into(), role, uris }))
+        Ok(Arc::new(Self { principal, document: document.into(), role, uris, problems: Vec::new() }))
+    }
+
+    /// Derives the proxy from the current state of its pod. Returns `None` if the caller is not a pod.
+    pub(super) fn for_pod(zone: &Zone, principal: &Principal) -> Option<Result<Arc<Self>, VerifyError>> {
+        let (pod, cluster) = (principal.pod()?, zone.kubernetes.as_ref()?.cluster().borrow().clone());
+        let derived = cluster.proxy(pod, principal.key(), &zone.store.snapshot());
+        Some(derived.map_err(VerifyError::Pod).and_then(|PodProxy { document, problems }| {
+            let dataplane = canonical(&zone.role, &document).map_err(VerifyError::Invalid)?;
+            let (role, uris) = (zone.role.clone(), uris(principal.key(), &dataplane));
+            let (principal, document) = (principal.clone(), document.into());
+            Ok(Arc::new(Self { principal, document, role, uris, problems }))
+        }))
+    }
+
+    pub(super) fn problems(&self) -> &[String] {
+        &self.problems
     }
 
     pub(crate) fn principal(&self) -> &Principal {
@@ -70,7 +94,7 @@ impl VerifiedProxy {
     }
 
     /// Returns the URI SANs of the proxy's certificate, in order.
-    pub(super) fn uris(&self) -> &[String] {
+    pub(super) fn uris(&self) -> &Arc<[String]> {
         &self.uris
     }
 
@@ -152,6 +176,6 @@ impl VerifiedProxy {
         let (key, role) = (document.key(), Role::Zone("east".into()));
         let uris = uris(&key, &canonical(&role, &document).unwrap_or_default());
         let principal = Principal::for_test(key, service);
-        Arc::new(Self { principal, document: document.into(), role, uris })
+        Arc::new(Self { principal, document: document.into(), role, uris, problems: Vec::new() })
     }
 }

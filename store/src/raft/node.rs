@@ -93,7 +93,7 @@ pub(crate) struct RaftNode {
     pub(crate) membership: Membership,
     pub(crate) forwarder: ForwarderHandle,
     /// Used to connect to nodes that are not members yet.
-    pub(super) transport: Transport,
+    pub(crate) transport: Transport,
     /// Serves backfill requests from peers.
     pub(crate) history: History,
     /// The cluster versions supported by this binary, or by the release it emulates.

@@ -4,6 +4,7 @@
 mod checks;
 mod dns;
 mod http;
+pub mod kubernetes;
 mod load;
 pub mod manifest;
 mod streams;

@@ -31,6 +31,14 @@ pub struct LoadReport {
     pub failures: Vec<String>,
 }
 
+impl LoadReport {
+    fn check(&self) -> Result<()> {
+        let count = self.failures.len();
+        ensure!(count == 0, "{count} requests failed: {:#?}", &self.failures[..count.min(10)]);
+        Ok(())
+    }
+}
+
 impl Load {
     /// Starts two clients for each `(workload, upstream service)` route: one reuses its connection,
     /// and the other connects for every request. Repeat a route for more clients.
@@ -82,9 +90,12 @@ impl Load {
     /// Stops the load and fails if any request failed.
     pub async fn finish(self) -> Result<LoadReport> {
         let report = self.stop().await;
-        let count = report.failures.len();
-        ensure!(count == 0, "{count} requests failed: {:#?}", &report.failures[..count.min(10)]);
-        Ok(report)
+        report.check().map(|()| report)
+    }
+
+    /// Fails if any request has failed so far.
+    pub fn check(&self) -> Result<()> {
+        self.report.borrow().check()
     }
 
     fn spawn(&mut self, workload: &str, service: &str, endpoint: Endpoint, keep_alive: bool) {

@@ -11,7 +11,7 @@ use higuma_model::ClusterName;
 use higuma_serve::pki::{Authority, CertInfo, Subject, write_certificate, write_key};
 use time::OffsetDateTime;
 
-use crate::certificates::{self, add_address, ca, is_address, paths};
+use crate::certificates::{self, ca, is_address, paths};
 use crate::failure::Failure;
 use crate::output::print;
 
@@ -164,7 +164,7 @@ fn subjects(args: &ClusterTlsArgs) -> Result<Vec<Subject>, Failure> {
             uris: vec![uri],
             ..Subject::default()
         });
-        add_address(subject, &address.0);
+        subject.add_address(&address.0);
     };
     for Node(node, address) in &args.nodes {
         add(format!("node-{node}"), args.cluster_name.node_uri(*node), address);
@@ -177,7 +177,7 @@ fn subjects(args: &ClusterTlsArgs) -> Result<Vec<Subject>, Failure> {
     }
     for subject in by_name.values_mut() {
         for Address(name) in &args.names {
-            add_address(subject, name);
+            subject.add_address(name);
         }
         if subject.dns.len() + subject.ips.len() > MAX_ADDRESSES {
             let name = &subject.common_name;

@@ -4,8 +4,8 @@
 //! All client-side validation happens here, and errors are reported for all documents together.
 
 mod fetch;
-mod forms;
 mod kuma;
+mod lists;
 mod location;
 mod parse;
 mod read;
@@ -20,7 +20,7 @@ use higuma_model::{Author, Document, Key, Kind, Scope, Violation, check};
 use serde_json::Value;
 
 pub(crate) use fetch::{Input, inputs};
-pub(crate) use forms::{Form, GLOBAL_SECRET, move_to_namespace, read as read_form, to_kubernetes};
+pub(crate) use higuma_kubernetes::manifest::{Form, GLOBAL_SECRET, move_to_namespace, read as read_form, to_kubernetes};
 pub(crate) use kuma::fetch_from_kuma;
 pub(crate) use location::{Diagnostic, Location, Source};
 pub(crate) use read::sources;
@@ -116,7 +116,7 @@ impl Manifest {
 
 impl Origin {
     fn diagnostic(&self, field: &str, reason: &str) -> Diagnostic {
-        let path = if self.kubernetes { forms::kubernetes_path(field) } else { field.to_owned() };
+        let path = if self.kubernetes { higuma_kubernetes::manifest::kubernetes_path(field) } else { field.to_owned() };
         let location = self.tree.as_ref().map_or(self.start, |tree| {
             let (key, value) = tree.locate(&path);
             if reason.starts_with(UNKNOWN_FIELD) { key } else { value }
@@ -210,7 +210,7 @@ fn parse_all(sources: Vec<Source>) -> Result<Vec<ParseResult>, Vec<String>> {
             match parse::document(&source, part, lines) {
                 Ok(None) => {}
                 Ok(Some((value, start, tree))) => {
-                    for (value, tree) in forms::documents(value, tree) {
+                    for (value, tree) in lists::documents(value, tree) {
                         let start = tree.as_ref().map_or(start, |tree| tree.location);
                         let source = source.clone();
                         let origin =

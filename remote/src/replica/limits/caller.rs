@@ -120,9 +120,7 @@ impl From<Denial> for ApiError {
         let title = match denial {
             Denial::NotReady => return not_ready(),
             // The proxy retries on this title, because the key may be on its way from the global.
-            Denial::Unauthenticated(AuthnError::InvalidToken(TokenError::UnknownKey(_))) => {
-                "Signing key not known"
-            }
+            Denial::Unauthenticated(ref error) if error.is_key_unknown() => "Signing key not known",
             Denial::Unauthenticated(_) => "Unauthenticated",
         };
         Self::new(StatusCode::UNAUTHORIZED, title, denial.to_string())
@@ -143,10 +141,7 @@ impl Caller {
     pub(super) async fn identify(zone: &Zone, request: &Parts) -> Result<Self, Denial> {
         let caller = Self::from_headers(zone, request)?;
         // This replica may not have applied a new signing key yet.
-        let is_key_unknown = matches!(
-            caller.unauthenticated,
-            Some((AuthnError::InvalidToken(TokenError::UnknownKey(_)), _))
-        );
+        let is_key_unknown = caller.unauthenticated.as_ref().is_some_and(|it| it.0.is_key_unknown());
         if is_key_unknown && zone.catch_up().await.is_ok() {
             drop(caller);
             return Self::from_headers(zone, request);
@@ -155,8 +150,17 @@ impl Caller {
     }
 
     fn from_headers(zone: &Zone, request: &Parts) -> Result<Self, Denial> {
-        let verified = (zone.auth != DataplaneAuth::None)
-            .then(|| SignedCredential::verify(zone, &RequestAuth::from_parts(request)));
+        let auth = RequestAuth::from_parts(request);
+        let verified = match auth.pod(zone) {
+            // A tenant does not get a larger share by creating more pods.
+            Some(Ok(pod)) => {
+                let client = format!("namespace/{}", pod.namespace()).into();
+                http::authenticated(&request.extensions, &client);
+                return Ok(Self { client, credential: None, unauthenticated: None });
+            }
+            Some(Err(error)) => Some(Err(error)),
+            None => (zone.auth != DataplaneAuth::None).then(|| SignedCredential::verify(zone, &auth)),
+        };
         let (problem, credential) = match verified {
             None => (None, None),
             Some(Ok(credential)) => {

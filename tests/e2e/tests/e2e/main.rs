@@ -15,6 +15,7 @@ mod examples;
 mod getting_started;
 mod harness;
 mod inspect;
+mod kubernetes;
 mod lab_command;
 mod manifests;
 mod mtls;

@@ -85,7 +85,7 @@ fn row(field: &Field<'_>, sections: &[Field<'_>]) -> String {
 }
 
 /// Returns the contents of the generated files by directory and name.
-fn generate() -> [(&'static str, BTreeMap<String, String>); 2] {
+fn generate() -> [(&'static str, BTreeMap<String, String>); 3] {
     let (mut pages, mut files) = (BTreeMap::new(), BTreeMap::new());
     let mut index = vec![format!("{HEADER}\n\n{INDEX}")];
     for (kind, schema) in schemas() {
@@ -97,7 +97,8 @@ fn generate() -> [(&'static str, BTreeMap<String, String>); 2] {
         files.insert(format!("{name}.json"), format!("{schema:#}\n"));
     }
     pages.insert("README.md".to_owned(), index.join("\n") + "\n");
-    [("docs/reference/resources", pages), ("docs/reference/schemas", files)]
+    let crds = [("kuma.io.yaml".to_owned(), higuma_kubernetes::crds())].into();
+    [("docs/reference/resources", pages), ("docs/reference/schemas", files), ("deploy/chart/crds", crds)]
 }
 
 #[test]

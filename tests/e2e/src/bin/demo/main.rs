@@ -2,6 +2,7 @@
 //! the result. See `docs/guides/labs.md`.
 
 mod failures;
+mod kubernetes;
 mod policies;
 mod report;
 mod state;
@@ -14,13 +15,20 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::report::{Steps, measure, print};
 
-const USAGE: &str = "usage: demo [--keep | --compose]
-  --keep     leave the lab running in .lab
-  --compose  run in Docker Compose instead of on loopback addresses (requires root)";
+const USAGE: &str = "usage: demo [--keep | --compose | --kubernetes [CONTEXT ADDRESS]]
+  --keep        leave the lab running in .lab
+  --compose     run in Docker Compose instead of on loopback addresses (requires root)
+  --kubernetes  run the Kubernetes demo in a new cluster (requires root), or in the cluster of a
+                kubectl context whose pods reach this machine at ADDRESS";
 
 #[tokio::main]
 async fn main() -> Result<()> {
     let mode = std::env::args().skip(1).collect::<Vec<_>>().join(" ");
+    match Vec::from_iter(mode.split(' '))[..] {
+        ["--kubernetes"] => return kubernetes::main(None).await,
+        ["--kubernetes", context, address] => return kubernetes::main(Some((context, address))).await,
+        _ => {}
+    }
     let topology = Topology::demo(3).manifests(&[]);
     let lab = match mode.as_str() {
         "" => Lab::temporary(topology, Loopback::unique()?).await?,

@@ -1,27 +1,21 @@
-//! Alternative document formats: Kubernetes resources, and lists as produced by `get -o json`, the
-//! REST API and `kubectl`.
+//! Conversion between Kuma's Kubernetes and Universal formats.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use higuma_model::{Kind, SYSTEM_NAMESPACES, labels};
 use serde_json::{Map, Value, json};
 
-use super::tree::{Content, Node};
-
-/// Kuma's Kubernetes API group.
-const GROUP: &str = "kuma.io";
+use crate::api::GROUP;
+use crate::dataplane::MAX_LABEL_BYTES;
 
 /// Kuma's Kubernetes Secret types and default system namespace.
-const SECRET: &str = "system.kuma.io/secret";
-pub(crate) const GLOBAL_SECRET: &str = "system.kuma.io/global-secret";
+pub(crate) const SECRET: &str = "system.kuma.io/secret";
+pub const GLOBAL_SECRET: &str = "system.kuma.io/global-secret";
 const SYSTEM_NAMESPACE: &str = "kuma-system";
-
-/// The Kubernetes limit for a label value.
-const MAX_LABEL_BYTES: usize = 63;
 
 /// A document, classified by format.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Form {
+pub enum Form {
     /// Universal format: type, mesh, name and labels next to the spec fields.
     Universal(Value),
     /// A Kubernetes resource, converted to Universal format.
@@ -30,32 +24,8 @@ pub(crate) enum Form {
     Foreign(String),
 }
 
-/// Returns the items of a list, or the document itself, each with its source locations.
-pub(super) fn documents(value: Value, tree: Option<Node>) -> Vec<(Value, Option<Node>)> {
-    let kind = value.get("kind").map(|kind| kind.as_str().unwrap_or_default());
-    let typed = value.get("type").is_some() || kind.is_some_and(|kind| !kind.ends_with("List"));
-    let items = match value {
-        Value::Object(mut fields) if !typed && fields.get("items").is_some_and(Value::is_array) => {
-            fields.remove("items")
-        }
-        value => return vec![(value, tree)],
-    };
-    let Some(Value::Array(items)) = items else { return Vec::new() };
-    let mut nodes = tree.map(|tree| item_nodes(tree.content)).unwrap_or_default().into_iter();
-    items.into_iter().map(|item| (item, nodes.next())).collect()
-}
-
-fn item_nodes(list: Content) -> Vec<Node> {
-    let Content::Map(entries) = list else { return Vec::new() };
-    let items = entries.into_iter().find(|(key, ..)| key == "items");
-    match items.map(|(.., items)| items.content) {
-        Some(Content::List(items)) => items,
-        _ => Vec::new(),
-    }
-}
-
 /// Detects a document's format and converts Kubernetes resources to Universal format.
-pub(crate) fn read(value: Value) -> Form {
+pub fn read(value: Value) -> Form {
     let text = |name: &str| value.get(name).and_then(Value::as_str).map(str::to_owned);
     let (Some(version), Some(kind)) = (text("apiVersion"), text("kind")) else {
         return Form::Universal(value);
@@ -107,7 +77,7 @@ pub(crate) fn read(value: Value) -> Form {
 
 /// Renames a policy in an application's namespace to `NAME.NAMESPACE` and labels it. Policies in a
 /// system namespace keep their name. Malformed fields are left for validation to reject.
-pub(crate) fn move_to_namespace(policy: &mut Map<String, Value>, namespace: &str) {
+pub fn move_to_namespace(policy: &mut Map<String, Value>, namespace: &str) {
     let Some(name) = policy.get("name").and_then(Value::as_str).map(str::to_owned) else { return };
     if namespace.is_empty() || SYSTEM_NAMESPACES.contains(&namespace) {
         return;
@@ -150,7 +120,7 @@ fn secret(value: &Value) -> Value {
 }
 
 /// Converts a Universal document to Kuma's Kubernetes format.
-pub(crate) fn to_kubernetes(universal: &Value) -> Value {
+pub fn to_kubernetes(universal: &Value) -> Value {
     let Value::Object(mut fields) = universal.clone() else { return universal.clone() };
     let mut take = |name: &str| fields.shift_remove(name);
     let (kind, mesh, name) = (take("type"), take("mesh"), take("name"));
@@ -200,7 +170,7 @@ pub(crate) fn to_kubernetes(universal: &Value) -> Value {
 }
 
 /// Maps a Universal field path to its Kubernetes equivalent.
-pub(super) fn kubernetes_path(field: &str) -> String {
+pub fn kubernetes_path(field: &str) -> String {
     let first = field.split(['.', '[']).next().unwrap_or_default();
     match first {
         "" | "mesh" | "spec" => field.to_owned(),

@@ -1,0 +1,189 @@
+//! The plaintext port on which a pod's agent answers the kubelet. Anyone in the cluster can reach it,
+//! so it makes only the requests that the pod declares, and returns only their outcome.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
+use clap::Args;
+use higuma_model::spec::TransparentProxying;
+use higuma_serve::axum::Router;
+use higuma_serve::axum::extract::{Path, State};
+use higuma_serve::axum::routing::get;
+use higuma_serve::{HttpServer, Metrics, Readiness, diagnostics, listen};
+use http::{HeaderName, HeaderValue, StatusCode};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message as _;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+
+use crate::{ControlPlane, ProxyDocument};
+
+/// The kubelet has a few requests per container in flight.
+const MAX_CONNECTIONS: usize = 64;
+/// Shorter than the timeout of the startup probe.
+const START_TIMEOUT: Duration = Duration::from_secs(8);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Concurrent requests to the zone that callers of `/drained` can cause.
+const MAX_DRAINS: usize = 16;
+const MAX_GRPC_RESPONSE_BYTES: usize = 1024;
+/// `HealthCheckResponse { status: SERVING }` in a gRPC frame.
+const SERVING: [u8; 7] = [0, 0, 0, 0, 2, 8, 1];
+
+/// The flags that the injector sets.
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Kubernetes (set by the injector)")]
+pub struct KubeletArgs {
+    /// Port on which to answer the kubelet
+    #[arg(long, env = "HIGUMA_PROBE_PORT", value_name = "PORT", hide_short_help = true)]
+    probe_port: Option<u16>,
+    /// The application's probes, which are served as /probes/INDEX
+    #[arg(long, env = "HIGUMA_PROBES", value_name = "JSON", requires = "probe_port", hide_short_help = true)]
+    probes: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Probe {
+    protocol: Protocol,
+    port: u16,
+    /// The path with its query, or the service of a gRPC probe.
+    path: String,
+    headers: Vec<(String, String)>,
+    /// In seconds.
+    timeout: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Protocol {
+    Http,
+    Https,
+    Tcp,
+    Grpc,
+}
+
+struct Kubelet {
+    address: IpAddr,
+    probes: Vec<Probe>,
+    http: reqwest::Client,
+    readiness: watch::Receiver<Readiness>,
+    control_plane: ControlPlane,
+    /// The body of `POST /drained`.
+    proxy: Value,
+    drains: Semaphore,
+}
+
+impl KubeletArgs {
+    /// Binds the port, if there is one. It also serves the diagnostics.
+    pub(crate) async fn server(
+        &self,
+        document: &ProxyDocument,
+        control_plane: &ControlPlane,
+        (readiness, metrics): (watch::Receiver<Readiness>, &Metrics),
+    ) -> Result<Option<HttpServer>> {
+        let Some((port, dataplane)) = self.probe_port.zip(document.dataplane()) else { return Ok(None) };
+        let address = dataplane.networking.address.parse().context("--probe-port needs an IP address")?;
+        // Like the kubelet, it accepts any certificate.
+        let http = reqwest::Client::builder().no_proxy().tls_danger_accept_invalid_certs(true);
+        let http = http.local_address(TransparentProxying::source_for(address)).pool_max_idle_per_host(0);
+        let kubelet = Kubelet {
+            address,
+            probes: serde_json::from_str(self.probes.as_deref().unwrap_or("[]")).context("--probes")?,
+            http: http.redirect(reqwest::redirect::Policy::none()).user_agent("kube-probe/higuma").build()?,
+            readiness: readiness.clone(),
+            control_plane: control_plane.clone(),
+            proxy: json!({"mesh": document.mesh, "name": document.name}),
+            drains: Semaphore::new(MAX_DRAINS),
+        };
+        let routes = Router::new()
+            .route("/probes/{index}", get(probe))
+            .route("/started", get(started))
+            .route("/drained", get(drained))
+            .with_state(Arc::new(kubelet))
+            .merge(diagnostics::router(readiness, metrics.clone()));
+        let listener = listen::bind(SocketAddr::new(address, port), "probes", "--probe-port").await?;
+        Ok(Some(HttpServer::new(listener, routes).max_connections(MAX_CONNECTIONS).small_buffers()))
+    }
+}
+
+/// Responds as soon as the proxy is ready, so that the application does not wait for another probe.
+async fn started(State(kubelet): State<Arc<Kubelet>>) -> (StatusCode, String) {
+    let mut readiness = kubelet.readiness.clone();
+    let is_ready = timeout(START_TIMEOUT, readiness.wait_for(Readiness::is_ready)).await.is_ok_and(|it| it.is_ok());
+    let status = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, json!(*readiness.borrow()).to_string())
+}
+
+/// Responds once callers have stopped sending requests to the pod. It only waits and changes nothing.
+async fn drained(State(kubelet): State<Arc<Kubelet>>) {
+    let confirmed = async {
+        let _permit = kubelet.drains.acquire().await;
+        for address in kubelet.control_plane.addresses().iter() {
+            let response = kubelet.control_plane.post(address, "/drained", &kubelet.proxy).await;
+            if response.is_ok_and(|response| response.status.is_success()) {
+                return;
+            }
+        }
+    };
+    drop(timeout(DRAIN_TIMEOUT, confirmed).await);
+}
+
+async fn probe(State(kubelet): State<Arc<Kubelet>>, Path(index): Path<usize>) -> (StatusCode, String) {
+    let Some(probe) = kubelet.probes.get(index) else { return (StatusCode::NOT_FOUND, String::new()) };
+    let result = timeout(Duration::from_secs(probe.timeout), kubelet.run(probe)).await;
+    match result.context("timed out").and_then(|result| result) {
+        Ok(()) => (StatusCode::OK, String::new()),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("port {}: {}", probe.port, error.root_cause())),
+    }
+}
+
+impl Kubelet {
+    async fn run(&self, probe: &Probe) -> Result<()> {
+        let address = SocketAddr::new(self.address, probe.port);
+        let scheme = match probe.protocol {
+            Protocol::Tcp => return connect(address).await.map(drop),
+            Protocol::Grpc => return check_grpc(address, &probe.path).await,
+            Protocol::Http => "http",
+            Protocol::Https => "https",
+        };
+        let path = probe.path.strip_prefix('/').unwrap_or(&probe.path);
+        let mut request = self.http.get(format!("{scheme}://{address}/{path}"));
+        for (name, value) in &probe.headers {
+            request = request.header(name.parse::<HeaderName>()?, value.parse::<HeaderValue>()?);
+        }
+        let status = request.send().await.map_err(reqwest::Error::without_url)?.status();
+        ensure!(status.is_success() || status.is_redirection(), "status {status}");
+        Ok(())
+    }
+}
+
+/// Connects from the address that the host does not redirect to Envoy.
+async fn connect(address: SocketAddr) -> Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.bind((TransparentProxying::source_for(address.ip()), 0).into())?;
+    Ok(socket.connect(address).await?)
+}
+
+async fn check_grpc(address: SocketAddr, service: &str) -> Result<()> {
+    // `HealthCheckRequest` is encoded like a string wrapper.
+    let message = service.to_owned().encode_to_vec();
+    let frame = [&[0][..], &u32::try_from(message.len())?.to_be_bytes(), &message].concat();
+    let request = http::Request::post(format!("http://{address}/grpc.health.v1.Health/Check"));
+    let request = request.header("content-type", "application/grpc").header("te", "trailers");
+    let request = request.body(Full::new(Bytes::from(frame)))?;
+    let stream = TokioIo::new(connect(address).await?);
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await?;
+    let call = async move {
+        let body = Limited::new(sender.send_request(request).await?.into_body(), MAX_GRPC_RESPONSE_BYTES);
+        let body = body.collect().await.map_err(anyhow::Error::from_boxed)?.to_bytes();
+        ensure!(*body == SERVING, "the service is not SERVING");
+        Ok(())
+    };
+    tokio::join!(call, connection).0
+}

@@ -1,0 +1,103 @@
+//! Untyped access to the API server. Callers keep only the fields that they need.
+
+use anyhow::Context as _;
+use higuma_model::Kind;
+use kube::api::{Api, ApiResource, DynamicObject};
+use kube::{Client, Config};
+use serde_json::Value;
+
+/// Kuma's API group and version.
+pub(crate) const GROUP: &str = "kuma.io";
+pub(crate) const VERSION: &str = "v1alpha1";
+
+/// A type of object: its API version, kind and plural name.
+#[derive(Debug, Clone)]
+pub(crate) struct Type(ApiResource);
+
+impl Type {
+    pub(crate) fn new(api_version: &str, kind: &str, plural: &str) -> Self {
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+        let [group, version, api_version, kind, plural] =
+            [group, version, api_version, kind, plural].map(str::to_owned);
+        Self(ApiResource { group, version, api_version, kind, plural })
+    }
+
+    /// Returns a type of the core group.
+    pub(crate) fn core(kind: &str) -> Self {
+        Self::new("v1", kind, &format!("{}s", kind.to_lowercase()))
+    }
+
+    pub(crate) fn custom(kind: &str, plural: &str) -> Self {
+        Self::new(&format!("{GROUP}/{VERSION}"), kind, plural)
+    }
+
+    /// Returns the type of the objects that define resources of `kind`.
+    pub(crate) fn of(kind: Kind) -> Self {
+        match kind {
+            Kind::Secret => Self::core("Secret"),
+            _ => Self::custom(kind.name(), &plural(kind)),
+        }
+    }
+
+    pub(crate) fn kind(&self) -> &str {
+        &self.0.kind
+    }
+
+    /// Returns the API for one namespace, or for the whole cluster if `namespace` is empty.
+    pub(crate) fn api(&self, client: &Client, namespace: &str) -> Api<DynamicObject> {
+        match namespace {
+            "" => Api::all_with(client.clone(), &self.0),
+            _ => Api::namespaced_with(client.clone(), namespace, &self.0),
+        }
+    }
+
+    /// Returns an object as JSON, or `None` if it does not exist.
+    pub(crate) async fn get(
+        &self,
+        client: &Client,
+        namespace: &str,
+        name: &str,
+    ) -> anyhow::Result<Option<Value>> {
+        let object = self.api(client, namespace).get_opt(name).await;
+        let object = object.with_context(|| format!("failed to get {} {name}", self.kind()))?;
+        Ok(object.map(serde_json::to_value).transpose()?)
+    }
+}
+
+pub(crate) fn plural(kind: Kind) -> String {
+    kind.path().replace('-', "")
+}
+
+/// Creates a client from the pod's service account or from `KUBECONFIG`, without connecting.
+pub(crate) async fn client() -> anyhow::Result<Client> {
+    let config = Config::infer().await.context("no Kubernetes credentials: run in a pod")?;
+    Client::try_from(config).context("invalid Kubernetes credentials")
+}
+
+/// Returns the elements of an array, or none for any other value.
+pub(crate) fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// Returns a string, or an empty one for any other value.
+pub(crate) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+pub(crate) fn port(value: &Value) -> Option<u16> {
+    u16::try_from(value.as_u64()?).ok().filter(|port| *port != 0)
+}
+
+/// Parses the values of Kuma's boolean labels and annotations.
+pub(crate) fn switch(value: &str) -> Option<bool> {
+    match value {
+        "enabled" | "true" | "yes" => Some(true),
+        "disabled" | "false" | "no" => Some(false),
+        _ => None,
+    }
+}
+
+/// Splits a comma-separated annotation.
+pub(crate) fn split(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}

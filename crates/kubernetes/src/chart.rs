@@ -1,0 +1,98 @@
+//! Rendering of the Helm chart without Helm. Its templates use only Go's built-in functions, `toJson`,
+//! `list` and `fail`.
+
+use gotmpl::{Template, TemplateError};
+use serde_json::{Value, json};
+
+const VALUES: &str = include_str!("../../../deploy/chart/values.yaml");
+const SCHEMA: &str = include_str!("../../../deploy/chart/values.schema.json");
+const TEMPLATES: [&str; 5] = [
+    include_str!("../../../deploy/chart/templates/_helpers.tpl"),
+    include_str!("../../../deploy/chart/templates/control-plane.yaml"),
+    include_str!("../../../deploy/chart/templates/injector.yaml"),
+    include_str!("../../../deploy/chart/templates/ingress.yaml"),
+    include_str!("../../../deploy/chart/templates/rbac.yaml"),
+];
+
+/// Invalid values for the chart.
+#[derive(Debug, thiserror::Error)]
+pub enum ChartError {
+    #[error("value {path}: {reason}")]
+    Value { path: String, reason: String },
+    #[error("{0}")]
+    Template(#[from] TemplateError),
+}
+
+/// Returns the chart's objects, without its CRDs, as a YAML stream. Later values override earlier ones.
+///
+/// # Errors
+/// Fails if a value is unknown or invalid.
+pub fn render(namespace: &str, overrides: &[Value]) -> Result<String, ChartError> {
+    let mut values: Value = serde_saphyr::from_str(VALUES).expect("invariant: values.yaml is valid");
+    overrides.iter().filter(|it| !it.is_null()).for_each(|it| json_patch::merge(&mut values, it));
+    check(&values, &serde_json::from_str(SCHEMA).expect("invariant: the schema is valid"), "")?;
+    let data = json!({
+        "Values": values,
+        "Release": {"Namespace": namespace},
+        "Chart": {"AppVersion": env!("CARGO_PKG_VERSION")},
+    });
+    let argument = |args: &[gotmpl::Value]| args.first().map(to_json).unwrap_or_default();
+    let template = Template::new("chart")
+        .func("toJson", move |args| Ok(argument(args).to_string().into()))
+        .func("list", |args| Ok(args.to_vec().into()))
+        .func("fail", move |args| Err(TemplateError::Exec(argument(args).to_string())));
+    Ok(template.parse(&TEMPLATES.join("\n"))?.execute_to_string(&from_json(&data))?)
+}
+
+/// Applies the keywords that the chart's schema uses, except for patterns.
+fn check(value: &Value, schema: &Value, path: &str) -> Result<(), ChartError> {
+    let invalid = |reason: String| Err(ChartError::Value { path: path.to_owned(), reason });
+    let matches = match schema["type"].as_str() {
+        Some("object") => value.is_object(),
+        Some("array") => value.is_array(),
+        Some("string") => value.is_string(),
+        Some("boolean") => value.is_boolean(),
+        Some("integer") => value.as_i64().is_some() && value.as_i64() >= schema["minimum"].as_i64(),
+        _ => true,
+    };
+    if schema.is_null() {
+        return invalid("is not a value of this chart".to_owned());
+    } else if !matches {
+        let minimum = schema.get("minimum").map(|it| format!(" of at least {it}")).unwrap_or_default();
+        return invalid(format!("must be of type {}{minimum}", schema["type"]));
+    } else if schema["enum"].as_array().is_some_and(|all| !all.contains(value)) {
+        return invalid(format!("must be one of {}", schema["enum"]));
+    }
+    let fields = value.as_object().filter(|_| schema["additionalProperties"] == false);
+    fields.into_iter().flatten().try_for_each(|(name, value)| {
+        check(value, &schema["properties"][name], format!("{path}.{name}").trim_start_matches('.'))
+    })
+}
+
+fn from_json(value: &Value) -> gotmpl::Value {
+    match value {
+        Value::Null => gotmpl::Value::Nil,
+        Value::Bool(value) => gotmpl::Value::Bool(*value),
+        Value::Number(number) => number
+            .as_i64()
+            .map_or_else(|| gotmpl::Value::Float(number.as_f64().unwrap_or_default()), gotmpl::Value::Int),
+        Value::String(text) => text.as_str().into(),
+        Value::Array(items) => items.iter().map(from_json).collect::<Vec<_>>().into(),
+        Value::Object(fields) => {
+            let fields = fields.iter().map(|(name, value)| (name.clone(), from_json(value)));
+            fields.collect::<std::collections::BTreeMap<_, _>>().into()
+        }
+    }
+}
+
+fn to_json(value: &gotmpl::Value) -> Value {
+    match value {
+        gotmpl::Value::Bool(value) => json!(value),
+        gotmpl::Value::Int(number) => json!(number),
+        gotmpl::Value::Float(number) => json!(number),
+        gotmpl::Value::String(text) => json!(text),
+        gotmpl::Value::List(items) => items.iter().map(to_json).collect(),
+        gotmpl::Value::Map(fields) => fields.iter().map(|(name, it)| (name.to_string(), to_json(it))).collect(),
+        _ => Value::Null,
+    }
+}

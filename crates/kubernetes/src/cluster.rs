@@ -1,0 +1,104 @@
+//! The last known state of a Kubernetes cluster. Clones share structure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use higuma_model::Kind;
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+
+use crate::objects::{Manifest, Namespace, ObjectKey, Pod, Service, Slice};
+
+/// The objects of one type.
+pub(crate) struct Table<T> {
+    /// The UID of the cluster that they were listed from. `None` until a list has completed.
+    pub(crate) cluster: Option<Arc<str>>,
+    pub(crate) items: OrdMap<ObjectKey, Arc<T>>,
+}
+
+impl<T> Default for Table<T> {
+    fn default() -> Self {
+        Self { cluster: None, items: OrdMap::new() }
+    }
+}
+
+impl<T> Clone for Table<T> {
+    fn clone(&self) -> Self {
+        Self { cluster: self.cluster.clone(), items: self.items.clone() }
+    }
+}
+
+impl<T: PartialEq> Table<T> {
+    pub(crate) fn get(&self, namespace: &str, name: &str) -> Option<&T> {
+        self.items.get(&(namespace.into(), name.into())).map(Arc::as_ref)
+    }
+
+    /// Returns the objects of a namespace whose names start with `prefix`.
+    pub(crate) fn find<'a>(
+        &'a self,
+        namespace: &'a str,
+        prefix: String,
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a T)> {
+        let items = self.items.range((Arc::from(namespace), Arc::from(&*prefix))..);
+        let items = items.take_while(move |(key, _)| *key.0 == *namespace && key.1.starts_with(&prefix));
+        items.map(|(key, item)| (&key.1, &**item))
+    }
+
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.cluster == other.cluster && self.items.ptr_eq(&other.items)
+    }
+
+    /// Returns the objects that differ from `before`, each in its old and its new version.
+    fn changes<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = (&'a ObjectKey, [Option<&'a T>; 2])> {
+        before.items.diff(&self.items).map(|item| match item {
+            DiffItem::Add(key, new) => (key, [None, Some(&**new)]),
+            DiffItem::Remove(key, old) => (key, [Some(&**old), None]),
+            DiffItem::Update { old, new } => (new.0, [Some(&**old.1), Some(&**new.1)]),
+        })
+    }
+}
+
+/// The watched objects of a cluster.
+#[derive(Clone, Default)]
+pub struct Cluster {
+    pub(crate) namespaces: Table<Namespace>,
+    pub(crate) pods: Table<Pod>,
+    pub(crate) services: Table<Service>,
+    pub(crate) slices: Table<Slice>,
+    pub(crate) manifests: BTreeMap<Kind, Table<Manifest>>,
+    /// The cluster's UID, and the JSON Web Key Set that verifies its service account tokens.
+    pub(crate) keys: Option<(Arc<str>, Arc<str>)>,
+}
+
+impl Cluster {
+    /// Returns the cluster's UID, once everything that describes its pods has been listed from it.
+    pub(crate) fn uid(&self) -> Option<&Arc<str>> {
+        let others = [&self.namespaces.cluster, &self.services.cluster, &self.slices.cluster];
+        self.pods.cluster.as_ref().filter(|_| others.iter().all(|uid| **uid == self.pods.cluster))
+    }
+
+    /// Returns the pods whose proxies may be defined differently than in `before`.
+    pub(crate) fn changed_pods(&self, before: &Self) -> BTreeSet<ObjectKey> {
+        if self.uid() != before.uid() {
+            return self.pods.items.keys().chain(before.pods.items.keys()).cloned().collect();
+        }
+        let mut pods: BTreeSet<_> =
+            self.pods.changes(&before.pods).map(|(key, _)| key.clone()).collect();
+        for ((namespace, _), slices) in self.slices.changes(&before.slices) {
+            let states = |name| slices.map(|slice| slice.and_then(|slice| slice.0.get(name)));
+            let names = slices.into_iter().flatten().flat_map(|slice| slice.0.keys());
+            let changed = names.filter(|name| states(*name)[0] != states(*name)[1]);
+            pods.extend(changed.map(|name| (namespace.clone(), name.clone())));
+        }
+        let namespaces = self.namespaces.changes(&before.namespaces).map(|(key, _)| &key.1);
+        let services = self.services.changes(&before.services).map(|(key, _)| &key.0);
+        for namespace in namespaces.chain(services).collect::<BTreeSet<_>>() {
+            let all = self.pods.find(namespace, String::new());
+            pods.extend(all.map(|(name, _)| (namespace.clone(), name.clone())));
+        }
+        pods
+    }
+}

@@ -1,0 +1,357 @@
+//! The Dataplane or ZoneIngress of a pod. Nothing in it comes from the pod's agent.
+
+use std::collections::BTreeSet;
+
+use higuma_model::spec::{PROTOCOL_TAG, SERVICE_TAG, Tags, TransparentProxying};
+use higuma_model::{DEFAULT_MESH, Document, Key, Kind, Labels, Resource, Snapshot, labels, render};
+use serde_json::{Value, json};
+
+use crate::api::{port, split, switch};
+use crate::cluster::Cluster;
+use crate::objects::{ALLOWED_SERVICES, PROTOCOLS, Pod, SERVICE_NAME, Service, ServicePort};
+use crate::placement::Placement;
+use crate::token::PodIdentity;
+
+/// The label of the pods that a zone watches, set to `sidecar` or `ingress`.
+pub(crate) const PROXY_LABEL: &str = "higuma.io/proxy";
+/// The label that binds a stored proxy to one pod. A later pod may have the same name.
+pub const POD_UID_LABEL: &str = "higuma.io/pod-uid";
+pub(crate) const SERVICE_NAME_TAG: &str = "k8s.kuma.io/service-name";
+
+pub(crate) const GATEWAY: &str = "kuma.io/gateway";
+pub(crate) const EXCLUDE_INBOUND_PORTS: &str = "traffic.kuma.io/exclude-inbound-ports";
+pub(crate) const DIRECT_ACCESS: &str = "kuma.io/direct-access-services";
+pub(crate) const REACHABLE_SERVICES: &str = "kuma.io/transparent-proxying-reachable-services";
+pub(crate) const REACHABLE_BACKENDS: &str = "kuma.io/reachable-backends";
+pub(crate) const IP_FAMILY_MODE: &str = "kuma.io/transparent-proxying-ip-family-mode";
+
+/// The name of the zone ingresses' Service and service account.
+const INGRESS: &str = "higuma-ingress";
+const INGRESS_PORT: u16 = 10_001;
+/// As in Kuma, the inbound that gives a pod without a Service its identity. It gets no traffic.
+const UNUSED_PORT: u16 = 49_151;
+/// Maximum number of a pod's labels that become tags, leaving room for the computed ones.
+const MAX_LABEL_TAGS: usize = 48;
+/// The Kubernetes limit for a label value.
+pub(crate) const MAX_LABEL_BYTES: usize = 63;
+
+/// Labels whose value differs between pods or rollouts. As tags, each value would be advertised to
+/// all other zones.
+const VOLATILE_LABELS: [&str; 9] = [
+    "apps.kubernetes.io/",
+    "batch.kubernetes.io/",
+    "controller-revision-hash",
+    "controller-uid",
+    "job-name",
+    "pod-template-generation",
+    "pod-template-hash",
+    "rollouts-pod-template-hash",
+    POD_NAME_LABEL,
+];
+const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
+
+/// The resource of a pod's proxy.
+#[derive(Debug, PartialEq)]
+pub struct PodProxy {
+    pub document: Document,
+    /// The settings that were ignored, and why.
+    pub problems: Vec<String>,
+}
+
+/// The reason a pod has no proxy.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PodError {
+    /// The pod was deleted, or is so new that its event has not arrived.
+    #[error("the zone does not know pod {0} with this UID and the label {PROXY_LABEL}")]
+    Unknown(String),
+    /// A later attempt may succeed.
+    #[error("{0}")]
+    Pending(String),
+}
+
+pub(crate) fn is_reserved(label: &str) -> bool {
+    label.contains("kuma.io/") || label.starts_with("higuma.io/")
+}
+
+impl PodIdentity {
+    /// Returns whether the pod may run the proxy `key`. Any pod may join any mesh.
+    pub fn may_run(&self, key: &Key, placement: &Placement) -> bool {
+        let is_ingress = self.namespace == placement.namespace && self.service_account == INGRESS;
+        key.name() == format!("{}.{}", self.name, self.namespace)
+            && (key.kind() == Kind::Dataplane || is_ingress)
+    }
+}
+
+impl Cluster {
+    /// Returns the resource for the proxy `key`, which the pod [may run](PodIdentity::may_run).
+    /// While the pod's cluster cannot be watched, that is the stored one.
+    ///
+    /// # Errors
+    /// Fails if the pod is unknown, is not in the proxy's mesh, or lacks an address.
+    pub fn proxy(
+        &self,
+        identity: &PodIdentity,
+        key: &Key,
+        snapshot: &Snapshot,
+    ) -> Result<PodProxy, PodError> {
+        if self.uid().is_none_or(|uid| **uid != *identity.cluster) {
+            return stored_proxy(identity, snapshot.get(key).map(AsRef::as_ref));
+        }
+        let pod = self.pods.get(&identity.namespace, &identity.name);
+        let pod = pod.filter(|pod| pod.uid == identity.uid && keys(key.name(), pod).contains(key));
+        let pod = pod.ok_or_else(|| PodError::Unknown(key.name().to_owned()))?;
+        let address = pod.addresses.first();
+        let address = address.ok_or_else(|| PodError::Pending("the pod has no IP yet".into()))?;
+        let mut builder = Builder { cluster: self, identity, pod, problems: Vec::new() };
+        let mut networking = match key.kind() {
+            Kind::Dataplane => builder.sidecar(),
+            _ => builder.ingress().map_err(PodError::Pending)?,
+        };
+        networking["address"] = address.to_string().into();
+        let document = Document {
+            kind: key.kind(),
+            mesh: key.mesh().to_owned(),
+            name: key.name().to_owned(),
+            labels: builder.labels(),
+            spec: [("networking".to_owned(), networking)].into_iter().collect(),
+        };
+        Ok(PodProxy { document, problems: builder.problems })
+    }
+
+    /// Returns the proxies that may be defined differently than in `before`.
+    pub fn changed_proxies(&self, before: &Self) -> BTreeSet<Key> {
+        let mut proxies = BTreeSet::new();
+        for key in self.changed_pods(before) {
+            let pods = [before, self].map(|cluster| cluster.pods.items.get(&key));
+            let name = format!("{}.{}", key.1, key.0);
+            proxies.extend(pods.into_iter().flatten().flat_map(|pod| keys(&name, pod)));
+        }
+        proxies
+    }
+
+    /// Returns whether a stored proxy belongs to a pod that this cluster no longer has.
+    pub fn is_deleted(&self, proxy: &Resource) -> bool {
+        let Some((name, namespace)) = proxy.key.name().rsplit_once('.') else { return false };
+        self.uid().is_some_and(|uid| proxy.source_cluster() == Some(uid))
+            && self.pods.get(namespace, name).map(|pod| &pod.uid) != proxy.labels.get(POD_UID_LABEL)
+    }
+
+    /// Returns the service tag of a port, and a problem if its Service asks for a forbidden name.
+    pub(crate) fn service_tag(
+        &self,
+        (namespace, name): (&str, &str),
+        service: &Service,
+        port: u16,
+    ) -> (String, Option<String>) {
+        let derived = format!("{name}_{namespace}_svc_{port}");
+        let for_port = service.annotations.get(&format!("{port}.{SERVICE_NAME}"));
+        let Some(wanted) = for_port.or_else(|| service.annotations.get(SERVICE_NAME)) else {
+            return (derived, None);
+        };
+        let allowed = self.namespaces.get("", namespace).map(|own| &own.allowed_services);
+        let reason = if for_port.is_none() && service.ports.len() > 1 {
+            format!("it has several ports: use PORT.{SERVICE_NAME}")
+        } else if allowed.is_some_and(|allowed| allowed.contains(wanted)) {
+            return (wanted.clone(), None);
+        } else {
+            format!("an administrator must list that name in {ALLOWED_SERVICES} of the Namespace")
+        };
+        (derived, Some(format!("Service {name} is not named {wanted:.64}: {reason}")))
+    }
+}
+
+/// Returns the keys that a pod's proxy could have.
+fn keys(name: &str, pod: &Pod) -> [Key; 2] {
+    let mesh = pod.labels.get(labels::MESH).map_or(DEFAULT_MESH, String::as_str);
+    [Key::new(Kind::Dataplane, mesh, name), Key::new(Kind::ZoneIngress, "", name)]
+}
+
+fn stored_proxy(identity: &PodIdentity, stored: Option<&Resource>) -> Result<PodProxy, PodError> {
+    let stored = stored.filter(|stored| {
+        stored.labels.get(POD_UID_LABEL) == Some(&identity.uid)
+            && stored.source_cluster() == Some(&identity.cluster)
+    });
+    let document = stored.and_then(|stored| Document::parse(render(stored)).ok());
+    let reason = "the pod is not registered, and the zone cannot reach its API server";
+    let mut document = document.ok_or_else(|| PodError::Pending(reason.to_owned()))?;
+    document.labels.remove(labels::SILENT);
+    document.spec.remove("availableServices");
+    Ok(PodProxy { document, problems: Vec::new() })
+}
+
+struct Builder<'a> {
+    cluster: &'a Cluster,
+    identity: &'a PodIdentity,
+    pod: &'a Pod,
+    problems: Vec<String>,
+}
+
+/// A port of a Service that leads to the pod.
+struct Exposed {
+    port: u16,
+    protocol: &'static str,
+    tags: Tags,
+    is_ready: bool,
+}
+
+impl Builder<'_> {
+    fn annotation(&self, name: &str) -> &str {
+        self.pod.annotations.get(name).map_or("", String::as_str)
+    }
+
+    fn labels(&self) -> Labels {
+        let own = self.pod.labels.iter().filter(|(key, _)| !is_reserved(key));
+        let mut all: Labels = own.map(|(key, value)| (key.clone(), value.clone())).collect();
+        let PodIdentity { cluster, namespace, name, uid, service_account } = self.identity;
+        let computed = [
+            (labels::SOURCE_CLUSTER, cluster),
+            (labels::SOURCE_NAMESPACE, namespace),
+            (labels::NAMESPACE, namespace),
+            (labels::DISPLAY_NAME, name),
+            (POD_UID_LABEL, uid),
+            ("k8s.kuma.io/service-account", service_account),
+            ("kuma.io/workload", service_account),
+        ];
+        let computed = computed.into_iter().filter(|(_, value)| value.len() <= MAX_LABEL_BYTES);
+        all.extend(computed.map(|(key, value)| (key.to_owned(), value.clone())));
+        all
+    }
+
+    fn tags(&self, service: &str) -> Tags {
+        let is_volatile = |key: &str| VOLATILE_LABELS.iter().any(|start| key.starts_with(start));
+        let own = self.pod.labels.iter();
+        let own = own.filter(|(key, value)| !(is_reserved(key) || is_volatile(key) || value.is_empty()));
+        let own = own.take(MAX_LABEL_TAGS).map(|(key, value)| (&**key, &**value));
+        let computed = [(SERVICE_TAG, service), (labels::NAMESPACE, &self.identity.namespace)];
+        own.chain(computed).map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    }
+
+    fn sidecar(&mut self) -> Value {
+        let (mut exposed, gateway) = (self.exposed_ports(), self.annotation(GATEWAY));
+        let own_service = format!("{}_{}_svc", self.pod.workload, self.identity.namespace);
+        let mut networking = json!({});
+        if gateway == "provided" || switch(gateway) == Some(true) {
+            let first = exposed.into_iter().next().filter(|_| gateway != "provided");
+            let tags = first.map_or_else(|| self.tags(&own_service), |first| first.tags);
+            networking["gateway"] = json!({"tags": tags});
+        } else {
+            let tags = self.tags(&own_service);
+            let unused = Exposed { port: UNUSED_PORT, protocol: "tcp", tags, is_ready: false };
+            exposed.extend(exposed.is_empty().then_some(unused));
+            networking["inbound"] = exposed.iter().map(|own| self.inbound(own, &exposed)).collect();
+        }
+        networking["transparentProxying"] = self.transparent_proxying();
+        networking
+    }
+
+    fn inbound(&self, own: &Exposed, all: &[Exposed]) -> Value {
+        // The Services of one port share a listener, which must understand the clients of each.
+        let declared = |name: &&str| all.iter().any(|it| it.port == own.port && it.protocol == *name);
+        let protocol = PROTOCOLS.into_iter().rfind(declared).unwrap_or(own.protocol);
+        let mut inbound = json!({"port": own.port, "tags": own.tags});
+        inbound["tags"][PROTOCOL_TAG] = protocol.into();
+        let name = self.pod.ports.iter().find(|(_, port)| *port == own.port).map(|(name, _)| name);
+        // Containers may give the same name to different ports.
+        if let Some(name) = name.filter(|name| self.named_port(name) == Some(own.port)) {
+            inbound["name"] = name.as_str().into();
+        }
+        if !own.is_ready {
+            inbound["health"] = json!({"ready": false});
+        }
+        inbound
+    }
+
+    fn named_port(&self, name: &str) -> Option<u16> {
+        self.pod.ports.iter().find(|(own, _)| own == name).map(|(_, port)| *port)
+    }
+
+    /// Returns the pod's port behind a Service's port, unless it bypasses the proxy.
+    fn target_port(&self, of: &ServicePort) -> Option<u16> {
+        let target = port(&of.target).or_else(|| self.named_port(of.target.as_str()?))?;
+        let is_excluded = split(self.annotation(EXCLUDE_INBOUND_PORTS)).any(|range| {
+            let (from, to) = range.split_once('-').unwrap_or((range, range));
+            matches!((from.parse(), to.parse()), (Ok(from), Ok(to)) if (from..=to).contains(&target))
+        });
+        (!is_excluded).then_some(target)
+    }
+
+    fn exposed_ports(&mut self) -> Vec<Exposed> {
+        let Self { cluster, identity, pod, .. } = *self;
+        let (namespace, mut exposed) = (&*identity.namespace, Vec::new());
+        for (name, service) in cluster.services.find(namespace, String::new()) {
+            if service.selector.iter().any(|(key, value)| pod.labels.get(key) != Some(value)) {
+                continue;
+            }
+            let slices = cluster.slices.find(namespace, format!("{name}/"));
+            let states = slices.filter_map(|(_, slice)| slice.0.get(&*identity.name));
+            let state = states.filter(|(uid, _)| *uid == pod.uid).map(|(_, ready)| *ready).max();
+            if service.selector.is_empty() && state.is_none() {
+                continue;
+            }
+            for of in &service.ports {
+                let Some(port) = self.target_port(of) else { continue };
+                let (tag, problem) = cluster.service_tag((namespace, name), service, of.port);
+                self.problems.extend(problem);
+                let mut tags = self.tags(&tag);
+                tags.insert(SERVICE_NAME_TAG.to_owned(), name.to_string());
+                tags.insert("k8s.kuma.io/service-port".to_owned(), of.port.to_string());
+                if service.addresses.is_empty() && pod.labels.contains_key(POD_NAME_LABEL) {
+                    tags.insert("kuma.io/instance".to_owned(), identity.name.clone());
+                }
+                let is_ready = state == Some(true) && !pod.is_terminating;
+                exposed.push(Exposed { port, protocol: of.protocol, tags, is_ready });
+            }
+        }
+        exposed
+    }
+
+    fn transparent_proxying(&mut self) -> Value {
+        let has_ipv6 = self.pod.addresses.iter().any(|address| address.is_ipv6());
+        let is_dual = has_ipv6 && self.annotation(IP_FAMILY_MODE) != "ipv4";
+        let mut settings = json!({
+            "redirectPortInbound": TransparentProxying::DEFAULT_INBOUND_PORT,
+            "redirectPortOutbound": TransparentProxying::DEFAULT_OUTBOUND_PORT,
+            "ipFamilyMode": if is_dual { "DualStack" } else { "IPv4" },
+            "directAccessServices": Vec::from_iter(split(self.annotation(DIRECT_ACCESS))),
+            "reachableServices": Vec::from_iter(split(self.annotation(REACHABLE_SERVICES))),
+        });
+        match reachable_backends(self.annotation(REACHABLE_BACKENDS)) {
+            Ok(Value::Null) => {}
+            Ok(backends) => settings["reachableBackends"] = backends,
+            Err(reason) => self.problems.push(format!("{REACHABLE_BACKENDS} is ignored: {reason}")),
+        }
+        settings
+    }
+
+    fn ingress(&self) -> Result<Value, String> {
+        let service = self.cluster.services.get(&self.identity.namespace, INGRESS);
+        let exposed = service.and_then(|service| Some((service, service.ports.first()?)));
+        let (service, exposed) = exposed.ok_or_else(|| format!("there is no Service {INGRESS}"))?;
+        let (address, port) = match &*service.exposure {
+            "NodePort" => (self.pod.host_address.map(|ip| ip.to_string()), exposed.node_port),
+            _ => (service.external_address.clone(), Some(exposed.port)),
+        };
+        let public = self.pod.annotations.get("kuma.io/ingress-public-address").cloned();
+        let address = public.or(address).ok_or_else(|| {
+            format!(
+                "Service {INGRESS} has no external address: wait for its load balancer, or set \
+                 ingress.service.type=NodePort or ingress.publicAddress"
+            )
+        })?;
+        let port = self.annotation("kuma.io/ingress-public-port").parse().ok().or(port);
+        Ok(json!({"port": INGRESS_PORT, "advertisedAddress": address, "advertisedPort": port}))
+    }
+}
+
+/// Parses and validates the annotation [`REACHABLE_BACKENDS`]. Returns null if it is empty.
+pub(crate) fn reachable_backends(yaml: &str) -> Result<Value, String> {
+    if yaml.trim().is_empty() {
+        return Ok(Value::Null);
+    }
+    let backends: Value = serde_saphyr::from_str(yaml).map_err(|_| "invalid YAML".to_owned())?;
+    let settings = json!({"reachableBackends": backends});
+    let networking = json!({"address": "192.0.2.1", "transparentProxying": settings});
+    let document = Document::parse(json!({"type": "Dataplane", "name": "a", "networking": networking}));
+    let checked = document.and_then(|document| higuma_model::check(&document, true));
+    checked.map(|_| backends).map_err(|violations| violations[0].to_string())
+}

@@ -1,0 +1,195 @@
+//! The reconciler that writes a cluster's resources to the store. Only the leader runs it.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use higuma_model::{
+    ClusterVersion, DEFAULT_MESH, Document, Key, Kind, Rejection, Resource, Snapshot,
+};
+use kube::api::PostParams;
+use serde_json::json;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::api::{GROUP, Type, VERSION};
+use crate::desired::{Desired, Source, Wanted};
+use crate::placement::describe;
+use crate::status::{self, Outcome, Outcomes};
+use crate::watch::Watcher;
+
+/// Interval between attempts at a rejected write, whose cause may be any other resource.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The store of a control plane.
+pub trait Target: Send + Sync {
+    fn watch(&self) -> watch::Receiver<Arc<Snapshot>>;
+
+    /// Writes the first document. The others are Secrets that it may need, which are written in the
+    /// same transaction. Returns the version of the resource's last change.
+    fn put(&self, documents: Vec<Document>, disable_mtls: bool) -> BoxFuture<'_, Result<u64, WriteError>>;
+
+    /// Deletes a resource, unless it has changed.
+    fn delete<'a>(&'a self, resource: &'a Resource) -> BoxFuture<'a, Result<(), WriteError>>;
+
+    /// Returns the highest version that all proxies have applied, and what later ones wait for.
+    fn applied(&self) -> BoxFuture<'_, (u64, String)>;
+}
+
+/// The reason a write did not take effect.
+#[derive(Debug, thiserror::Error)]
+pub enum WriteError {
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    /// The cause is not in the document.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// The last attempt to write a resource.
+struct Attempt {
+    wanted: Arc<Wanted>,
+    /// The version of the stored resource, or the error.
+    result: Result<u64, String>,
+    at: Instant,
+}
+
+/// Imports custom resources and Services, and reports their status.
+pub struct Importer<'a> {
+    watcher: &'a Watcher,
+    target: &'a dyn Target,
+    desired: Desired,
+    attempts: BTreeMap<Source, Attempt>,
+    failed_deletes: BTreeMap<Key, Instant>,
+    outcomes: watch::Sender<Outcomes>,
+}
+
+impl<'a> Importer<'a> {
+    /// Runs until the future is dropped.
+    pub async fn run(watcher: &'a Watcher, target: &'a dyn Target) -> Infallible {
+        let (outcomes, receiver) = watch::channel(Outcomes::default());
+        let (desired, attempts, failed_deletes) = Default::default();
+        let mut importer = Self { watcher, target, desired, attempts, failed_deletes, outcomes };
+        tokio::select! {
+            never = importer.reconcile() => never,
+            never = status::report(&watcher.client, target, receiver) => never,
+        }
+    }
+
+    async fn reconcile(&mut self) -> Infallible {
+        let (mut clusters, mut snapshots) = (self.watcher.cluster(), self.target.watch());
+        loop {
+            let cluster = clusters.borrow_and_update().clone();
+            let snapshot = snapshots.borrow_and_update().clone();
+            let mut is_settled = true;
+            if snapshot.cluster_version() >= ClusterVersion::KUBERNETES {
+                self.desired.update(cluster, &snapshot, &self.watcher.placement);
+                is_settled &= self.put_all(&snapshot).await;
+                is_settled &= self.delete_obsolete(&snapshot).await;
+                is_settled &= self.create_default_mesh(&snapshot).await;
+            }
+            tokio::select! {
+                Ok(()) = clusters.changed() => {}
+                Ok(()) = snapshots.changed() => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if !is_settled => {}
+                else => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Returns whether all resources are in the store.
+    async fn put_all(&mut self, snapshot: &Snapshot) -> bool {
+        let entries = &self.desired.entries;
+        self.attempts.retain(|source, _| entries.contains_key(source));
+        self.outcomes.send_if_modified(|outcomes| {
+            let gone = outcomes.keys().filter(|source| !entries.contains_key(source)).cloned();
+            gone.collect::<Vec<_>>().iter().map(|source| outcomes.remove(source)).count() > 0
+        });
+        let mut is_settled = true;
+        // Meshes sort first.
+        for (source, wanted) in entries {
+            let last = self.attempts.get(source);
+            if last.is_some_and(|last| last.is_current(wanted, snapshot)) {
+                is_settled &= last.is_some_and(|last| last.result.is_ok());
+                continue;
+            }
+            let result = match self.put(wanted, snapshot).await {
+                Ok(version) => Ok(version),
+                Err(WriteError::Rejected(rejection)) => Err(describe(rejection)),
+                Err(WriteError::Failed(reason)) => Err(reason),
+            };
+            if let Some(reason) = result.as_ref().err().filter(|_| last.is_none_or(|it| it.result != result)) {
+                let (kind, (namespace, name), _) = source;
+                tracing::warn!(%kind, %namespace, %name, reason, "failed to import an object");
+            }
+            if let Some(manifest) = wanted.manifest.clone().filter(|_| source.0 != Kind::Secret) {
+                let outcome = Outcome { manifest, result: result.clone() };
+                self.outcomes.send_modify(|all| drop(all.insert(source.clone(), outcome)));
+            }
+            is_settled &= result.is_ok();
+            let attempt = Attempt { wanted: wanted.clone(), result, at: Instant::now() };
+            self.attempts.insert(source.clone(), attempt);
+        }
+        is_settled
+    }
+
+    async fn put(&self, wanted: &Wanted, snapshot: &Snapshot) -> Result<u64, WriteError> {
+        let mut documents = vec![wanted.document.clone().map_err(WriteError::Failed)?];
+        let key = documents[0].key();
+        // A new mesh may take its CA from Secrets, which cannot be stored before it.
+        if key.kind() == Kind::Mesh && snapshot.get(&key).is_none() {
+            let all = self.desired.entries.values().filter_map(|it| it.document.as_ref().ok());
+            documents.extend(all.filter(|it| it.kind == Kind::Secret && it.mesh == key.name()).cloned());
+        }
+        self.target.put(documents, wanted.disables_mtls).await
+    }
+
+    /// Returns whether no obsolete resource is left.
+    async fn delete_obsolete(&mut self, snapshot: &Snapshot) -> bool {
+        let previous = std::mem::take(&mut self.failed_deletes);
+        for resource in self.desired.obsolete(snapshot, &self.watcher.placement).into_iter().rev() {
+            let (key, last) = (&resource.key, previous.get(&resource.key));
+            if let Some(at) = last.filter(|at| at.elapsed() < RETRY_INTERVAL) {
+                self.failed_deletes.insert(key.clone(), *at);
+            } else if let Err(error) = self.target.delete(resource).await {
+                if last.is_none() {
+                    tracing::warn!(%key, %error, "failed to delete a resource whose object is gone");
+                }
+                self.failed_deletes.insert(key.clone(), Instant::now());
+            }
+        }
+        self.failed_deletes.is_empty()
+    }
+
+    /// Returns false if the attempt must be repeated.
+    async fn create_default_mesh(&self, snapshot: &Snapshot) -> bool {
+        let Watcher { client, placement, .. } = self.watcher;
+        let is_needed = placement.creates_mesh
+            && placement.role.check_writable(Kind::Mesh).is_ok()
+            && self.desired.has_no_mesh()
+            && snapshot.of_kind(Kind::Mesh).next().is_none();
+        let (api_version, metadata) = (format!("{GROUP}/{VERSION}"), json!({"name": DEFAULT_MESH}));
+        let mesh = json!({"apiVersion": api_version, "kind": "Mesh", "metadata": metadata});
+        let Some(mesh) = serde_json::from_value(mesh).ok().filter(|_| is_needed) else { return true };
+        let (api, params) = (Type::of(Kind::Mesh).api(client, ""), PostParams::default());
+        matches!(tokio::time::timeout(REQUEST_TIMEOUT, api.create(&params, &mesh)).await, Ok(Ok(_)))
+    }
+}
+
+impl Attempt {
+    /// Returns whether a new attempt would be pointless or too early.
+    fn is_current(&self, wanted: &Arc<Wanted>, snapshot: &Snapshot) -> bool {
+        let stored = wanted.document.as_ref().ok().and_then(|document| snapshot.get(&document.key()));
+        Arc::ptr_eq(&self.wanted, wanted)
+            && match self.result {
+                // The snapshot may predate the write.
+                Ok(version) => {
+                    snapshot.version() < version || stored.is_some_and(|it| it.modified_at == version)
+                }
+                Err(_) => self.at.elapsed() < RETRY_INTERVAL,
+            }
+    }
+}

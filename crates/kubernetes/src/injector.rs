@@ -1,0 +1,239 @@
+//! The injector: the admission webhooks, and the issuer of a release's certificates. It is stateless
+//! and does not depend on the control plane, so pods can be created while that is down.
+
+mod certificates;
+pub(crate) mod pod;
+pub(crate) mod probes;
+
+use std::net::{Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use clap::Args;
+use higuma_model::{ClusterName, Kind, Role};
+use higuma_serve::axum::extract::{DefaultBodyLimit, State};
+use higuma_serve::axum::routing::{get, post};
+use higuma_serve::axum::{Json, Router};
+use higuma_serve::{ClientAuth, HttpServer, Tasks, Transport, flags, listen};
+use kube::Client;
+use kube::api::DynamicObject;
+use kube::core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview};
+use serde_json::Value;
+use tokio::sync::watch;
+
+use crate::api::{self, Type, split, text};
+use crate::objects::{DISABLE_MTLS, Namespace, Retained as _};
+use crate::placement::{Placement, describe};
+use crate::{CONTROL_PLANE_SERVICE, crd, desired};
+use certificates::Issuer;
+use pod::{CONTAINER_PATCHES, Injection};
+
+/// A review has two versions of an object, each of at most 3 MiB.
+const MAX_REVIEW_BYTES: usize = 7 << 20;
+/// Each patch costs a request to the API server.
+const MAX_PATCHES: usize = 16;
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Run the admission webhooks on Kubernetes.
+#[derive(Debug, Clone, Args)]
+#[command(after_long_help = "Examples:\n  higuma injector run --namespace kuma-system --image higuma-proxy:0.1.0")]
+pub struct RunArgs {
+    /// Namespace of the control plane
+    #[arg(long, env = "HIGUMA_KUBERNETES_NAMESPACE", value_name = "NAME")]
+    namespace: String,
+    /// Name of the control plane's zone; omit it for a global control plane
+    #[arg(long, env = "HIGUMA_ZONE", value_name = "NAME")]
+    zone: Option<String>,
+    /// KDS addresses of the zone's global control plane
+    #[arg(long, env = "HIGUMA_GLOBAL", value_name = "HOST:PORT,…", value_delimiter = ',')]
+    #[arg(requires = "zone")]
+    global: Vec<String>,
+    /// Cluster name in the control plane's certificate
+    #[arg(long, env = "HIGUMA_CLUSTER_NAME", value_name = "NAME", default_value = "default")]
+    cluster_name: ClusterName,
+    /// Further addresses and DNS names for the control plane's certificate
+    #[arg(long, env = "HIGUMA_EXTRA_NAMES", value_name = "ADDR,…", value_delimiter = ',')]
+    extra_names: Vec<String>,
+    /// Lifetime of certificates, which are renewed after two thirds of it
+    #[arg(long, env = "HIGUMA_CERTIFICATE_LIFETIME", value_name = "DURATION", default_value = "365d")]
+    #[arg(value_parser = |text: &str| flags::duration(text, "3m"..="3650d"))]
+    certificate_lifetime: Duration,
+    /// Directory for the webhooks' own certificate
+    #[arg(long, env = "HIGUMA_WORK_DIR", value_name = "DIR", default_value = "/tmp")]
+    work_dir: PathBuf,
+    /// HTTPS port of the webhooks
+    #[arg(long, env = "HIGUMA_WEBHOOK_PORT", value_name = "PORT", default_value_t = 5443)]
+    port: u16,
+    #[command(flatten)]
+    sidecar: pod::Settings,
+}
+
+struct Injector {
+    client: Client,
+    placement: Placement,
+    sidecar: pod::Settings,
+    /// The CA of the control plane's certificate, in PEM.
+    ca: watch::Receiver<String>,
+}
+
+/// Serves the webhooks and renews the certificates until a signal.
+///
+/// # Errors
+/// Fails if the process has no Kubernetes credentials or cannot listen.
+pub async fn run(args: RunArgs) -> anyhow::Result<()> {
+    let role = match (&args.zone, args.global.is_empty()) {
+        (None, _) => Role::Global,
+        (Some(zone), true) => Role::Standalone(zone.as_str().into()),
+        (Some(zone), false) => Role::Zone(zone.as_str().into()),
+    };
+    let (client, mut tasks) = (api::client().await?, Tasks::new());
+    let (mut issuer, mut ca) = Issuer::new(client.clone(), args.clone());
+    let (paths, stop) = (issuer.paths(), tasks.token());
+    tasks.spawn("certificates", async move {
+        stop.run_until_cancelled(issuer.run()).await;
+        Ok(())
+    });
+    if tasks.unless_stopped(ca.changed()).await?.is_some() {
+        let transport = Transport::load(&paths)?;
+        let placement = Placement::new(role, args.namespace, &args.global);
+        let injector = Arc::new(Injector { client, placement, sidecar: args.sidecar, ca });
+        let routes = Router::new()
+            .route("/inject", post(inject))
+            .route("/validate", post(validate))
+            .route("/workload", post(check_workload))
+            .route("/ready", get(async || "ready\n"))
+            .layer(DefaultBodyLimit::max(MAX_REVIEW_BYTES))
+            .with_state(injector);
+        let address = SocketAddr::new(any_address(), args.port);
+        let listener = listen::bind(address, "the webhooks", "--port").await?;
+        let server = HttpServer::new(listener, routes).tls(transport.rustls_server(ClientAuth::None));
+        tasks.spawn("webhooks", server.small_buffers().run(tasks.token()));
+        tasks.spawn("TLS files", transport.watch_files(tasks.token()));
+    }
+    tasks.run_until_signal(SHUTDOWN_TIMEOUT).await
+}
+
+type Review = Json<AdmissionReview<DynamicObject>>;
+type Request = AdmissionRequest<DynamicObject>;
+
+/// Answers a review with a patch and warnings, or with the error as the reason for a denial.
+async fn respond(
+    Json(review): Review,
+    admit: impl AsyncFnOnce(&Request, Value) -> anyhow::Result<(json_patch::Patch, Vec<String>)>,
+) -> Review {
+    let request: Request = match review.try_into() {
+        Ok(request) => request,
+        Err(error) => return Json(AdmissionResponse::invalid(error).into_review()),
+    };
+    let admitted = async {
+        let (patch, warnings) = admit(&request, serde_json::to_value(&request.object)?).await?;
+        let mut response = AdmissionResponse::from(&request);
+        response.warnings = Some(warnings);
+        anyhow::Ok(if patch.is_empty() { response } else { response.with_patch(patch)? })
+    };
+    let denied = |error| AdmissionResponse::from(&request).deny(format!("{error:#}"));
+    Json(admitted.await.unwrap_or_else(denied).into_review())
+}
+
+impl Injector {
+    /// Reads the namespace afresh. A cache could miss the mesh label of one that was just created.
+    async fn namespace(&self, name: &str) -> anyhow::Result<Namespace> {
+        let namespace = Type::core("Namespace").api(&self.client, "").get(name).await;
+        Ok(Namespace::parse(namespace.context("failed to get the namespace")?).unwrap_or_default())
+    }
+}
+
+async fn inject(State(injector): State<Arc<Injector>>, review: Review) -> Review {
+    respond(review, async |request, pod| {
+        let Injector { client, placement, sidecar, ca } = &*injector;
+        let namespace = request.namespace.as_deref().unwrap_or_default();
+        let names: Vec<_> = split(text(&pod["metadata"]["annotations"][CONTAINER_PATCHES])).collect();
+        ensure!(names.len() <= MAX_PATCHES, "{CONTAINER_PATCHES}: at most {MAX_PATCHES} are allowed");
+        let (of, home) = (Type::custom(crd::CONTAINER_PATCH.0, crd::CONTAINER_PATCH.1), &placement.namespace);
+        let mut patches = Vec::new();
+        for name in names {
+            // The name becomes part of a URL.
+            let is_name = name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-.".contains(&c));
+            let patch = if is_name { of.get(client, home, name).await? } else { None };
+            patches.push(patch.with_context(|| format!("namespace {home} has no ContainerPatch {name}"))?);
+        }
+        let injection = Injection {
+            settings: sidecar,
+            namespace,
+            mesh: injector.namespace(namespace).await?.mesh,
+            control_plane: format!("{CONTROL_PLANE_SERVICE}.{home}.svc:5678"),
+            ca: ca.borrow().clone(),
+            patches,
+        };
+        let (injected, warnings) = injection.apply(&pod)?;
+        Ok((json_patch::diff(&pod, &injected), warnings))
+    })
+    .await
+}
+
+/// Checks the pod template of a Deployment or similar. Only its controller would see the warnings and
+/// errors for its pods.
+async fn check_workload(review: Review) -> Review {
+    respond(review, async |_, workload| {
+        let spec = workload["spec"].pointer("/jobTemplate/spec").unwrap_or(&workload["spec"]);
+        let warnings = pod::check_annotations(&spec["template"]);
+        let warnings = warnings.unwrap_or_else(|error| vec![format!("pods will be rejected: {error}")]);
+        Ok((Default::default(), warnings))
+    })
+    .await
+}
+
+async fn validate(State(injector): State<Arc<Injector>>, review: Review) -> Review {
+    respond(review, async |request, object| {
+        let (placement, name) = (&injector.placement, &request.kind.kind);
+        let namespace = request.namespace.as_deref().unwrap_or_default();
+        let Ok(kind) = name.parse::<Kind>() else {
+            pod::check_patch(&object)?;
+            let is_used = namespace == placement.namespace || placement.role == Role::Global;
+            let warning = format!("a {name} takes effect only in namespace {}", placement.namespace);
+            return Ok((Default::default(), Vec::from_iter((!is_used).then_some(warning))));
+        };
+        let old = serde_json::to_value(&request.old_object)?;
+        let warnings = match check(placement, kind, &object, &old) {
+            Some(result) => result.map_err(|reason| anyhow!("invalid {kind}: {reason}"))?,
+            None if placement.role != Role::Global || placement.is_system(namespace) => Vec::new(),
+            None if injector.namespace(namespace).await?.is_meshed => Vec::new(),
+            None => vec![format!(
+                "the global control plane reads only namespace {}; this {kind} needs a zone in \
+                 the same cluster",
+                placement.namespace
+            )],
+        };
+        Ok((Default::default(), warnings))
+    })
+    .await
+}
+
+/// Validates an object that replaces `old`, and returns its warnings. Returns `None` if it belongs
+/// to another control plane.
+pub(crate) fn check(
+    placement: &Placement,
+    kind: Kind,
+    object: &Value,
+    old: &Value,
+) -> Option<Result<Vec<String>, String>> {
+    let has_mtls = |mesh: &Value| !text(&mesh["spec"]["mtls"]["enabledBackend"]).is_empty();
+    let document = placement.resource(kind, object)?;
+    if kind == Kind::Mesh && has_mtls(old) && !has_mtls(object) && !desired::disables_mtls(object) {
+        return Some(Err(format!(
+            "this would turn off mTLS, and with it all permissions. To confirm, add the annotation \
+             {DISABLE_MTLS}: \"true\""
+        )));
+    }
+    Some(document.and_then(|document| placement.role.validate(&document).map_err(describe)))
+}
+
+/// Returns the wildcard address that covers all of a pod's address families.
+fn any_address() -> std::net::IpAddr {
+    match std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)) {
+        Ok(_) => Ipv6Addr::UNSPECIFIED.into(),
+        Err(_) => std::net::Ipv4Addr::UNSPECIFIED.into(),
+    }
+}

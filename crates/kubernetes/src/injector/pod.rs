@@ -1,0 +1,340 @@
+//! The changes that put a pod into the mesh. Performs no I/O.
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use clap::Args;
+use higuma_model::spec::TransparentProxying;
+use higuma_model::{DEFAULT_MESH, labels};
+use higuma_serve::flags;
+use serde_json::{Value, json};
+
+use super::probes::{self, PROBE_PORT};
+use crate::api::{items, split, switch, text};
+use crate::dataplane::{
+    DIRECT_ACCESS, EXCLUDE_INBOUND_PORTS, GATEWAY, IP_FAMILY_MODE, PROXY_LABEL, REACHABLE_BACKENDS,
+    REACHABLE_SERVICES, reachable_backends,
+};
+use crate::objects::INJECTION_LABEL;
+use crate::token::AUDIENCE;
+
+const SIDECAR: &str = "kuma-sidecar";
+const INIT: &str = "kuma-init";
+const PROXY_UID: u32 = 5678;
+const MOUNT: &str = "/run/higuma";
+const CA_ANNOTATION: &str = "higuma.io/control-plane-ca";
+const DATAPLANE_ANNOTATION: &str = "higuma.io/dataplane";
+
+pub(super) const CONTAINER_PATCHES: &str = "kuma.io/container-patches";
+const ENV_VARS: &str = "kuma.io/sidecar-env-vars";
+const PROBE_PROXY_PORT: &str = "kuma.io/application-probe-proxy-port";
+const BUILTIN_DNS: &str = "kuma.io/builtin-dns";
+const WAIT_FOR_DRAIN: &str = "higuma.io/wait-for-drain";
+
+/// A check of an annotation's value, with a description of valid ones.
+type Check = (fn(&str) -> bool, &'static str);
+const PORTS: Check = (|list| split(list).all(is_port_range), "ports or ranges such as 80,8000-8080");
+const NETWORKS: Check = (|list| split(list).all(is_network), "IP addresses or CIDR networks");
+const PORT: Check = (is_port, "a port");
+const SWITCH: Check = (|value| switch(value).is_some(), "enabled or disabled");
+const ANY: Check = (|_| true, "");
+
+/// The supported annotations, each with the containers' variable that takes its value, if any.
+const ANNOTATIONS: [(&str, Check, &str); 24] = [
+    (GATEWAY, (|it| it == "provided" || switch(it).is_some(), "enabled or provided"), ""),
+    (EXCLUDE_INBOUND_PORTS, PORTS, ""),
+    ("traffic.kuma.io/exclude-outbound-ports", PORTS, "HIGUMA_EXCLUDE_OUTBOUND_PORTS"),
+    ("traffic.kuma.io/exclude-inbound-ips", NETWORKS, "HIGUMA_EXCLUDE_INBOUND_NETWORKS"),
+    ("traffic.kuma.io/exclude-outbound-ips", NETWORKS, "HIGUMA_EXCLUDE_OUTBOUND_NETWORKS"),
+    (
+        "traffic.kuma.io/exclude-outbound-ports-for-uids",
+        (|uid| uid.parse::<u32>().is_ok(), "one user ID, without a protocol or ports"),
+        "HIGUMA_EXCLUDE_USERS",
+    ),
+    (IP_FAMILY_MODE, (|mode| matches!(mode, "ipv4" | "dualstack"), "ipv4 or dualstack"), ""),
+    (DIRECT_ACCESS, ANY, ""),
+    (REACHABLE_SERVICES, ANY, ""),
+    (REACHABLE_BACKENDS, ANY, ""),
+    (CONTAINER_PATCHES, ANY, ""),
+    (ENV_VARS, (|list| variables(list).all(|it| it.is_some()), "a list such as A=1;B=2"), ""),
+    (PROBE_PROXY_PORT, (is_port, "a port; to keep a probe as it is, exclude its port"), ""),
+    (BUILTIN_DNS, SWITCH, ""),
+    (WAIT_FOR_DRAIN, SWITCH, ""),
+    ("kuma.io/builtin-dns-port", PORT, "HIGUMA_DNS_PORT"),
+    ("kuma.io/envoy-admin-port", PORT, ""),
+    (
+        "kuma.io/envoy-log-level",
+        (|it| LOG_LEVELS.contains(&it), "trace, debug, info, warning, error or critical"),
+        "HIGUMA_ENVOY_LOG_LEVEL",
+    ),
+    (
+        "kuma.io/sidecar-drain-time",
+        (|time| flags::whole_seconds(time, "0s"..="1h").is_ok(), "whole seconds up to 1h, such as 30s"),
+        "HIGUMA_DRAIN_TIME",
+    ),
+    (
+        "kuma.io/sidecar-proxy-concurrency",
+        (|count| count.parse().is_ok_and(|n: u16| (1..=256).contains(&n)), "a number from 1 to 256"),
+        "HIGUMA_CONCURRENCY",
+    ),
+    // Native sidecars always start first, and are ready before the application starts.
+    ("kuma.io/wait-for-dataplane-ready", SWITCH, ""),
+    ("kuma.io/init-first", SWITCH, ""),
+    ("kuma.io/sidecar-injected", ANY, ""),
+    (labels::MESH, ANY, ""),
+];
+const LOG_LEVELS: [&str; 6] = ["trace", "debug", "info", "warning", "error", "critical"];
+
+fn is_port(text: &str) -> bool {
+    text.parse::<std::num::NonZeroU16>().is_ok()
+}
+
+fn is_port_range(text: &str) -> bool {
+    let (from, to) = text.split_once('-').unwrap_or((text, text));
+    is_port(from) && is_port(to) && from.parse::<u16>().ok() <= to.parse().ok()
+}
+
+fn is_network(text: &str) -> bool {
+    text.parse::<ipnet::IpNet>().is_ok() || text.parse::<std::net::IpAddr>().is_ok()
+}
+
+fn variables(list: &str) -> impl Iterator<Item = Option<(&str, &str)>> {
+    list.split(';').filter(|item| !item.trim().is_empty()).map(|item| item.trim().split_once('='))
+}
+
+/// The settings of the injected containers.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Settings {
+    /// Image of the injected containers, with higuma, Envoy and nft
+    #[arg(long, env = "HIGUMA_IMAGE", value_name = "IMAGE")]
+    pub(crate) image: String,
+    /// Pull policy of that image
+    #[arg(long, env = "HIGUMA_IMAGE_PULL_POLICY", value_name = "POLICY", default_value = "IfNotPresent")]
+    pub(crate) image_pull_policy: String,
+    /// Resource requests and limits of the injected containers
+    #[arg(long, env = "HIGUMA_RESOURCES", value_name = "JSON", default_value = "{}")]
+    #[arg(value_parser = |text: &str| serde_json::from_str::<Value>(text))]
+    pub(crate) resources: Value,
+    /// Lifetime of a proxy's token in seconds
+    ///
+    /// The kubelet replaces it after a day, or after 80% of its lifetime if that is earlier.
+    #[arg(long, env = "HIGUMA_TOKEN_SECONDS", value_name = "N", default_value_t = 172_800)]
+    pub(crate) token_seconds: u32,
+}
+
+/// Everything that an injection depends on, besides the pod.
+pub(crate) struct Injection<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) namespace: &'a str,
+    /// The namespace's mesh.
+    pub(crate) mesh: Option<String>,
+    /// The zone's address, as `HOST:PORT`.
+    pub(crate) control_plane: String,
+    pub(crate) ca: String,
+    /// The ContainerPatches that the pod names.
+    pub(crate) patches: Vec<Value>,
+}
+
+fn annotation<'a>(pod: &'a Value, name: &str) -> &'a str {
+    text(&pod["metadata"]["annotations"][name])
+}
+
+fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    items(&pod["spec"]["initContainers"]).iter().chain(items(&pod["spec"]["containers"]))
+}
+
+/// Rejects invalid annotations, and returns a warning for each unsupported one.
+pub(super) fn check_annotations(pod: &Value) -> Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    for (name, value) in pod["metadata"]["annotations"].as_object().into_iter().flatten() {
+        match ANNOTATIONS.iter().find(|(known, ..)| known == name) {
+            Some((_, (is_valid, expected), _)) => {
+                ensure!(is_valid(text(value)), "annotation {name}: expected {expected}");
+            }
+            None if name == INJECTION_LABEL => warnings.push(format!("{name} must be a label")),
+            None if name.contains("kuma.io/") => {
+                warnings.push(format!("annotation {name} is not supported by Higuma and has no effect"));
+            }
+            None => {}
+        }
+    }
+    let backends = reachable_backends(annotation(pod, REACHABLE_BACKENDS));
+    backends.map_err(|reason| anyhow!("annotation {REACHABLE_BACKENDS}: {reason}"))?;
+    Ok(warnings)
+}
+
+impl Injection<'_> {
+    /// Returns the pod with its proxy, and warnings for its author.
+    ///
+    /// # Errors
+    /// Fails if the pod cannot work in the mesh as it is declared.
+    pub(crate) fn apply(&self, original: &Value) -> Result<(Value, Vec<String>)> {
+        let mut pod = original.clone();
+        if containers(original).any(|container| container["name"] == SIDECAR) {
+            return Ok((pod, Vec::new()));
+        }
+        if pod["spec"]["hostNetwork"] == true {
+            return Ok((pod, vec!["a pod on the host's network gets no sidecar".to_owned()]));
+        }
+        let label = pod["metadata"]["labels"][INJECTION_LABEL].as_str();
+        ensure!(label.is_none_or(|it| switch(it).is_some()), "label {INJECTION_LABEL}: expected {}", SWITCH.1);
+        let warnings = check_annotations(original)?;
+        for container in containers(original) {
+            let users = [container, &pod["spec"]].map(|it| it["securityContext"]["runAsUser"].as_u64());
+            if users[0].or(users[1]) == Some(PROXY_UID.into()) {
+                let name = text(&container["name"]);
+                bail!("container {name} would bypass the mesh: run it as a user other than {PROXY_UID}");
+            }
+        }
+        let port = annotation(original, PROBE_PROXY_PORT).parse().unwrap_or(PROBE_PORT);
+        let gateway = annotation(original, GATEWAY);
+        let is_gateway = gateway == "provided" || switch(gateway) == Some(true);
+        let waits = switch(annotation(original, WAIT_FOR_DRAIN)) != Some(false);
+        let probes = if is_gateway { Vec::new() } else { probes::rewrite(&mut pod, port, waits)? };
+        let mut added = [self.init(original, port, is_gateway), self.sidecar(original, port, &probes)];
+        for patch in &self.patches {
+            for (container, field) in added.iter_mut().zip(["initPatch", "sidecarPatch"]) {
+                let applied = operations(&patch["spec"][field])
+                    .and_then(|operations| Ok(json_patch::patch(container, &operations)?));
+                let name = text(&patch["metadata"]["name"]);
+                applied.with_context(|| format!("{field} of ContainerPatch {name}"))?;
+            }
+        }
+        let own = items(&pod["spec"]["initContainers"]).to_vec();
+        pod["spec"]["initContainers"] = added.into_iter().chain(own).collect();
+        let volumes = items(&original["spec"]["volumes"]).iter().cloned();
+        pod["spec"]["volumes"] = volumes.chain(self.volumes()).collect();
+        self.set_metadata(&mut pod["metadata"]);
+        Ok((pod, warnings))
+    }
+
+    fn set_metadata(&self, metadata: &mut Value) {
+        let own = ["labels", "annotations"].map(|field| metadata[field][labels::MESH].as_str());
+        let mesh = own[0].or(own[1]).or(self.mesh.as_deref()).unwrap_or(DEFAULT_MESH).to_owned();
+        // The agent needs its own settings. The zone derives the Dataplane from the pod instead.
+        let networking = json!({"address": "{{ POD_IP }}", "transparentProxying": {
+            "redirectPortInbound": TransparentProxying::DEFAULT_INBOUND_PORT,
+            "redirectPortOutbound": TransparentProxying::DEFAULT_OUTBOUND_PORT,
+        }});
+        let name = format!("{{{{ POD_NAME }}}}.{}", self.namespace);
+        let dataplane = json!({"type": "Dataplane", "mesh": mesh, "name": name, "networking": networking});
+        metadata["labels"][labels::MESH] = mesh.into();
+        metadata["labels"][PROXY_LABEL] = "sidecar".into();
+        metadata["annotations"]["kuma.io/sidecar-injected"] = "true".into();
+        metadata["annotations"][CA_ANNOTATION] = self.ca.as_str().into();
+        metadata["annotations"][DATAPLANE_ANNOTATION] = dataplane.to_string().into();
+    }
+
+    fn volumes(&self) -> [Value; 2] {
+        let file = |path: &str, annotation: &str| {
+            json!({"path": path, "fieldRef": {"fieldPath": format!("metadata.annotations['{annotation}']")}})
+        };
+        let files = [file("ca.pem", CA_ANNOTATION), file("dataplane.json", DATAPLANE_ANNOTATION)];
+        let token = json!({"path": "token", "audience": AUDIENCE, "expirationSeconds": self.settings.token_seconds});
+        let sources = json!([{"serviceAccountToken": token}, {"downwardAPI": {"items": files}}]);
+        [
+            json!({"name": "higuma-identity", "projected": {"sources": sources}}),
+            json!({"name": "higuma-state", "emptyDir": {"medium": "Memory"}}),
+        ]
+    }
+
+    fn container(&self, name: &str, command: &str, pod: &Value, own: &[(&str, String)]) -> Value {
+        let annotated = ANNOTATIONS.iter().filter(|(.., variable)| !variable.is_empty());
+        let annotated = annotated.map(|(name, _, variable)| (*variable, annotation(pod, name).replace(' ', "")));
+        let all = own.iter().cloned().chain(annotated).filter(|(_, value)| !value.is_empty());
+        json!({
+            "name": name,
+            "image": self.settings.image,
+            "imagePullPolicy": self.settings.image_pull_policy,
+            "command": ["higuma"],
+            "args": Vec::from_iter(command.split(' ')),
+            "env": all.map(|(name, value)| variable(name, &value)).collect::<Value>(),
+            "resources": self.settings.resources,
+            "terminationMessagePolicy": "FallbackToLogsOnError",
+            "securityContext": {
+                "runAsUser": PROXY_UID,
+                "runAsGroup": PROXY_UID,
+                "runAsNonRoot": true,
+                "allowPrivilegeEscalation": false,
+                "readOnlyRootFilesystem": true,
+                "capabilities": {"drop": ["ALL"]},
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
+        })
+    }
+
+    fn init(&self, pod: &Value, probe_port: u16, is_gateway: bool) -> Value {
+        let (excluded, probe_port) = (split(annotation(pod, EXCLUDE_INBOUND_PORTS)), probe_port.to_string());
+        let variables = [
+            ("HIGUMA_PROXY_USER", PROXY_UID.to_string()),
+            ("HIGUMA_EXCLUDE_INBOUND_PORTS", Vec::from_iter(excluded.chain([&*probe_port])).join(",")),
+            ("HIGUMA_NO_INBOUND", is_gateway.to_string()),
+            ("HIGUMA_NO_DNS", (switch(annotation(pod, BUILTIN_DNS)) == Some(false)).to_string()),
+        ];
+        let command = "install transparent-proxy --no-persist --redirect-ssh";
+        let mut container = self.container(INIT, command, pod, &variables);
+        let context = &mut container["securityContext"];
+        (context["runAsUser"], context["runAsNonRoot"]) = (0.into(), false.into());
+        context["capabilities"]["add"] = json!(["NET_ADMIN"]);
+        container
+    }
+
+    fn sidecar(&self, pod: &Value, probe_port: u16, probes: &[Value]) -> Value {
+        let admin = annotation(pod, "kuma.io/envoy-admin-port");
+        let own = [
+            ("HIGUMA_CP", self.control_plane.clone()),
+            ("HIGUMA_TLS_CA", format!("{MOUNT}/ca.pem")),
+            ("HIGUMA_DATAPLANE_TOKEN_FILE", format!("{MOUNT}/token")),
+            ("HIGUMA_DATAPLANE_FILE", format!("{MOUNT}/dataplane.json")),
+            ("HIGUMA_DATAPLANE_VAR", "POD_NAME,POD_IP".to_owned()),
+            ("HIGUMA_STATE_DIR", "/tmp/state".to_owned()),
+            ("HIGUMA_DIAGNOSTICS", "127.0.0.1:0".to_owned()),
+            ("HIGUMA_ADMIN", if admin.is_empty() { String::new() } else { format!("127.0.0.1:{admin}") }),
+            ("HIGUMA_PROBE_PORT", probe_port.to_string()),
+            ("HIGUMA_PROBES", json!(probes).to_string()),
+        ];
+        let mut container = self.container(SIDECAR, "dp run --no-health-checks", pod, &own);
+        let field = |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
+        let mut env = vec![field("POD_NAME", "metadata.name"), field("POD_IP", "status.podIP")];
+        env.extend(items(&container["env"]).iter().cloned());
+        for (name, value) in variables(annotation(pod, ENV_VARS)).flatten() {
+            env.retain(|known| known["name"] != name);
+            env.push(json!({"name": name, "value": value}));
+        }
+        container["env"] = env.into();
+        container["restartPolicy"] = "Always".into();
+        container["volumeMounts"] = json!([
+            {"name": "higuma-identity", "mountPath": MOUNT, "readOnly": true},
+            {"name": "higuma-state", "mountPath": "/tmp"},
+        ]);
+        // The response waits until Envoy is ready. A restart would not help a proxy whose zone is down.
+        container["startupProbe"] = json!({
+            "httpGet": {"path": "/started", "port": probe_port},
+            "periodSeconds": 1, "timeoutSeconds": 10, "failureThreshold": 100_000,
+        });
+        container
+    }
+}
+
+/// Returns an environment variable, escaped against the kubelet's `$(NAME)` expansion.
+fn variable(name: &str, value: &str) -> Value {
+    json!({"name": name, "value": value.replace('$', "$$")})
+}
+
+/// Parses the operations of a ContainerPatch, whose values are encoded as JSON strings.
+fn operations(list: &Value) -> Result<Vec<json_patch::PatchOperation>> {
+    let parse = |(index, operation): (usize, &Value)| {
+        let mut operation = operation.clone();
+        if let Some(value) = operation["value"].as_str() {
+            let context = || format!("operation {index}: value must be JSON, with quotes around a string");
+            operation["value"] = serde_json::from_str(value).with_context(context)?;
+        }
+        serde_json::from_value(operation).with_context(|| format!("operation {index}"))
+    };
+    items(list).iter().enumerate().map(parse).collect()
+}
+
+/// Validates a ContainerPatch.
+pub(super) fn check_patch(patch: &Value) -> Result<()> {
+    ["initPatch", "sidecarPatch"]
+        .into_iter()
+        .try_for_each(|field| operations(&patch["spec"][field]).context(field).map(drop))
+}

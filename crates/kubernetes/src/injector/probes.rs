@@ -1,0 +1,80 @@
+//! Redirection of the kubelet's requests to the agent. The kubelet has no workload certificate, so it
+//! cannot reach an application under strict mTLS. The agent makes only the requests declared here.
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::{Value, json};
+
+use crate::api::{items, port, text};
+
+/// The default port on which the agent answers the kubelet, as in Kuma.
+pub(crate) const PROBE_PORT: u16 = 9001;
+/// The timeout for a lifecycle hook, which has none of its own.
+const HOOK_TIMEOUT_SECONDS: u64 = 3600;
+
+/// The places in a container that may hold a request to it.
+const HANDLERS: [&str; 5] = [
+    "/startupProbe",
+    "/readinessProbe",
+    "/livenessProbe",
+    "/lifecycle/postStart",
+    "/lifecycle/preStop",
+];
+
+/// Points the pod's probes and hooks at the agent, and returns the requests to make for them. With
+/// `waits_for_drain`, a server is not terminated until its callers have stopped sending requests.
+///
+/// # Errors
+/// Fails if a port is unknown or is the agent's own.
+pub(super) fn rewrite(pod: &mut Value, agent_port: u16, waits_for_drain: bool) -> Result<Vec<Value>> {
+    let is_server = matches!(text(&pod["spec"]["restartPolicy"]), "" | "Always");
+    let mut requests = Vec::new();
+    for list in ["initContainers", "containers"] {
+        let containers = pod["spec"].get_mut(list).and_then(Value::as_array_mut);
+        for container in containers.into_iter().flatten() {
+            let ports = items(&container["ports"]).to_vec();
+            ensure!(
+                ports.iter().all(|it| it["containerPort"] != agent_port),
+                "the sidecar needs port {agent_port}: choose another with the annotation \
+                 kuma.io/application-probe-proxy-port"
+            );
+            for pointer in HANDLERS {
+                let Some(handler) = container.pointer_mut(pointer) else { continue };
+                let Some(request) = take_request(handler, &ports).context(pointer)? else { continue };
+                ensure!(request["port"] != agent_port, "{pointer}: the sidecar needs port {agent_port}");
+                handler["httpGet"] = json!({"path": format!("/probes/{}", requests.len()), "port": agent_port});
+                requests.push(request);
+            }
+            let has_hook = container.pointer("/lifecycle/preStop").is_some_and(|it| !it.is_null());
+            if waits_for_drain && is_server && list == "containers" && !has_hook {
+                container["lifecycle"]["preStop"] = json!({"httpGet": {"path": "/drained", "port": agent_port}});
+            }
+        }
+    }
+    Ok(requests)
+}
+
+/// Removes a handler's request to the pod, and returns it in the agent's format.
+fn take_request(handler: &mut Value, ports: &[Value]) -> Result<Option<Value>> {
+    let is_to_pod = |name: &&str| handler[*name].is_object() && text(&handler[*name]["host"]).is_empty();
+    let Some(name) = ["httpGet", "tcpSocket", "grpc"].into_iter().find(is_to_pod) else {
+        return Ok(None);
+    };
+    let action = handler.as_object_mut().and_then(|fields| fields.remove(name)).unwrap_or_default();
+    let named = || port(&ports.iter().find(|it| it["name"] == action["port"])?["containerPort"]);
+    let number = port(&action["port"]).or_else(named).or_else(|| text(&action["port"]).parse().ok());
+    let number = number.with_context(|| format!("the container has no port {}", action["port"]))?;
+    let protocol = match name {
+        "httpGet" if action["scheme"] == "HTTPS" => "https",
+        "httpGet" => "http",
+        "tcpSocket" => "tcp",
+        _ => "grpc",
+    };
+    let headers = items(&action["httpHeaders"]).iter().map(|it| json!([it["name"], text(&it["value"])]));
+    Ok(Some(json!({
+        "protocol": protocol,
+        "port": number,
+        "path": action["path"].as_str().or_else(|| action["service"].as_str()).unwrap_or_default(),
+        "headers": headers.collect::<Value>(),
+        "timeout": handler["timeoutSeconds"].as_u64().unwrap_or(HOOK_TIMEOUT_SECONDS),
+    })))
+}

@@ -1,0 +1,46 @@
+//! The Kubernetes integration. A control plane's store remains the source of truth for its proxies,
+//! so it starts and serves while the API server is down.
+//!
+//! ```text
+//! API server ──watch──► Cluster ──► dataplane ──► the Dataplane of a connected pod
+//!      ▲                   └──────► desired ──► import ──► Target (the store)
+//!      └──── conditions ◄── status ◄──────────────┘
+//! API server ──AdmissionReview──► injector (a separate, stateless process)
+//! ```
+
+mod api;
+mod chart;
+mod cluster;
+mod crd;
+mod dataplane;
+mod desired;
+mod import;
+pub mod injector;
+pub mod manifest;
+mod objects;
+mod placement;
+mod status;
+#[cfg(test)]
+mod tests;
+mod token;
+mod watch;
+
+pub use chart::{ChartError, render};
+pub use cluster::Cluster;
+pub use crd::crds;
+pub use dataplane::{POD_UID_LABEL, PodError, PodProxy};
+pub use import::{Importer, Target, WriteError};
+pub use placement::{KubernetesFlags, Placement};
+pub use token::PodIdentity;
+pub use watch::Watcher;
+
+/// The Service of a release's control plane.
+pub const CONTROL_PLANE_SERVICE: &str = "higuma-control-plane";
+
+/// Returns the DNS names of the control plane in `namespace`, and of each of its pods.
+pub fn control_plane_names(namespace: &str) -> Vec<String> {
+    vec![
+        format!("{CONTROL_PLANE_SERVICE}.{namespace}.svc"),
+        format!("*.higuma-members.{namespace}.svc"),
+    ]
+}

@@ -1,0 +1,243 @@
+//! The parts of Kubernetes objects that a control plane keeps in memory.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use higuma_model::{Labels, labels};
+use kube::api::DynamicObject;
+use serde_json::Value;
+
+use crate::api::{items, port, split, switch, text};
+
+/// A namespace, empty for a cluster-scoped object, and a name.
+pub(crate) type ObjectKey = (Arc<str>, Arc<str>);
+
+pub(crate) const INJECTION_LABEL: &str = "kuma.io/sidecar-injection";
+/// On a Namespace, the service names that its Services may take with [`SERVICE_NAME`].
+pub(crate) const ALLOWED_SERVICES: &str = "higuma.io/allowed-services";
+/// On a Service, optionally after `PORT.`, the service name to use instead of the derived one.
+pub(crate) const SERVICE_NAME: &str = "higuma.io/service";
+
+/// The retained form of one type of object.
+pub(crate) trait Retained: Sized + PartialEq + Send + Sync + 'static {
+    /// Returns `None` for an object that counts as absent.
+    fn parse(object: DynamicObject) -> Option<Self>;
+
+    fn key(object: &DynamicObject) -> ObjectKey {
+        let [namespace, name] = [&object.metadata.namespace, &object.metadata.name];
+        (namespace.as_deref().unwrap_or_default().into(), name.as_deref().unwrap_or_default().into())
+    }
+}
+
+/// Returns the annotations that Kuma or Higuma defines, except those that the injector adds.
+fn own_annotations(annotations: Option<Labels>) -> Labels {
+    let is_own = |key: &str| key.contains("kuma.io/") || key.ends_with(SERVICE_NAME);
+    annotations.into_iter().flatten().filter(|(key, _)| is_own(key)).collect()
+}
+
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Namespace {
+    pub(crate) mesh: Option<String>,
+    /// Whether injection is enabled for all of its pods.
+    pub(crate) is_meshed: bool,
+    pub(crate) allowed_services: Vec<String>,
+}
+
+impl Retained for Namespace {
+    fn parse(object: DynamicObject) -> Option<Self> {
+        let mut labels = object.metadata.labels.unwrap_or_default();
+        let mut annotations = object.metadata.annotations.unwrap_or_default();
+        let allowed = annotations.remove(ALLOWED_SERVICES).unwrap_or_default();
+        Some(Self {
+            mesh: labels.remove(labels::MESH).or_else(|| annotations.remove(labels::MESH)),
+            is_meshed: labels.get(INJECTION_LABEL).and_then(|value| switch(value)) == Some(true),
+            allowed_services: split(&allowed).map(str::to_owned).collect(),
+        })
+    }
+}
+
+/// A pod that runs a proxy and has not finished.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Pod {
+    pub(crate) uid: String,
+    pub(crate) labels: Labels,
+    pub(crate) annotations: Labels,
+    /// The primary address comes first.
+    pub(crate) addresses: Vec<IpAddr>,
+    pub(crate) host_address: Option<IpAddr>,
+    /// The name of its Deployment, CronJob or other controller, or else its own.
+    pub(crate) workload: String,
+    /// The containers' named TCP ports.
+    pub(crate) ports: Vec<(String, u16)>,
+    pub(crate) is_terminating: bool,
+}
+
+impl Retained for Pod {
+    fn parse(DynamicObject { metadata, data, .. }: DynamicObject) -> Option<Self> {
+        let (spec, status) = (&data["spec"], &data["status"]);
+        if matches!(text(&status["phase"]), "Succeeded" | "Failed") {
+            return None;
+        }
+        let labels = metadata.labels.unwrap_or_default();
+        let owner = metadata.owner_references.into_iter().flatten().next();
+        let workload = owner.map(|owner| workload(&owner.kind, &owner.name, &labels).to_owned());
+        let containers = items(&spec["containers"]).iter().chain(items(&spec["initContainers"]));
+        let ports = containers.flat_map(|container| items(&container["ports"])).filter(is_tcp);
+        let ports = ports
+            .filter_map(|it| Some((it["name"].as_str()?.to_owned(), port(&it["containerPort"])?)));
+        let addresses = items(&status["podIPs"]).iter().map(|entry| text(&entry["ip"]));
+        Some(Self {
+            uid: metadata.uid?,
+            labels,
+            annotations: own_annotations(metadata.annotations),
+            addresses: addresses.filter_map(|ip| ip.parse().ok()).collect(),
+            host_address: text(&status["hostIP"]).parse().ok(),
+            workload: workload.or(metadata.name)?,
+            ports: ports.collect(),
+            is_terminating: metadata.deletion_timestamp.is_some(),
+        })
+    }
+}
+
+/// Derives a Deployment's name from its ReplicaSet's, and a CronJob's from its Job's.
+fn workload<'a>(kind: &str, owner: &'a str, labels: &Labels) -> &'a str {
+    let Some((parent, suffix)) = owner.rsplit_once('-') else { return owner };
+    let mut hashes = labels.iter().filter(|(key, _)| key.ends_with("pod-template-hash"));
+    // A CronJob appends the minutes since 1970.
+    let is_generated = match kind {
+        "ReplicaSet" => hashes.any(|(_, hash)| hash == suffix),
+        "Job" => suffix.len() == 8 && suffix.bytes().all(|c| c.is_ascii_digit()),
+        _ => false,
+    };
+    if is_generated { parent } else { owner }
+}
+
+fn is_tcp(port: &&Value) -> bool {
+    matches!(text(&port["protocol"]), "" | "TCP")
+}
+
+/// A Service that is neither ignored nor an alias of an external name.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Service {
+    pub(crate) labels: Labels,
+    pub(crate) annotations: Labels,
+    pub(crate) selector: Labels,
+    /// Empty if the Service is headless.
+    pub(crate) addresses: Vec<IpAddr>,
+    pub(crate) ports: Vec<ServicePort>,
+    /// `spec.type`
+    pub(crate) exposure: String,
+    /// The IP address or host name of its load balancer.
+    pub(crate) external_address: Option<String>,
+}
+
+/// A TCP port of a Service.
+#[derive(Debug, PartialEq)]
+pub(crate) struct ServicePort {
+    pub(crate) name: String,
+    pub(crate) port: u16,
+    /// The number or name of the container's port.
+    pub(crate) target: Value,
+    pub(crate) node_port: Option<u16>,
+    /// A value of `kuma.io/protocol`.
+    pub(crate) protocol: &'static str,
+}
+
+/// The values of `kuma.io/protocol`, from the least to the most specific.
+pub(crate) const PROTOCOLS: [&str; 4] = ["tcp", "http", "http2", "grpc"];
+
+fn protocol(name: &str) -> Option<&'static str> {
+    match &*name.to_ascii_lowercase() {
+        "kubernetes.io/h2c" => Some("http2"),
+        "kubernetes.io/ws" => Some("http"),
+        name => PROTOCOLS.into_iter().find(|known| *known == name),
+    }
+}
+
+impl Retained for Service {
+    fn parse(DynamicObject { metadata, data, .. }: DynamicObject) -> Option<Self> {
+        let (spec, annotations) = (&data["spec"], own_annotations(metadata.annotations));
+        let is_ignored = annotations.get("kuma.io/ignore").and_then(|value| switch(value));
+        if is_ignored == Some(true) || spec["type"] == "ExternalName" {
+            return None;
+        }
+        let ports = items(&spec["ports"]).iter().filter(is_tcp).filter_map(|entry| {
+            let number = port(&entry["port"])?;
+            let annotated = annotations.get(&format!("{number}.service.kuma.io/protocol"));
+            let declared = protocol(text(&entry["appProtocol"])).or_else(|| protocol(annotated?));
+            Some(ServicePort {
+                name: text(&entry["name"]).to_owned(),
+                port: number,
+                target: entry["targetPort"].clone(),
+                node_port: port(&entry["nodePort"]),
+                protocol: declared.unwrap_or("tcp"),
+            })
+        });
+        let external = &data["status"]["loadBalancer"]["ingress"][0];
+        let external = external["ip"].as_str().or_else(|| external["hostname"].as_str());
+        let addresses = items(&spec["clusterIPs"]).iter().filter_map(|ip| text(ip).parse().ok());
+        Some(Self {
+            labels: metadata.labels.unwrap_or_default(),
+            selector: serde_json::from_value(spec["selector"].clone()).unwrap_or_default(),
+            addresses: addresses.collect(),
+            ports: ports.collect(),
+            exposure: text(&spec["type"]).to_owned(),
+            external_address: external.map(str::to_owned),
+            annotations,
+        })
+    }
+}
+
+/// The pods of an EndpointSlice by name, each with its UID and whether it may get new traffic.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Slice(pub(crate) BTreeMap<Arc<str>, (String, bool)>);
+
+impl Retained for Slice {
+    fn parse(object: DynamicObject) -> Option<Self> {
+        let pods = items(&object.data["endpoints"]).iter().filter_map(|endpoint| {
+            let (pod, conditions) = (&endpoint["targetRef"], &endpoint["conditions"]);
+            let is_ready = conditions["ready"] != false && conditions["terminating"] != true;
+            let state = (text(&pod["uid"]).to_owned(), is_ready);
+            Some((pod["name"].as_str()?.into(), state)).filter(|_| pod["kind"] == "Pod")
+        });
+        Some(Self(pods.collect())).filter(|slice| !slice.0.is_empty())
+    }
+
+    /// The name is `SERVICE/SLICE`, so that the slices of a Service are adjacent.
+    fn key(object: &DynamicObject) -> ObjectKey {
+        let (namespace, name) = Namespace::key(object);
+        let labels = object.metadata.labels.as_ref();
+        let service = labels.and_then(|labels| labels.get("kubernetes.io/service-name"));
+        (namespace, format!("{}/{name}", service.map_or("", String::as_str)).into())
+    }
+}
+
+/// A custom resource or Secret that a user wrote. Does not implement `Debug`, because it may be
+/// secret.
+#[derive(PartialEq)]
+pub(crate) struct Manifest {
+    pub(crate) uid: String,
+    pub(crate) generation: i64,
+    /// The object without its status, and with only the metadata that affects its meaning.
+    pub(crate) value: Value,
+    pub(crate) conditions: Value,
+}
+
+/// The annotation that confirms that a Mesh may turn off its mTLS.
+pub(crate) const DISABLE_MTLS: &str = "higuma.io/disable-mtls";
+
+impl Retained for Manifest {
+    fn parse(DynamicObject { metadata, mut data, .. }: DynamicObject) -> Option<Self> {
+        let conditions = data.as_object_mut()?.remove("status").unwrap_or_default()["conditions"].clone();
+        let confirmed = metadata.annotations.unwrap_or_default().remove(DISABLE_MTLS);
+        data["metadata"] = serde_json::json!({
+            "name": metadata.name,
+            "namespace": metadata.namespace,
+            "labels": metadata.labels.unwrap_or_default(),
+            "annotations": {DISABLE_MTLS: confirmed},
+        });
+        let generation = metadata.generation.unwrap_or_default();
+        Some(Self { uid: metadata.uid?, generation, value: data, conditions })
+    }
+}

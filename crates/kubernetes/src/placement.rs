@@ -1,0 +1,129 @@
+//! Which objects of a cluster belong to a control plane, and the resources that they define.
+
+use clap::Args;
+use higuma_model::{Document, Kind, Rejection, Role, SYSTEM_NAMESPACES, labels};
+use serde_json::Value;
+
+use crate::api::{GROUP, VERSION, text};
+use crate::manifest::{self, Form};
+
+/// The Kubernetes flags of a control plane.
+#[derive(Debug, Clone, Default, Args)]
+#[command(next_help_heading = "Kubernetes (set by the Helm chart)")]
+pub struct KubernetesFlags {
+    /// Watch the cluster, with this as the system namespace
+    #[arg(long, env = "HIGUMA_KUBERNETES_NAMESPACE", value_name = "NAME", hide_short_help = true)]
+    pub kubernetes_namespace: Option<String>,
+    /// Do not create the Mesh `default` if there is no mesh
+    #[arg(long, env = "HIGUMA_SKIP_MESH_CREATION", hide_short_help = true)]
+    pub skip_mesh_creation: bool,
+    /// Index of this pod in its StatefulSet, instead of --node-id
+    ///
+    /// The node ID is the index plus one. A pod that has lost its volume takes a new ID, and the
+    /// leader replaces the old node with it.
+    #[arg(long, env = "HIGUMA_POD_INDEX", value_name = "N", hide_short_help = true)]
+    #[arg(requires = "members", conflicts_with_all = ["node_id", "join"])]
+    pub pod_index: Option<u16>,
+}
+
+impl KubernetesFlags {
+    /// Returns `None` outside Kubernetes. `global` lists the KDS addresses of a zone's global.
+    pub fn placement(&self, role: Role, global: &[String]) -> Option<Placement> {
+        let placement = Placement::new(role, self.kubernetes_namespace.clone()?, global);
+        Some(Placement { creates_mesh: !self.skip_mesh_creation, ..placement })
+    }
+}
+
+/// A control plane's place in its cluster.
+#[derive(Debug, Clone)]
+pub struct Placement {
+    pub(crate) role: Role,
+    /// The namespace that it runs in.
+    pub(crate) namespace: String,
+    /// For a zone, the namespace of its global control plane, if that runs in the same cluster.
+    global_namespace: Option<String>,
+    pub(crate) creates_mesh: bool,
+}
+
+impl Placement {
+    pub(crate) fn new(role: Role, namespace: String, global: &[String]) -> Self {
+        let global_namespace = global.iter().find_map(|address| {
+            let labels: Vec<_> = address.split(['.', ':']).collect();
+            labels.windows(2).find(|pair| pair[1] == "svc").map(|pair| pair[0].to_owned())
+        });
+        Self { role, namespace, global_namespace, creates_mesh: false }
+    }
+
+    pub(crate) fn is_system(&self, namespace: &str) -> bool {
+        namespace == self.namespace || SYSTEM_NAMESPACES.contains(&namespace)
+    }
+
+    /// Returns the resource that an object defines, or `None` if another control plane may own it.
+    ///
+    /// # Errors
+    /// Fails if the object cannot take effect where it is, or has invalid metadata.
+    pub(crate) fn resource(&self, kind: Kind, object: &Value) -> Option<Result<Document, String>> {
+        let (metadata, namespace) = (&object["metadata"], text(&object["metadata"]["namespace"]));
+        let is_system = namespace.is_empty() || self.is_system(namespace);
+        let is_zonal = kind == Kind::MeshService
+            || kind.info().is_target_ref_policy()
+                && (!is_system || metadata["labels"][labels::ORIGIN] == "zone");
+        let is_with_global = self.global_namespace.as_deref().is_some_and(|global| {
+            namespace == global || namespace.is_empty() || SYSTEM_NAMESPACES.contains(&namespace)
+        });
+        let misplaced = match &self.role {
+            Role::Global if is_zonal || !is_system => return None,
+            Role::Zone(_) if is_with_global && !is_zonal => return None,
+            Role::Zone(_) if self.global_namespace.as_deref() == Some(namespace) && !is_system => {
+                return None;
+            }
+            _ if !is_system && !is_zonal => {
+                Some(format!("a {kind} must be in the namespace {}", self.namespace))
+            }
+            Role::Zone(zone) if !is_zonal && kind.info().is_target_ref_policy() => Some(format!(
+                "apply this {kind} in the cluster of the global control plane, or add the label \
+                 {}: zone to limit it to zone {zone}",
+                labels::ORIGIN
+            )),
+            role => role.check_writable(kind).err().map(|reason| reason.to_string()),
+        };
+        Some(misplaced.map_or_else(|| convert(kind, object, is_system), Err))
+    }
+}
+
+fn convert(kind: Kind, object: &Value, is_system: bool) -> Result<Document, String> {
+    let (mut object, namespace) = (object.clone(), text(&object["metadata"]["namespace"]));
+    // The items of a list do not name their type.
+    object["kind"] = kind.name().into();
+    object["apiVersion"] =
+        if kind == Kind::Secret { "v1".into() } else { format!("{GROUP}/{VERSION}").into() };
+    if is_system {
+        object["metadata"]["namespace"] = Value::Null;
+    }
+    let takes_over = object["metadata"]["labels"][labels::TAKE_OVER].as_str().map(str::to_owned);
+    if let Some(own) = object["metadata"]["labels"].as_object_mut() {
+        // A tenant must not widen a policy's reach with these.
+        let computed = [labels::NAMESPACE, labels::POLICY_ROLE, labels::DISPLAY_NAME];
+        own.retain(|label, _| {
+            !label.starts_with("higuma.io/") && (is_system || !computed.contains(&label.as_str()))
+        });
+    }
+    let Form::Kubernetes(value) = manifest::read(object) else {
+        return Err(format!("the object is not a {kind}"));
+    };
+    let mut document = Document::parse(value).map_err(|all| describe(Rejection::Invalid(all)))?;
+    let source = Some(namespace.to_owned()).filter(|namespace| !namespace.is_empty());
+    document.labels.extend(source.map(|source| (labels::SOURCE_NAMESPACE.to_owned(), source)));
+    document.labels.extend(takes_over.map(|value| (labels::TAKE_OVER.to_owned(), value)));
+    Ok(document)
+}
+
+/// Formats a rejection with the field paths of the Kubernetes format.
+pub(crate) fn describe(rejection: Rejection) -> String {
+    let Rejection::Invalid(violations) = rejection else { return rejection.to_string() };
+    let lines = violations.iter().map(|violation| match &*violation.field {
+        "" => violation.reason.clone(),
+        field => format!("{}: {}", manifest::kubernetes_path(field), violation.reason),
+    });
+    lines.collect::<Vec<_>>().join("; ")
+}

@@ -1,0 +1,203 @@
+//! The watches that keep a [`Cluster`] up to date.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::future::{BoxFuture, select_all};
+use futures::{FutureExt as _, StreamExt as _};
+use higuma_model::{Backoff, Kind, Role};
+use higuma_serve::Readiness;
+use imbl::OrdMap;
+use kube::Client;
+use kube::runtime::watcher::{self, Event};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::api::{self, Type, text};
+use crate::cluster::{Cluster, Table};
+use crate::dataplane::PROXY_LABEL;
+use crate::objects::Retained;
+use crate::placement::Placement;
+use crate::{crd, manifest};
+
+/// Objects per page of a list. A page is in memory as JSON, at about 50 kB for each pod.
+const PAGE_SIZE: u32 = 100;
+const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_secs(3);
+/// Interval between requests for the service account keys, which also detect an outage.
+const KEYS_INTERVAL: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// A key set has a few keys of 500 bytes each.
+const MAX_KEYS_BYTES: usize = 256 << 10;
+/// The component name in `/ready`.
+const COMPONENT: &str = "kubernetes";
+
+/// A control plane's connection to its API server.
+#[derive(Clone)]
+pub struct Watcher {
+    pub(crate) client: Client,
+    pub(crate) placement: Arc<Placement>,
+    cluster: watch::Sender<Cluster>,
+}
+
+impl Watcher {
+    /// Loads the credentials. Does not need the API server to be reachable.
+    ///
+    /// # Errors
+    /// Fails if the process has no Kubernetes credentials.
+    pub async fn new(placement: Placement) -> anyhow::Result<Self> {
+        let (client, cluster) = (api::client().await?, watch::Sender::default());
+        Ok(Self { client, placement: Arc::new(placement), cluster })
+    }
+
+    pub fn placement(&self) -> &Placement {
+        &self.placement
+    }
+
+    pub fn cluster(&self) -> watch::Receiver<Cluster> {
+        self.cluster.subscribe()
+    }
+
+    /// Watches until `stop`. An outage is noted in `readiness`, and leaves the state as it was.
+    pub async fn run(
+        self,
+        readiness: watch::Sender<Readiness>,
+        stop: CancellationToken,
+    ) -> anyhow::Result<()> {
+        let (all, this) = (watcher::Config::default().page_size(PAGE_SIZE), &self);
+        let mut tasks: Vec<BoxFuture<'_, Infallible>> = vec![this.poll_keys(readiness).boxed()];
+        if this.placement.role != Role::Global {
+            let slices = Type::new("discovery.k8s.io/v1", "EndpointSlice", "endpointslices");
+            let proxies = all.clone().labels(PROXY_LABEL);
+            tasks.extend([
+                this.watch(Type::core("Namespace"), "", all.clone(), |c| &mut c.namespaces).boxed(),
+                this.watch(Type::core("Pod"), "", proxies, |c| &mut c.pods).boxed(),
+                this.watch(Type::core("Service"), "", all.clone(), |c| &mut c.services).boxed(),
+                this.watch(slices, "", all.clone(), |c| &mut c.slices).boxed(),
+            ]);
+        }
+        let mut kinds: Vec<_> = crd::kinds().map(|kind| (kind, "", all.clone())).collect();
+        if this.placement.role.check_writable(Kind::Secret).is_ok() {
+            let secrets = all.fields(&format!("type={}", manifest::SECRET));
+            kinds.push((Kind::Secret, &this.placement.namespace, secrets));
+        }
+        tasks.extend(kinds.into_iter().map(|(kind, namespace, config)| {
+            let watch = this.watch(Type::of(kind), namespace, config, move |cluster| {
+                cluster.manifests.entry(kind).or_default()
+            });
+            watch.boxed()
+        }));
+        stop.run_until_cancelled(select_all(tasks)).await;
+        Ok(())
+    }
+
+    /// Mirrors one type into its table. An object is removed only by an event or a complete list.
+    async fn watch<T: Retained>(
+        &self,
+        of: Type,
+        namespace: &str,
+        config: watcher::Config,
+        table: impl Fn(&mut Cluster) -> &mut Table<T> + Send,
+    ) -> Infallible {
+        let mut events = pin!(watcher::watcher(of.api(&self.client, namespace), config));
+        let (mut listed, mut failures) = (OrdMap::new(), None);
+        loop {
+            let event = match events.next().await.expect("invariant: a watcher never ends") {
+                Ok(event) => event,
+                Err(error) => {
+                    let backoff = failures.get_or_insert_with(|| {
+                        tracing::warn!(kind = of.kind(), %error, "watch failed; retrying");
+                        backoff()
+                    });
+                    tokio::time::sleep(backoff.next_delay()).await;
+                    continue;
+                }
+            };
+            let (key, item) = match event {
+                Event::Init => {
+                    listed.clear();
+                    continue;
+                }
+                Event::InitApply(object) => {
+                    let key = T::key(&object);
+                    listed.extend(T::parse(object).map(|item| (key, Arc::new(item))));
+                    continue;
+                }
+                Event::InitDone => {
+                    let (cluster, items) = (Some(self.uid().await), std::mem::take(&mut listed));
+                    self.cluster.send_modify(|state| *table(state) = Table { cluster, items });
+                    failures = None;
+                    continue;
+                }
+                Event::Apply(object) => (T::key(&object), T::parse(object).map(Arc::new)),
+                Event::Delete(object) => (T::key(&object), None),
+            };
+            failures = None;
+            self.cluster.send_if_modified(|state| {
+                let items = &mut table(state).items;
+                let is_changed = items.get(&key) != item.as_ref();
+                match item.filter(|_| is_changed) {
+                    Some(item) => drop(items.insert(key, item)),
+                    None if is_changed => drop(items.remove(&key)),
+                    None => {}
+                }
+                is_changed
+            });
+        }
+    }
+
+    /// Waits until the API server has told which cluster it belongs to.
+    async fn uid(&self) -> Arc<str> {
+        let mut backoff = backoff();
+        loop {
+            match tokio::time::timeout(REQUEST_TIMEOUT, self.fetch_uid()).await {
+                Ok(Ok(uid)) => return uid,
+                Ok(Err(_)) | Err(_) => tokio::time::sleep(backoff.next_delay()).await,
+            }
+        }
+    }
+
+    async fn fetch_uid(&self) -> anyhow::Result<Arc<str>> {
+        let namespace = Type::core("Namespace").get(&self.client, "", "kube-system").await?;
+        Ok(text(&namespace.context("there is no namespace kube-system")?["metadata"]["uid"]).into())
+    }
+
+    async fn fetch_keys(&self) -> anyhow::Result<(Arc<str>, Arc<str>)> {
+        let request = http::Request::get("/openid/v1/jwks").body(Vec::new())?;
+        let keys = self.client.request_text(request).await?;
+        anyhow::ensure!(keys.len() <= MAX_KEYS_BYTES, "the key set exceeds {MAX_KEYS_BYTES} bytes");
+        Ok((self.fetch_uid().await?, keys.into()))
+    }
+
+    async fn poll_keys(&self, readiness: watch::Sender<Readiness>) -> Infallible {
+        let mut failures = None;
+        loop {
+            let fetched = tokio::time::timeout(REQUEST_TIMEOUT, self.fetch_keys()).await;
+            let delay = match fetched.context("timed out").and_then(|fetched| fetched) {
+                Ok(keys) => {
+                    self.cluster.send_if_modified(|state| state.keys.replace(keys) != state.keys);
+                    readiness.send_modify(|readiness| readiness.done(COMPONENT));
+                    failures = None;
+                    KEYS_INTERVAL
+                }
+                Err(error) => {
+                    let reason = format!("the API server is unavailable: {error:#}");
+                    readiness.send_modify(|readiness| readiness.note(COMPONENT, &*reason));
+                    let start = || {
+                        tracing::warn!("{reason}; serving the last known state");
+                        backoff()
+                    };
+                    failures.get_or_insert_with(start).next_delay()
+                }
+            };
+            tokio::time::sleep(delay).await;
+        }
+    }
+}
+
+fn backoff() -> Backoff {
+    Backoff::with_jitter(INITIAL_BACKOFF, MAX_BACKOFF, getrandom::u64().unwrap_or_default())
+}

@@ -1,0 +1,127 @@
+{{- $cp := .Values.controlPlane }}
+{{- $namespace := toJson .Release.Namespace }}
+{{- $isGlobal := eq $cp.mode "global" }}
+{{- $isReplicated := or $isGlobal (eq (toJson $cp.replicas) "3") }}
+{{- if and $isGlobal (or $cp.kdsGlobalAddress .Values.ingress.enabled) }}
+{{- fail "controlPlane.kdsGlobalAddress and ingress.enabled are for zones: install the zone as a release of its own" }}
+{{- end }}
+{{- if ne (not $cp.kdsGlobalAddress) (not $cp.tls.join.cert) }}
+{{- fail "a zone needs both controlPlane.kdsGlobalAddress and controlPlane.tls.join: run `higuma generate zone-credentials` at the global control plane" }}
+{{- end }}
+{{- if and $cp.kdsGlobalAddress $cp.tls.extraNames }}
+{{- fail "the global control plane issues a zone's certificate: instead of controlPlane.tls.extraNames, pass --names to `higuma generate zone-credentials`" }}
+{{- end }}
+{{- with $cp.tls.join.cert }}
+---
+apiVersion: v1
+kind: Secret
+metadata: {name: higuma-join, namespace: {{ $namespace }}}
+stringData:
+  ca.pem: {{ toJson $cp.tls.join.ca }}
+  cert.pem: {{ toJson . }}
+  key.pem: {{ toJson $cp.tls.join.key }}
+{{- end }}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: higuma-control-plane, namespace: {{ $namespace }}}
+spec:
+  selector: { {{- template "higuma.selector" "control-plane" -}} }
+  ports:
+    - {name: https, port: 5682}
+    - {{ if $isGlobal }}{name: kds, port: 5685}{{ else }}{name: proxies, port: 5678}{{ end }}
+---
+# Members must find each other before they are ready.
+apiVersion: v1
+kind: Service
+metadata: {name: higuma-members, namespace: {{ $namespace }}}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: { {{- template "higuma.selector" "control-plane" -}} }
+  ports: [{name: raft, port: 5684}, {name: metrics, port: 5680}]
+{{- if $isGlobal }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: higuma-global-zone-sync
+  namespace: {{ $namespace }}
+  annotations: {{ toJson $cp.globalZoneSyncService.annotations }}
+spec:
+  type: {{ $cp.globalZoneSyncService.type }}
+  selector: { {{- template "higuma.selector" "control-plane" -}} }
+  ports: [{name: kds, port: 5685{{ with $cp.globalZoneSyncService.nodePort }}, nodePort: {{ toJson . }}{{ end }}}]
+{{- end }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: higuma-control-plane, namespace: {{ $namespace }}}
+spec: {{ template "higuma.budget" "control-plane" }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: higuma-control-plane, namespace: {{ $namespace }}}
+spec:
+  replicas: {{ if $isReplicated }}3{{ else }}1{{ end }}
+  serviceName: higuma-members
+  # A cluster forms only once all members run.
+  podManagementPolicy: Parallel
+  selector: {matchLabels: { {{- template "higuma.selector" "control-plane" -}} }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: {{ toJson $cp.persistence.size }}}}
+        {{- with $cp.persistence.storageClass }}
+        storageClassName: {{ toJson . }}
+        {{- end }}
+  template:
+    metadata:
+      labels: { {{- template "higuma.selector" "control-plane" -}}, kuma.io/sidecar-injection: disabled}
+      annotations: {{ toJson $cp.podAnnotations }}
+    spec:
+      serviceAccountName: higuma-control-plane
+      {{- template "higuma.pod" . }}
+      topologySpreadConstraints: {{ template "higuma.spread" "control-plane" }}
+      volumes:
+        - {name: tls, secret: {secretName: higuma-tls, defaultMode: 288}}
+        {{- if $isGlobal }}
+        - {name: ca, secret: {secretName: higuma-ca, defaultMode: 288}}
+        {{- end }}
+      containers:
+        - name: control-plane
+          {{- template "higuma.container" . }}
+          args: [{{ if $isGlobal }}global{{ else }}remote{{ end }}, run]
+          resources: {{ toJson $cp.resources }}
+          ports: [{name: metrics, containerPort: 5680}]
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/higuma}
+            - {name: tls, mountPath: /etc/higuma/tls, readOnly: true}
+            {{- if $isGlobal }}
+            - {name: ca, mountPath: /etc/higuma/ca, readOnly: true}
+            {{- end }}
+          readinessProbe: {httpGet: {path: /ready, port: metrics}, periodSeconds: 1, timeoutSeconds: 3}
+          livenessProbe: {httpGet: {path: /healthy, port: metrics}, timeoutSeconds: 5, failureThreshold: 6}
+          env:
+            {{- template "higuma.role" . }}
+            - {name: HIGUMA_SKIP_MESH_CREATION, value: "{{ $cp.defaults.skipMeshCreation }}"}
+            - {name: HIGUMA_DATA_DIR, value: /var/lib/higuma/data}
+            - {name: HIGUMA_BIND, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: HIGUMA_DIAGNOSTICS_BIND, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: HIGUMA_TLS_CA, value: /etc/higuma/tls/ca.pem}
+            - {name: HIGUMA_TLS_CERT, value: /etc/higuma/tls/cert.pem}
+            - {name: HIGUMA_TLS_KEY, value: /etc/higuma/tls/key.pem}
+            {{- if $isGlobal }}
+            - {name: HIGUMA_CA_DIR, value: /etc/higuma/ca}
+            {{- end }}
+            {{- if $isReplicated }}
+            {{- $domain := printf "higuma-members.%s.svc:5684" .Release.Namespace }}
+            - name: HIGUMA_MEMBERS
+              value: 1=higuma-control-plane-0.{{ $domain }},2=higuma-control-plane-1.{{ $domain }},3=higuma-control-plane-2.{{ $domain }}
+            - name: HIGUMA_POD_INDEX
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
+            {{- end }}
+            {{- range $name, $value := $cp.envVars }}
+            - {name: {{ toJson $name }}, value: {{ toJson (print $value) }}}
+            {{- end }}

@@ -1,0 +1,103 @@
+{{- $namespace := toJson .Release.Namespace }}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: higuma-injector, namespace: {{ $namespace }}}
+spec:
+  selector: { {{- template "higuma.selector" "injector" -}} }
+  ports: [{name: https, port: 443, targetPort: 5443}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: higuma-injector, namespace: {{ $namespace }}}
+spec: {{ template "higuma.budget" "injector" }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: higuma-injector, namespace: {{ $namespace }}}
+spec:
+  replicas: {{ toJson .Values.injector.replicas }}
+  selector: {matchLabels: { {{- template "higuma.selector" "injector" -}} }}
+  strategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}
+  template:
+    metadata:
+      labels: { {{- template "higuma.selector" "injector" -}}, kuma.io/sidecar-injection: disabled}
+    spec:
+      serviceAccountName: higuma-injector
+      {{- template "higuma.pod" . }}
+      topologySpreadConstraints: {{ template "higuma.spread" "injector" }}
+      volumes: [{name: tmp, emptyDir: {medium: Memory}}]
+      containers:
+        - name: injector
+          {{- template "higuma.container" . }}
+          args: [injector, run]
+          resources: {{ toJson .Values.injector.resources }}
+          volumeMounts: [{name: tmp, mountPath: /tmp}]
+          readinessProbe: {httpGet: {path: /ready, port: 5443, scheme: HTTPS}, periodSeconds: 1, timeoutSeconds: 3}
+          # The Service needs a moment to stop routing to the pod.
+          lifecycle: {preStop: {exec: {command: [sleep, "3"]}}}
+          env:
+            {{- template "higuma.role" . }}
+            - {name: HIGUMA_CERTIFICATE_LIFETIME, value: {{ toJson .Values.controlPlane.tls.lifetime }}}
+            {{- with .Values.controlPlane.tls.extraNames }}
+            - {name: HIGUMA_EXTRA_NAMES, value: "{{ range $index, $name := . }}{{ if $index }},{{ end }}{{ $name }}{{ end }}"}
+            {{- end }}
+            - {name: HIGUMA_IMAGE, value: {{ template "higuma.image" . }}}
+            - {name: HIGUMA_IMAGE_PULL_POLICY, value: {{ .Values.image.pullPolicy }}}
+            - {name: HIGUMA_RESOURCES, value: {{ toJson (toJson .Values.sidecar.resources) }}}
+            - {name: HIGUMA_TOKEN_SECONDS, value: "{{ toJson .Values.sidecar.tokenExpirationSeconds }}"}
+{{- define "higuma.webhook" }}
+    admissionReviewVersions: [v1]
+    sideEffects: None
+    timeoutSeconds: 5
+{{- end }}
+---
+# The injector adds its CA to each webhook.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata: {name: higuma-{{ .Release.Namespace }}}
+webhooks:
+  - name: resources.higuma.io
+    {{- template "higuma.webhook" }}
+    failurePolicy: {{ .Values.injector.failurePolicy }}
+    clientConfig: {service: {name: higuma-injector, namespace: {{ $namespace }}, path: /validate}}
+    rules: [{apiGroups: [kuma.io], apiVersions: [v1alpha1], resources: ["*"], operations: [CREATE, UPDATE]}]
+{{- if eq .Values.controlPlane.mode "zone" }}
+  # Only adds warnings.
+  - name: workloads.higuma.io
+    {{- template "higuma.webhook" }}
+    failurePolicy: Ignore
+    clientConfig: {service: {name: higuma-injector, namespace: {{ $namespace }}, path: /workload}}
+    rules:
+      - {apiGroups: [apps], apiVersions: [v1], resources: [deployments, statefulsets, daemonsets], operations: [CREATE, UPDATE]}
+      - {apiGroups: [batch], apiVersions: [v1], resources: [jobs, cronjobs], operations: [CREATE]}
+    matchConditions:
+      - name: has-kuma-annotations
+        expression: >-
+          (has(object.spec.jobTemplate) ? object.spec.jobTemplate.spec : object.spec)
+          .template.?metadata.?annotations.orValue({}).exists(name, name.contains("kuma.io/"))
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingWebhookConfiguration
+metadata: {name: higuma-{{ .Release.Namespace }}}
+webhooks:
+  - name: namespaces.higuma.io
+    {{- template "higuma.inject" . }}
+        - {key: kuma.io/sidecar-injection, operator: In, values: [enabled, "true"]}
+    objectSelector:
+      matchExpressions: [{key: kuma.io/sidecar-injection, operator: NotIn, values: [disabled, "false", "no"]}]
+  - name: pods.higuma.io
+    {{- template "higuma.inject" . }}
+        - {key: kuma.io/sidecar-injection, operator: NotIn, values: [enabled, "true"]}
+    objectSelector:
+      matchExpressions: [{key: kuma.io/sidecar-injection, operator: In, values: [enabled, "true"]}]
+{{- end }}
+{{- define "higuma.inject" }}
+    {{- template "higuma.webhook" }}
+    failurePolicy: {{ .Values.injector.failurePolicy }}
+    clientConfig: {service: {name: higuma-injector, namespace: {{ toJson .Release.Namespace }}, path: /inject}}
+    rules: [{apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE]}]
+    namespaceSelector:
+      matchExpressions:
+        - {key: kubernetes.io/metadata.name, operator: NotIn, values: [kube-system]}
+{{- end }}

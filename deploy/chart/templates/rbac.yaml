@@ -1,0 +1,67 @@
+{{- $namespace := toJson .Release.Namespace }}
+{{- $isGlobal := eq .Values.controlPlane.mode "global" }}
+{{- $ownsMeshes := not .Values.controlPlane.kdsGlobalAddress }}
+{{- $clusterWide := printf "higuma-%s" .Release.Namespace }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: {{ $clusterWide }}-control-plane}
+rules:
+  - {apiGroups: [kuma.io], resources: ["*"], verbs: [list, watch]}
+  - {apiGroups: [kuma.io], resources: ["*/status"], verbs: [patch]}
+  # Its UID identifies the cluster.
+  - {apiGroups: [""], resources: [namespaces], resourceNames: [kube-system], verbs: [get]}
+  - {nonResourceURLs: [/openid/v1/jwks], verbs: [get]}
+  {{- if not $isGlobal }}
+  - {apiGroups: [""], resources: [namespaces, pods, services], verbs: [list, watch]}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
+  {{- end }}
+  {{- if and $ownsMeshes (not .Values.controlPlane.defaults.skipMeshCreation) }}
+  - {apiGroups: [kuma.io], resources: [meshes], verbs: [create]}
+  {{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: higuma-control-plane, namespace: {{ $namespace }}}
+rules: {{ if $ownsMeshes }}[{apiGroups: [""], resources: [secrets], verbs: [list, watch]}]{{ else }}[]{{ end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: {{ $clusterWide }}-injector}
+rules:
+  - {apiGroups: [""], resources: [namespaces], verbs: [get]}
+  - apiGroups: [admissionregistration.k8s.io]
+    resources: [validatingwebhookconfigurations, mutatingwebhookconfigurations]
+    resourceNames: [{{ $clusterWide }}]
+    verbs: [get, patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: higuma-injector, namespace: {{ $namespace }}}
+rules:
+  - {apiGroups: [""], resources: [secrets], verbs: [create]}
+  - {apiGroups: [""], resources: [secrets], resourceNames: [higuma-ca, higuma-tls], verbs: [get, update]}
+  - {apiGroups: [""], resources: [secrets], resourceNames: [higuma-join], verbs: [get]}
+  {{- if $isGlobal }}
+  - {apiGroups: [""], resources: [services], resourceNames: [higuma-global-zone-sync], verbs: [get]}
+  {{- else }}
+  - {apiGroups: [kuma.io], resources: [containerpatches], verbs: [get]}
+  {{- end }}
+{{- range $name := list "control-plane" "injector" }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: higuma-{{ $name }}, namespace: {{ $namespace }}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: {{ $clusterWide }}-{{ $name }}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $clusterWide }}-{{ $name }}}
+subjects: [{kind: ServiceAccount, name: higuma-{{ $name }}, namespace: {{ $namespace }}}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: higuma-{{ $name }}, namespace: {{ $namespace }}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: higuma-{{ $name }}}
+subjects: [{kind: ServiceAccount, name: higuma-{{ $name }}, namespace: {{ $namespace }}}]
+{{- end }}

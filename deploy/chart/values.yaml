@@ -1,0 +1,74 @@
+# Without values, the chart installs a standalone zone. Install at most one release per namespace.
+
+image:
+  # The target `proxy` of deploy/Dockerfile. It serves all components and the sidecars.
+  repository: higuma-proxy
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # For the release's own pods, as [{name: …}]. Applications need theirs in their own namespaces.
+  pullSecrets: []
+
+controlPlane:
+  # zone, or global for a three-node global control plane.
+  mode: zone
+  zone: default
+  # The global control plane of a zone, as HOST:PORT[,HOST:PORT]. If empty, the zone is standalone.
+  kdsGlobalAddress: ""
+  # The replicas of a zone: 1 or 3. It cannot be changed later.
+  replicas: 1
+  # The name of the multi-zone deployment in its certificates.
+  clusterName: default
+  defaults:
+    skipMeshCreation: false
+  tls:
+    # Further addresses and DNS names for the certificate. That of a load balancer is added automatically.
+    extraNames: []
+    lifetime: 365d
+    # The first certificate of a zone that has a global, from `higuma generate zone-credentials`.
+    join: {ca: "", cert: "", key: ""}
+  # The Service through which zones reach a global control plane.
+  globalZoneSyncService:
+    type: LoadBalancer
+    # 0 lets Kubernetes choose.
+    nodePort: 0
+    annotations: {}
+  persistence:
+    size: 2Gi
+    # Empty for the default class.
+    storageClass: ""
+  # Further flags, as in {HIGUMA_STATE_QUOTA: 1GiB}.
+  envVars: {}
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+injector:
+  replicas: 2
+  # With Ignore, pods start outside the mesh while no injector runs.
+  failurePolicy: Fail
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+
+sidecar:
+  tokenExpirationSeconds: 172800
+  resources:
+    requests: {cpu: 20m, memory: 48Mi}
+
+ingress:
+  enabled: false
+  replicas: 2
+  # Where other zones reach the ingress. Defaults to its load balancer, or to its node with NodePort.
+  publicAddress: ""
+  publicPort: 0
+  # How long open connections may continue after a pod is deleted.
+  drainSeconds: 30
+  service:
+    type: LoadBalancer
+    nodePort: 0
+    annotations: {}
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}

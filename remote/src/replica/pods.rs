@@ -1,0 +1,135 @@
+//! The tasks of a zone that runs on Kubernetes.
+//!
+//! A pod's proxy is registered because it has a stream, as on a VM. The API server only tells what the
+//! proxy is, and the last known state stays in effect while it is down.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use higuma_kubernetes::{Cluster, Importer, PodError, Target, Watcher};
+use higuma_model::spec::DataplaneInsight;
+use higuma_model::{Kind, Resource, Snapshot};
+use higuma_rest::{Api, stateful_set};
+use higuma_serve::{Readiness, Tasks};
+use higuma_store::Store;
+use tokio::sync::watch;
+
+use crate::flags::RunArgs;
+use crate::leader::wait_for_leadership;
+use crate::replica::authn::Principal;
+use crate::replica::connected::{ConnectedProxy, ProxyTable};
+use crate::replica::registrar::plan::insight_key;
+use crate::replica::verified::{VerifiedProxy, VerifyError};
+use crate::zone::Zone;
+
+/// Interval between searches for the proxies of deleted pods.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Starts watching the cluster. Returns `None` outside Kubernetes.
+pub(crate) async fn watch(
+    args: &RunArgs,
+    store: &Store,
+    ready: &watch::Sender<Readiness>,
+    tasks: &mut Tasks,
+) -> anyhow::Result<Option<Watcher>> {
+    if args.kubernetes.pod_index.is_some() {
+        tasks.spawn("members", stateful_set::replace_members(store.clone(), tasks.token()).map(Ok));
+    }
+    let Some(placement) = args.kubernetes.placement(args.role(), &args.global) else {
+        return Ok(None);
+    };
+    let watcher = Watcher::new(placement).await?;
+    tasks.spawn("Kubernetes", watcher.clone().run(ready.clone(), tasks.token()));
+    Ok(Some(watcher))
+}
+
+/// Runs until the zone stops.
+pub(crate) async fn run(zone: Arc<Zone>, api: Arc<Api>) -> anyhow::Result<()> {
+    let run = async {
+        let Some(watcher) = &zone.kubernetes else { return std::future::pending().await };
+        zone.start.wait().await;
+        tokio::select! {
+            never = follow_pods(&zone, watcher) => never,
+            never = lead(&zone, watcher, &api) => never,
+        }
+    };
+    zone.stop.run_until_cancelled(run).await;
+    Ok(())
+}
+
+/// Returns whether the caller's pod no longer exists.
+pub(super) fn is_deleted(zone: &Zone, caller: &Principal) -> bool {
+    matches!(VerifiedProxy::for_pod(zone, caller), Some(Err(VerifyError::Pod(PodError::Unknown(_)))))
+}
+
+/// Keeps the connected proxies in line with their pods.
+async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
+    let (mut clusters, mut tables) = (watcher.cluster(), zone.connected.watch());
+    let mut before = (Cluster::default(), ProxyTable::default());
+    loop {
+        let (cluster, table) = (clusters.borrow_and_update().clone(), tables.borrow_and_update().clone());
+        let mut keys = cluster.changed_proxies(&before.0);
+        // A new stream may have been verified against an earlier state.
+        keys.extend(table.changed_since(&before.1));
+        for proxy in keys.iter().filter_map(|key| table.get(key)) {
+            refresh(zone, proxy);
+            tokio::task::consume_budget().await;
+        }
+        before = (cluster, table);
+        // Neither sender is dropped before the zone.
+        tokio::select! {
+            _ = clusters.changed() => {}
+            _ = tables.changed() => {}
+        }
+    }
+}
+
+fn refresh(zone: &Zone, proxy: &ConnectedProxy) {
+    let (principal, key) = (proxy.verified.principal(), proxy.verified.key());
+    match VerifiedProxy::for_pod(zone, principal).filter(|_| !proxy.leaving) {
+        Some(Ok(verified)) => zone.connected.update(proxy.stream, verified),
+        Some(Err(VerifyError::Pod(PodError::Unknown(_)))) => {
+            zone.connected.leave(principal, &proxy.instance);
+        }
+        Some(Err(VerifyError::Invalid(violations))) => {
+            tracing::warn!(proxy = %key, ?violations, "ignored a change that makes a pod's proxy invalid");
+        }
+        _ => {}
+    }
+}
+
+async fn lead(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {
+    loop {
+        wait_for_leadership(zone, true).await;
+        tokio::select! {
+            never = Importer::run(watcher, api) => return never,
+            never = sweep(zone, watcher, api) => return never,
+            () = wait_for_leadership(zone, false) => {}
+        }
+    }
+}
+
+/// Removes the disconnected proxies of deleted pods at once, since their addresses will be reused.
+async fn sweep(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {
+    loop {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        let (snapshot, cluster) = (zone.store.snapshot(), watcher.cluster().borrow().clone());
+        let proxies = snapshot.of_kind(Kind::Dataplane).chain(snapshot.of_kind(Kind::ZoneIngress));
+        let own = proxies.filter(|proxy| proxy.owner == zone.role.owner());
+        let gone = own.filter(|proxy| cluster.is_deleted(proxy) && is_offline(proxy, &snapshot));
+        for proxy in gone.collect::<Vec<_>>() {
+            if let Err(error) = api.delete(proxy).await {
+                tracing::warn!(proxy = %proxy.key, %error, "failed to remove the proxy of a deleted pod");
+            }
+        }
+    }
+}
+
+/// Another replica may know a pod before this one does, so a connected proxy is left to its replica.
+fn is_offline(proxy: &Resource, snapshot: &Snapshot) -> bool {
+    let insight = snapshot.get(&insight_key(&proxy.key));
+    let insight = insight.and_then(|insight| insight.decode::<DataplaneInsight>().ok());
+    proxy.is_silent() || insight.is_some_and(|it| it.subscriptions.iter().all(|it| !it.is_open()))
+}

@@ -1,0 +1,47 @@
+//! Higuma on a real Kubernetes cluster.
+
+mod long;
+mod resources;
+mod workloads;
+
+use higuma_e2e::kubernetes::{Cluster, MESH};
+use higuma_e2e::*;
+use tokio::sync::Mutex;
+
+/// A cluster keeps two cores busy, and is named after the process.
+static ONE_CLUSTER: Mutex<()> = Mutex::const_new(());
+
+/// Runs `higuma` in the control plane's pod.
+const HIGUMA: &str = "kubectl -n kuma-system exec -i higuma-control-plane-0 -- higuma";
+
+async fn with_cluster(test: impl AsyncFnOnce(&Cluster) -> Result<()>) -> Result<()> {
+    let _guard = ONE_CLUSTER.lock().await;
+    let cluster = Cluster::start().await?;
+    cluster.explain(test(&cluster).await).await
+}
+
+#[tokio::test]
+async fn standalone_zone_runs_workloads() -> Result<()> {
+    require!(Kubernetes);
+    with_cluster(async |cluster| {
+        cluster.run("helm install higuma deploy/chart -n kuma-system --create-namespace --wait").await?;
+        cluster.wait_for("kubectl get mesh default", "True").await?;
+        cluster.apply("mesh.yaml", MESH).await?;
+        cluster.namespace("shop").await?;
+        resources::check_rendering(cluster).await?;
+        resources::check_validation(cluster).await?;
+        resources::check_sources(cluster).await?;
+        workloads::check(cluster).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn demo_moves_a_service_from_a_vm_to_pods() -> Result<()> {
+    require!(Kubernetes, Binary("curl"));
+    let _guard = ONE_CLUSTER.lock().await;
+    let output = command(env!("CARGO_BIN_EXE_demo")).args(["--kubernetes"]).into_command()?.output().await?;
+    let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+    ensure!(output.status.success() && text.contains("[6/6]"), "{text}");
+    Ok(())
+}
