@@ -2,6 +2,7 @@
 
 mod dns;
 mod kds;
+mod kubernetes;
 mod lab;
 mod operations;
 mod process;
@@ -48,6 +49,8 @@ enum Benchmark {
     Traffic(traffic::Args),
     /// Measure a mesh of 2,000 transparent proxies (about 5 minutes, as root)
     Transparent(transparent::Args),
+    /// Measure a zone on a real Kubernetes cluster (about 8 minutes, as root)
+    Kubernetes(kubernetes::Args),
 }
 
 #[tokio::main]
@@ -71,6 +74,7 @@ async fn main() -> Result<()> {
         Benchmark::Transparent(args) => {
             transparent::run(&args, &mut report).await.map(|()| "transparent")
         }
+        Benchmark::Kubernetes(args) => kubernetes::run(&args, &mut report).await.map(|()| "kubernetes"),
     }?;
     if record {
         report.record(name)?;
