@@ -122,7 +122,13 @@ pub struct RunArgs {
     /// Directory with ca.pem and ca-key.pem, to renew zones' certificates.
     ///
     /// A zone on Kubernetes exchanges its certificate for a new one before it expires.
-    #[arg(long, env = "HIGUMA_CA_DIR", value_name = "DIR", requires = "cluster_name", hide_short_help = true)]
+    #[arg(
+        long,
+        env = "HIGUMA_CA_DIR",
+        value_name = "DIR",
+        requires = "cluster_name",
+        hide_short_help = true
+    )]
     pub ca_dir: Option<PathBuf>,
     /// Maximum total size of all resources.
     ///

@@ -65,7 +65,11 @@ pub(crate) fn renewal(store: Store, ca_dir: Option<PathBuf>, tls: Option<Transpo
 }
 
 /// Issues a certificate with the names and the lifetime of the caller's.
-async fn renew(store: &Store, ca: Option<(&Path, &Transport)>, peer: &Peer) -> anyhow::Result<Value> {
+async fn renew(
+    store: &Store,
+    ca: Option<(&Path, &Transport)>,
+    peer: &Peer,
+) -> anyhow::Result<Value> {
     let (dir, tls) = ca.context("the global control plane runs without --ca-dir")?;
     let certificate = peer.certificate.as_ref().context("no client certificate")?;
     let (info, subject) = (CertInfo::from_der(certificate)?, Subject::from_der(certificate)?);
@@ -83,10 +87,13 @@ async fn renew(store: &Store, ca: Option<(&Path, &Transport)>, peer: &Peer) -> a
     let issued = authority.issue(&subject, lifetime.saturating_sub(CLOCK_SKEW))?;
     // Read after issuing: a later revocation covers the new certificate too.
     let state = store.read(Consistency::Linearizable).await?;
-    let is_revoked = ZoneRevocations::load(&state, zone).covers(&info.serial_hex(), info.not_before);
+    let is_revoked =
+        ZoneRevocations::load(&state, zone).covers(&info.serial_hex(), info.not_before);
     ensure!(!is_revoked, "the certificate of zone {zone} is revoked");
     let exists = state.get(&Key::new(Kind::Zone, "", zone)).is_some();
     ensure!(exists && !state.is_disabled(zone), "zone {zone} is unknown or disabled");
     tracing::info!(zone, "renewed a zone's certificate");
-    Ok(json!({"ca.pem": tls.ca_pem(), "cert.pem": issued.certificate_pem, "key.pem": issued.key_pem}))
+    Ok(
+        json!({"ca.pem": tls.ca_pem(), "cert.pem": issued.certificate_pem, "key.pem": issued.key_pem}),
+    )
 }

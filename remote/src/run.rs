@@ -296,7 +296,11 @@ fn spawn_peer_tasks(
 pub(crate) fn assemble(
     args: &RunArgs,
     store: &Store,
-    (offline_keys, leader_since, kubernetes): (OfflineKeys, watch::Receiver<Option<Instant>>, Option<Watcher>),
+    (offline_keys, leader_since, kubernetes): (
+        OfflineKeys,
+        watch::Receiver<Option<Instant>>,
+        Option<Watcher>,
+    ),
     transport: Option<&Transport>,
     tasks: &mut Tasks,
 ) -> Arc<Zone> {

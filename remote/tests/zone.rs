@@ -179,6 +179,7 @@ impl Zone {
 
     fn args(&self) -> RunArgs {
         RunArgs {
+            kubernetes: Default::default(),
             dataplane_auth: DataplaneAuth::None,
             trust_the_network: false,
             token_key: Vec::new(),

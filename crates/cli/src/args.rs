@@ -187,7 +187,9 @@ pub(crate) enum IngressCommand {
 }
 
 #[derive(Debug, Subcommand)]
-#[command(after_long_help = "Examples:\n  higuma injector run --namespace kuma-system --image higuma-proxy:0.1.0")]
+#[command(
+    after_long_help = "Examples:\n  higuma injector run --namespace kuma-system --image higuma-proxy:0.1.0"
+)]
 pub(crate) enum InjectorCommand {
     /// Run the admission webhooks and renew the control plane's certificates
     Run(Box<higuma_kubernetes::injector::RunArgs>),

@@ -45,12 +45,15 @@ fn parse_value(text: &str) -> Result<Value, String> {
     let (path, value) = text.split_once('=').ok_or("expected PATH=VALUE")?;
     // As in Helm, a version such as 1.10 is a string.
     let parsed = parse_yaml(value).ok().filter(|parsed| !parsed.is_null() && !parsed.is_f64());
-    Ok(path.rsplit('.').fold(parsed.unwrap_or_else(|| value.into()), |value, name| json!({name: value})))
+    Ok(path
+        .rsplit('.')
+        .fold(parsed.unwrap_or_else(|| value.into()), |value, name| json!({name: value})))
 }
 
 pub(crate) fn control_plane(args: &ControlPlaneArgs) -> Result<(), Failure> {
     let files = args.values.iter().map(|path| {
-        let text = higuma_files::read_text(path, MAX_VALUES_BYTES).map_err(|error| error.to_string());
+        let text =
+            higuma_files::read_text(path, MAX_VALUES_BYTES).map_err(|error| error.to_string());
         let values = text.and_then(|text| parse_yaml(&text));
         values.map_err(|reason| Failure::error(format!("{}: {reason}", path.display())))
     });

@@ -4,8 +4,8 @@ use higuma_dp::redirect;
 use higuma_kubernetes::injector;
 
 use crate::args::{
-    Command, DpCommand, GlobalCommand, IngressCommand, InjectorCommand, InstallCommand, RemoteCommand,
-    UninstallCommand, ZoneCommand,
+    Command, DpCommand, GlobalCommand, IngressCommand, InjectorCommand, InstallCommand,
+    RemoteCommand, UninstallCommand, ZoneCommand,
 };
 use crate::failure::Failure;
 use crate::{commands, demo_app, dev, generate, lab, output};
@@ -62,7 +62,9 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
         Command::Ingress { command: IngressCommand::Run(args) } => {
             Ok(higuma_ingress::run(*args).await?)
         }
-        Command::Injector { command: InjectorCommand::Run(args) } => Ok(injector::run(*args).await?),
+        Command::Injector { command: InjectorCommand::Run(args) } => {
+            Ok(injector::run(*args).await?)
+        }
         Command::Install { command } => install(command),
         Command::Uninstall { command: UninstallCommand::TransparentProxy { dry_run } } => {
             report(redirect::uninstall(dry_run)?)

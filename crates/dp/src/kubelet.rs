@@ -44,7 +44,13 @@ pub struct KubeletArgs {
     #[arg(long, env = "HIGUMA_PROBE_PORT", value_name = "PORT", hide_short_help = true)]
     probe_port: Option<u16>,
     /// The application's probes, which are served as /probes/INDEX
-    #[arg(long, env = "HIGUMA_PROBES", value_name = "JSON", requires = "probe_port", hide_short_help = true)]
+    #[arg(
+        long,
+        env = "HIGUMA_PROBES",
+        value_name = "JSON",
+        requires = "probe_port",
+        hide_short_help = true
+    )]
     probes: Option<String>,
 }
 
@@ -87,15 +93,23 @@ impl KubeletArgs {
         control_plane: &ControlPlane,
         (readiness, metrics): (watch::Receiver<Readiness>, &Metrics),
     ) -> Result<Option<HttpServer>> {
-        let Some((port, dataplane)) = self.probe_port.zip(document.dataplane()) else { return Ok(None) };
-        let address = dataplane.networking.address.parse().context("--probe-port needs an IP address")?;
+        let Some((port, dataplane)) = self.probe_port.zip(document.dataplane()) else {
+            return Ok(None);
+        };
+        let address =
+            dataplane.networking.address.parse().context("--probe-port needs an IP address")?;
         // Like the kubelet, it accepts any certificate.
         let http = reqwest::Client::builder().no_proxy().tls_danger_accept_invalid_certs(true);
-        let http = http.local_address(TransparentProxying::source_for(address)).pool_max_idle_per_host(0);
+        let http =
+            http.local_address(TransparentProxying::source_for(address)).pool_max_idle_per_host(0);
         let kubelet = Kubelet {
             address,
-            probes: serde_json::from_str(self.probes.as_deref().unwrap_or("[]")).context("--probes")?,
-            http: http.redirect(reqwest::redirect::Policy::none()).user_agent("kube-probe/higuma").build()?,
+            probes: serde_json::from_str(self.probes.as_deref().unwrap_or("[]"))
+                .context("--probes")?,
+            http: http
+                .redirect(reqwest::redirect::Policy::none())
+                .user_agent("kube-probe/higuma")
+                .build()?,
             readiness: readiness.clone(),
             control_plane: control_plane.clone(),
             proxy: json!({"mesh": document.mesh, "name": document.name}),
@@ -107,7 +121,8 @@ impl KubeletArgs {
             .route("/drained", get(drained))
             .with_state(Arc::new(kubelet))
             .merge(diagnostics::router(readiness, metrics.clone()));
-        let listener = listen::bind(SocketAddr::new(address, port), "probes", "--probe-port").await?;
+        let listener =
+            listen::bind(SocketAddr::new(address, port), "probes", "--probe-port").await?;
         Ok(Some(HttpServer::new(listener, routes).max_connections(MAX_CONNECTIONS).small_buffers()))
     }
 }
@@ -115,7 +130,9 @@ impl KubeletArgs {
 /// Responds as soon as the proxy is ready, so that the application does not wait for another probe.
 async fn started(State(kubelet): State<Arc<Kubelet>>) -> (StatusCode, String) {
     let mut readiness = kubelet.readiness.clone();
-    let is_ready = timeout(START_TIMEOUT, readiness.wait_for(Readiness::is_ready)).await.is_ok_and(|it| it.is_ok());
+    let is_ready = timeout(START_TIMEOUT, readiness.wait_for(Readiness::is_ready))
+        .await
+        .is_ok_and(|it| it.is_ok());
     let status = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, json!(*readiness.borrow()).to_string())
 }
@@ -134,12 +151,20 @@ async fn drained(State(kubelet): State<Arc<Kubelet>>) {
     drop(timeout(DRAIN_TIMEOUT, confirmed).await);
 }
 
-async fn probe(State(kubelet): State<Arc<Kubelet>>, Path(index): Path<usize>) -> (StatusCode, String) {
-    let Some(probe) = kubelet.probes.get(index) else { return (StatusCode::NOT_FOUND, String::new()) };
+async fn probe(
+    State(kubelet): State<Arc<Kubelet>>,
+    Path(index): Path<usize>,
+) -> (StatusCode, String) {
+    let Some(probe) = kubelet.probes.get(index) else {
+        return (StatusCode::NOT_FOUND, String::new());
+    };
     let result = timeout(Duration::from_secs(probe.timeout), kubelet.run(probe)).await;
     match result.context("timed out").and_then(|result| result) {
         Ok(()) => (StatusCode::OK, String::new()),
-        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("port {}: {}", probe.port, error.root_cause())),
+        Err(error) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("port {}: {}", probe.port, error.root_cause()),
+        ),
     }
 }
 
@@ -178,9 +203,11 @@ async fn check_grpc(address: SocketAddr, service: &str) -> Result<()> {
     let request = request.header("content-type", "application/grpc").header("te", "trailers");
     let request = request.body(Full::new(Bytes::from(frame)))?;
     let stream = TokioIo::new(connect(address).await?);
-    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await?;
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await?;
     let call = async move {
-        let body = Limited::new(sender.send_request(request).await?.into_body(), MAX_GRPC_RESPONSE_BYTES);
+        let body =
+            Limited::new(sender.send_request(request).await?.into_body(), MAX_GRPC_RESPONSE_BYTES);
         let body = body.collect().await.map_err(anyhow::Error::from_boxed)?.to_bytes();
         ensure!(*body == SERVING, "the service is not SERVING");
         Ok(())

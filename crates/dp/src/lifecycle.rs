@@ -22,7 +22,9 @@ use crate::bootstrap::{Progress, Request};
 use crate::envoy::{Binary, STOP_TIMEOUT, StartOptions};
 use crate::ports::{Ports, ReservedPort, listeners};
 use crate::settings::Settings;
-use crate::{Admin, BoundOutbounds, Envoy, KubeletArgs, Launcher, ProxyArgs, ProxyDocument, health, scrape};
+use crate::{
+    Admin, BoundOutbounds, Envoy, KubeletArgs, Launcher, ProxyArgs, ProxyDocument, health, scrape,
+};
 use crate::{redirect, replicas};
 use agent::Agent;
 use leave::{LEAVE_TIMEOUT, LeaveRequest};
@@ -118,7 +120,8 @@ pub async fn run_proxy(
         crate::dns::start(port, agent.names(), &metrics, (&mut tasks, &done))?;
     }
     let status = (readiness_rx.clone(), &metrics);
-    if let Some(server) = sidecar.kubelet.server(&document, &settings.control_plane, status).await? {
+    if let Some(server) = sidecar.kubelet.server(&document, &settings.control_plane, status).await?
+    {
         tasks.spawn("probes", server.run(done.clone()));
     }
     let shutdown_timeout = LEAVE_TIMEOUT + args.drain_time + STOP_TIMEOUT + SHUTDOWN_MARGIN;

@@ -28,7 +28,8 @@ pub enum ChartError {
 /// # Errors
 /// Fails if a value is unknown or invalid.
 pub fn render(namespace: &str, overrides: &[Value]) -> Result<String, ChartError> {
-    let mut values: Value = serde_saphyr::from_str(VALUES).expect("invariant: values.yaml is valid");
+    let mut values: Value =
+        serde_saphyr::from_str(VALUES).expect("invariant: values.yaml is valid");
     overrides.iter().filter(|it| !it.is_null()).for_each(|it| json_patch::merge(&mut values, it));
     check(&values, &serde_json::from_str(SCHEMA).expect("invariant: the schema is valid"), "")?;
     let data = json!({
@@ -58,7 +59,8 @@ fn check(value: &Value, schema: &Value, path: &str) -> Result<(), ChartError> {
     if schema.is_null() {
         return invalid("is not a value of this chart".to_owned());
     } else if !matches {
-        let minimum = schema.get("minimum").map(|it| format!(" of at least {it}")).unwrap_or_default();
+        let minimum =
+            schema.get("minimum").map(|it| format!(" of at least {it}")).unwrap_or_default();
         return invalid(format!("must be of type {}{minimum}", schema["type"]));
     } else if schema["enum"].as_array().is_some_and(|all| !all.contains(value)) {
         return invalid(format!("must be one of {}", schema["enum"]));
@@ -73,9 +75,10 @@ fn from_json(value: &Value) -> gotmpl::Value {
     match value {
         Value::Null => gotmpl::Value::Nil,
         Value::Bool(value) => gotmpl::Value::Bool(*value),
-        Value::Number(number) => number
-            .as_i64()
-            .map_or_else(|| gotmpl::Value::Float(number.as_f64().unwrap_or_default()), gotmpl::Value::Int),
+        Value::Number(number) => number.as_i64().map_or_else(
+            || gotmpl::Value::Float(number.as_f64().unwrap_or_default()),
+            gotmpl::Value::Int,
+        ),
         Value::String(text) => text.as_str().into(),
         Value::Array(items) => items.iter().map(from_json).collect::<Vec<_>>().into(),
         Value::Object(fields) => {
@@ -92,7 +95,9 @@ fn to_json(value: &gotmpl::Value) -> Value {
         gotmpl::Value::Float(number) => json!(number),
         gotmpl::Value::String(text) => json!(text),
         gotmpl::Value::List(items) => items.iter().map(to_json).collect(),
-        gotmpl::Value::Map(fields) => fields.iter().map(|(name, it)| (name.to_string(), to_json(it))).collect(),
+        gotmpl::Value::Map(fields) => {
+            fields.iter().map(|(name, it)| (name.to_string(), to_json(it))).collect()
+        }
         _ => Value::Null,
     }
 }

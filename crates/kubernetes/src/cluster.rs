@@ -40,7 +40,8 @@ impl<T: PartialEq> Table<T> {
         prefix: String,
     ) -> impl Iterator<Item = (&'a Arc<str>, &'a T)> {
         let items = self.items.range((Arc::from(namespace), Arc::from(&*prefix))..);
-        let items = items.take_while(move |(key, _)| *key.0 == *namespace && key.1.starts_with(&prefix));
+        let items =
+            items.take_while(move |(key, _)| *key.0 == *namespace && key.1.starts_with(&prefix));
         items.map(|(key, item)| (&key.1, &**item))
     }
 

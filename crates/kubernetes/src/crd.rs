@@ -13,7 +13,8 @@ const ANY: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// Returns the kinds that users write as custom resources.
 pub(crate) fn kinds() -> impl Iterator<Item = Kind> {
-    let is_custom = |kind: &Kind| kind.info().author == Author::Operator || *kind == Kind::MeshService;
+    let is_custom =
+        |kind: &Kind| kind.info().author == Author::Operator || *kind == Kind::MeshService;
     Kind::ALL.into_iter().filter(is_custom)
 }
 
@@ -27,21 +28,27 @@ pub fn crds() -> String {
 
 fn for_kind(kind: Kind) -> Value {
     let schema = kind.schema().expect("invariant: kinds that users write have a schema");
-    let (is_namespaced, mut fields) = (kind.info().has_envelope(), structural(&schema)["properties"].take());
+    let (is_namespaced, mut fields) =
+        (kind.info().has_envelope(), structural(&schema)["properties"].take());
     let mut properties = json!({});
     if is_namespaced {
         properties["spec"] = fields["spec"].take();
     } else {
         if kind.scope() == Scope::Mesh {
-            properties["mesh"] = json!({"type": "string", "description": "The mesh. Defaults to default."});
+            properties["mesh"] =
+                json!({"type": "string", "description": "The mesh. Defaults to default."});
         }
         let envelope = ["type", "mesh", "name", "labels"];
-        fields.as_object_mut().into_iter().for_each(|all| all.retain(|it, _| !envelope.contains(&&**it)));
+        fields
+            .as_object_mut()
+            .into_iter()
+            .for_each(|all| all.retain(|it, _| !envelope.contains(&&**it)));
         properties["spec"] = json!({"type": "object", "properties": fields, ANY: true});
     }
     properties["status"] = json!({"type": "object", ANY: true,
         "description": "The conditions Accepted and Converged, which the control plane sets."});
-    let root = json!({"type": "object", "description": schema["description"], "properties": properties});
+    let root =
+        json!({"type": "object", "description": schema["description"], "properties": properties});
     let mut crd = definition((kind.name(), &plural(kind)), is_namespaced, &root);
     let column = |name: &str| {
         let path = format!(".status.conditions[?(@.type==\"{name}\")].status");
@@ -62,9 +69,7 @@ fn container_patch() -> Value {
         "value": string("The value for add and replace, encoded as JSON."),
         "from": string("The source pointer for move and copy."),
     }});
-    let patch = |container: &str| {
-        json!({"type": "array", "items": operation, "description": format!("The JSON patch for {container}.")})
-    };
+    let patch = |container: &str| json!({"type": "array", "items": operation, "description": format!("The JSON patch for {container}.")});
     let spec = json!({"sidecarPatch": patch("kuma-sidecar"), "initPatch": patch("kuma-init")});
     let root = json!({
         "type": "object",
@@ -75,10 +80,8 @@ fn container_patch() -> Value {
 }
 
 fn definition((kind, plural): (&str, &str), is_namespaced: bool, schema: &Value) -> Value {
-    let names =
-        json!({"kind": kind, "plural": plural, "singular": kind.to_lowercase(), "categories": ["kuma"]});
-    let version =
-        json!({"name": VERSION, "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
+    let names = json!({"kind": kind, "plural": plural, "singular": kind.to_lowercase(), "categories": ["kuma"]});
+    let version = json!({"name": VERSION, "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
     let scope = if is_namespaced { "Namespaced" } else { "Cluster" };
     json!({
         "apiVersion": "apiextensions.k8s.io/v1",
@@ -90,9 +93,11 @@ fn definition((kind, plural): (&str, &str), is_namespaced: bool, schema: &Value)
 
 fn structural(schema: &Value) -> Value {
     let mut result = if let Some(properties) = schema["properties"].as_object() {
-        let is_writable = |field: &Value| field["readOnly"] != true && field.get("x-unsupported").is_none();
+        let is_writable =
+            |field: &Value| field["readOnly"] != true && field.get("x-unsupported").is_none();
         let properties = properties.iter().filter(|(_, field)| is_writable(field));
-        let properties: Map<_, _> = properties.map(|(name, it)| (name.clone(), structural(it))).collect();
+        let properties: Map<_, _> =
+            properties.map(|(name, it)| (name.clone(), structural(it))).collect();
         json!({"type": "object", "properties": properties, ANY: true})
     } else if let Some(items) = schema.get("items") {
         json!({"type": "array", "items": structural(items)})

@@ -220,7 +220,8 @@ impl Builder<'_> {
     fn tags(&self, service: &str) -> Tags {
         let is_volatile = |key: &str| VOLATILE_LABELS.iter().any(|start| key.starts_with(start));
         let own = self.pod.labels.iter();
-        let own = own.filter(|(key, value)| !(is_reserved(key) || is_volatile(key) || value.is_empty()));
+        let own =
+            own.filter(|(key, value)| !(is_reserved(key) || is_volatile(key) || value.is_empty()));
         let own = own.take(MAX_LABEL_TAGS).map(|(key, value)| (&**key, &**value));
         let computed = [(SERVICE_TAG, service), (labels::NAMESPACE, &self.identity.namespace)];
         own.chain(computed).map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
@@ -246,7 +247,8 @@ impl Builder<'_> {
 
     fn inbound(&self, own: &Exposed, all: &[Exposed]) -> Value {
         // The Services of one port share a listener, which must understand the clients of each.
-        let declared = |name: &&str| all.iter().any(|it| it.port == own.port && it.protocol == *name);
+        let declared =
+            |name: &&str| all.iter().any(|it| it.port == own.port && it.protocol == *name);
         let protocol = PROTOCOLS.into_iter().rfind(declared).unwrap_or(own.protocol);
         let mut inbound = json!({"port": own.port, "tags": own.tags});
         inbound["tags"][PROTOCOL_TAG] = protocol.into();
@@ -351,7 +353,8 @@ pub(crate) fn reachable_backends(yaml: &str) -> Result<Value, String> {
     let backends: Value = serde_saphyr::from_str(yaml).map_err(|_| "invalid YAML".to_owned())?;
     let settings = json!({"reachableBackends": backends});
     let networking = json!({"address": "192.0.2.1", "transparentProxying": settings});
-    let document = Document::parse(json!({"type": "Dataplane", "name": "a", "networking": networking}));
+    let document =
+        Document::parse(json!({"type": "Dataplane", "name": "a", "networking": networking}));
     let checked = document.and_then(|document| higuma_model::check(&document, true));
     checked.map(|_| backends).map_err(|violations| violations[0].to_string())
 }

@@ -100,8 +100,15 @@ impl Desired {
     }
 
     /// Returns the ClusterService of a Service, and its MeshService if its mesh has them.
-    fn service_documents(&self, cluster: &Cluster, key: &ObjectKey, service: &Service) -> Vec<Document> {
-        let Some(uid) = cluster.uid().filter(|_| !service.ports.is_empty()) else { return Vec::new() };
+    fn service_documents(
+        &self,
+        cluster: &Cluster,
+        key: &ObjectKey,
+        service: &Service,
+    ) -> Vec<Document> {
+        let Some(uid) = cluster.uid().filter(|_| !service.ports.is_empty()) else {
+            return Vec::new();
+        };
         let (namespace, name, full_name) = (&*key.0, &*key.1, format!("{}.{}", key.1, key.0));
         let ports = service.ports.iter().map(|own| {
             let (tag, _) = cluster.service_tag((namespace, name), service, own.port);
@@ -110,7 +117,8 @@ impl Desired {
         let spec = json!({"addresses": service.addresses, "ports": ports.collect::<Value>()});
         let mut documents = vec![document(Kind::ClusterService, full_name.clone(), uid, spec)];
 
-        let (home, own_mesh) = (cluster.namespaces.get("", namespace), service.labels.get(labels::MESH));
+        let (home, own_mesh) =
+            (cluster.namespaces.get("", namespace), service.labels.get(labels::MESH));
         let mesh = own_mesh.or_else(|| home?.mesh.as_ref()).map_or(DEFAULT_MESH, String::as_str);
         let is_gateway = service.annotations.get(GATEWAY).and_then(|it| switch(it)) == Some(true);
         let is_meshed = own_mesh.is_some() || home.is_some_and(|home| home.is_meshed);
@@ -136,14 +144,19 @@ impl Desired {
     }
 
     /// Returns the imported resources that no object defines, although their cluster listed them all.
-    pub(crate) fn obsolete<'a>(&self, snapshot: &'a Snapshot, placement: &Placement) -> Vec<&'a Resource> {
+    pub(crate) fn obsolete<'a>(
+        &self,
+        snapshot: &'a Snapshot,
+        placement: &Placement,
+    ) -> Vec<&'a Resource> {
         let mut wanted = BTreeSet::<Key>::new();
         // An object that has become invalid keeps its last valid version in effect.
         let mut invalid = BTreeSet::new();
         for ((kind, (namespace, name), _), entry) in &self.entries {
             match &entry.document {
                 Ok(document) => drop(wanted.insert(document.key())),
-                Err(_) => invalid.extend([(*kind, name.to_string()), (*kind, format!("{name}.{namespace}"))]),
+                Err(_) => invalid
+                    .extend([(*kind, name.to_string()), (*kind, format!("{name}.{namespace}"))]),
             }
         }
         let kinds = self.cluster.manifests.keys().copied().chain([Kind::ClusterService]);
@@ -151,7 +164,10 @@ impl Desired {
         let is_obsolete = |resource: &&Resource| {
             let (key, source) = (&resource.key, resource.source_cluster());
             let is_generated = key.kind() == Kind::ClusterService
-                || resource.labels.get(labels::MANAGED_BY).is_some_and(|by| by == SERVICE_CONTROLLER);
+                || resource
+                    .labels
+                    .get(labels::MANAGED_BY)
+                    .is_some_and(|by| by == SERVICE_CONTROLLER);
             let listed = match is_generated {
                 true => self.cluster.uid(),
                 false => self.cluster.manifests.get(&key.kind()).and_then(|it| it.cluster.as_ref()),
@@ -180,7 +196,11 @@ fn from_manifest(
         let cluster = cluster.unwrap_or_default().to_owned();
         document.labels.insert(labels::SOURCE_CLUSTER.to_owned(), cluster);
     }
-    Wanted { document, disables_mtls: disables_mtls(&manifest.value), manifest: Some(manifest.clone()) }
+    Wanted {
+        document,
+        disables_mtls: disables_mtls(&manifest.value),
+        manifest: Some(manifest.clone()),
+    }
 }
 
 pub(crate) fn disables_mtls(object: &Value) -> bool {

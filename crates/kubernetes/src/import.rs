@@ -30,7 +30,11 @@ pub trait Target: Send + Sync {
 
     /// Writes the first document. The others are Secrets that it may need, which are written in the
     /// same transaction. Returns the version of the resource's last change.
-    fn put(&self, documents: Vec<Document>, disable_mtls: bool) -> BoxFuture<'_, Result<u64, WriteError>>;
+    fn put(
+        &self,
+        documents: Vec<Document>,
+        disable_mtls: bool,
+    ) -> BoxFuture<'_, Result<u64, WriteError>>;
 
     /// Deletes a resource, unless it has changed.
     fn delete<'a>(&'a self, resource: &'a Resource) -> BoxFuture<'a, Result<(), WriteError>>;
@@ -121,7 +125,9 @@ impl<'a> Importer<'a> {
                 Err(WriteError::Rejected(rejection)) => Err(describe(rejection)),
                 Err(WriteError::Failed(reason)) => Err(reason),
             };
-            if let Some(reason) = result.as_ref().err().filter(|_| last.is_none_or(|it| it.result != result)) {
+            if let Some(reason) =
+                result.as_ref().err().filter(|_| last.is_none_or(|it| it.result != result))
+            {
                 let (kind, (namespace, name), _) = source;
                 tracing::warn!(%kind, %namespace, %name, reason, "failed to import an object");
             }
@@ -142,7 +148,8 @@ impl<'a> Importer<'a> {
         // A new mesh may take its CA from Secrets, which cannot be stored before it.
         if key.kind() == Kind::Mesh && snapshot.get(&key).is_none() {
             let all = self.desired.entries.values().filter_map(|it| it.document.as_ref().ok());
-            documents.extend(all.filter(|it| it.kind == Kind::Secret && it.mesh == key.name()).cloned());
+            documents
+                .extend(all.filter(|it| it.kind == Kind::Secret && it.mesh == key.name()).cloned());
         }
         self.target.put(documents, wanted.disables_mtls).await
     }
@@ -173,7 +180,9 @@ impl<'a> Importer<'a> {
             && snapshot.of_kind(Kind::Mesh).next().is_none();
         let (api_version, metadata) = (format!("{GROUP}/{VERSION}"), json!({"name": DEFAULT_MESH}));
         let mesh = json!({"apiVersion": api_version, "kind": "Mesh", "metadata": metadata});
-        let Some(mesh) = serde_json::from_value(mesh).ok().filter(|_| is_needed) else { return true };
+        let Some(mesh) = serde_json::from_value(mesh).ok().filter(|_| is_needed) else {
+            return true;
+        };
         let (api, params) = (Type::of(Kind::Mesh).api(client, ""), PostParams::default());
         matches!(tokio::time::timeout(REQUEST_TIMEOUT, api.create(&params, &mesh)).await, Ok(Ok(_)))
     }
@@ -182,12 +191,14 @@ impl<'a> Importer<'a> {
 impl Attempt {
     /// Returns whether a new attempt would be pointless or too early.
     fn is_current(&self, wanted: &Arc<Wanted>, snapshot: &Snapshot) -> bool {
-        let stored = wanted.document.as_ref().ok().and_then(|document| snapshot.get(&document.key()));
+        let stored =
+            wanted.document.as_ref().ok().and_then(|document| snapshot.get(&document.key()));
         Arc::ptr_eq(&self.wanted, wanted)
             && match self.result {
                 // The snapshot may predate the write.
                 Ok(version) => {
-                    snapshot.version() < version || stored.is_some_and(|it| it.modified_at == version)
+                    snapshot.version() < version
+                        || stored.is_some_and(|it| it.modified_at == version)
                 }
                 Err(_) => self.at.elapsed() < RETRY_INTERVAL,
             }

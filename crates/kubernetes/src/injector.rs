@@ -38,7 +38,9 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Run the admission webhooks on Kubernetes.
 #[derive(Debug, Clone, Args)]
-#[command(after_long_help = "Examples:\n  higuma injector run --namespace kuma-system --image higuma-proxy:0.1.0")]
+#[command(
+    after_long_help = "Examples:\n  higuma injector run --namespace kuma-system --image higuma-proxy:0.1.0"
+)]
 pub struct RunArgs {
     /// Namespace of the control plane
     #[arg(long, env = "HIGUMA_KUBERNETES_NAMESPACE", value_name = "NAME")]
@@ -57,7 +59,12 @@ pub struct RunArgs {
     #[arg(long, env = "HIGUMA_EXTRA_NAMES", value_name = "ADDR,…", value_delimiter = ',')]
     extra_names: Vec<String>,
     /// Lifetime of certificates, which are renewed after two thirds of it
-    #[arg(long, env = "HIGUMA_CERTIFICATE_LIFETIME", value_name = "DURATION", default_value = "365d")]
+    #[arg(
+        long,
+        env = "HIGUMA_CERTIFICATE_LIFETIME",
+        value_name = "DURATION",
+        default_value = "365d"
+    )]
     #[arg(value_parser = |text: &str| flags::duration(text, "3m"..="3650d"))]
     certificate_lifetime: Duration,
     /// Directory for the webhooks' own certificate
@@ -108,7 +115,8 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
             .with_state(injector);
         let address = SocketAddr::new(any_address(), args.port);
         let listener = listen::bind(address, "the webhooks", "--port").await?;
-        let server = HttpServer::new(listener, routes).tls(transport.rustls_server(ClientAuth::None));
+        let server =
+            HttpServer::new(listener, routes).tls(transport.rustls_server(ClientAuth::None));
         tasks.spawn("webhooks", server.small_buffers().run(tasks.token()));
         tasks.spawn("TLS files", transport.watch_files(tasks.token()));
     }
@@ -149,15 +157,22 @@ async fn inject(State(injector): State<Arc<Injector>>, review: Review) -> Review
     respond(review, async |request, pod| {
         let Injector { client, placement, sidecar, ca } = &*injector;
         let namespace = request.namespace.as_deref().unwrap_or_default();
-        let names: Vec<_> = split(text(&pod["metadata"]["annotations"][CONTAINER_PATCHES])).collect();
-        ensure!(names.len() <= MAX_PATCHES, "{CONTAINER_PATCHES}: at most {MAX_PATCHES} are allowed");
-        let (of, home) = (Type::custom(crd::CONTAINER_PATCH.0, crd::CONTAINER_PATCH.1), &placement.namespace);
+        let names: Vec<_> =
+            split(text(&pod["metadata"]["annotations"][CONTAINER_PATCHES])).collect();
+        ensure!(
+            names.len() <= MAX_PATCHES,
+            "{CONTAINER_PATCHES}: at most {MAX_PATCHES} are allowed"
+        );
+        let (of, home) =
+            (Type::custom(crd::CONTAINER_PATCH.0, crd::CONTAINER_PATCH.1), &placement.namespace);
         let mut patches = Vec::new();
         for name in names {
             // The name becomes part of a URL.
             let is_name = name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-.".contains(&c));
             let patch = if is_name { of.get(client, home, name).await? } else { None };
-            patches.push(patch.with_context(|| format!("namespace {home} has no ContainerPatch {name}"))?);
+            patches.push(
+                patch.with_context(|| format!("namespace {home} has no ContainerPatch {name}"))?,
+            );
         }
         let injection = Injection {
             settings: sidecar,
@@ -179,7 +194,8 @@ async fn check_workload(review: Review) -> Review {
     respond(review, async |_, workload| {
         let spec = workload["spec"].pointer("/jobTemplate/spec").unwrap_or(&workload["spec"]);
         let warnings = pod::check_annotations(&spec["template"]);
-        let warnings = warnings.unwrap_or_else(|error| vec![format!("pods will be rejected: {error}")]);
+        let warnings =
+            warnings.unwrap_or_else(|error| vec![format!("pods will be rejected: {error}")]);
         Ok((Default::default(), warnings))
     })
     .await
@@ -192,7 +208,8 @@ async fn validate(State(injector): State<Arc<Injector>>, review: Review) -> Revi
         let Ok(kind) = name.parse::<Kind>() else {
             pod::check_patch(&object)?;
             let is_used = namespace == placement.namespace || placement.role == Role::Global;
-            let warning = format!("a {name} takes effect only in namespace {}", placement.namespace);
+            let warning =
+                format!("a {name} takes effect only in namespace {}", placement.namespace);
             return Ok((Default::default(), Vec::from_iter((!is_used).then_some(warning))));
         };
         let old = serde_json::to_value(&request.old_object)?;

@@ -26,7 +26,10 @@ pub(crate) trait Retained: Sized + PartialEq + Send + Sync + 'static {
 
     fn key(object: &DynamicObject) -> ObjectKey {
         let [namespace, name] = [&object.metadata.namespace, &object.metadata.name];
-        (namespace.as_deref().unwrap_or_default().into(), name.as_deref().unwrap_or_default().into())
+        (
+            namespace.as_deref().unwrap_or_default().into(),
+            name.as_deref().unwrap_or_default().into(),
+        )
     }
 }
 
@@ -229,7 +232,8 @@ pub(crate) const DISABLE_MTLS: &str = "higuma.io/disable-mtls";
 
 impl Retained for Manifest {
     fn parse(DynamicObject { metadata, mut data, .. }: DynamicObject) -> Option<Self> {
-        let conditions = data.as_object_mut()?.remove("status").unwrap_or_default()["conditions"].clone();
+        let conditions =
+            data.as_object_mut()?.remove("status").unwrap_or_default()["conditions"].clone();
         let confirmed = metadata.annotations.unwrap_or_default().remove(DISABLE_MTLS);
         data["metadata"] = serde_json::json!({
             "name": metadata.name,

@@ -84,7 +84,8 @@ pub(crate) async fn report(
     let (mut patched, mut backoff) = (BTreeMap::<Source, Arc<Manifest>>::new(), new_backoff());
     loop {
         let all = outcomes.borrow_and_update().clone();
-        patched.retain(|source, old| all.get(source).is_some_and(|it| Arc::ptr_eq(&it.manifest, old)));
+        patched
+            .retain(|source, old| all.get(source).is_some_and(|it| Arc::ptr_eq(&it.manifest, old)));
         let open: Vec<_> = all.iter().filter(|(_, outcome)| !outcome.has_converged()).collect();
         let applied = if open.is_empty() { Default::default() } else { target.applied().await };
         let mut is_waiting = false;
@@ -117,7 +118,8 @@ async fn patch(
     // The UID is a precondition: a new object of the same name must not get this status.
     let body = json!({"metadata": {"uid": manifest.uid}, "status": {"conditions": conditions}});
     let (api, params) = (Type::of(*kind).api(client, namespace), PatchParams::default());
-    tokio::time::timeout(REQUEST_TIMEOUT, api.patch_status(name, &params, &Patch::Merge(body))).await??;
+    tokio::time::timeout(REQUEST_TIMEOUT, api.patch_status(name, &params, &Patch::Merge(body)))
+        .await??;
     Ok(())
 }
 

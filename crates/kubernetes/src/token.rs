@@ -43,7 +43,8 @@ impl PodIdentity {
         snapshot: &Snapshot,
         now: Timestamp,
     ) -> Option<Result<Self, TokenError>> {
-        let (signed, signature) = token.rsplit_once('.').filter(|_| token.len() <= MAX_TOKEN_BYTES)?;
+        let (signed, signature) =
+            token.rsplit_once('.').filter(|_| token.len() <= MAX_TOKEN_BYTES)?;
         let (header, claims) = signed.split_once('.')?;
         let (header, claims) = (decode_json(header)?, decode_json(claims)?);
         claims.get(CLAIM)?;

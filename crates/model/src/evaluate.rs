@@ -65,8 +65,7 @@ impl Dataplane {
             tags: &inbound.tags,
         });
         let gateway = self.networking.gateway.as_ref().map(|gateway| &gateway.tags);
-        let portless =
-            gateway.into_iter().chain(metrics).map(Inbound::without_port);
+        let portless = gateway.into_iter().chain(metrics).map(Inbound::without_port);
         Proxy {
             name,
             zone,

@@ -32,23 +32,31 @@ impl Api {
 
     async fn write_imported(&self, mut transaction: Transaction) -> Result<u64, WriteError> {
         transaction.options.quota = Some(self.quota);
-        let origin = Origin { actor: Some(ACTOR.into()), node: self.store.node(), ..Origin::default() };
+        let origin =
+            Origin { actor: Some(ACTOR.into()), node: self.store.node(), ..Origin::default() };
         self.store.write_with_origin(&transaction, &origin).await.map_err(failed)
     }
 
-    async fn import(&self, documents: Vec<Document>, disable_mtls: bool) -> Result<u64, WriteError> {
+    async fn import(
+        &self,
+        documents: Vec<Document>,
+        disable_mtls: bool,
+    ) -> Result<u64, WriteError> {
         let base = self.store.read(Consistency::Linearizable).await.map_err(failed)?;
         let (first, mut state) = (self.admission(&base, disable_mtls), Snapshot::clone(&base));
-        let (mut builder, pending) = (TransactionBuilder::new(&first), Vec::from_iter(documents.iter().skip(1)));
+        let (mut builder, pending) =
+            (TransactionBuilder::new(&first), Vec::from_iter(documents.iter().skip(1)));
         for document in &documents {
             let admission = Admission { snapshot: &state, ..first };
             let mut admitted = admission.put_imported(document.clone(), &pending)?;
             provide_cas(self, &mut admitted).await.map_err(|error| failed(error.message()))?;
-            let next = admitted.transaction.as_ref().map(|write| preview(&state, write)).transpose();
+            let next =
+                admitted.transaction.as_ref().map(|write| preview(&state, write)).transpose();
             builder.add(&state, &document.key(), admitted)?;
             state = next.map_err(failed)?.unwrap_or(state);
         }
-        let (transaction, stored) = (builder.build(), documents.first().and_then(|it| base.get(&it.key())));
+        let (transaction, stored) =
+            (builder.build(), documents.first().and_then(|it| base.get(&it.key())));
         match stored.filter(|_| transaction.operations.is_empty()) {
             Some(unchanged) => Ok(unchanged.modified_at),
             None => self.write_imported(transaction).await,
@@ -61,18 +69,24 @@ impl Target for Api {
         self.store.watch()
     }
 
-    fn put(&self, documents: Vec<Document>, disable_mtls: bool) -> BoxFuture<'_, Result<u64, WriteError>> {
+    fn put(
+        &self,
+        documents: Vec<Document>,
+        disable_mtls: bool,
+    ) -> BoxFuture<'_, Result<u64, WriteError>> {
         self.import(documents, disable_mtls).boxed()
     }
 
     fn delete<'a>(&'a self, resource: &'a Resource) -> BoxFuture<'a, Result<(), WriteError>> {
         let delete = async {
-            let (snapshot, unchanged) = (self.store.snapshot(), Precondition::Version(resource.modified_at));
+            let (snapshot, unchanged) =
+                (self.store.snapshot(), Precondition::Version(resource.modified_at));
             // Deleting a mesh also deletes its policies.
             if snapshot.get(&resource.key).is_none() {
                 return Ok(());
             }
-            let admitted = self.admission(&snapshot, false).delete_imported(&resource.key, Some(unchanged))?;
+            let admitted =
+                self.admission(&snapshot, false).delete_imported(&resource.key, Some(unchanged))?;
             let Some(transaction) = admitted.transaction else { return Ok(()) };
             self.write_imported(transaction).await.map(drop)
         };
@@ -106,6 +120,10 @@ fn zone_version(zone: &str, progress: &ZoneProgress) -> (u64, String) {
     if progress.silent > 0 {
         return (0, format!("a proxy in zone {zone} is not responding"));
     }
-    let version = progress.local_version.unwrap_or_else(|| progress.connected_version.max(progress.version));
-    (version, format!("not all proxies in zone {zone} have confirmed; see `higuma inspect dataplanes`"))
+    let version =
+        progress.local_version.unwrap_or_else(|| progress.connected_version.max(progress.version));
+    (
+        version,
+        format!("not all proxies in zone {zone} have confirmed; see `higuma inspect dataplanes`"),
+    )
 }

@@ -65,7 +65,8 @@ pub fn on_error(error: OpenError, index: Option<u16>, data_dir: &Path) -> Member
         std::fs::rename(&temporary, &path)?;
         std::fs::File::open(path.with_file_name("."))?.sync_all()
     });
-    written.map_or_else(|source| MemberError::File { path, source }, |()| MemberError::Replacing(id))
+    written
+        .map_or_else(|source| MemberError::File { path, source }, |()| MemberError::Replacing(id))
 }
 
 /// While this node is the leader, replaces each member at whose address another node waits.
@@ -94,7 +95,11 @@ async fn replace_next(store: &Store) -> Result<(), AdminError> {
             (Some(_), _) | (_, Some(_)) if !old.is_voter => store.remove(old.id).await?,
             (Some(new), _) => {
                 store.promote(new.id, Some(old.id)).await?;
-                tracing::info!(old = old.id, new = new.id, "replaced a node that had lost its data");
+                tracing::info!(
+                    old = old.id,
+                    new = new.id,
+                    "replaced a node that had lost its data"
+                );
             }
             (None, Some(new)) => store.add_learner(new, &old.address, Some(old.id)).await?,
             (None, None) => {}

@@ -48,7 +48,11 @@ pub(crate) enum AuthnError {
 impl AuthnError {
     /// Returns whether the token's signing key may just not have arrived yet.
     pub(crate) fn is_key_unknown(&self) -> bool {
-        matches!(self, Self::InvalidToken(TokenError::UnknownKey(_)) | Self::PodToken(TokenError::UnknownKey(_)))
+        matches!(
+            self,
+            Self::InvalidToken(TokenError::UnknownKey(_))
+                | Self::PodToken(TokenError::UnknownKey(_))
+        )
     }
 
     /// Formats the error with instructions for the operator.
@@ -100,7 +104,10 @@ impl RequestAuth {
     /// Verifies the token, if it is that of a pod and this zone runs on Kubernetes.
     pub(crate) fn pod(&self, zone: &Zone) -> Option<Result<PodIdentity, AuthnError>> {
         let token = self.token.as_ref().filter(|_| zone.kubernetes.is_some())?;
-        Some(PodIdentity::verify(token, &zone.store.snapshot(), now())?.map_err(AuthnError::PodToken))
+        Some(
+            PodIdentity::verify(token, &zone.store.snapshot(), now())?
+                .map_err(AuthnError::PodToken),
+        )
     }
 }
 

@@ -296,7 +296,11 @@ async fn drained(
 
 /// Waits until the stored proxy meets a condition, and the zone's other proxies have applied that.
 /// Returns false after [`LEAVE_TIMEOUT`].
-async fn wait_for_proxies(zone: &Zone, key: &Key, is_met: impl Fn(Option<&Resource>) -> bool) -> bool {
+async fn wait_for_proxies(
+    zone: &Zone,
+    key: &Key,
+    is_met: impl Fn(Option<&Resource>) -> bool,
+) -> bool {
     let applied = async {
         let mut snapshots = zone.store.watch();
         let met = snapshots.wait_for(|snapshot| is_met(snapshot.get(key).map(AsRef::as_ref))).await;

@@ -238,7 +238,8 @@ impl ConnectedProxies {
     pub(super) fn update(&self, stream: u64, verified: Arc<VerifiedProxy>) {
         self.proxies.send_if_modified(|proxies| {
             let key = verified.key().clone();
-            let known = proxies.get(&key).filter(|it| it.stream == stream && it.verified != verified);
+            let known =
+                proxies.get(&key).filter(|it| it.stream == stream && it.verified != verified);
             let Some(known) = known.cloned() else { return false };
             let addresses = addresses(&verified.document().unpack()).into();
             proxies.insert(key, ConnectedProxy { verified, addresses, ..known });

@@ -61,7 +61,10 @@ pub(crate) async fn run(zone: Arc<Zone>, api: Arc<Api>) -> anyhow::Result<()> {
 
 /// Returns whether the caller's pod no longer exists.
 pub(super) fn is_deleted(zone: &Zone, caller: &Principal) -> bool {
-    matches!(VerifiedProxy::for_pod(zone, caller), Some(Err(VerifyError::Pod(PodError::Unknown(_)))))
+    matches!(
+        VerifiedProxy::for_pod(zone, caller),
+        Some(Err(VerifyError::Pod(PodError::Unknown(_))))
+    )
 }
 
 /// Keeps the connected proxies in line with their pods.
@@ -69,7 +72,8 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
     let (mut clusters, mut tables) = (watcher.cluster(), zone.connected.watch());
     let mut before = (Cluster::default(), ProxyTable::default());
     loop {
-        let (cluster, table) = (clusters.borrow_and_update().clone(), tables.borrow_and_update().clone());
+        let (cluster, table) =
+            (clusters.borrow_and_update().clone(), tables.borrow_and_update().clone());
         let mut keys = cluster.changed_proxies(&before.0);
         // A new stream may have been verified against an earlier state.
         keys.extend(table.changed_since(&before.1));

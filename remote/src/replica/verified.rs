@@ -62,12 +62,22 @@ impl VerifiedProxy {
         if let Some((label, namespace)) = namespace.filter(|_| principal.may_claim_namespace()) {
             document.labels.entry(label.clone()).or_insert_with(|| namespace.clone());
         }
-        Ok(Arc::new(Self { principal, document: document.into(), role, uris, problems: Vec::new() }))
+        Ok(Arc::new(Self {
+            principal,
+            document: document.into(),
+            role,
+            uris,
+            problems: Vec::new(),
+        }))
     }
 
     /// Derives the proxy from the current state of its pod. Returns `None` if the caller is not a pod.
-    pub(super) fn for_pod(zone: &Zone, principal: &Principal) -> Option<Result<Arc<Self>, VerifyError>> {
-        let (pod, cluster) = (principal.pod()?, zone.kubernetes.as_ref()?.cluster().borrow().clone());
+    pub(super) fn for_pod(
+        zone: &Zone,
+        principal: &Principal,
+    ) -> Option<Result<Arc<Self>, VerifyError>> {
+        let (pod, cluster) =
+            (principal.pod()?, zone.kubernetes.as_ref()?.cluster().borrow().clone());
         let derived = cluster.proxy(pod, principal.key(), &zone.store.snapshot());
         Some(derived.map_err(VerifyError::Pod).and_then(|PodProxy { document, problems }| {
             let dataplane = canonical(&zone.role, &document).map_err(VerifyError::Invalid)?;

@@ -59,7 +59,9 @@ pub(crate) async fn run(args: &Args, report: &mut Report) -> Result<()> {
 
 impl<'a> Bench<'a> {
     async fn start(cluster: &'a Cluster) -> Result<Self> {
-        cluster.run("helm install higuma deploy/chart -n kuma-system --create-namespace --wait").await?;
+        cluster
+            .run("helm install higuma deploy/chart -n kuma-system --create-namespace --wait")
+            .await?;
         cluster.wait_for("kubectl get mesh default", "True").await?;
         cluster.apply("mesh.yaml", &format!("{MESH}---{ALLOW_ALL}")).await?;
         cluster.namespace("shop").await?;
@@ -73,20 +75,31 @@ impl<'a> Bench<'a> {
         cluster.wait_for("curl -s 127.0.0.1:8001/readyz", "ok").await?;
         let pid = cluster.pid("^higuma remote run").await?;
         let api = cluster.network()?.endpoint(([127, 0, 0, 1], 8001));
-        Ok(Self { cluster, api, zone: Network::from_pid(pid)?.endpoint(([127, 0, 0, 1], 5681)), pid })
+        Ok(Self {
+            cluster,
+            api,
+            zone: Network::from_pid(pid)?.endpoint(([127, 0, 0, 1], 5681)),
+            pid,
+        })
     }
 
     /// Creates or updates an object in a collection.
     async fn put(&self, collection: &str, object: &Value) -> Result<()> {
         let name = object["metadata"]["name"].as_str().context("the object has no name")?;
         let path = format!("{collection}/{name}?fieldManager=bench&force=true");
-        let request = http::Request::patch(path).header("content-type", "application/apply-patch+yaml");
+        let request =
+            http::Request::patch(path).header("content-type", "application/apply-patch+yaml");
         self.api.http().await?.send(request.body(object.to_string())?).await?.ok().map(drop)
     }
 
     /// Returns the time from the API server's response until all proxies have acknowledged the
     /// zone's resource at `path` with `expected` at `pointer`.
-    async fn until_acknowledged(&self, path: &str, pointer: &str, expected: &Value) -> Result<Duration> {
+    async fn until_acknowledged(
+        &self,
+        path: &str,
+        pointer: &str,
+        expected: &Value,
+    ) -> Result<Duration> {
         let started = Instant::now();
         poll(1, "the zone has the change", async || {
             let stored = self.zone.get(path).await?.ok()?.json()?;
@@ -107,11 +120,13 @@ impl<'a> Bench<'a> {
         progress("changing a policy");
         let mut times = Vec::new();
         for timeout in (1..=changes).map(|number| json!(format!("{}ms", 100 + number % 800))) {
-            let to = json!({"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": timeout}});
+            let to =
+                json!({"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": timeout}});
             let policy = json!({"apiVersion": "kuma.io/v1alpha1", "kind": "MeshTimeout",
                 "metadata": {"name": "bench"}, "spec": {"to": [to]}});
             self.put(TIMEOUTS, &policy).await?;
-            let (path, pointer) = ("/meshes/default/meshtimeouts/bench", "/spec/to/0/default/connectionTimeout");
+            let (path, pointer) =
+                ("/meshes/default/meshtimeouts/bench", "/spec/to/0/default/connectionTimeout");
             times.push(self.until_acknowledged(path, pointer, &timeout).await?);
         }
         Ok(("policy stored to last ACK, p99, ms", percentile(&times, 99), Some(250.0)))
@@ -120,9 +135,14 @@ impl<'a> Bench<'a> {
     /// The Service has no selector, so Kubernetes leaves its EndpointSlice alone.
     async fn slices(&self, changes: u16) -> Result<Row> {
         progress("changing an EndpointSlice");
-        let pods = self.api.get("/api/v1/namespaces/shop/pods?labelSelector=app=api").await?.json()?;
-        let (metadata, address) = (&pods["items"][0]["metadata"], &pods["items"][0]["status"]["podIP"]);
-        let path = format!("/meshes/default/dataplanes/{}.shop", metadata["name"].as_str().context("no pod")?);
+        let pods =
+            self.api.get("/api/v1/namespaces/shop/pods?labelSelector=app=api").await?.json()?;
+        let (metadata, address) =
+            (&pods["items"][0]["metadata"], &pods["items"][0]["status"]["podIP"]);
+        let path = format!(
+            "/meshes/default/dataplanes/{}.shop",
+            metadata["name"].as_str().context("no pod")?
+        );
         let mut times = Vec::new();
         for is_ready in (0..changes).map(|number| number % 2 == 0) {
             let endpoint = json!({"addresses": [address], "conditions": {"ready": is_ready},
@@ -132,7 +152,9 @@ impl<'a> Bench<'a> {
                 "addressType": "IPv4", "endpoints": [endpoint], "ports": [{"name": "http", "port": 8080}]});
             self.put(SLICES, &slice).await?;
             let health = if is_ready { Value::Null } else { json!({"ready": false}) };
-            times.push(self.until_acknowledged(&path, "/networking/inbound/0/health", &health).await?);
+            times.push(
+                self.until_acknowledged(&path, "/networking/inbound/0/health", &health).await?,
+            );
         }
         Ok(("EndpointSlice stored to last ACK, p99, ms", percentile(&times, 99), Some(250.0)))
     }
@@ -168,7 +190,9 @@ impl<'a> Bench<'a> {
     /// Returns the number of writes to Kuma's API group. RBAC allows the control plane no others.
     async fn writes(&self) -> Result<f64> {
         let metrics = self.cluster.run("kubectl get --raw /metrics").await?;
-        let is_read = |line: &str| ["GET", "LIST", "WATCH"].iter().any(|verb| line.contains(&format!("verb=\"{verb}\"")));
+        let is_read = |line: &str| {
+            ["GET", "LIST", "WATCH"].iter().any(|verb| line.contains(&format!("verb=\"{verb}\"")))
+        };
         let lines = metrics.lines().filter(|line| line.starts_with("apiserver_request_total{"));
         let counts = lines.filter(|line| line.contains(OWN_GROUP) && !is_read(line));
         counts.map(|line| Ok(line.rsplit(' ').next().unwrap_or_default().parse::<f64>()?)).sum()
@@ -190,7 +214,8 @@ impl<'a> Bench<'a> {
     async fn create_service(&self, name: &str) -> Result<()> {
         self.put("/api/v1/namespaces/many/services", &service(name)).await?;
         let path = format!("/clusterservices/{name}.many");
-        poll(20, "the zone has the Service", async || self.zone.get(&path).await?.ok().map(drop)).await
+        poll(20, "the zone has the Service", async || self.zone.get(&path).await?.ok().map(drop))
+            .await
     }
 
     async fn scale(&self, pods: usize) -> Result<[Row; 3]> {
@@ -199,7 +224,8 @@ impl<'a> Bench<'a> {
         self.cluster.wait_for("kubectl -n many get serviceaccount default", "").await?;
         let before = memory(self.pid, "VmRSS")?;
         for number in 0..pods / 5 {
-            self.put("/api/v1/namespaces/many/services", &service(&format!("app-{number}"))).await?;
+            self.put("/api/v1/namespaces/many/services", &service(&format!("app-{number}")))
+                .await?;
         }
         self.create_pods(0..pods).await?;
         self.create_service("created").await?;
@@ -208,7 +234,9 @@ impl<'a> Bench<'a> {
         let extra = memory(self.pid, "VmRSS")? - before;
         let idle = self.writes().await? - writes;
         self.create_pods(pods..pods + pods / 50).await?;
-        self.cluster.run("kubectl -n many delete pods -l 'app in (app-0,app-1,app-2,app-3)'").await?;
+        self.cluster
+            .run("kubectl -n many delete pods -l 'app in (app-0,app-1,app-2,app-3)'")
+            .await?;
         self.cluster.run("kubectl -n shop rollout restart deployment web; kubectl -n shop rollout status deployment web").await?;
         Ok([
             ("extra memory for the pods and Services, MB", extra / 1e6, Some(100.0)),

@@ -74,7 +74,9 @@ async fn main() -> Result<()> {
         Benchmark::Transparent(args) => {
             transparent::run(&args, &mut report).await.map(|()| "transparent")
         }
-        Benchmark::Kubernetes(args) => kubernetes::run(&args, &mut report).await.map(|()| "kubernetes"),
+        Benchmark::Kubernetes(args) => {
+            kubernetes::run(&args, &mut report).await.map(|()| "kubernetes")
+        }
     }?;
     if record {
         report.record(name)?;

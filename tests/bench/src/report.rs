@@ -132,7 +132,17 @@ mod tests {
     #[test]
     fn recording_replaces_only_its_own_results() {
         let document = include_str!("../../../docs/benchmarks.md");
-        for name in ["store", "xds", "kds", "lab", "operations", "dns", "traffic", "transparent", "kubernetes"] {
+        for name in [
+            "store",
+            "xds",
+            "kds",
+            "lab",
+            "operations",
+            "dns",
+            "traffic",
+            "transparent",
+            "kubernetes",
+        ] {
             let first = replace_results(document, name, "FIRST").unwrap();
             let second = replace_results(&first, name, "SECOND").unwrap();
             assert!(second.contains("SECOND") && !second.contains("FIRST"));

@@ -65,7 +65,8 @@ impl Cluster {
 
     /// Starts a new cluster with the chart's image. The VM has no route to its pods or Services.
     pub async fn start() -> Result<Self> {
-        let cluster = Self::new(Some(format!("higuma-{}", std::process::id())), [10, 200, 0, 1].into())?;
+        let cluster =
+            Self::new(Some(format!("higuma-{}", std::process::id())), [10, 200, 0, 1].into())?;
         cluster.script(["up"]).ok().await?;
         cluster.run("ip route del default").await?;
         cluster.load_image(IMAGE, r#"bin/higuma "$HIGUMA_ENVOY" "$(command -v nft)""#).await?;
@@ -97,7 +98,8 @@ impl Cluster {
     /// Prepares a shell command on the VM, in a directory that has the repository's `deploy`.
     pub fn sh(&self, script: &str) -> Exec {
         let dir = self.dir.path();
-        let script = format!("cd '{}'; PATH=$PWD/bin:$PATH; set -eo pipefail; {script}", dir.display());
+        let script =
+            format!("cd '{}'; PATH=$PWD/bin:$PATH; set -eo pipefail; {script}", dir.display());
         let shell = match self.own {
             Some(_) => self.script(["run", "bash"]),
             None => command("bash").env("KUBECONFIG", dir.join("kubeconfig")),
@@ -119,7 +121,8 @@ impl Cluster {
 
     /// Repeats a shell command until it succeeds with `text` in its output.
     pub async fn wait_for(&self, script: &str, text: &str) -> Result<String> {
-        let output = eventually(&format!("`{script}` prints {text:?}"), || async {
+        let condition = format!("`{script}` prints {text:?}");
+        let output = eventually(&condition, || async {
             let output = self.sh(script).ok().await?.stdout;
             anyhow::ensure!(output.contains(text), "it printed {output}");
             Ok(output)
@@ -145,19 +148,25 @@ impl Cluster {
         self.write(file, manifest)?;
         // A new webhook may not be reachable yet.
         self.wait_for(&format!("kubectl apply -f {file}"), "").await?;
-        self.run(&format!("kubectl wait --for=condition=Converged --timeout=100s -f {file}")).await.map(drop)
+        self.run(&format!("kubectl wait --for=condition=Converged --timeout=100s -f {file}"))
+            .await
+            .map(drop)
     }
 
     /// Creates a namespace with injection.
     pub async fn namespace(&self, name: &str) -> Result<()> {
         self.run(&format!("kubectl create namespace {name}")).await?;
-        self.run(&format!("kubectl label namespace {name} kuma.io/sidecar-injection=enabled")).await.map(drop)
+        self.run(&format!("kubectl label namespace {name} kuma.io/sidecar-injection=enabled"))
+            .await
+            .map(drop)
     }
 
     /// Returns a pod template of the demo application on port 8080. It reports `$INSTANCE`.
     pub fn pod(&self, name: &str) -> Value {
         let zone = self.own.as_deref().unwrap_or("east");
-        let args = format!("demo-app --bind 0.0.0.0:8080 --service {name} --version pod --zone {zone} --instance $(INSTANCE)");
+        let args = format!(
+            "demo-app --bind 0.0.0.0:8080 --service {name} --version pod --zone {zone} --instance $(INSTANCE)"
+        );
         let container = json!({
             "name": "app", "image": IMAGE, "command": ["higuma"], "args": Vec::from_iter(args.split(' ')),
             "env": [{"name": "INSTANCE", "value": format!("{name}-pod")}],
@@ -175,7 +184,9 @@ impl Cluster {
         let documents = others.iter().chain([&deployment]).map(|object| format!("---\n{object}\n"));
         self.write(&format!("{name}.yaml"), &documents.collect::<String>())?;
         self.run(&format!("kubectl -n {namespace} apply -f {name}.yaml")).await?;
-        self.run(&format!("kubectl -n {namespace} rollout status deployment {name} | tail -n 1")).await.map(drop)
+        self.run(&format!("kubectl -n {namespace} rollout status deployment {name} | tail -n 1"))
+            .await
+            .map(drop)
     }
 
     /// Returns the network of the VM.
@@ -191,9 +202,14 @@ impl Cluster {
         let cgroup = format!("cluster-{}/", self.own.as_deref().unwrap_or_default());
         let pids = command("pgrep").args(["-f", pattern]).ok().await?.stdout;
         let is_own = |pid: &&str| {
-            std::fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|it| it.contains(&cgroup))
+            std::fs::read_to_string(format!("/proc/{pid}/cgroup"))
+                .is_ok_and(|it| it.contains(&cgroup))
         };
-        Ok(pids.lines().find(is_own).with_context(|| format!("no process matches {pattern}"))?.parse()?)
+        Ok(pids
+            .lines()
+            .find(is_own)
+            .with_context(|| format!("no process matches {pattern}"))?
+            .parse()?)
     }
 
     /// Adds the state of the cluster to an error.
@@ -201,7 +217,8 @@ impl Cluster {
         let Err(error) = result else { return result };
         let state = self.sh(&format!("set +e; {DIAGNOSE}")).run().await;
         let state = state.map(|output| output.stdout).unwrap_or_default();
-        let lines: Vec<_> = state.lines().map(|line| line.chars().take(300).collect::<String>()).collect();
+        let lines: Vec<_> =
+            state.lines().map(|line| line.chars().take(300).collect::<String>()).collect();
         Err(anyhow::anyhow!("{}\n\n{error:?}", lines.join("\n")))
     }
 }

@@ -93,7 +93,8 @@ pub(super) fn zone_credentials(args: &ZoneCredentialsArgs) -> Result<(), Failure
         },
         "ingress": {"enabled": true},
     });
-    let yaml = serde_saphyr::to_string(&values).map_err(|error| Failure::error(error.to_string()))?;
+    let yaml =
+        serde_saphyr::to_string(&values).map_err(|error| Failure::error(error.to_string()))?;
     print(format!("# Install into the namespace {}.\n{}", args.namespace, yaml.trim_end()))
 }
 
@@ -104,12 +105,15 @@ fn check_addresses(args: &ZoneCredentialsArgs) -> Result<(), Failure> {
     if args.global.is_empty() && args.output == Format::Helm {
         return Err(Failure::usage("--global is required for Helm values"));
     }
-    let pem = args.global_cert.as_ref().and_then(|it| higuma_files::read_text(it, MAX_PEM_BYTES).ok());
+    let pem =
+        args.global_cert.as_ref().and_then(|it| higuma_files::read_text(it, MAX_PEM_BYTES).ok());
     let global = pem.and_then(|pem| Subject::from_pem(&pem).ok());
     for address in &args.global {
         let host = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-        let host = host.map(|(host, _)| host.trim_matches(['[', ']'])).filter(|host| is_address(host));
-        let host = host.ok_or_else(|| Failure::usage(format!("--global {address}: expected HOST:PORT")))?;
+        let host =
+            host.map(|(host, _)| host.trim_matches(['[', ']'])).filter(|host| is_address(host));
+        let host =
+            host.ok_or_else(|| Failure::usage(format!("--global {address}: expected HOST:PORT")))?;
         let wildcard = format!("*.{}", host.split_once('.').unwrap_or_default().1);
         let is_named = |global: &Subject| {
             global.dns.iter().any(|name| *name == host || *name == wildcard)

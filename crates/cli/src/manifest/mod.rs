@@ -20,7 +20,9 @@ use higuma_model::{Author, Document, Key, Kind, Scope, Violation, check};
 use serde_json::Value;
 
 pub(crate) use fetch::{Input, inputs};
-pub(crate) use higuma_kubernetes::manifest::{Form, GLOBAL_SECRET, move_to_namespace, read as read_form, to_kubernetes};
+pub(crate) use higuma_kubernetes::manifest::{
+    Form, GLOBAL_SECRET, move_to_namespace, read as read_form, to_kubernetes,
+};
 pub(crate) use kuma::fetch_from_kuma;
 pub(crate) use location::{Diagnostic, Location, Source};
 pub(crate) use read::sources;
@@ -116,7 +118,11 @@ impl Manifest {
 
 impl Origin {
     fn diagnostic(&self, field: &str, reason: &str) -> Diagnostic {
-        let path = if self.kubernetes { higuma_kubernetes::manifest::kubernetes_path(field) } else { field.to_owned() };
+        let path = if self.kubernetes {
+            higuma_kubernetes::manifest::kubernetes_path(field)
+        } else {
+            field.to_owned()
+        };
         let location = self.tree.as_ref().map_or(self.start, |tree| {
             let (key, value) = tree.locate(&path);
             if reason.starts_with(UNKNOWN_FIELD) { key } else { value }

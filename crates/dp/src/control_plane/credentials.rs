@@ -45,7 +45,8 @@ impl File {
     pub(super) fn read(path: &Path, role: Role) -> Result<Self, ControlPlaneError> {
         let mut file = Self { path: path.to_owned(), role, bytes: Vec::new() };
         // The mode of a mounted secret cannot be changed, and only this container sees it.
-        let is_mounted = rustix::fs::statvfs(path).is_ok_and(|it| it.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY));
+        let is_mounted = rustix::fs::statvfs(path)
+            .is_ok_and(|it| it.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY));
         if let Some(exposure) = file.load()?.filter(|_| !is_mounted) {
             tracing::warn!(file = %path.display(), "insecure credential file: {exposure}");
         }

@@ -47,7 +47,11 @@ fn file<'a>(files: &'a Files, name: &str) -> &'a str {
 }
 
 fn tls_files(ca: &str, issued: IssuedCert) -> Files {
-    let files = [("ca.pem", ca.to_owned()), ("cert.pem", issued.certificate_pem), ("key.pem", issued.key_pem)];
+    let files = [
+        ("ca.pem", ca.to_owned()),
+        ("cert.pem", issued.certificate_pem),
+        ("key.pem", issued.key_pem),
+    ];
     files.map(|(name, pem)| (name.to_owned(), pem)).into()
 }
 
@@ -75,7 +79,8 @@ impl Issuer {
     }
 
     pub(super) fn paths(&self) -> TransportPaths {
-        let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(|it| self.args.work_dir.join(it));
+        let [ca, cert, key] =
+            ["ca.pem", "cert.pem", "key.pem"].map(|it| self.args.work_dir.join(it));
         TransportPaths { ca, cert, key }
     }
 
@@ -131,7 +136,10 @@ impl Issuer {
             Ok(authority) if is_due(certificate) => authority.renewed(CA_LIFETIME)?,
             loaded => return loaded.context("the Secret higuma-ca needs ca.pem and ca-key.pem"),
         };
-        let files = [("ca.pem", authority.certificate_pem().to_owned()), ("ca-key.pem", authority.key_pem())];
+        let files = [
+            ("ca.pem", authority.certificate_pem().to_owned()),
+            ("ca-key.pem", authority.key_pem()),
+        ];
         self.write(&mut secret, files.map(|(name, pem)| (name.to_owned(), pem)).into()).await?;
         Ok(authority)
     }
@@ -139,19 +147,30 @@ impl Issuer {
     /// Returns the control plane's files: `current`, unless they are due or lack a name.
     async fn issue(&self, authority: &Authority, current: &Files) -> Result<Files> {
         let RunArgs { namespace, cluster_name, zone, extra_names, .. } = &self.args;
-        let uri = zone.as_ref().map_or_else(|| cluster_name.global_uri(), |it| cluster_name.zone_uri(it));
+        let uri =
+            zone.as_ref().map_or_else(|| cluster_name.global_uri(), |it| cluster_name.zone_uri(it));
         let mut names = [control_plane_names(namespace), extra_names.clone()].concat();
         names.extend(["localhost", "127.0.0.1"].map(str::to_owned));
         if zone.is_none() {
-            let sync = Type::core("Service").get(&self.client, namespace, "higuma-global-zone-sync");
-            let status = sync.await?.unwrap_or_default()["status"].take();
+            let sync = Type::core("Service")
+                .get(&self.client, namespace, "higuma-global-zone-sync")
+                .await?;
+            let status = sync.unwrap_or_default()["status"].take();
             let external = items(&status["loadBalancer"]["ingress"]).iter();
-            names.extend(external.filter_map(|it| it["ip"].as_str().or_else(|| it["hostname"].as_str())).map(str::to_owned));
+            names.extend(
+                external
+                    .filter_map(|it| it["ip"].as_str().or_else(|| it["hostname"].as_str()))
+                    .map(str::to_owned),
+            );
         }
-        let mut subject = Subject { common_name: "higuma".to_owned(), uris: vec![uri], ..Subject::default() };
+        let mut subject =
+            Subject { common_name: "higuma".to_owned(), uris: vec![uri], ..Subject::default() };
         names.iter().for_each(|name| subject.add_address(name));
         let (ca, pem) = (authority.certificate_pem(), file(current, "cert.pem"));
-        if file(current, "ca.pem") == ca && !is_due(pem) && Subject::from_pem(pem).is_ok_and(|it| it == subject) {
+        if file(current, "ca.pem") == ca
+            && !is_due(pem)
+            && Subject::from_pem(pem).is_ok_and(|it| it == subject)
+        {
             return Ok(current.clone());
         }
         Ok(tls_files(ca, authority.issue(&subject, self.args.certificate_lifetime)?))
@@ -159,19 +178,31 @@ impl Issuer {
 
     /// Exchanges the zone's certificate for a new one with the same names.
     async fn renew_at_global(&self, files: &Files) -> Result<Files> {
-        let transport = Transport::from_pem(file(files, "ca.pem"), file(files, "cert.pem"), file(files, "key.pem"))?;
+        let transport = Transport::from_pem(
+            file(files, "ca.pem"),
+            file(files, "cert.pem"),
+            file(files, "key.pem"),
+        )?;
         let client = reqwest::Client::builder().no_proxy().timeout(TIMEOUT / 4);
-        let client = client.tls_backend_preconfigured((*transport.rustls_client()).clone()).build()?;
+        let client =
+            client.tls_backend_preconfigured((*transport.rustls_client()).clone()).build()?;
         let mut result = Err(anyhow::anyhow!("no address"));
         for address in &self.args.global {
             let request = client.post(format!("https://{address}/certificate"));
             let request = request.header("client-id", self.args.zone.clone().unwrap_or_default());
             result = async {
                 let response = request.send().await?;
-                ensure!(response.content_length().is_some_and(|it| it <= MAX_RESPONSE_BYTES), "rejected");
+                ensure!(
+                    response.content_length().is_some_and(|it| it <= MAX_RESPONSE_BYTES),
+                    "rejected"
+                );
                 ensure!(response.status().is_success(), "{}", response.text().await?);
                 let new: Files = response.json().await?;
-                Transport::from_pem(file(&new, "ca.pem"), file(&new, "cert.pem"), file(&new, "key.pem"))?;
+                Transport::from_pem(
+                    file(&new, "ca.pem"),
+                    file(&new, "cert.pem"),
+                    file(&new, "key.pem"),
+                )?;
                 Ok(new)
             }
             .await;
@@ -187,11 +218,21 @@ impl Issuer {
         let (name, bundle) = (format!("higuma-{}", self.args.namespace), STANDARD.encode(ca));
         let kinds = ["ValidatingWebhookConfiguration", "MutatingWebhookConfiguration"];
         for kind in kinds.into_iter().take(if self.args.zone.is_some() { 2 } else { 1 }) {
-            let of = Type::new("admissionregistration.k8s.io/v1", kind, &format!("{}s", kind.to_lowercase()));
-            let object = of.get(&self.client, "", &name).await?.with_context(|| format!("no {kind} {name}"))?;
-            let outdated = items(&object["webhooks"]).iter().filter(|it| it["clientConfig"]["caBundle"] != bundle);
-            let webhooks: Vec<_> =
-                outdated.map(|it| json!({"name": it["name"], "clientConfig": {"caBundle": bundle}})).collect();
+            let of = Type::new(
+                "admissionregistration.k8s.io/v1",
+                kind,
+                &format!("{}s", kind.to_lowercase()),
+            );
+            let object = of
+                .get(&self.client, "", &name)
+                .await?
+                .with_context(|| format!("no {kind} {name}"))?;
+            let outdated = items(&object["webhooks"])
+                .iter()
+                .filter(|it| it["clientConfig"]["caBundle"] != bundle);
+            let webhooks: Vec<_> = outdated
+                .map(|it| json!({"name": it["name"], "clientConfig": {"caBundle": bundle}}))
+                .collect();
             if !webhooks.is_empty() {
                 let patch = Patch::Strategic(json!({"webhooks": webhooks}));
                 of.api(&self.client, "").patch(&name, &PatchParams::default(), &patch).await?;
@@ -217,7 +258,8 @@ impl Issuer {
         let (name, mut object) = (secret.name, secret.object.clone());
         (object["apiVersion"], object["kind"]) = ("v1".into(), "Secret".into());
         object["metadata"]["name"] = name.into();
-        object["data"] = files.iter().map(|(name, pem)| (name.clone(), STANDARD.encode(pem))).collect();
+        object["data"] =
+            files.iter().map(|(name, pem)| (name.clone(), STANDARD.encode(pem))).collect();
         let api = Type::core("Secret").api(&self.client, &self.args.namespace);
         let (object, params) = (serde_json::from_value(object)?, PostParams::default());
         let written = match secret.object.is_null() {
@@ -233,7 +275,11 @@ impl Issuer {
 
 /// Returns the zone's files: those from its installation, unless they have been renewed since.
 fn newer(installed: Files, current: &Files) -> Result<Files> {
-    let issued = |files: &Files| CertInfo::from_pem(file(files, "cert.pem")).ok().map(|it| it.not_before);
-    ensure!(issued(&installed).or_else(|| issued(current)).is_some(), "the Secret {JOIN_SECRET} has no certificate");
+    let issued =
+        |files: &Files| CertInfo::from_pem(file(files, "cert.pem")).ok().map(|it| it.not_before);
+    ensure!(
+        issued(&installed).or_else(|| issued(current)).is_some(),
+        "the Secret {JOIN_SECRET} has no certificate"
+    );
     Ok(if issued(&installed) > issued(current) { installed } else { current.clone() })
 }

@@ -31,7 +31,8 @@ const WAIT_FOR_DRAIN: &str = "higuma.io/wait-for-drain";
 
 /// A check of an annotation's value, with a description of valid ones.
 type Check = (fn(&str) -> bool, &'static str);
-const PORTS: Check = (|list| split(list).all(is_port_range), "ports or ranges such as 80,8000-8080");
+const PORTS: Check =
+    (|list| split(list).all(is_port_range), "ports or ranges such as 80,8000-8080");
 const NETWORKS: Check = (|list| split(list).all(is_network), "IP addresses or CIDR networks");
 const PORT: Check = (is_port, "a port");
 const SWITCH: Check = (|value| switch(value).is_some(), "enabled or disabled");
@@ -67,12 +68,18 @@ const ANNOTATIONS: [(&str, Check, &str); 24] = [
     ),
     (
         "kuma.io/sidecar-drain-time",
-        (|time| flags::whole_seconds(time, "0s"..="1h").is_ok(), "whole seconds up to 1h, such as 30s"),
+        (
+            |time| flags::whole_seconds(time, "0s"..="1h").is_ok(),
+            "whole seconds up to 1h, such as 30s",
+        ),
         "HIGUMA_DRAIN_TIME",
     ),
     (
         "kuma.io/sidecar-proxy-concurrency",
-        (|count| count.parse().is_ok_and(|n: u16| (1..=256).contains(&n)), "a number from 1 to 256"),
+        (
+            |count| count.parse().is_ok_and(|n: u16| (1..=256).contains(&n)),
+            "a number from 1 to 256",
+        ),
         "HIGUMA_CONCURRENCY",
     ),
     // Native sidecars always start first, and are ready before the application starts.
@@ -107,7 +114,12 @@ pub(crate) struct Settings {
     #[arg(long, env = "HIGUMA_IMAGE", value_name = "IMAGE")]
     pub(crate) image: String,
     /// Pull policy of that image
-    #[arg(long, env = "HIGUMA_IMAGE_PULL_POLICY", value_name = "POLICY", default_value = "IfNotPresent")]
+    #[arg(
+        long,
+        env = "HIGUMA_IMAGE_PULL_POLICY",
+        value_name = "POLICY",
+        default_value = "IfNotPresent"
+    )]
     pub(crate) image_pull_policy: String,
     /// Resource requests and limits of the injected containers
     #[arg(long, env = "HIGUMA_RESOURCES", value_name = "JSON", default_value = "{}")]
@@ -151,7 +163,9 @@ pub(super) fn check_annotations(pod: &Value) -> Result<Vec<String>> {
             }
             None if name == INJECTION_LABEL => warnings.push(format!("{name} must be a label")),
             None if name.contains("kuma.io/") => {
-                warnings.push(format!("annotation {name} is not supported by Higuma and has no effect"));
+                warnings.push(format!(
+                    "annotation {name} is not supported by Higuma and has no effect"
+                ));
             }
             None => {}
         }
@@ -175,13 +189,20 @@ impl Injection<'_> {
             return Ok((pod, vec!["a pod on the host's network gets no sidecar".to_owned()]));
         }
         let label = pod["metadata"]["labels"][INJECTION_LABEL].as_str();
-        ensure!(label.is_none_or(|it| switch(it).is_some()), "label {INJECTION_LABEL}: expected {}", SWITCH.1);
+        ensure!(
+            label.is_none_or(|it| switch(it).is_some()),
+            "label {INJECTION_LABEL}: expected {}",
+            SWITCH.1
+        );
         let warnings = check_annotations(original)?;
         for container in containers(original) {
-            let users = [container, &pod["spec"]].map(|it| it["securityContext"]["runAsUser"].as_u64());
+            let users =
+                [container, &pod["spec"]].map(|it| it["securityContext"]["runAsUser"].as_u64());
             if users[0].or(users[1]) == Some(PROXY_UID.into()) {
                 let name = text(&container["name"]);
-                bail!("container {name} would bypass the mesh: run it as a user other than {PROXY_UID}");
+                bail!(
+                    "container {name} would bypass the mesh: run it as a user other than {PROXY_UID}"
+                );
             }
         }
         let port = annotation(original, PROBE_PROXY_PORT).parse().unwrap_or(PROBE_PORT);
@@ -189,7 +210,8 @@ impl Injection<'_> {
         let is_gateway = gateway == "provided" || switch(gateway) == Some(true);
         let waits = switch(annotation(original, WAIT_FOR_DRAIN)) != Some(false);
         let probes = if is_gateway { Vec::new() } else { probes::rewrite(&mut pod, port, waits)? };
-        let mut added = [self.init(original, port, is_gateway), self.sidecar(original, port, &probes)];
+        let mut added =
+            [self.init(original, port, is_gateway), self.sidecar(original, port, &probes)];
         for patch in &self.patches {
             for (container, field) in added.iter_mut().zip(["initPatch", "sidecarPatch"]) {
                 let applied = operations(&patch["spec"][field])
@@ -215,7 +237,8 @@ impl Injection<'_> {
             "redirectPortOutbound": TransparentProxying::DEFAULT_OUTBOUND_PORT,
         }});
         let name = format!("{{{{ POD_NAME }}}}.{}", self.namespace);
-        let dataplane = json!({"type": "Dataplane", "mesh": mesh, "name": name, "networking": networking});
+        let dataplane =
+            json!({"type": "Dataplane", "mesh": mesh, "name": name, "networking": networking});
         metadata["labels"][labels::MESH] = mesh.into();
         metadata["labels"][PROXY_LABEL] = "sidecar".into();
         metadata["annotations"]["kuma.io/sidecar-injected"] = "true".into();
@@ -224,9 +247,7 @@ impl Injection<'_> {
     }
 
     fn volumes(&self) -> [Value; 2] {
-        let file = |path: &str, annotation: &str| {
-            json!({"path": path, "fieldRef": {"fieldPath": format!("metadata.annotations['{annotation}']")}})
-        };
+        let file = |path: &str, annotation: &str| json!({"path": path, "fieldRef": {"fieldPath": format!("metadata.annotations['{annotation}']")}});
         let files = [file("ca.pem", CA_ANNOTATION), file("dataplane.json", DATAPLANE_ANNOTATION)];
         let token = json!({"path": "token", "audience": AUDIENCE, "expirationSeconds": self.settings.token_seconds});
         let sources = json!([{"serviceAccountToken": token}, {"downwardAPI": {"items": files}}]);
@@ -238,7 +259,8 @@ impl Injection<'_> {
 
     fn container(&self, name: &str, command: &str, pod: &Value, own: &[(&str, String)]) -> Value {
         let annotated = ANNOTATIONS.iter().filter(|(.., variable)| !variable.is_empty());
-        let annotated = annotated.map(|(name, _, variable)| (*variable, annotation(pod, name).replace(' ', "")));
+        let annotated = annotated
+            .map(|(name, _, variable)| (*variable, annotation(pod, name).replace(' ', "")));
         let all = own.iter().cloned().chain(annotated).filter(|(_, value)| !value.is_empty());
         json!({
             "name": name,
@@ -262,10 +284,14 @@ impl Injection<'_> {
     }
 
     fn init(&self, pod: &Value, probe_port: u16, is_gateway: bool) -> Value {
-        let (excluded, probe_port) = (split(annotation(pod, EXCLUDE_INBOUND_PORTS)), probe_port.to_string());
+        let probe_port = probe_port.to_string();
+        let excluded = split(annotation(pod, EXCLUDE_INBOUND_PORTS));
         let variables = [
             ("HIGUMA_PROXY_USER", PROXY_UID.to_string()),
-            ("HIGUMA_EXCLUDE_INBOUND_PORTS", Vec::from_iter(excluded.chain([&*probe_port])).join(",")),
+            (
+                "HIGUMA_EXCLUDE_INBOUND_PORTS",
+                Vec::from_iter(excluded.chain([&*probe_port])).join(","),
+            ),
             ("HIGUMA_NO_INBOUND", is_gateway.to_string()),
             ("HIGUMA_NO_DNS", (switch(annotation(pod, BUILTIN_DNS)) == Some(false)).to_string()),
         ];
@@ -287,7 +313,10 @@ impl Injection<'_> {
             ("HIGUMA_DATAPLANE_VAR", "POD_NAME,POD_IP".to_owned()),
             ("HIGUMA_STATE_DIR", "/tmp/state".to_owned()),
             ("HIGUMA_DIAGNOSTICS", "127.0.0.1:0".to_owned()),
-            ("HIGUMA_ADMIN", if admin.is_empty() { String::new() } else { format!("127.0.0.1:{admin}") }),
+            (
+                "HIGUMA_ADMIN",
+                if admin.is_empty() { String::new() } else { format!("127.0.0.1:{admin}") },
+            ),
             ("HIGUMA_PROBE_PORT", probe_port.to_string()),
             ("HIGUMA_PROBES", json!(probes).to_string()),
         ];
@@ -324,7 +353,8 @@ fn operations(list: &Value) -> Result<Vec<json_patch::PatchOperation>> {
     let parse = |(index, operation): (usize, &Value)| {
         let mut operation = operation.clone();
         if let Some(value) = operation["value"].as_str() {
-            let context = || format!("operation {index}: value must be JSON, with quotes around a string");
+            let context =
+                || format!("operation {index}: value must be JSON, with quotes around a string");
             operation["value"] = serde_json::from_str(value).with_context(context)?;
         }
         serde_json::from_value(operation).with_context(|| format!("operation {index}"))

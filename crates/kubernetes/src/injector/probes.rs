@@ -25,7 +25,11 @@ const HANDLERS: [&str; 5] = [
 ///
 /// # Errors
 /// Fails if a port is unknown or is the agent's own.
-pub(super) fn rewrite(pod: &mut Value, agent_port: u16, waits_for_drain: bool) -> Result<Vec<Value>> {
+pub(super) fn rewrite(
+    pod: &mut Value,
+    agent_port: u16,
+    waits_for_drain: bool,
+) -> Result<Vec<Value>> {
     let is_server = matches!(text(&pod["spec"]["restartPolicy"]), "" | "Always");
     let mut requests = Vec::new();
     for list in ["initContainers", "containers"] {
@@ -39,14 +43,21 @@ pub(super) fn rewrite(pod: &mut Value, agent_port: u16, waits_for_drain: bool) -
             );
             for pointer in HANDLERS {
                 let Some(handler) = container.pointer_mut(pointer) else { continue };
-                let Some(request) = take_request(handler, &ports).context(pointer)? else { continue };
-                ensure!(request["port"] != agent_port, "{pointer}: the sidecar needs port {agent_port}");
-                handler["httpGet"] = json!({"path": format!("/probes/{}", requests.len()), "port": agent_port});
+                let Some(request) = take_request(handler, &ports).context(pointer)? else {
+                    continue;
+                };
+                ensure!(
+                    request["port"] != agent_port,
+                    "{pointer}: the sidecar needs port {agent_port}"
+                );
+                handler["httpGet"] =
+                    json!({"path": format!("/probes/{}", requests.len()), "port": agent_port});
                 requests.push(request);
             }
             let has_hook = container.pointer("/lifecycle/preStop").is_some_and(|it| !it.is_null());
             if waits_for_drain && is_server && list == "containers" && !has_hook {
-                container["lifecycle"]["preStop"] = json!({"httpGet": {"path": "/drained", "port": agent_port}});
+                container["lifecycle"]["preStop"] =
+                    json!({"httpGet": {"path": "/drained", "port": agent_port}});
             }
         }
     }
@@ -55,13 +66,15 @@ pub(super) fn rewrite(pod: &mut Value, agent_port: u16, waits_for_drain: bool) -
 
 /// Removes a handler's request to the pod, and returns it in the agent's format.
 fn take_request(handler: &mut Value, ports: &[Value]) -> Result<Option<Value>> {
-    let is_to_pod = |name: &&str| handler[*name].is_object() && text(&handler[*name]["host"]).is_empty();
+    let is_to_pod =
+        |name: &&str| handler[*name].is_object() && text(&handler[*name]["host"]).is_empty();
     let Some(name) = ["httpGet", "tcpSocket", "grpc"].into_iter().find(is_to_pod) else {
         return Ok(None);
     };
     let action = handler.as_object_mut().and_then(|fields| fields.remove(name)).unwrap_or_default();
     let named = || port(&ports.iter().find(|it| it["name"] == action["port"])?["containerPort"]);
-    let number = port(&action["port"]).or_else(named).or_else(|| text(&action["port"]).parse().ok());
+    let number =
+        port(&action["port"]).or_else(named).or_else(|| text(&action["port"]).parse().ok());
     let number = number.with_context(|| format!("the container has no port {}", action["port"]))?;
     let protocol = match name {
         "httpGet" if action["scheme"] == "HTTPS" => "https",
@@ -69,7 +82,8 @@ fn take_request(handler: &mut Value, ports: &[Value]) -> Result<Option<Value>> {
         "tcpSocket" => "tcp",
         _ => "grpc",
     };
-    let headers = items(&action["httpHeaders"]).iter().map(|it| json!([it["name"], text(&it["value"])]));
+    let headers =
+        items(&action["httpHeaders"]).iter().map(|it| json!([it["name"], text(&it["value"])]));
     Ok(Some(json!({
         "protocol": protocol,
         "port": number,

@@ -106,6 +106,7 @@ impl Fixture {
     ) -> (T, Report) {
         let name = |port: &u16| if *port == 9000 { "admin" } else { "" };
         let inbounds = self.ports.iter().map(|port| Inbound {
+            address: "",
             port: *port,
             name: name(port),
             tags: &self.tags,

@@ -26,7 +26,9 @@ impl Subject {
     /// # Errors
     /// Fails if the text contains no valid certificate.
     pub fn from_pem(pem: &str) -> Result<Self, CertParseError> {
-        Self::from_der(&CertificateDer::from_pem_slice(pem.as_bytes()).map_err(CertParseError::Pem)?)
+        Self::from_der(
+            &CertificateDer::from_pem_slice(pem.as_bytes()).map_err(CertParseError::Pem)?,
+        )
     }
 
     /// Returns the subject of a DER certificate.
@@ -45,7 +47,9 @@ impl Subject {
                 GeneralName::DNSName(name) => subject.dns.push(name.to_owned()),
                 GeneralName::IPAddress(bytes) => {
                     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-                    subject.ips.extend(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)));
+                    subject
+                        .ips
+                        .extend(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)));
                 }
                 _ => {}
             }

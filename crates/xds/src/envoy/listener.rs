@@ -130,7 +130,11 @@ fn tls_inspector() -> pb::ListenerFilter {
 }
 
 /// Builds the listener to which the host redirects connections. It never passes a VIP through.
-fn redirected(plan: &ListenerPlan, passthrough: &Result<Arc<str>, Refusal>, closed: &[IpAddr]) -> pb::Listener {
+fn redirected(
+    plan: &ListenerPlan,
+    passthrough: &Result<Arc<str>, Refusal>,
+    closed: &[IpAddr],
+) -> pb::Listener {
     let forward = |to: &Result<Arc<str>, Refusal>| {
         // A TCP proxy closes the connection if its cluster does not exist.
         let cluster = to.clone().unwrap_or_else(|_| names::NO_BACKEND.into());
@@ -152,10 +156,7 @@ fn redirected(plan: &ListenerPlan, passthrough: &Result<Arc<str>, Refusal>, clos
     let prefix_ranges: Vec<_> = ranges.collect();
     if !prefix_ranges.is_empty() {
         listener.filter_chains.push(pb::FilterChain {
-            filter_chain_match: Some(pb::FilterChainMatch {
-                prefix_ranges,
-                ..Default::default()
-            }),
+            filter_chain_match: Some(pb::FilterChainMatch { prefix_ranges, ..Default::default() }),
             filters: forward(&Err(Refusal::NotReachable)),
             ..Default::default()
         });

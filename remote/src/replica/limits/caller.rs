@@ -141,7 +141,8 @@ impl Caller {
     pub(super) async fn identify(zone: &Zone, request: &Parts) -> Result<Self, Denial> {
         let caller = Self::from_headers(zone, request)?;
         // This replica may not have applied a new signing key yet.
-        let is_key_unknown = caller.unauthenticated.as_ref().is_some_and(|it| it.0.is_key_unknown());
+        let is_key_unknown =
+            caller.unauthenticated.as_ref().is_some_and(|it| it.0.is_key_unknown());
         if is_key_unknown && zone.catch_up().await.is_ok() {
             drop(caller);
             return Self::from_headers(zone, request);
@@ -159,7 +160,9 @@ impl Caller {
                 return Ok(Self { client, credential: None, unauthenticated: None });
             }
             Some(Err(error)) => Some(Err(error)),
-            None => (zone.auth != DataplaneAuth::None).then(|| SignedCredential::verify(zone, &auth)),
+            None => {
+                (zone.auth != DataplaneAuth::None).then(|| SignedCredential::verify(zone, &auth))
+            }
         };
         let (problem, credential) = match verified {
             None => (None, None),

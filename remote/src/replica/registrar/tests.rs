@@ -34,6 +34,7 @@ async fn zone(dir: &std::path::Path) -> Zone {
     Zone {
         name: "east".into(),
         role: Role::Zone("east".into()),
+        kubernetes: None,
         loopback: Loopback::Allowed,
         auth: DataplaneAuth::None,
         offline_keys: OfflineKeys::default(),

@@ -48,25 +48,38 @@ impl Cluster {
         let credentials = at_global(&format!("generate zone-credentials west --names {vm} -o pem"));
         self.run(&format!("umask 077; {credentials} > west.pem")).await?;
         let ca = "cat /etc/higuma/tls/ca.pem";
-        self.run(&format!("kubectl -n {GLOBAL} exec higuma-control-plane-0 -- {ca} > ca.pem")).await?;
+        self.run(&format!("kubectl -n {GLOBAL} exec higuma-control-plane-0 -- {ca} > ca.pem"))
+            .await?;
         let tls = "--tls-ca ca.pem --tls-cert west.pem --tls-key west.pem";
         let flags = format!("--zone west --data-dir west --bind {vm} --global {node}:{KDS_PORT}");
         self.spawn("west", &format!("higuma remote run {flags} {tls}"))?;
-        self.wait_for("umask 077; higuma generate zone-token --valid-for 1d > ingress.token", "").await?;
-        let networking = format!("address: {vm}, port: 10001, advertisedAddress: {vm}, advertisedPort: 10001");
-        self.write("ingress.yaml", &format!("{{type: ZoneIngress, name: west, networking: {{{networking}}}}}"))?;
-        let flags = "--ingress-file ingress.yaml --zone-token-file ingress.token --diagnostics 127.0.0.1:0";
-        self.spawn("ingress", &format!("higuma ingress run {flags} --cp {vm}:5678 --tls-ca ca.pem"))?;
+        self.wait_for("umask 077; higuma generate zone-token --valid-for 1d > ingress.token", "")
+            .await?;
+        let networking =
+            format!("address: {vm}, port: 10001, advertisedAddress: {vm}, advertisedPort: 10001");
+        self.write(
+            "ingress.yaml",
+            &format!("{{type: ZoneIngress, name: west, networking: {{{networking}}}}}"),
+        )?;
+        let flags =
+            "--ingress-file ingress.yaml --zone-token-file ingress.token --diagnostics 127.0.0.1:0";
+        self.spawn(
+            "ingress",
+            &format!("higuma ingress run {flags} --cp {vm}:5678 --tls-ca ca.pem"),
+        )?;
         self.wait_for(&at_global("inspect zones"), "west").await.map(drop)
     }
 
     /// Starts a proxy on the VM. With a `port`, it serves the demo application as `SERVICE-vm`.
     pub async fn start_on_vm(&self, service: &str, port: Option<u16>, flags: &str) -> Result<()> {
-        let token = format!("generate dataplane-token --tag kuma.io/service={service} --valid-for 1d");
+        let token =
+            format!("generate dataplane-token --tag kuma.io/service={service} --valid-for 1d");
         self.run(&format!("umask 077; {} > {service}.token", at_global(&token))).await?;
-        let mut flags = format!("--service {service} --dataplane-token-file {service}.token {flags}");
+        let mut flags =
+            format!("--service {service} --dataplane-token-file {service}.token {flags}");
         if let Some(port) = port {
-            let identity = format!("--service {service} --version vm --zone west --instance {service}-vm");
+            let identity =
+                format!("--service {service} --version vm --zone west --instance {service}-vm");
             self.spawn("app", &format!("higuma demo-app --bind 127.0.0.1:{port} {identity}"))?;
             flags += &format!("--port {port} --protocol http --tag version=vm");
         }

@@ -98,7 +98,11 @@ fn generate() -> [(&'static str, BTreeMap<String, String>); 3] {
     }
     pages.insert("README.md".to_owned(), index.join("\n") + "\n");
     let crds = [("kuma.io.yaml".to_owned(), higuma_kubernetes::crds())].into();
-    [("docs/reference/resources", pages), ("docs/reference/schemas", files), ("deploy/chart/crds", crds)]
+    [
+        ("docs/reference/resources", pages),
+        ("docs/reference/schemas", files),
+        ("deploy/chart/crds", crds),
+    ]
 }
 
 #[test]

@@ -22,12 +22,11 @@ spec:
 
 /// Returns a route that sends `percent` of billing's requests to pods.
 fn route(percent: u8) -> String {
-    let backend = |version, weight| {
-        json!({"kind": "MeshServiceSubset", "name": "billing", "tags": {"version": version}, "weight": weight})
-    };
+    let backend = |version, weight| json!({"kind": "MeshServiceSubset", "name": "billing", "tags": {"version": version}, "weight": weight});
     let rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": "/"}}],
         "default": {"backendRefs": [backend("vm", 100 - percent), backend("pod", percent)]}});
-    let spec = json!({"to": [{"targetRef": {"kind": "MeshService", "name": "billing"}, "rules": [rule]}]});
+    let spec =
+        json!({"to": [{"targetRef": {"kind": "MeshService", "name": "billing"}, "rules": [rule]}]});
     let metadata = json!({"name": "billing", "namespace": GLOBAL});
     json!({"apiVersion": "kuma.io/v1alpha1", "kind": "MeshHTTPRoute", "metadata": metadata, "spec": spec})
         .to_string()
@@ -45,8 +44,11 @@ pub(crate) async fn main(existing: Option<(&str, &str)>) -> Result<()> {
             }
         };
         let namespaces = format!("{GLOBAL} {ZONE} {APPLICATIONS}");
-        let found = cluster.run(&format!("kubectl get namespace {namespaces} --ignore-not-found -o name")).await?;
-        let meshes = cluster.run("kubectl get crd meshes.kuma.io --ignore-not-found -o name").await?;
+        let found = cluster
+            .run(&format!("kubectl get namespace {namespaces} --ignore-not-found -o name"))
+            .await?;
+        let meshes =
+            cluster.run("kubectl get crd meshes.kuma.io --ignore-not-found -o name").await?;
         ensure!(found.is_empty() && meshes.is_empty(), "the cluster already has:\n{found}{meshes}");
         cluster.trace = transcript;
         let result = cluster.explain(run(&cluster).await).await;
@@ -71,7 +73,9 @@ async fn run(cluster: &Cluster) -> Result<()> {
     steps.run("Install a global control plane of three nodes", cluster.install_global("")).await?;
     steps.run("Join the cluster as zone east", cluster.join_cluster_zone("", "")).await?;
     steps.run("Join a VM as zone west", cluster.join_vm_zone()).await?;
-    steps.run("Call billing, which runs on the VM, from the VM and from a pod", call(cluster)).await?;
+    steps
+        .run("Call billing, which runs on the VM, from the VM and from a pod", call(cluster))
+        .await?;
     let load = Load::start_at("web", &cluster.network()?.endpoint(([127, 0, 0, 1], 19_000)));
     steps.run("Move billing to Kubernetes under load", migrate(cluster, &load)).await?;
     steps.run("Kill the global control plane", outage(cluster, load)).await
@@ -105,7 +109,11 @@ async fn call_from_pod(cluster: &Cluster, instance: &str) -> Result<()> {
 
 async fn migrate(cluster: &Cluster, load: &Load) -> Result<()> {
     note("An administrator lets the namespace use the name billing, which its Service then takes.");
-    cluster.run(&format!("kubectl annotate namespace {APPLICATIONS} higuma.io/allowed-services=billing")).await?;
+    cluster
+        .run(&format!(
+            "kubectl annotate namespace {APPLICATIONS} higuma.io/allowed-services=billing"
+        ))
+        .await?;
     let mut billing = service("billing");
     billing["metadata"]["annotations"] = json!({"higuma.io/service": "billing"});
     cluster.deploy(APPLICATIONS, &cluster.pod("billing"), &[billing]).await?;
@@ -114,7 +122,8 @@ async fn migrate(cluster: &Cluster, load: &Load) -> Result<()> {
     for percent in [10, 50, 100] {
         note(format!("Send {percent}% of the requests to pods."));
         cluster.apply("route.yaml", &route(percent)).await?;
-        let counts = || ["billing-vm", "billing-pod"].map(|instance| load.responses("web", instance));
+        let counts =
+            || ["billing-vm", "billing-pod"].map(|instance| load.responses("web", instance));
         let before = counts();
         load.wait_for("web", "billing-pod", percent.into()).await?;
         let [vm, pod] = [0, 1].map(|index| counts()[index] - before[index]);
@@ -126,12 +135,18 @@ async fn migrate(cluster: &Cluster, load: &Load) -> Result<()> {
 }
 
 async fn outage(cluster: &Cluster, load: Load) -> Result<()> {
-    cluster.run(&format!("kubectl -n {GLOBAL} scale statefulset higuma-control-plane --replicas 0")).await?;
+    cluster
+        .run(&format!("kubectl -n {GLOBAL} scale statefulset higuma-control-plane --replicas 0"))
+        .await?;
     let pods = "pods -l app.kubernetes.io/component=control-plane";
     cluster.run(&format!("kubectl -n {GLOBAL} delete {pods} --now --ignore-not-found")).await?;
     note("The zones keep working, and so does a rolling update.");
-    cluster.run(&format!("kubectl -n {APPLICATIONS} set env deployment/billing INSTANCE=billing-new")).await?;
-    cluster.run(&format!("kubectl -n {APPLICATIONS} rollout status deployment billing | tail -n 1")).await?;
+    cluster
+        .run(&format!("kubectl -n {APPLICATIONS} set env deployment/billing INSTANCE=billing-new"))
+        .await?;
+    cluster
+        .run(&format!("kubectl -n {APPLICATIONS} rollout status deployment billing | tail -n 1"))
+        .await?;
     load.wait_for("web", "billing-new", 200).await?;
     call_from_pod(cluster, "billing-new").await?;
     let report = load.finish().await?;

@@ -26,7 +26,9 @@ async fn main() -> Result<()> {
     let mode = std::env::args().skip(1).collect::<Vec<_>>().join(" ");
     match Vec::from_iter(mode.split(' '))[..] {
         ["--kubernetes"] => return kubernetes::main(None).await,
-        ["--kubernetes", context, address] => return kubernetes::main(Some((context, address))).await,
+        ["--kubernetes", context, address] => {
+            return kubernetes::main(Some((context, address))).await;
+        }
         _ => {}
     }
     let topology = Topology::demo(3).manifests(&[]);

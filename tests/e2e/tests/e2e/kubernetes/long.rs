@@ -37,8 +37,14 @@ impl Traffic {
         let api = eventually("api resolves", || resolve("api.shop.svc.cluster.local")).await?;
         let db = eventually("db resolves", || resolve("db.mesh")).await?;
         let mut loads = Vec::new();
-        for endpoint in [pod.endpoint((api, 80)), pod.endpoint((db, 80)), cluster.network()?.endpoint(([127, 0, 0, 1], 19_000))] {
-            let instance = eventually("the call succeeds", || async { endpoint.get("/").await?.instance() }).await?;
+        for endpoint in [
+            pod.endpoint((api, 80)),
+            pod.endpoint((db, 80)),
+            cluster.network()?.endpoint(([127, 0, 0, 1], 19_000)),
+        ] {
+            let instance =
+                eventually("the call succeeds", || async { endpoint.get("/").await?.instance() })
+                    .await?;
             loads.push((Load::start_at("client", &endpoint), instance));
         }
         Ok(Self(loads))
@@ -47,7 +53,10 @@ impl Traffic {
     /// Checks that all routes still work, and that no request has failed so far.
     async fn check(&self, after: &str) -> Result<()> {
         for (load, instance) in &self.0 {
-            load.wait_for("client", instance, 50).await.and(load.check()).context(after.to_owned())?;
+            load.wait_for("client", instance, 50)
+                .await
+                .and(load.check())
+                .context(after.to_owned())?;
         }
         Ok(())
     }
@@ -59,12 +68,17 @@ async fn wait_for_release(cluster: &Cluster, namespace: &str) -> Result<()> {
         "kubectl -n {namespace} rollout status --timeout 5s statefulset,deployment && \
          ! kubectl -n {namespace} get pods --no-headers | grep -v '1/1 *Running'"
     );
-    eventually_within(Duration::from_secs(400), "the release is ready", || cluster.sh(&ready).ok()).await.map(drop)
+    eventually_within(Duration::from_secs(400), "the release is ready", || cluster.sh(&ready).ok())
+        .await
+        .map(drop)
 }
 
 async fn roll_application(cluster: &Cluster) -> Result<()> {
     cluster.run("kubectl -n shop rollout restart deployment api; kubectl -n shop rollout status deployment api").await?;
-    cluster.wait_for("kubectl -n shop get pods -l app=api --no-headers | wc -l", "1").await.map(drop)
+    cluster
+        .wait_for("kubectl -n shop get pods -l app=api --no-headers | wc -l", "1")
+        .await
+        .map(drop)
 }
 
 /// Deletes a pod together with its volume, and waits until its node has been replaced.
@@ -74,9 +88,16 @@ async fn lose_volume(cluster: &Cluster, namespace: &str) -> Result<()> {
     let status = format!("kubectl -n {namespace} exec {pod} -- higuma cluster status");
     eventually("the node is replaced", || async {
         let status = cluster.sh(&status).run().await?;
-        let members = cluster.sh(&format!("kubectl -n {namespace} exec {pod} -- wget -qO- 127.0.0.1:5681/_cluster")).ok().await?;
+        let members = cluster
+            .sh(&format!("kubectl -n {namespace} exec {pod} -- wget -qO- 127.0.0.1:5681/_cluster"))
+            .ok()
+            .await?;
         let members = serde_json::from_str::<Value>(&members.stdout)?["members"].take();
-        let voters = members.as_array().into_iter().flatten().filter(|it| it["votes"] == true && it["id"] != 1);
+        let voters = members
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|it| it["votes"] == true && it["id"] != 1);
         ensure!(voters.count() == 3 && members[3].is_null() && status.code == Some(0), "{status}");
         Ok(())
     })
@@ -129,7 +150,8 @@ async fn failures_cost_no_request() -> Result<()> {
 }
 
 async fn restart_zone_without_api_server(cluster: &Cluster) -> Result<()> {
-    let zone = Network::from_pid(cluster.pid("^higuma remote run").await?)?.endpoint(([127, 0, 0, 1], 5681));
+    let zone = Network::from_pid(cluster.pid("^higuma remote run").await?)?
+        .endpoint(([127, 0, 0, 1], 5681));
     let old = cluster.pid("^higuma remote run").await?;
     cluster.on_node("touch /run/hold-kube-apiserver; pkill -KILL -x kube-apiserver").await?;
     command("kill").args(["-KILL", &old.to_string()]).ok().await?;

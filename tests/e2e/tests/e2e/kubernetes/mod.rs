@@ -24,7 +24,9 @@ async fn with_cluster(test: impl AsyncFnOnce(&Cluster) -> Result<()>) -> Result<
 async fn standalone_zone_runs_workloads() -> Result<()> {
     require!(Kubernetes);
     with_cluster(async |cluster| {
-        cluster.run("helm install higuma deploy/chart -n kuma-system --create-namespace --wait").await?;
+        cluster
+            .run("helm install higuma deploy/chart -n kuma-system --create-namespace --wait")
+            .await?;
         cluster.wait_for("kubectl get mesh default", "True").await?;
         cluster.apply("mesh.yaml", MESH).await?;
         cluster.namespace("shop").await?;
@@ -40,7 +42,8 @@ async fn standalone_zone_runs_workloads() -> Result<()> {
 async fn demo_moves_a_service_from_a_vm_to_pods() -> Result<()> {
     require!(Kubernetes, Binary("curl"));
     let _guard = ONE_CLUSTER.lock().await;
-    let output = command(env!("CARGO_BIN_EXE_demo")).args(["--kubernetes"]).into_command()?.output().await?;
+    let output =
+        command(env!("CARGO_BIN_EXE_demo")).args(["--kubernetes"]).into_command()?.output().await?;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
     ensure!(output.status.success() && text.contains("[6/6]"), "{text}");
     Ok(())

@@ -6,7 +6,8 @@ use higuma_e2e::*;
 use super::HIGUMA;
 
 fn timeout(name: &str, value: &str) -> Value {
-    let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": value}}]});
+    let spec =
+        json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": value}}]});
     let metadata = json!({"name": name, "namespace": "kuma-system"});
     json!({"apiVersion": "kuma.io/v1alpha1", "kind": "MeshTimeout", "metadata": metadata, "spec": spec})
 }
@@ -23,7 +24,8 @@ pub(super) async fn check_rendering(cluster: &Cluster) -> Result<()> {
         "replicas": 3, "kdsGlobalAddress": "g:1", "tls": {"join": {"ca": "a\nb", "cert": "c", "key": "k"}},
         "envVars": {"HIGUMA_LOG": "debug"}, "tolerations": [{"operator": "Exists"}]}});
     let global = json!({"controlPlane": {"mode": "global", "tls": {"extraNames": ["a", "b"]}}});
-    let [helm, own] = ["helm template higuma deploy/chart --include-crds", "higuma install control-plane"];
+    let [helm, own] =
+        ["helm template higuma deploy/chart --include-crds", "higuma install control-plane"];
     for values in [json!({}), zone, global] {
         cluster.write("values.json", &values.to_string())?;
         let expected = render(format!("{helm} -n other -f values.json")).await?;
@@ -33,7 +35,9 @@ pub(super) async fn check_rendering(cluster: &Cluster) -> Result<()> {
             bail!("expected {expected}, got {actual}");
         }
     }
-    for (value, error) in [("cni.enabled=true", "cni"), ("controlPlane.kdsGlobalAddress=g:1", "zone-credentials")] {
+    for (value, error) in
+        [("cni.enabled=true", "cni"), ("controlPlane.kdsGlobalAddress=g:1", "zone-credentials")]
+    {
         for command in [helm, own] {
             cluster.sh(&format!("{command} --set {value}")).exits(1).await?.assert_stderr(error);
         }
@@ -46,35 +50,50 @@ pub(super) async fn check_validation(cluster: &Cluster) -> Result<()> {
     unknown["spec"]["to"][0]["default"]["conectionTimeout"] = "1s".into();
     let generator = json!({"apiVersion": "kuma.io/v1alpha1", "kind": "HostnameGenerator",
         "metadata": {"name": "a", "namespace": "shop"}, "spec": {"template": "a.test"}});
-    let plaintext = json!({"apiVersion": "kuma.io/v1alpha1", "kind": "Mesh", "metadata": {"name": "default"}});
+    let plaintext =
+        json!({"apiVersion": "kuma.io/v1alpha1", "kind": "Mesh", "metadata": {"name": "default"}});
     for (object, error) in [
         (timeout("a", "soon"), "spec.to[0].default.connectionTimeout"),
         (unknown, "spec.to[0].default.conectionTimeout"),
         (generator, "must be in the namespace kuma-system"),
         (plaintext, "higuma.io/disable-mtls"),
     ] {
-        cluster.sh("kubectl apply -f -").stdin(&object.to_string()).exits(1).await?.assert_stderr(error);
+        cluster
+            .sh("kubectl apply -f -")
+            .stdin(&object.to_string())
+            .exits(1)
+            .await?
+            .assert_stderr(error);
     }
     let mut orphan = timeout("orphan", "1s");
     orphan["metadata"]["labels"] = json!({"kuma.io/mesh": "absent"});
     cluster.sh("kubectl apply -f -").stdin(&orphan.to_string()).ok().await?;
-    cluster.wait_for("kubectl -n kuma-system get meshtimeout orphan -o yaml", "absent does not exist").await?;
+    cluster
+        .wait_for("kubectl -n kuma-system get meshtimeout orphan -o yaml", "absent does not exist")
+        .await?;
     Ok(())
 }
 
 /// REST and kubectl never overwrite each other.
 pub(super) async fn check_sources(cluster: &Cluster) -> Result<()> {
-    let by_rest = |object: &Value| cluster.sh(&format!("{HIGUMA} apply --yes -f -")).stdin(&object.to_string());
+    let by_rest = |object: &Value| {
+        cluster.sh(&format!("{HIGUMA} apply --yes -f -")).stdin(&object.to_string())
+    };
     let stored = |name: &str| format!("{HIGUMA} get meshtimeout {name} -o yaml");
     cluster.apply("first.json", &timeout("first", "11s").to_string()).await?;
-    by_rest(&timeout("first", "12s")).exits(1).await?.assert_stderr("Kubernetes object in namespace kuma-system");
+    by_rest(&timeout("first", "12s"))
+        .exits(1)
+        .await?
+        .assert_stderr("Kubernetes object in namespace kuma-system");
     let delete = format!("{HIGUMA} delete meshtimeout first");
     cluster.sh(&delete).exits(1).await?.assert_stderr("change it there");
 
     by_rest(&timeout("second", "13s")).ok().await?;
     let mut second = timeout("second", "14s");
     cluster.sh("kubectl apply -f -").stdin(&second.to_string()).ok().await?;
-    cluster.wait_for("kubectl -n kuma-system get meshtimeout second -o yaml", "the REST API").await?;
+    cluster
+        .wait_for("kubectl -n kuma-system get meshtimeout second -o yaml", "the REST API")
+        .await?;
     cluster.run("kubectl -n kuma-system delete meshtimeout second first").await?;
     eventually("first is deleted", || cluster.sh(&stored("first")).exits(1)).await?;
     cluster.sh(&stored("second")).ok().await?.assert_stdout("13s");

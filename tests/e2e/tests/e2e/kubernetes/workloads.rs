@@ -49,7 +49,8 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     web["metadata"]["annotations"] = json!({"kuma.io/container-patches": "limit"});
     gateway["metadata"]["annotations"] = json!({"kuma.io/gateway": "enabled"});
     let mut public = service("gateway");
-    (public["spec"]["type"], public["spec"]["ports"][0]["nodePort"]) = ("NodePort".into(), 30_080.into());
+    (public["spec"]["type"], public["spec"]["ports"][0]["nodePort"]) =
+        ("NodePort".into(), 30_080.into());
     let public = [public];
     tokio::try_join!(
         deploy_api(cluster),
@@ -65,13 +66,17 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
 async fn deploy_api(cluster: &Cluster) -> Result<()> {
     cluster.load_image("etcd:1", r#""$(command -v etcd)""#).await?;
     let (mut pod, url) = (cluster.pod("api"), "http://0.0.0.0:2379");
-    let probe = |action: &str| json!({action: {"port": 2379}, "periodSeconds": 1, "failureThreshold": 100});
+    let probe =
+        |action: &str| json!({action: {"port": 2379}, "periodSeconds": 1, "failureThreshold": 100});
     let etcd = json!({"name": "etcd", "image": "etcd:1", "workingDir": "/tmp",
         "command": ["etcd", "--listen-client-urls", url, "--advertise-client-urls", url],
         "startupProbe": probe("tcpSocket"), "readinessProbe": probe("grpc")});
     pod["spec"]["containers"].as_array_mut().context("no containers")?.push(etcd);
     let (mut api, mut headless) = (service("api"), service("api"));
-    api["spec"]["ports"].as_array_mut().context("no ports")?.push(json!({"name": "etcd", "port": 2379}));
+    api["spec"]["ports"]
+        .as_array_mut()
+        .context("no ports")?
+        .push(json!({"name": "etcd", "port": 2379}));
     (headless["metadata"]["name"], headless["spec"]["clusterIP"]) = ("peers".into(), "None".into());
     cluster.deploy("shop", &pod, &[api, headless]).await
 }
@@ -92,14 +97,21 @@ async fn check_discovery(cluster: &Cluster) -> Result<()> {
     // A label is part of the identity, which changes without a restart.
     cluster.run("kubectl -n shop label pods -l app=web role-").await?;
     eventually("web loses its permission", || cluster.sh(&call("web", "api")).exits(1)).await?;
-    let log = format!("{} || true; kubectl -n shop logs deployment/web -c kuma-sidecar", call("web", "api"));
+    let log = format!(
+        "{} || true; kubectl -n shop logs deployment/web -c kuma-sidecar",
+        call("web", "api")
+    );
     cluster.wait_for(&log, ":80 was refused: no reachable service").await?;
     cluster.run("kubectl -n shop label pods -l app=web role=client").await?;
     cluster.wait_for(&call("web", "api"), "api-pod").await?;
 
     cluster.apply("mesh.yaml", &format!("{MESH}  meshServices: {{mode: Exclusive}}\n")).await?;
-    cluster.wait_for(&format!("{HIGUMA} get meshservice api.shop -o yaml"), "state: Available").await?;
-    for (url, text) in [("api/old", "/new"), ("api:2379/version", "etcdserver"), ("peers:8080", "api-pod")] {
+    cluster
+        .wait_for(&format!("{HIGUMA} get meshservice api.shop -o yaml"), "state: Available")
+        .await?;
+    for (url, text) in
+        [("api/old", "/new"), ("api:2379/version", "etcdserver"), ("peers:8080", "api-pod")]
+    {
         cluster.wait_for(&call("web", url), text).await?;
     }
     Ok(())
@@ -123,30 +135,53 @@ async fn check_injection(cluster: &Cluster) -> Result<()> {
     .await?;
 
     // The probe fails when the application does, although Envoy accepts all connections.
-    let pod_ip = cluster.run("kubectl -n shop get pods -l app=api -o jsonpath={..status.podIP}").await?;
+    let pod_ip =
+        cluster.run("kubectl -n shop get pods -l app=api -o jsonpath={..status.podIP}").await?;
     let probes = format!("for i in 0 1 2; do wget -qO- {pod_ip}:9001/probes/$i || exit; done");
     cluster.on_node(&format!("alias wget='busybox wget'\n{probes}")).await?;
     let absent = json!({"spec": {"containers": [{"name": "a", "image": IMAGE,
         "readinessProbe": {"tcpSocket": {"port": 81}, "periodSeconds": 1}}]}});
-    cluster.run(&format!("kubectl -n shop run absent --image {IMAGE} --overrides '{absent}'")).await?;
-    cluster.wait_for("kubectl -n shop get events", "Readiness probe failed: HTTP probe failed with statuscode: 503").await?;
+    cluster
+        .run(&format!("kubectl -n shop run absent --image {IMAGE} --overrides '{absent}'"))
+        .await?;
+    cluster
+        .wait_for(
+            "kubectl -n shop get events",
+            "Readiness probe failed: HTTP probe failed with statuscode: 503",
+        )
+        .await?;
     Ok(())
 }
 
 async fn check_identity(cluster: &Cluster) -> Result<()> {
     let in_web = "kubectl -n shop exec -i deployment/web -c kuma-sidecar -- env -u HIGUMA_STATE_DIR -u HIGUMA_PROBE_PORT \
                   -u HIGUMA_PROBES higuma dp run --dataplane-file -";
-    let victim = cluster.run("kubectl -n shop get pods -l app=api -o jsonpath={..metadata.name}").await?;
+    let victim =
+        cluster.run("kubectl -n shop get pods -l app=api -o jsonpath={..metadata.name}").await?;
     let inbound = json!({"port": 1, "servicePort": 2, "tags": {"kuma.io/service": "billing"}});
     for name in [&format!("{victim}.shop"), "billing"] {
         let forged = json!({"type": "Dataplane", "name": name, "networking": {"address": "192.0.2.1", "inbound": [inbound]}});
-        cluster.sh(in_web).stdin(&forged.to_string()).exits(1).await?.assert_stderr("not that of the pod");
+        cluster
+            .sh(in_web)
+            .stdin(&forged.to_string())
+            .exits(1)
+            .await?
+            .assert_stderr("not that of the pod");
     }
 
     cluster.run("kubectl -n shop annotate service gateway higuma.io/service=billing").await?;
     cluster.run("kubectl -n shop annotate service api 80.higuma.io/service=billing").await?;
-    cluster.wait_for(&format!("{HIGUMA} inspect dataplanes -o json"), "an administrator must list").await?;
-    cluster.sh(&call("gateway", "api/?headers")).ok().await?.assert_stdout("default/gateway_shop_svc_80");
+    cluster
+        .wait_for(&format!("{HIGUMA} inspect dataplanes -o json"), "an administrator must list")
+        .await?;
+    cluster
+        .sh(&call("gateway", "api/?headers"))
+        .ok()
+        .await?
+        .assert_stdout("default/gateway_shop_svc_80");
     cluster.run("kubectl annotate namespace shop higuma.io/allowed-services=billing").await?;
-    cluster.wait_for(&call("gateway", "billing.mesh/?headers"), "URI=spiffe://default/billing").await.map(drop)
+    cluster
+        .wait_for(&call("gateway", "billing.mesh/?headers"), "URI=spiffe://default/billing")
+        .await
+        .map(drop)
 }
