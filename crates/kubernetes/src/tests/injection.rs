@@ -1,0 +1,66 @@
+use super::*;
+use crate::injector::pod::{Injection, Settings};
+
+/// Injects a pod with one container, after merging `changes` into both.
+fn inject(changes: &Value, container: &Value) -> anyhow::Result<(Value, Vec<String>)> {
+    let mut pod = pod();
+    json_patch::merge(&mut pod, changes);
+    json_patch::merge(&mut pod["spec"]["containers"][0], container);
+    let (image, image_pull_policy) = ("higuma".to_owned(), "Never".to_owned());
+    let settings = &Settings { image, image_pull_policy, resources: json!({}), token_seconds: 600 };
+    let (mesh, control_plane, ca, patches) = Default::default();
+    Injection { settings, namespace: "shop", mesh, control_plane, ca, patches }.apply(&pod)
+}
+
+fn annotated(name: &str, value: &str) -> Value {
+    json!({"metadata": {"annotations": {name: value}}})
+}
+
+#[test]
+fn sidecar_starts_before_other_init_containers_and_is_added_once() {
+    let (pod, warnings) =
+        inject(&json!({"spec": {"initContainers": [{"name": "migrate"}]}}), &json!({})).unwrap();
+    let names = [0, 1, 2].map(|index| &pod["spec"]["initContainers"][index]["name"]);
+    assert_eq!(names, ["kuma-init", "kuma-sidecar", "migrate"]);
+    assert!(warnings.is_empty());
+    assert_eq!(inject(&pod, &json!({})).unwrap().0, pod);
+}
+
+#[test]
+fn probes_go_through_the_agent_and_keep_their_settings() {
+    let probe = json!({"httpGet": {"port": "http", "path": "/$(A)"}, "timeoutSeconds": 2});
+    let hook = json!({"preStop": {"exec": {"command": ["true"]}}});
+    let (pod, _) = inject(&json!({}), &json!({"livenessProbe": probe, "lifecycle": hook})).unwrap();
+    let container = &pod["spec"]["containers"][0];
+    assert_eq!(
+        container["livenessProbe"],
+        json!({"httpGet": {"port": 9001, "path": "/probes/0"}, "timeoutSeconds": 2})
+    );
+    assert_eq!(container["lifecycle"], hook);
+    assert!(pod["spec"]["initContainers"][1]["env"].to_string().contains("/$$(A)"));
+}
+
+#[test]
+fn pod_that_cannot_work_in_the_mesh_is_rejected() {
+    let none = json!({});
+    for (changes, container, error) in [
+        (&none, &json!({"securityContext": {"runAsUser": 5678}}), "would bypass the mesh"),
+        (&none, &json!({"ports": [{"containerPort": 9001}]}), "needs port 9001"),
+        (&none, &json!({"readinessProbe": {"tcpSocket": {"port": "grpc"}}}), "has no port"),
+        (&annotated("traffic.kuma.io/exclude-inbound-ports", "9-1"), &none, "expected ports"),
+        (&annotated("kuma.io/reachable-backends", "refs: [{kind: Pod}]"), &none, "kind"),
+    ] {
+        let actual = format!("{:#}", inject(changes, container).unwrap_err());
+        assert!(actual.contains(error), "{actual}");
+    }
+}
+
+#[test]
+fn unsupported_annotation_is_a_warning() {
+    let (_, warnings) =
+        inject(&annotated("kuma.io/virtual-probes", "enabled"), &json!({})).unwrap();
+    assert_eq!(
+        warnings,
+        ["annotation kuma.io/virtual-probes is not supported by Higuma and has no effect"]
+    );
+}

@@ -1,0 +1,101 @@
+use super::*;
+use crate::PodError;
+
+#[test]
+fn service_port_becomes_an_inbound() {
+    let tags = json!({
+        "app": "api", "kuma.io/service": "api_shop_svc_80", "kuma.io/protocol": "http",
+        "k8s.kuma.io/namespace": "shop", "k8s.kuma.io/service-name": "api", "k8s.kuma.io/service-port": "80",
+    });
+    assert_eq!(
+        networking(&cluster())["inbound"],
+        json!([{"port": 8080, "name": "http", "tags": tags}])
+    );
+}
+
+#[test]
+fn inbound_is_ready_only_while_kubernetes_routes_to_it() {
+    let (mut terminating, mut earlier_pod) = (pod(), slice(true));
+    terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    earlier_pod["endpoints"][0]["targetRef"]["uid"] = "pod-0".into();
+    for changed in [
+        Cluster { slices: table(&[slice(false)]), ..cluster() },
+        Cluster { slices: table(&[earlier_pod]), ..cluster() },
+        Cluster { pods: table(&[terminating]), ..cluster() },
+    ] {
+        assert_eq!(networking(&changed)["inbound"][0]["health"]["ready"], false);
+        assert!(changed.changed_proxies(&cluster()).contains(&key()));
+    }
+    assert!(cluster().changed_proxies(&cluster()).is_empty());
+}
+
+#[test]
+fn pod_without_an_exposed_port_is_named_after_its_workload() {
+    let (mut excluded, mut elsewhere) = (pod(), service());
+    excluded["metadata"]["annotations"] =
+        json!({"traffic.kuma.io/exclude-inbound-ports": "1, 8000-9000"});
+    elsewhere["metadata"]["namespace"] = "other".into();
+    for cluster in [
+        Cluster { pods: table(&[excluded]), ..cluster() },
+        Cluster { services: table(&[elsewhere]), ..cluster() },
+    ] {
+        assert_eq!(networking(&cluster)["inbound"][0]["tags"]["kuma.io/service"], "api_shop_svc");
+    }
+}
+
+#[test]
+fn services_of_one_port_share_the_most_specific_protocol() {
+    let mut plain = service();
+    (plain["metadata"]["name"], plain["spec"]["ports"][0]["appProtocol"]) =
+        ("raw".into(), "tcp".into());
+    let networking = networking(&Cluster { services: table(&[service(), plain]), ..cluster() });
+    assert_eq!(networking["inbound"][1]["tags"]["kuma.io/service"], "raw_shop_svc_80");
+    assert_eq!(networking["inbound"][1]["tags"]["kuma.io/protocol"], "http");
+}
+
+#[test]
+fn service_takes_another_name_only_if_its_namespace_allows_it() {
+    let mut service = service();
+    service["metadata"]["annotations"] = json!({"higuma.io/service": "billing"});
+    for (namespace, allowed, expected) in [
+        ("shop", "bill,*", "api_shop_svc_80"),
+        ("other", "billing", "api_shop_svc_80"),
+        ("shop", "a, billing", "billing"),
+    ] {
+        let namespace = json!({"metadata": {"name": namespace, "annotations": {"higuma.io/allowed-services": allowed}}});
+        let cluster = Cluster {
+            namespaces: table(&[namespace]),
+            services: table(&[service.clone()]),
+            ..cluster()
+        };
+        assert_eq!(networking(&cluster)["inbound"][0]["tags"]["kuma.io/service"], expected);
+    }
+}
+
+#[test]
+fn token_of_an_earlier_pod_or_for_another_mesh_yields_no_proxy() {
+    let earlier = PodIdentity { uid: "pod-0".to_owned(), ..identity() };
+    let other_mesh = Key::new(Kind::Dataplane, "other", "api-5f-x.shop");
+    for (identity, key) in [(earlier, key()), (identity(), other_mesh)] {
+        assert!(matches!(
+            cluster().proxy(&identity, &key, &snapshot([])),
+            Err(PodError::Unknown(_))
+        ));
+    }
+}
+
+#[test]
+fn stored_proxy_stays_until_its_own_cluster_has_lost_the_pod() {
+    let proxy = cluster().proxy(&identity(), &key(), &snapshot([])).unwrap();
+    let resource = stored(&proxy.document, Owner::Zone("east".into()));
+    let (mut other, emptied) = (cluster(), Cluster { pods: table(&[]), ..cluster() });
+    other.pods = Table { cluster: Some("cluster-2".into()), ..table(&[]) };
+    for cluster in [Cluster::default(), other] {
+        assert!(!cluster.is_deleted(&resource));
+        let state = snapshot([resource.clone()]);
+        assert_eq!(cluster.proxy(&identity(), &key(), &state).unwrap(), proxy);
+        let earlier = PodIdentity { uid: "pod-0".to_owned(), ..identity() };
+        assert!(cluster.proxy(&earlier, &key(), &state).is_err());
+    }
+    assert!(emptied.is_deleted(&resource) && !cluster().is_deleted(&resource));
+}

@@ -1,0 +1,90 @@
+use higuma_model::Role;
+
+use super::*;
+use crate::Placement;
+use crate::desired::Desired;
+
+fn placement(role: Role, global: &str) -> Placement {
+    Placement::new(role, "mesh-system".to_owned(), &[global.to_owned()])
+}
+
+fn timeout(namespace: &str) -> Value {
+    let to = json!({"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": "1s"}});
+    json!({"metadata": {"name": "a", "namespace": namespace, "uid": "a"}, "spec": {"to": [to]}})
+}
+
+#[test]
+fn each_policy_belongs_to_at_most_one_control_plane() {
+    let global = placement(Role::Global, "");
+    let beside =
+        placement(Role::Zone("east".into()), "higuma-control-plane.higuma-system.svc:5685");
+    let apart = placement(Role::Zone("east".into()), "192.0.2.1:5685");
+    let mut zonal = timeout("kuma-system");
+    zonal["metadata"]["labels"] = json!({"kuma.io/origin": "zone"});
+    for (object, expected) in [
+        (timeout("kuma-system"), [Some(true), None, Some(false)]),
+        (zonal, [None, Some(true), Some(true)]),
+        (timeout("shop"), [None, Some(true), Some(true)]),
+    ] {
+        let outcome =
+            |placement: &Placement| Some(placement.resource(Kind::MeshTimeout, &object)?.is_ok());
+        assert_eq!([&global, &beside, &apart].map(outcome), expected, "{object}");
+    }
+}
+
+#[test]
+fn tenant_cannot_leave_its_namespace_with_labels() {
+    let mut object = timeout("shop");
+    object["metadata"]["labels"] = json!({
+        "k8s.kuma.io/namespace": "other", "kuma.io/policy-role": "system", "higuma.io/source-namespace": "other",
+    });
+    let zone = placement(Role::Standalone("east".into()), "");
+    let document = zone.resource(Kind::MeshTimeout, &object).unwrap().unwrap();
+    assert_eq!(document.name, "a.shop");
+    assert!(
+        document.labels.values().all(|value| value != "other" && value != "system"),
+        "{:?}",
+        document.labels
+    );
+}
+
+#[test]
+fn only_a_complete_list_from_the_same_cluster_deletes() {
+    let zone = placement(Role::Standalone("east".into()), "");
+    let with =
+        |table| Cluster { manifests: [(Kind::MeshTimeout, table)].into(), ..Cluster::default() };
+    let mut desired = Desired::default();
+    desired.update(with(table(&[timeout("shop")])), &snapshot([]), &zone);
+    let document = desired.entries.values().next().unwrap().document.as_ref().unwrap();
+    let state = snapshot([stored(document, zone.role.owner())]);
+    let mut invalid = timeout("shop");
+    invalid["metadata"]["labels"] = json!({"kuma.io/mesh": "Not A Mesh"});
+    invalid["spec"] = 1.into();
+    let unchanged = table(&[timeout("shop")]);
+    for (table, expected) in [
+        (unchanged, 0),
+        (Table::default(), 0),
+        (Table { cluster: Some("cluster-2".into()), ..Table::default() }, 0),
+        (table(&[invalid]), 0),
+        (table(&[]), 1),
+    ] {
+        desired.update(with(table), &state, &zone);
+        assert_eq!(desired.obsolete(&state, &zone).len(), expected);
+    }
+}
+
+#[test]
+fn chart_rejects_unknown_and_invalid_values() {
+    assert!(crate::render("a", &[]).unwrap().contains("kind: StatefulSet"));
+    for (values, error) in [
+        (json!({"controlPlane": {"replica": 3}}), "controlPlane.replica: is not a value"),
+        (json!({"controlPlane": {"replicas": 2}}), "must be one of"),
+        (
+            json!({"controlPlane": {"mode": "global"}, "ingress": {"enabled": true}}),
+            "are for zones",
+        ),
+    ] {
+        let actual = crate::render("a", &[values]).unwrap_err().to_string();
+        assert!(actual.contains(error), "{actual}");
+    }
+}
