@@ -29,8 +29,8 @@ LABEL higuma.inputs=${INPUTS}
 
 FROM higuma AS proxy
 USER root
-RUN command -v nft >/dev/null || { apt-get update \
-    && apt-get install -y --no-install-recommends nftables && rm -rf /var/lib/apt/lists/*; }
+RUN { command -v nft >/dev/null && test -d /etc/ssl/certs; } || { apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates nftables && rm -rf /var/lib/apt/lists/*; }
 USER higuma
 COPY --from=build /out/envoy /usr/local/bin/envoy
 

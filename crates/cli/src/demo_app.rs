@@ -106,7 +106,7 @@ fn router(args: DemoAppArgs) -> anyhow::Result<Router> {
     if upstreams.len() < args.upstream.len() {
         anyhow::bail!("duplicate service name in --upstream");
     }
-    let http = reqwest::Client::builder()
+    let http = crate::client::builder(upstreams.values())
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
         .timeout(CALL_TIMEOUT)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use higuma_model::spec::{PROTOCOL_TAG, SERVICE_TAG, Tags, TransparentProxying};
+use higuma_model::spec::{Inbound, PROTOCOL_TAG, SERVICE_TAG, Tags, TransparentProxying};
 use higuma_model::{DEFAULT_MESH, Document, Key, Kind, Labels, Resource, Snapshot, labels, render};
 use serde_json::{Value, json};
 
@@ -28,8 +28,6 @@ pub(crate) const IP_FAMILY_MODE: &str = "kuma.io/transparent-proxying-ip-family-
 /// The name of the zone ingresses' Service and service account.
 const INGRESS: &str = "higuma-ingress";
 const INGRESS_PORT: u16 = 10_001;
-/// As in Kuma, the inbound that gives a pod without a Service its identity. It gets no traffic.
-const UNUSED_PORT: u16 = 49_151;
 /// Maximum number of a pod's labels that become tags, leaving room for the computed ones.
 const MAX_LABEL_TAGS: usize = 48;
 /// The Kubernetes limit for a label value.
@@ -237,7 +235,8 @@ impl Builder<'_> {
             networking["gateway"] = json!({"tags": tags});
         } else {
             let tags = self.tags(&own_service);
-            let unused = Exposed { port: UNUSED_PORT, protocol: "tcp", tags, is_ready: false };
+            let unused =
+                Exposed { port: Inbound::UNUSED_PORT, protocol: "tcp", tags, is_ready: false };
             exposed.extend(exposed.is_empty().then_some(unused));
             networking["inbound"] = exposed.iter().map(|own| self.inbound(own, &exposed)).collect();
         }

@@ -138,7 +138,7 @@ fn with_app_health(mut state: State, proxy: &Resource) -> State {
         Ok(dataplane) if state.online => dataplane.networking.inbound,
         _ => return state,
     };
-    let not_ready = inbounds.iter().filter(|inbound| !inbound.is_ready());
+    let not_ready = inbounds.iter().filter(|it| !it.is_ready() && it.port != Inbound::UNUSED_PORT);
     let label = |inbound: &Inbound| format!("{} ({})", inbound.port, inbound.service());
     let label: Vec<String> = not_ready.map(label).collect();
     if !label.is_empty() {

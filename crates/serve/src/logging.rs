@@ -12,9 +12,10 @@ use tracing_subscriber::EnvFilter;
 pub const FILTER_ENV: &str = "HIGUMA_LOG";
 const DEFAULT_FILTER: &str = "info";
 /// Silences noisy dependencies. openraft logs every vote and heartbeat, and an unreachable member
-/// ten times a second; the store logs the relevant events itself. hickory logs every query twice.
+/// ten times a second; the store logs the relevant events itself. hickory logs every query twice,
+/// and kube every failed request.
 const DEPENDENCY_FILTER: &str = "openraft=warn,openraft::core=error,openraft::replication=error,\
-    openraft::engine::handler=error,hickory_server=warn";
+    openraft::engine::handler=error,hickory_server=warn,kube_client=off";
 
 /// The log output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

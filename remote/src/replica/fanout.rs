@@ -154,6 +154,11 @@ impl Fanout {
         }
     }
 
+    /// Regenerates one proxy's configuration, after a change that is not in the store.
+    pub(crate) fn replan(&self, key: &Key) {
+        self.subscribers().by_key.get(key).inspect(|subscriber| subscriber.mailbox.plan());
+    }
+
     /// Updates a stream's interest. Returns true if it grew: the stream must then check for changes
     /// that it missed.
     pub(crate) fn set_interest(&self, key: &Key, stream: u64, interest: Interest) -> bool {

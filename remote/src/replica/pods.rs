@@ -93,7 +93,11 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
 fn refresh(zone: &Zone, proxy: &ConnectedProxy) {
     let (principal, key) = (proxy.verified.principal(), proxy.verified.key());
     match VerifiedProxy::for_pod(zone, principal).filter(|_| !proxy.leaving) {
-        Some(Ok(verified)) => zone.connected.update(proxy.stream, verified),
+        Some(Ok(verified)) => {
+            let has_other_problems = verified.problems() != proxy.verified.problems();
+            zone.connected.update(proxy.stream, verified);
+            has_other_problems.then(|| zone.fanout.replan(key));
+        }
         Some(Err(VerifyError::Pod(PodError::Unknown(_)))) => {
             zone.connected.leave(principal, &proxy.instance);
         }

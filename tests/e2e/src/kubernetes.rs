@@ -29,6 +29,9 @@ spec:
     backends: [{name: ca-1, type: builtin}]
 ";
 
+/// Set this variable to keep a cluster for debugging. `scripts/cluster down` removes it.
+const KEEP: &str = "HIGUMA_KEEP_CLUSTER";
+
 /// Prints what helps to explain a failure.
 const DIAGNOSE: &str = r#"kubectl get pods,kuma -A; kubectl get events -A --field-selector type=Warning | tail -n 15
 kubectl get pods -A -o jsonpath='{range .items[*]}{.metadata.namespace} {.metadata.name}{"\n"}{end}' | grep -v ^kube- |
@@ -233,7 +236,7 @@ pub fn service(name: &str) -> Value {
 impl Drop for Cluster {
     fn drop(&mut self) {
         drop(std::mem::take(&mut self.processes));
-        if let Some(name) = &self.own {
+        if let Some(name) = self.own.as_ref().filter(|_| std::env::var_os(KEEP).is_none()) {
             let mut down = std::process::Command::new(root().join("scripts/cluster"));
             drop(down.env("CLUSTER", name).arg("down").status());
         }

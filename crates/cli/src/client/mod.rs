@@ -58,9 +58,19 @@ enum Outcome {
     Unknown(String),
 }
 
+/// Returns a client builder that loads the system's root certificates only if one of `urls` needs
+/// them. A container image may have none.
+pub(crate) fn builder<'a>(urls: impl IntoIterator<Item = &'a Url>) -> reqwest::ClientBuilder {
+    let builder = reqwest::Client::builder();
+    match urls.into_iter().any(|url| url.scheme() == "https") {
+        true => builder,
+        false => builder.tls_certs_only([]),
+    }
+}
+
 impl Client {
     pub(crate) fn new(servers: Vec<Url>, timeout: Duration, trust: &Trust) -> Result<Self, String> {
-        let mut http = reqwest::Client::builder();
+        let mut http = builder(&servers);
         if let Some(token) = &trust.token {
             Token::require_secure_transport(&servers)?;
             http = http.default_headers([(AUTHORIZATION, token.header())].into_iter().collect());
@@ -74,7 +84,7 @@ impl Client {
             .redirect(reqwest::redirect::Policy::none())
             .user_agent(concat!("higuma/", env!("CARGO_PKG_VERSION")))
             .build()
-            .map_err(|error| format!("failed to create HTTP client: {error}"))?;
+            .map_err(|error| format!("failed to create HTTP client: {}", call::reason(&error)))?;
         Ok(Self { http, servers, timeout, preferred: AtomicUsize::new(0) })
     }
 

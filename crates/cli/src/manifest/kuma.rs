@@ -28,7 +28,8 @@ pub(crate) async fn fetch_from_kuma(address: &str, trust: &Trust) -> Result<Opti
     if !matches!(url.scheme(), "http" | "https") {
         return Ok(None);
     }
-    let mut client = Client::builder().timeout(TIMEOUT).no_proxy().redirect(Policy::none());
+    let mut client =
+        crate::client::builder([&url]).timeout(TIMEOUT).no_proxy().redirect(Policy::none());
     if let Some(token) = &trust.token {
         Token::require_secure_transport(std::slice::from_ref(&url))?;
         client = client.default_headers([(AUTHORIZATION, token.header())].into_iter().collect());

@@ -149,6 +149,10 @@ fn parse_duration(text: &str) -> Option<Duration> {
 }
 
 impl Inbound {
+    /// As in Kuma, the port of the inbound that gives a pod without a Service its identity. It gets no
+    /// traffic.
+    pub const UNUSED_PORT: u16 = 49_151;
+
     pub fn service(&self) -> &str {
         self.tags.get(SERVICE_TAG).map_or("", String::as_str)
     }

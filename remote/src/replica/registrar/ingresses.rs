@@ -32,12 +32,12 @@ impl Planner<'_> {
     }
 
     fn register_ingress(&mut self, proxy: &ConnectedProxy, services: &[AvailableService]) {
-        let spec = serde_json::Value::Object(proxy.verified.document().unpack().spec);
-        match serde_json::from_value::<ZoneIngress>(spec) {
+        let document = proxy.verified.document().unpack();
+        match serde_json::from_value::<ZoneIngress>(document.spec.into()) {
             Ok(mut ingress) => {
                 ingress.zone = self.role.zone().map_or_else(String::new, |zone| zone.to_string());
                 ingress.available_services = services.to_vec();
-                self.put("", proxy.verified.document().name(), &ingress);
+                self.put_labeled(proxy.verified.key().clone(), &document.labels, &ingress);
             }
             Err(error) => {
                 tracing::warn!(name = proxy.verified.document().name(), %error, "failed to decode ingress")

@@ -9,7 +9,7 @@ use std::time::Duration;
 use higuma_model::spec::{DataplaneInsight, DiscoverySubscription, Presence};
 use higuma_model::vip::Services;
 use higuma_model::{
-    Admission, Check, Document, Draft, Key, Kind, KindSpec, Loopback, Operation, RequestId,
+    Admission, Check, Document, Draft, Key, Kind, KindSpec, Labels, Loopback, Operation, RequestId,
     Resource, Role, Snapshot, Timestamp, rfc3339,
 };
 use serde::Serialize;
@@ -311,7 +311,16 @@ impl Planner<'_> {
         name: &str,
         spec: &T,
     ) -> bool {
-        match self.role.draft(mesh, name, spec) {
+        self.put_labeled(Key::new(T::KIND, mesh, name), &Labels::new(), spec)
+    }
+
+    pub(super) fn put_labeled<T: KindSpec + Serialize>(
+        &mut self,
+        key: Key,
+        labels: &Labels,
+        spec: &T,
+    ) -> bool {
+        match self.role.labeled_draft(key, labels, spec) {
             Ok(draft) if !is_stored(self.snapshot.get(&draft.key).map(AsRef::as_ref), &draft) => {
                 self.plan.operations.push(Operation::Put(draft));
                 true

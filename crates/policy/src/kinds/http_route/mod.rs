@@ -223,7 +223,7 @@ impl MeshHttpRoute {
                     .to_owned())
             }
             Some(Protocol::Tcp) => {
-                Err("the service is TCP: set the tag kuma.io/protocol on its inbounds".to_owned())
+                Err("the service is TCP: set the tag kuma.io/protocol on its inbounds, or appProtocol on its port".to_owned())
             }
             protocol => Ok(protocol.unwrap_or(Protocol::Http)),
         }

@@ -33,7 +33,7 @@ spec:
 "#;
 
 fn call(client: &str, url: &str) -> String {
-    format!("kubectl -n shop exec deployment/{client} -c app -- wget -T 10 -qO- {url}")
+    format!("kubectl -n shop exec deployment/{client} -c app -- timeout 10 wget -qO- {url}")
 }
 
 fn client(cluster: &Cluster, name: &str) -> Value {
@@ -92,6 +92,7 @@ async fn check_discovery(cluster: &Cluster) -> Result<()> {
     ] {
         cluster.wait_for(&call(client, url), text).await?;
     }
+    cluster.wait_for(&format!("{HIGUMA} inspect dataplanes | grep web-"), "Online").await?;
     cluster.wait_for(&format!("curl -s {}:30080", cluster.node), "gateway-pod").await?;
 
     // A label is part of the identity, which changes without a restart.
@@ -171,9 +172,7 @@ async fn check_identity(cluster: &Cluster) -> Result<()> {
 
     cluster.run("kubectl -n shop annotate service gateway higuma.io/service=billing").await?;
     cluster.run("kubectl -n shop annotate service api 80.higuma.io/service=billing").await?;
-    cluster
-        .wait_for(&format!("{HIGUMA} inspect dataplanes -o json"), "an administrator must list")
-        .await?;
+    cluster.wait_for(&format!("{HIGUMA} inspect dataplanes"), "an administrator must list").await?;
     cluster
         .sh(&call("gateway", "api/?headers"))
         .ok()
