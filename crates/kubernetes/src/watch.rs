@@ -1,7 +1,6 @@
 //! The watches that keep a [`Cluster`] up to date.
 
 use std::convert::Infallible;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,17 +101,22 @@ impl Watcher {
         config: watcher::Config,
         table: impl Fn(&mut Cluster) -> &mut Table<T> + Send,
     ) -> Infallible {
-        let mut events = pin!(watcher::watcher(of.api(&self.client, namespace), config));
-        let (mut listed, mut failures) = (OrdMap::new(), None);
+        let start = || watcher::watcher(of.api(&self.client, namespace), config.clone()).boxed();
+        let (mut events, mut listed, mut failures) = (start(), OrdMap::new(), None);
         loop {
             let event = match events.next().await.expect("invariant: a watcher never ends") {
                 Ok(event) => event,
                 Err(error) => {
                     let backoff = failures.get_or_insert_with(|| {
-                        tracing::warn!(kind = of.kind(), %error, "watch failed; retrying");
+                        // An outage is logged once, by `poll_keys`.
+                        if is_response(&error) {
+                            tracing::warn!(kind = of.kind(), %error, "watch failed; retrying");
+                        }
                         backoff()
                     });
                     tokio::time::sleep(backoff.next_delay()).await;
+                    // A server whose etcd was restored would wait for the old resource version.
+                    events = start();
                     continue;
                 }
             };
@@ -200,4 +204,9 @@ impl Watcher {
 
 fn backoff() -> Backoff {
     Backoff::with_jitter(INITIAL_BACKOFF, MAX_BACKOFF, getrandom::u64().unwrap_or_default())
+}
+
+fn is_response(error: &watcher::Error) -> bool {
+    use watcher::Error::{InitialListFailed, WatchStartFailed};
+    matches!(error, InitialListFailed(kube::Error::Api(_)) | WatchStartFailed(kube::Error::Api(_)))
 }
