@@ -43,7 +43,7 @@ pub struct KubeletArgs {
     /// Port on which to answer the kubelet
     #[arg(long, env = "HIGUMA_PROBE_PORT", value_name = "PORT", hide_short_help = true)]
     probe_port: Option<u16>,
-    /// The application's probes, which are served as /probes/INDEX
+    /// The application's probes, which are served as /probes/ID
     #[arg(
         long,
         env = "HIGUMA_PROBES",
@@ -56,6 +56,8 @@ pub struct KubeletArgs {
 
 #[derive(Debug, Deserialize)]
 struct Probe {
+    /// Secret for a lifecycle hook.
+    id: String,
     protocol: Protocol,
     port: u16,
     /// The path with its query, or the service of a gRPC probe.
@@ -116,7 +118,7 @@ impl KubeletArgs {
             drains: Semaphore::new(MAX_DRAINS),
         };
         let routes = Router::new()
-            .route("/probes/{index}", get(probe))
+            .route("/probes/{id}", get(probe))
             .route("/started", get(started))
             .route("/drained", get(drained))
             .with_state(Arc::new(kubelet))
@@ -153,9 +155,9 @@ async fn drained(State(kubelet): State<Arc<Kubelet>>) {
 
 async fn probe(
     State(kubelet): State<Arc<Kubelet>>,
-    Path(index): Path<usize>,
+    Path(id): Path<String>,
 ) -> (StatusCode, String) {
-    let Some(probe) = kubelet.probes.get(index) else {
+    let Some(probe) = kubelet.probes.iter().find(|probe| probe.id == id) else {
         return (StatusCode::NOT_FOUND, String::new());
     };
     let result = timeout(Duration::from_secs(probe.timeout), kubelet.run(probe)).await;

@@ -1,5 +1,5 @@
 //! Rendering of the Helm chart without Helm. Its templates use only Go's built-in functions, `toJson`,
-//! `list` and `fail`.
+//! `list`, `fail` and `lookup`, which finds nothing here.
 
 use gotmpl::{Template, TemplateError};
 use serde_json::{Value, json};
@@ -41,6 +41,7 @@ pub fn render(namespace: &str, overrides: &[Value]) -> Result<String, ChartError
     let template = Template::new("chart")
         .func("toJson", move |args| Ok(argument(args).to_string().into()))
         .func("list", |args| Ok(args.to_vec().into()))
+        .func("lookup", |_| Ok(gotmpl::Value::Nil))
         .func("fail", move |args| Err(TemplateError::Exec(argument(args).to_string())));
     Ok(template.parse(&TEMPLATES.join("\n"))?.execute_to_string(&from_json(&data))?)
 }

@@ -303,6 +303,13 @@ impl Builder<'_> {
                 exposed.push(Exposed { port, protocol: of.protocol, tags, is_ready });
             }
         }
+        if let Some(first) = exposed.get(Inbound::MAX_PER_PROXY) {
+            let (max, service) =
+                (Inbound::MAX_PER_PROXY, first.tags.get(SERVICE_TAG).map_or("", String::as_str));
+            self.problems
+                .push(format!("only {max} Service ports are served, those before {service}"));
+            exposed.truncate(max);
+        }
         exposed
     }
 

@@ -143,26 +143,36 @@ impl Desired {
         documents
     }
 
+    /// Returns whether a user's object defines the same resource as this Service, and so replaces it.
+    pub(crate) fn is_replaced(&self, source: &Source) -> bool {
+        let key = |source: &Source| Some(self.entries.get(source)?.document.as_ref().ok()?.key());
+        source.2
+            && key(&(source.0, source.1.clone(), false)).is_some_and(|it| key(source) == Some(it))
+    }
+
     /// Returns the imported resources that no object defines, although their cluster listed them all.
+    /// An object that is invalid or `is_rejected` keeps its last accepted version, in whichever mesh.
     pub(crate) fn obsolete<'a>(
         &self,
         snapshot: &'a Snapshot,
         placement: &Placement,
+        is_rejected: impl Fn(&Source) -> bool,
     ) -> Vec<&'a Resource> {
         let mut wanted = BTreeSet::<Key>::new();
-        // An object that has become invalid keeps its last valid version in effect.
         let mut invalid = BTreeSet::new();
-        for ((kind, (namespace, name), _), entry) in &self.entries {
-            match &entry.document {
-                Ok(document) => drop(wanted.insert(document.key())),
-                Err(_) => invalid
-                    .extend([(*kind, name.to_string()), (*kind, format!("{name}.{namespace}"))]),
+        for (source @ (kind, (namespace, name), _), entry) in &self.entries {
+            wanted.extend(entry.document.iter().map(Document::key));
+            if entry.document.is_err() || is_rejected(source) {
+                let names = [name.to_string(), format!("{name}.{namespace}")];
+                invalid.extend(names.map(|name| (*kind, name, &**namespace)));
             }
         }
         let kinds = self.cluster.manifests.keys().copied().chain([Kind::ClusterService]);
         let stored = kinds.flat_map(|kind| snapshot.of_kind(kind)).map(AsRef::as_ref);
         let is_obsolete = |resource: &&Resource| {
             let (key, source) = (&resource.key, resource.source_cluster());
+            let namespace =
+                resource.labels.get(labels::SOURCE_NAMESPACE).map_or("", String::as_str);
             let is_generated = key.kind() == Kind::ClusterService
                 || resource
                     .labels
@@ -175,7 +185,7 @@ impl Desired {
             listed.is_some_and(|uid| source == Some(uid))
                 && resource.owner == placement.role.owner()
                 && !wanted.contains(key)
-                && !invalid.contains(&(key.kind(), key.name().to_owned()))
+                && !invalid.contains(&(key.kind(), key.name().to_owned(), namespace))
         };
         stored.filter(is_obsolete).collect()
     }

@@ -115,6 +115,10 @@ impl<'a> Importer<'a> {
         let mut is_settled = true;
         // Meshes sort first.
         for (source, wanted) in entries {
+            if self.desired.is_replaced(source) {
+                self.attempts.remove(source);
+                continue;
+            }
             let last = self.attempts.get(source);
             if last.is_some_and(|last| last.is_current(wanted, snapshot)) {
                 is_settled &= last.is_some_and(|last| last.result.is_ok());
@@ -157,7 +161,10 @@ impl<'a> Importer<'a> {
     /// Returns whether no obsolete resource is left.
     async fn delete_obsolete(&mut self, snapshot: &Snapshot) -> bool {
         let previous = std::mem::take(&mut self.failed_deletes);
-        for resource in self.desired.obsolete(snapshot, &self.watcher.placement).into_iter().rev() {
+        let is_rejected =
+            |source: &_| self.attempts.get(source).is_some_and(|it| it.result.is_err());
+        let obsolete = self.desired.obsolete(snapshot, &self.watcher.placement, is_rejected);
+        for resource in obsolete.into_iter().rev() {
             let (key, last) = (&resource.key, previous.get(&resource.key));
             if let Some(at) = last.filter(|at| at.elapsed() < RETRY_INTERVAL) {
                 self.failed_deletes.insert(key.clone(), *at);

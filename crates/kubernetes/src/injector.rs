@@ -181,6 +181,8 @@ async fn inject(State(injector): State<Arc<Injector>>, review: Review) -> Review
             control_plane: format!("{CONTROL_PLANE_SERVICE}.{home}.svc:5678"),
             ca: ca.borrow().clone(),
             patches,
+            // The API server makes it a random UUID.
+            secret: &request.uid,
         };
         let (injected, warnings) = injection.apply(&pod)?;
         Ok((json_patch::diff(&pod, &injected), warnings))
@@ -213,6 +215,9 @@ async fn validate(State(injector): State<Arc<Injector>>, review: Review) -> Revi
             return Ok((Default::default(), Vec::from_iter((!is_used).then_some(warning))));
         };
         let old = serde_json::to_value(&request.old_object)?;
+        if object.is_null() {
+            return Ok((Default::default(), check_mesh_deletion(&old)?));
+        }
         let warnings = match check(placement, kind, &object, &old) {
             Some(result) => result.map_err(|reason| anyhow!("invalid {kind}: {reason}"))?,
             None if placement.role != Role::Global || placement.is_system(namespace) => Vec::new(),
@@ -228,6 +233,20 @@ async fn validate(State(injector): State<Arc<Injector>>, review: Review) -> Revi
     .await
 }
 
+fn has_mtls(mesh: &Value) -> bool {
+    !text(&mesh["spec"]["mtls"]["enabledBackend"]).is_empty()
+}
+
+/// Returns the warnings. A mesh that is created again, as `default` is, has no mTLS.
+fn check_mesh_deletion(mesh: &Value) -> anyhow::Result<Vec<String>> {
+    ensure!(
+        !has_mtls(mesh) || desired::disables_mtls(mesh),
+        "this would delete the mesh's CA, and turn off mTLS if the mesh is created again. To confirm, \
+         first add the annotation {DISABLE_MTLS}: \"true\""
+    );
+    Ok(vec!["the mesh stays in effect until its last proxy is gone".to_owned()])
+}
+
 /// Validates an object that replaces `old`, and returns its warnings. Returns `None` if it belongs
 /// to another control plane.
 pub(crate) fn check(
@@ -236,7 +255,6 @@ pub(crate) fn check(
     object: &Value,
     old: &Value,
 ) -> Option<Result<Vec<String>, String>> {
-    let has_mtls = |mesh: &Value| !text(&mesh["spec"]["mtls"]["enabledBackend"]).is_empty();
     let document = placement.resource(kind, object)?;
     if kind == Kind::Mesh && has_mtls(old) && !has_mtls(object) && !desired::disables_mtls(object) {
         return Some(Err(format!(

@@ -99,6 +99,8 @@ fn convert(kind: Kind, object: &Value, is_system: bool) -> Result<Document, Stri
         if kind == Kind::Secret { "v1".into() } else { format!("{GROUP}/{VERSION}").into() };
     if is_system {
         object["metadata"]["namespace"] = Value::Null;
+    } else if let Some(selector) = object.pointer_mut("/spec/selector") {
+        confine(selector, namespace)?;
     }
     let takes_over = object["metadata"]["labels"][labels::TAKE_OVER].as_str().map(str::to_owned);
     if let Some(own) = object["metadata"]["labels"].as_object_mut() {
@@ -116,6 +118,24 @@ fn convert(kind: Kind, object: &Value, is_system: bool) -> Result<Document, Stri
     document.labels.extend(source.map(|source| (labels::SOURCE_NAMESPACE.to_owned(), source)));
     document.labels.extend(takes_over.map(|value| (labels::TAKE_OVER.to_owned(), value)));
     Ok(document)
+}
+
+/// Limits the selector of a tenant's MeshService to its namespace. Otherwise the tenant's routes could
+/// send its callers, with their identities, to any workload.
+fn confine(selector: &mut Value, namespace: &str) -> Result<(), String> {
+    let name = selector["dataplaneRef"]["name"].as_str();
+    let mut is_own = name.is_none_or(|name| name.ends_with(&format!(".{namespace}")));
+    for pointer in ["/dataplaneTags", "/dataplaneLabels/matchLabels"] {
+        let required = selector.pointer_mut(pointer).and_then(Value::as_object_mut);
+        // An empty selector matches nothing.
+        if let Some(required) = required.filter(|required| !required.is_empty()) {
+            is_own &= *required.entry(labels::NAMESPACE).or_insert(namespace.into()) == namespace;
+        }
+    }
+    let reason = || {
+        format!("spec.selector: can select only proxies of its namespace, named POD.{namespace}")
+    };
+    is_own.then_some(()).ok_or_else(reason)
 }
 
 /// Formats a rejection with the field paths of the Kubernetes format.

@@ -122,8 +122,10 @@ fn zone_version(zone: &str, progress: &ZoneProgress) -> (u64, String) {
     }
     let version =
         progress.local_version.unwrap_or_else(|| progress.connected_version.max(progress.version));
-    (
-        version,
-        format!("not all proxies in zone {zone} have confirmed; see `higuma inspect dataplanes`"),
-    )
+    let faulty = progress.laggards.iter().find(|proxy| !proxy.reason.is_empty());
+    let pending = match faulty {
+        Some(proxy) => format!("proxy {} in zone {zone} has not confirmed", proxy.name),
+        None => format!("not all proxies in zone {zone} have confirmed"),
+    };
+    (version, format!("{pending}; see `higuma inspect dataplanes`"))
 }

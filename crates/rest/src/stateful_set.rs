@@ -53,11 +53,10 @@ pub fn on_error(error: OpenError, index: Option<u16>, data_dir: &Path) -> Member
     let OpenError::Bootstrap(Wiped { .. } | AlreadyMember { .. } | WrongNode { .. }) = error else {
         return error.into();
     };
-    if index.is_none() {
-        return error.into();
-    }
-    // IDs must increase.
-    let (id, path) = (now().0.unsigned_abs(), id_file(data_dir));
+    let Some(index) = index else { return error.into() };
+    // IDs must increase, differ between pods, and fit the 32 bits that a Presence has for them.
+    let seconds = now().0.unsigned_abs() / 1000;
+    let (id, path) = (seconds - seconds % 4 + NodeId::from(index), id_file(data_dir));
     let temporary = path.with_extension("new");
     let written = std::fs::File::create(&temporary).and_then(|mut file| {
         writeln!(file, "{id}")?;

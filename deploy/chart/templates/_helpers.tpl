@@ -1,6 +1,6 @@
 {{- /*
 `higuma install control-plane` renders these templates without Helm, so they use only Go's built-in
-functions, toJson, list and fail. Nothing is random, and there are no hooks or lookups.
+functions, toJson, list, fail and lookup, which finds nothing there. Nothing is random, and there are no hooks.
 */ -}}
 
 {{- define "higuma.image" -}}

@@ -11,6 +11,16 @@
 {{- if and $cp.kdsGlobalAddress $cp.tls.extraNames }}
 {{- fail "the global control plane issues a zone's certificate: instead of controlPlane.tls.extraNames, pass --names to `higuma generate zone-credentials`" }}
 {{- end }}
+{{- $layout := "a global control plane" }}
+{{- if not $isGlobal }}
+{{- $layout = printf "zone %s with replicas=%s" $cp.zone (toJson $cp.replicas) }}
+{{- end }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "higuma-control-plane" }}
+{{- $installed := index .metadata.annotations "higuma.io/layout" }}
+{{- if ne $installed $layout }}
+{{- fail (printf "this release is %s and cannot become %s: uninstall it, delete its PersistentVolumeClaims and install it again" $installed $layout) }}
+{{- end }}
+{{- end }}
 {{- with $cp.tls.join.cert }}
 ---
 apiVersion: v1
@@ -61,7 +71,10 @@ spec: {{ template "higuma.budget" "control-plane" }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {name: higuma-control-plane, namespace: {{ $namespace }}}
+metadata:
+  name: higuma-control-plane
+  namespace: {{ $namespace }}
+  annotations: {higuma.io/layout: {{ toJson $layout }}}
 spec:
   replicas: {{ if $isReplicated }}3{{ else }}1{{ end }}
   serviceName: higuma-members

@@ -61,7 +61,9 @@ webhooks:
     {{- template "higuma.webhook" }}
     failurePolicy: {{ .Values.injector.failurePolicy }}
     clientConfig: {service: {name: higuma-injector, namespace: {{ $namespace }}, path: /validate}}
-    rules: [{apiGroups: [kuma.io], apiVersions: [v1alpha1], resources: ["*"], operations: [CREATE, UPDATE]}]
+    rules:
+      - {apiGroups: [kuma.io], apiVersions: [v1alpha1], resources: ["*"], operations: [CREATE, UPDATE]}
+      - {apiGroups: [kuma.io], apiVersions: [v1alpha1], resources: [meshes], operations: [DELETE]}
 {{- if eq .Values.controlPlane.mode "zone" }}
   # Only adds warnings.
   - name: workloads.higuma.io

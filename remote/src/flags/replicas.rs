@@ -68,6 +68,8 @@ impl ReplicaFlags {
         if self.is_replicated() && self.node_id.is_none() {
             anyhow::bail!("--node-id is required with --members or --join");
         }
+        // A Presence records it.
+        anyhow::ensure!(u32::try_from(self.node()).is_ok(), "--node-id is at most {}", u32::MAX);
         if !self.is_replicated() && (self.raft_bind.is_some() || self.raft_port.is_some()) {
             anyhow::bail!(
                 "--raft-bind and --raft-port have no effect without --members or --join; \

@@ -213,7 +213,7 @@ impl<'a> Bench<'a> {
     /// Waits until the zone has seen everything so far.
     async fn create_service(&self, name: &str) -> Result<()> {
         self.put("/api/v1/namespaces/many/services", &service(name)).await?;
-        let path = format!("/clusterservices/{name}.many");
+        let path = format!("/cluster-services/{name}.many");
         poll(20, "the zone has the Service", async || self.zone.get(&path).await?.ok().map(drop))
             .await
     }

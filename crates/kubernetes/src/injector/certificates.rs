@@ -25,6 +25,8 @@ use crate::status::unix_now;
 const CA_SECRET: &str = "higuma-ca";
 const TLS_SECRET: &str = "higuma-tls";
 const JOIN_SECRET: &str = "higuma-join";
+/// In a zone's Secret, the certificate that the current one is a renewal of.
+const ORIGIN_FILE: &str = "installed.pem";
 const CA_LIFETIME: Duration = Duration::from_hours(24 * 3650);
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -112,14 +114,15 @@ impl Issuer {
         let mut tls = self.read(TLS_SECRET).await?;
         let files = match self.args.global.is_empty() {
             true => self.issue(&authority, &tls.files).await?,
-            false => newer(self.read(JOIN_SECRET).await?.files, &tls.files)?,
+            false => joined(self.read(JOIN_SECRET).await?.files, &tls.files)?,
         };
         self.write(&mut tls, files).await?;
         self.trust(ca).await?;
         let ca = file(&tls.files, "ca.pem").to_owned();
         self.ca.send_if_modified(|known| std::mem::replace(known, ca) != *known);
         if !self.args.global.is_empty() && is_due(file(&tls.files, "cert.pem")) {
-            let files = self.renew_at_global(&tls.files).await?;
+            let mut files = tls.files.clone();
+            files.extend(self.renew_at_global(&tls.files).await?);
             self.write(&mut tls, files).await?;
         }
         Ok(())
@@ -273,13 +276,16 @@ impl Issuer {
     }
 }
 
-/// Returns the zone's files: those from its installation, unless they have been renewed since.
-fn newer(installed: Files, current: &Files) -> Result<Files> {
-    let issued =
-        |files: &Files| CertInfo::from_pem(file(files, "cert.pem")).ok().map(|it| it.not_before);
-    ensure!(
-        issued(&installed).or_else(|| issued(current)).is_some(),
-        "the Secret {JOIN_SECRET} has no certificate"
-    );
-    Ok(if issued(&installed) > issued(current) { installed } else { current.clone() })
+/// Returns the zone's files: `current` if they are a renewal of the `installed` ones, or else those,
+/// unless they have expired.
+fn joined(mut installed: Files, current: &Files) -> Result<Files> {
+    let pem = file(&installed, "cert.pem").to_owned();
+    let is_valid = CertInfo::from_pem(&pem).is_ok_and(|it| it.not_after > unix_now());
+    let origin = file(current, ORIGIN_FILE);
+    if origin == pem || !is_valid {
+        ensure!(!origin.is_empty(), "the Secret {JOIN_SECRET} has no valid certificate");
+        return Ok(current.clone());
+    }
+    installed.insert(ORIGIN_FILE.to_owned(), pem);
+    Ok(installed)
 }

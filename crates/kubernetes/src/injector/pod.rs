@@ -143,6 +143,8 @@ pub(crate) struct Injection<'a> {
     pub(crate) ca: String,
     /// The ContainerPatches that the pod names.
     pub(crate) patches: Vec<Value>,
+    /// A random string that only those who can read the pod get to know.
+    pub(crate) secret: &'a str,
 }
 
 fn annotation<'a>(pod: &'a Value, name: &str) -> &'a str {
@@ -209,7 +211,11 @@ impl Injection<'_> {
         let gateway = annotation(original, GATEWAY);
         let is_gateway = gateway == "provided" || switch(gateway) == Some(true);
         let waits = switch(annotation(original, WAIT_FOR_DRAIN)) != Some(false);
-        let probes = if is_gateway { Vec::new() } else { probes::rewrite(&mut pod, port, waits)? };
+        let probes = if is_gateway {
+            Vec::new()
+        } else {
+            probes::rewrite(&mut pod, port, waits, self.secret)?
+        };
         let mut added =
             [self.init(original, port, is_gateway), self.sidecar(original, port, &probes)];
         for patch in &self.patches {

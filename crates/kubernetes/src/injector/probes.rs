@@ -22,6 +22,7 @@ const HANDLERS: [&str; 5] = [
 
 /// Points the pod's probes and hooks at the agent, and returns the requests to make for them. With
 /// `waits_for_drain`, a server is not terminated until its callers have stopped sending requests.
+/// Hooks have side effects, so their paths contain `secret`.
 ///
 /// # Errors
 /// Fails if a port is unknown or is the agent's own.
@@ -29,6 +30,7 @@ pub(super) fn rewrite(
     pod: &mut Value,
     agent_port: u16,
     waits_for_drain: bool,
+    secret: &str,
 ) -> Result<Vec<Value>> {
     let is_server = matches!(text(&pod["spec"]["restartPolicy"]), "" | "Always");
     let mut requests = Vec::new();
@@ -43,15 +45,19 @@ pub(super) fn rewrite(
             );
             for pointer in HANDLERS {
                 let Some(handler) = container.pointer_mut(pointer) else { continue };
-                let Some(request) = take_request(handler, &ports).context(pointer)? else {
+                let Some(mut request) = take_request(handler, &ports).context(pointer)? else {
                     continue;
                 };
                 ensure!(
                     request["port"] != agent_port,
                     "{pointer}: the sidecar needs port {agent_port}"
                 );
-                handler["httpGet"] =
-                    json!({"path": format!("/probes/{}", requests.len()), "port": agent_port});
+                let id = match pointer.starts_with("/lifecycle") {
+                    true => format!("{}-{secret}", requests.len()),
+                    false => requests.len().to_string(),
+                };
+                handler["httpGet"] = json!({"path": format!("/probes/{id}"), "port": agent_port});
+                request["id"] = id.into();
                 requests.push(request);
             }
             let has_hook = container.pointer("/lifecycle/preStop").is_some_and(|it| !it.is_null());

@@ -9,7 +9,8 @@ fn inject(changes: &Value, container: &Value) -> anyhow::Result<(Value, Vec<Stri
     let (image, image_pull_policy) = ("higuma".to_owned(), "Never".to_owned());
     let settings = &Settings { image, image_pull_policy, resources: json!({}), token_seconds: 600 };
     let (mesh, control_plane, ca, patches) = Default::default();
-    Injection { settings, namespace: "shop", mesh, control_plane, ca, patches }.apply(&pod)
+    let (namespace, secret) = ("shop", "secret");
+    Injection { settings, namespace, mesh, control_plane, ca, patches, secret }.apply(&pod)
 }
 
 fn annotated(name: &str, value: &str) -> Value {
@@ -63,4 +64,14 @@ fn unsupported_annotation_is_a_warning() {
         warnings,
         ["annotation kuma.io/virtual-probes is not supported by Higuma and has no effect"]
     );
+}
+
+#[test]
+fn hooks_cannot_be_called_by_guessing() {
+    let request = json!({"httpGet": {"port": 8080, "path": "/quit"}});
+    let hooks = json!({"lifecycle": {"postStart": request, "preStop": request}});
+    let (pod, _) = inject(&json!({}), &hooks).unwrap();
+    let hooks = &pod["spec"]["containers"][0]["lifecycle"];
+    let paths = ["postStart", "preStop"].map(|hook| &hooks[hook]["httpGet"]["path"]);
+    assert_eq!(paths, ["/probes/0-secret", "/probes/1-secret"]);
 }

@@ -69,8 +69,31 @@ fn only_a_complete_list_from_the_same_cluster_deletes() {
         (table(&[]), 1),
     ] {
         desired.update(with(table), &state, &zone);
-        assert_eq!(desired.obsolete(&state, &zone).len(), expected);
+        assert_eq!(desired.obsolete(&state, &zone, |_| false).len(), expected);
     }
+    let mut moved = timeout("shop");
+    moved["metadata"]["labels"] = json!({"kuma.io/mesh": "other"});
+    desired.update(with(table(&[moved])), &state, &zone);
+    for (is_rejected, expected) in [(true, 0), (false, 1)] {
+        assert_eq!(desired.obsolete(&state, &zone, |_| is_rejected).len(), expected);
+    }
+}
+
+#[test]
+fn tenant_service_selects_only_its_namespace() {
+    let zone = placement(Role::Standalone("east".into()), "");
+    let import = |selector: Value| {
+        let metadata = json!({"name": "a", "namespace": "shop"});
+        let object = json!({"metadata": metadata, "spec": {"selector": selector}});
+        zone.resource(Kind::MeshService, &object).unwrap().map(|it| it.spec["selector"].clone())
+    };
+    let own = json!({"app": "a", "k8s.kuma.io/namespace": "shop"});
+    assert_eq!(import(json!({"dataplaneTags": {"app": "a"}})), Ok(json!({"dataplaneTags": own})));
+    let by_labels = |labels: Value| json!({"dataplaneLabels": {"matchLabels": labels}});
+    assert_eq!(import(by_labels(json!({"app": "a"}))), Ok(by_labels(own)));
+    import(by_labels(json!({"k8s.kuma.io/namespace": "bank"}))).unwrap_err();
+    import(json!({"dataplaneRef": {"name": "a.bank"}})).unwrap_err();
+    import(json!({"dataplaneRef": {"name": "a.shop"}})).unwrap();
 }
 
 #[test]

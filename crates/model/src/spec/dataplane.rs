@@ -152,6 +152,7 @@ impl Inbound {
     /// As in Kuma, the port of the inbound that gives a pod without a Service its identity. It gets no
     /// traffic.
     pub const UNUSED_PORT: u16 = 49_151;
+    pub const MAX_PER_PROXY: usize = 128;
 
     pub fn service(&self) -> &str {
         self.tags.get(SERVICE_TAG).map_or("", String::as_str)

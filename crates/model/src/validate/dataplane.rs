@@ -15,7 +15,7 @@ use crate::spec::{
 use crate::violation::path;
 
 /// Maximum number of inbounds per proxy. Each adds a listener, a certificate SAN and a service.
-const MAX_INBOUNDS: usize = 128;
+const MAX_INBOUNDS: usize = Inbound::MAX_PER_PROXY;
 
 /// Maximum number of probe endpoints.
 const MAX_PROBES: usize = 128;

@@ -65,6 +65,10 @@ pub(super) async fn check_validation(cluster: &Cluster) -> Result<()> {
             .await?
             .assert_stderr(error);
     }
+    cluster.sh("kubectl delete mesh default").exits(1).await?.assert_stderr("disable-mtls");
+    let upgrade = "helm upgrade higuma deploy/chart -n kuma-system --reuse-values";
+    let resize = format!("{upgrade} --set controlPlane.replicas=3");
+    cluster.sh(&resize).exits(1).await?.assert_stderr("cannot become zone default with replicas=3");
     let mut orphan = timeout("orphan", "1s");
     orphan["metadata"]["labels"] = json!({"kuma.io/mesh": "absent"});
     cluster.sh("kubectl apply -f -").stdin(&orphan.to_string()).ok().await?;

@@ -115,7 +115,15 @@ async fn check_discovery(cluster: &Cluster) -> Result<()> {
     {
         cluster.wait_for(&call("web", url), text).await?;
     }
-    Ok(())
+
+    let spec = json!({"selector": {"dataplaneTags": {"app": "api"}}, "ports": [{"port": 8080}]});
+    let own = json!({"apiVersion": "kuma.io/v1alpha1", "kind": "MeshService",
+        "metadata": {"name": "api", "namespace": "shop"}, "spec": spec});
+    let stored = format!("{HIGUMA} get meshservice api.shop -o yaml");
+    cluster.apply("service.json", &own.to_string()).await?;
+    ensure!(!cluster.run(&stored).await?.contains("k8s-controller"), "the Service took it back");
+    cluster.run("kubectl delete -f service.json").await?;
+    cluster.wait_for(&stored, "k8s-controller").await.map(drop)
 }
 
 async fn check_injection(cluster: &Cluster) -> Result<()> {
