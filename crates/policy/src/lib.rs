@@ -16,6 +16,7 @@
 mod client_match;
 mod destination;
 pub mod duration;
+pub mod envoy_json;
 mod evaluate;
 mod kind;
 pub mod kinds;

@@ -1,22 +1,24 @@
 //! A parsed policy: its scope, its precedence and the configuration of each item.
 
+mod items;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::client_match::ClientMatch;
 use crate::destination::{ANY_SERVICE, Destination};
-use crate::kind::{PolicyKind, Shape, SpecSource, items, part};
+use crate::kind::{PolicyKind, Shape, SpecSource, part};
 pub use crate::metadata::{Metadata, Origin, PolicyName};
-use crate::plan::Client;
 use crate::role::{DISPLAY_NAME_LABEL, PolicyRole};
 use crate::selector::{Rank, TagSelector};
 use crate::services::ServiceRef;
 use crate::target::{Inbound, Labels, Named, Proxy, TargetKind, TargetRef};
 use crate::violation::Violation;
 use crate::{SERVICE_TAG, Tags};
+pub(crate) use items::Item;
+use items::Items;
 
 /// A backend of a route, as the policy refers to it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,6 +66,10 @@ pub struct Policy {
     pub(crate) to: Vec<Item>,
     /// The `from` and `rules` items.
     pub(crate) inbound: Vec<Item>,
+    /// The configurations of whole proxies.
+    pub(crate) whole: Vec<Item>,
+    /// Whether its inbound items are in `from`, not in `rules`.
+    pub(crate) uses_from: bool,
     /// The selectors of a legacy policy, which has a single item.
     sources: Vec<TagSelector>,
     destinations: Vec<TagSelector>,
@@ -73,16 +79,6 @@ pub struct Policy {
     pub(crate) fails_closed: bool,
     problem: Option<String>,
     spec: Arc<str>,
-}
-
-/// One configuration of a policy.
-#[derive(Debug, Default)]
-pub(crate) struct Item {
-    /// The destination of a `to` item.
-    pub(crate) target: TargetRef,
-    /// The clients of an inbound item. Never empty for one.
-    pub(crate) clients: Vec<Client>,
-    pub(crate) conf: Value,
 }
 
 impl Policy {
@@ -119,7 +115,7 @@ impl Policy {
             true => PolicyRole::System,
             false => PolicyRole::from_policy(meta.labels, canonical).unwrap_or_else(narrowest),
         };
-        let (to, inbound) = parse_items(kind, canonical);
+        let Items { to, inbound, whole } = Items::parse(kind, canonical);
         let mut references = References::default();
         to.iter().for_each(|item| (kind.references)(&item.conf, &mut references));
         let has_valid_top = !parsed.violations.iter().any(|v| v.field.starts_with("targetRef"));
@@ -132,7 +128,9 @@ impl Policy {
             top: if has_valid_top { part(&canonical["targetRef"]) } else { TargetRef::default() },
             to,
             inbound,
-            sources: part(&canonical["sources"]),
+            whole,
+            uses_from: canonical.get("from").is_some(),
+            sources: part(canonical.get("selectors").unwrap_or(&canonical["sources"])),
             destinations: part(&canonical["destinations"]),
             created: meta.created,
             references,
@@ -187,6 +185,12 @@ impl Policy {
         !self.inbound.is_empty() || self.fails_closed
     }
 
+    /// Returns whether the policy tells clients apart by tags that Kuma's proxies take from a header.
+    pub fn needs_tags_header(&self) -> bool {
+        let mut clients = self.inbound.iter().flat_map(|item| &item.clients);
+        self.kind.fail_closed.is_none() && clients.any(|client| !client.tags().is_empty())
+    }
+
     /// Returns the tag sets of the instances that the policy's retries avoid.
     pub fn omitted_hosts(&self) -> &BTreeSet<Tags> {
         &self.references.omitted_hosts
@@ -215,11 +219,11 @@ impl Policy {
     /// Returns whether the policy may configure the proxy or one of its inbounds.
     pub fn selects(&self, proxy: &Proxy<'_>) -> bool {
         match self.kind.shape {
-            Shape::TargetRef { .. } => {
+            Shape::TargetRef { .. } | Shape::Proxy { .. } => {
                 self.reaches(proxy) && self.top.selects(proxy, self.namespace())
             }
-            Shape::Legacy { conf: Some(_) } => self.source_rank(proxy).is_some(),
-            Shape::Legacy { conf: None } => {
+            Shape::Legacy { conf: Some(_) } | Shape::LegacyProxy { .. } => self.source_rank(proxy).is_some(),
+            Shape::Legacy { conf: None } | Shape::LegacyInbound { .. } => {
                 proxy.inbounds.iter().any(|inbound| self.inbound_rank(inbound).is_some())
             }
         }
@@ -239,17 +243,17 @@ impl Policy {
     /// Returns the services that a selected proxy must offer, if the policy names them all.
     pub fn selected_services(&self) -> Option<Vec<&str>> {
         match self.kind.shape {
-            Shape::Legacy { conf: Some(_) } => service_names(&self.sources),
-            Shape::Legacy { conf: None } => service_names(&self.destinations),
-            Shape::TargetRef { .. } => None,
+            Shape::Legacy { conf: Some(_) } | Shape::LegacyProxy { .. } => service_names(&self.sources),
+            Shape::Legacy { conf: None } | Shape::LegacyInbound { .. } => service_names(&self.destinations),
+            Shape::TargetRef { .. } | Shape::Proxy { .. } => None,
         }
     }
 
     /// Returns the names of the services whose outbounds the policy configures, or `None` if it
-    /// configures inbounds as well. Each is one of a service's [`Destination::names`], or
+    /// configures anything else as well. Each is one of a service's [`Destination::names`], or
     /// [`ANY_SERVICE`].
     pub fn outbound_services(&self) -> Option<Vec<&str>> {
-        (!self.has_inbound()).then(|| self.destination_names().unwrap_or_else(|| vec![ANY_SERVICE]))
+        (!self.has_inbound() && self.whole.is_empty()).then(|| self.destination_names().unwrap_or_else(|| vec![ANY_SERVICE]))
     }
 
     /// Returns the service names of the `to` items, or `None` unless each names a service.
@@ -274,7 +278,7 @@ impl Policy {
             .collect()
     }
 
-    fn source_rank(&self, proxy: &Proxy<'_>) -> Option<Rank> {
+    pub(crate) fn source_rank(&self, proxy: &Proxy<'_>) -> Option<Rank> {
         // The metrics listener has no port, like a gateway, but is not a source of traffic.
         let gateway = proxy.inbounds.iter().find(|inbound| inbound.port == 0 && proxy.is_gateway);
         let sources = proxy.inbounds.iter().filter(|inbound| inbound.port != 0).chain(gateway);
@@ -337,36 +341,4 @@ fn service_names(selectors: &[TagSelector]) -> Option<Vec<&str>> {
     services
         .map(|service| service.map(String::as_str).filter(|name| *name != ANY_SERVICE))
         .collect()
-}
-
-/// Returns the outbound and inbound items of a canonical spec.
-fn parse_items(kind: &PolicyKind, spec: &Value) -> (Vec<Item>, Vec<Item>) {
-    let is_inline = match kind.shape {
-        Shape::TargetRef { to, .. } => to.is_some_and(|section| section.is_inline),
-        Shape::Legacy { conf: Some(_) } => {
-            let conf = spec.get("conf").cloned().unwrap_or_else(|| json!({}));
-            return (vec![Item { conf, ..Item::default() }], Vec::new());
-        }
-        Shape::Legacy { conf: None } => {
-            let conf = json!({"sources": items(&spec["sources"])});
-            return (
-                Vec::new(),
-                vec![Item { conf, clients: vec![Client::Any], ..Item::default() }],
-            );
-        }
-    };
-    let to = items(&spec["to"]).iter().map(|item| {
-        let mut conf = if is_inline { item.clone() } else { item["default"].clone() };
-        conf.as_object_mut().map(|fields| fields.shift_remove("targetRef"));
-        Item { target: part(&item["targetRef"]), clients: Vec::new(), conf }
-    });
-    let inbound = items(&spec["from"]).iter().chain(items(&spec["rules"])).map(|item| {
-        let matches: Vec<ClientMatch> = part(&item["matches"]);
-        let mut clients: Vec<_> = matches.iter().filter_map(ClientMatch::client).collect();
-        if clients.is_empty() {
-            clients.push(part::<TargetRef>(&item["targetRef"]).client());
-        }
-        Item { clients, conf: item["default"].clone(), ..Item::default() }
-    });
-    (to.collect(), inbound.collect())
 }

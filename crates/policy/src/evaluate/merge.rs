@@ -1,7 +1,8 @@
 //! Merging of configurations, with the origin of each field.
 //!
 //! Configurations are JSON merge patches (RFC 7396): objects merge by key, and anything else is
-//! replaced. The exception is the list `rules` of a route, whose entries merge by their `matches`.
+//! replaced. The exceptions are lists whose names start with `append`, which are concatenated, and the
+//! list `rules` of a route, whose entries merge by their `matches`.
 
 use std::collections::BTreeMap;
 
@@ -29,6 +30,14 @@ fn merge_at<'a>(at: &str, layers: &[Layer<'a>], origins: &mut Origins<'a>) -> Va
     let Some(&(policy, last)) = layers.last() else { return Value::Null };
     if at == RULES {
         return merge_rules(layers, origins);
+    }
+    if at.rsplit('.').next().is_some_and(|name| name.starts_with("append")) && last.is_array() {
+        let all = layers.iter().flat_map(|&(policy, list)| items(list).iter().map(move |it| (policy, it)));
+        let all = all.enumerate().map(|(index, (policy, item))| {
+            origins.insert(path::index(at, index), policy);
+            item.clone()
+        });
+        return all.collect();
     }
     // An OpenTelemetry body is within a list, so every object here has a fixed set of fields.
     if !last.is_object() {

@@ -3,6 +3,7 @@
 //! Everything that needs to know a policy's effect goes through here: Envoy's configuration,
 //! `inspect`, and the warnings of `apply`.
 
+mod apply;
 mod layers;
 mod merge;
 mod policies;
@@ -11,7 +12,6 @@ mod select;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use policies::Policies;
@@ -20,19 +20,23 @@ pub use select::{Selection, Selector};
 
 use crate::destination::{Destination, Protocol};
 use crate::kind::{Phase, PolicyKind};
-use crate::kinds::Logging;
-use crate::plan::{Client, ClusterSettings, InboundPlan, OutboundPlan, RoutePlan, RuleId};
-use crate::policy::{Item, Order, Policy, PolicyName};
-use crate::role::PolicyRole;
+use crate::kinds::{Logging, MeshTracing};
+use crate::plan::{ClusterSettings, Collector, InboundPlan, OutboundPlan, ProxySettings, RuleId};
+use crate::policy::{Item, Order, Policy};
 use crate::services::{ServiceId, ServicePort, ServiceRef};
-use crate::target::{TargetKind, TargetRef};
+use crate::target::{Labels, TargetKind, TargetRef};
 use layers::{by_client, has_rule, is_for_service, service_layers};
-use merge::{Layer, Origins};
+use merge::Layer;
+pub(crate) use apply::{Apply, Target};
+use apply::{Evaluation, RouteContext};
 
 /// The settings of a mesh that policies depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct MeshContext {
     pub logging: Option<Logging>,
+    pub tracing: Option<MeshTracing>,
+    /// The MeshOpenTelemetryBackends with their labels, the oldest first.
+    pub collectors: Vec<(Labels, Collector)>,
 }
 
 /// The facts about a mesh's services that policies depend on.
@@ -65,136 +69,6 @@ pub trait Services {
 pub struct Context<'a> {
     pub mesh: &'a MeshContext,
     pub services: &'a dyn Services,
-}
-
-/// The part of a plan that a configuration is applied to.
-pub(crate) enum Target<'a> {
-    Outbound(&'a mut OutboundPlan),
-    Route(&'a mut RoutePlan),
-    Cluster(&'a mut ClusterSettings),
-    Inbound(&'a Client, &'a mut InboundPlan),
-}
-
-/// The route that a configuration is applied to, for [`Target::Route`].
-#[derive(Clone, Copy, Default)]
-pub(crate) struct RouteContext {
-    /// Whether a policy of the kind targets the route itself.
-    pub(crate) is_targeted: bool,
-    /// The number of routes of the outbound.
-    pub(crate) count: usize,
-}
-
-/// What a kind can know and report while it applies a merged configuration.
-pub(crate) struct Apply<'a> {
-    pub(crate) cx: Context<'a>,
-    /// The protocol of the inbound or outbound. TCP until an outbound's routes are complete.
-    pub(crate) protocol: Protocol,
-    pub(crate) route: RouteContext,
-    /// The merged configuration.
-    pub(crate) conf: &'a serde_json::Value,
-    winner: &'a Policy,
-    origins: &'a Origins<'a>,
-    notes: Vec<(&'a Policy, Severity, String)>,
-}
-
-impl<'a> Apply<'a> {
-    fn origin(&self, field: &str) -> &'a Policy {
-        self.origins.get(field).copied().unwrap_or(self.winner)
-    }
-
-    /// Returns the policy that set `field`.
-    pub(crate) fn set_by(&self, field: &str) -> &'a PolicyName {
-        &self.origin(field).id
-    }
-
-    /// Resolves a reference in `field`, relative to the policy that set it.
-    pub(crate) fn resolve(&self, field: &str, reference: ServiceRef) -> Option<Arc<str>> {
-        self.cx.services.resolve(&self.origin(field).localize(reference))
-    }
-
-    /// Returns whether a producer policy set `field`. Its author does not run the proxy.
-    pub(crate) fn is_set_by_producer(&self, field: &str) -> bool {
-        self.origin(field).role == PolicyRole::Producer
-    }
-
-    /// Returns whether the policy that set `field` may send traffic to `service`. A producer may use
-    /// only its own services, or it could call any other with the identity of its clients.
-    pub(crate) fn may_route(&self, field: &str, service: &str) -> bool {
-        !self.is_set_by_producer(field)
-            || select::owns(self.origin(field), service, self.cx.services)
-    }
-
-    /// Reports that `field` does not have its intended effect.
-    pub(crate) fn note(&mut self, field: &str, severity: Severity, message: String) {
-        self.notes.push((self.origin(field), severity, message));
-    }
-}
-
-/// The evaluation of one inbound or outbound.
-struct Evaluation<'a> {
-    cx: Context<'a>,
-    protocol: Protocol,
-    route: RouteContext,
-    /// Completes "not applied to" in messages.
-    subject: String,
-    report: &'a mut Report,
-    /// A policy of each kind that has been applied.
-    applied: BTreeMap<&'static str, &'a Policy>,
-}
-
-impl<'a> Evaluation<'a> {
-    fn new(cx: Context<'a>, protocol: Protocol, subject: String, report: &'a mut Report) -> Self {
-        let (route, applied) = Default::default();
-        Self { cx, protocol, route, subject, report, applied }
-    }
-
-    /// Returns whether a successor of the policies' kind has been applied, and reports it.
-    fn is_overridden(&mut self, layers: &[Layer<'a>]) -> bool {
-        let Some((first, _)) = layers.first() else { return false };
-        let successor = first.kind.overridden_by.iter().find_map(|kind| self.applied.get(kind));
-        let Some(successor) = successor else { return false };
-        for (policy, _) in layers {
-            let message = format!("ignored for {}, which {} selects", self.subject, successor.id);
-            self.report.note(&policy.id, Severity::Overridden, message);
-        }
-        true
-    }
-
-    /// Merges `layers` and applies the result. If that fails, the winning policy is skipped, but
-    /// producers go first: they must not be able to displace the policies of their clients.
-    fn apply(&mut self, mut layers: Vec<Layer<'a>>, target: &mut Target<'_>, place: Option<Place>) {
-        while let Some(&(winner, _)) = layers.last() {
-            let (conf, origins) = merge::merge(&layers);
-            let (cx, protocol, route, notes) = (self.cx, self.protocol, self.route, Vec::new());
-            let mut apply =
-                Apply { cx, protocol, route, conf: &conf, winner, origins: &origins, notes };
-            if let Err(reason) = (winner.kind.apply)(&conf, &mut apply, target) {
-                let message = format!("not applied to {}: {reason}", self.subject);
-                let producer = layers.iter().rfind(|(by, _)| by.role == PolicyRole::Producer);
-                let skipped = producer.map_or(winner, |(policy, _)| policy);
-                self.report.note(&skipped.id, Severity::Skipped, message);
-                layers.retain(|(policy, _)| !std::ptr::eq(*policy, skipped));
-                continue;
-            }
-            for (policy, severity, message) in apply.notes {
-                self.report.note(&policy.id, severity, format!("{}: {message}", self.subject));
-            }
-            self.applied.insert(winner.kind.name, winner);
-            if let (Some(effective), Some(place)) = (&mut self.report.effective, place) {
-                let origins = origins.into_iter().map(|(path, by)| (path, by.id.clone())).collect();
-                let mut policies: Vec<_> = layers.iter().map(|(by, _)| by.id.clone()).collect();
-                policies.dedup();
-                effective.push(Effective {
-                    kind: winner.kind.name,
-                    place,
-                    conf,
-                    origins,
-                    policies,
-                });
-            }
-            return;
-        }
-    }
 }
 
 impl Selection {
@@ -321,12 +195,27 @@ impl Selection {
     /// Returns the settings of connections to `service`, which this selection was made for.
     pub fn cluster(&self, service: &str, cx: Context<'_>) -> ClusterSettings {
         let (mut settings, mut report) = (ClusterSettings::OUTBOUND, Report::default());
-        let mut evaluation = Evaluation::new(cx, Protocol::Http, String::new(), &mut report);
+        let protocol = cx.services.protocol(service).unwrap_or(Protocol::Tcp);
+        let mut evaluation = Evaluation::new(cx, protocol, String::new(), &mut report);
         for kind in self.kinds().into_iter().filter(|kind| kind.phase == Phase::Settings) {
             let layers =
                 service_layers(&self.items(kind, service, |policy| &policy.to), service, cx);
             if !evaluation.is_overridden(&layers) {
                 evaluation.apply(layers, &mut Target::Cluster(&mut settings), None);
+            }
+        }
+        settings
+    }
+
+    /// Returns the settings of the proxy that this selection was made for.
+    pub fn proxy(&self, cx: Context<'_>, report: &mut Report) -> ProxySettings {
+        let mut settings = ProxySettings::default();
+        let mut evaluation = Evaluation::new(cx, Protocol::Http, "the proxy".to_owned(), report);
+        for kind in self.kinds() {
+            let items = self.items(kind, "", |policy| &policy.whole);
+            let layers: Vec<_> = items.iter().map(|(policy, item)| (*policy, &item.conf)).collect();
+            if !evaluation.is_overridden(&layers) {
+                evaluation.apply(layers, &mut Target::Proxy(&mut settings), Some(Place::Proxy));
             }
         }
         settings

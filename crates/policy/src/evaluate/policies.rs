@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 
-use super::select::Selector;
+use super::select::{Builder, Selection, Selector};
 use crate::policy::Policy;
 use crate::target::Proxy;
 
@@ -16,6 +16,9 @@ pub(super) type ByName = OrdMap<Arc<str>, Vec<Arc<Policy>>>;
 pub struct Policies<K: Ord + Clone> {
     all: OrdMap<K, Arc<Policy>>,
     inbound: OrdMap<K, Arc<Policy>>,
+    whole: OrdMap<K, Arc<Policy>>,
+    /// The policies for which clients must send their tags.
+    by_tags: OrdSet<K>,
     /// Outbound policies that may apply to any service.
     any_service: OrdMap<K, Arc<Policy>>,
     by_service: ByName,
@@ -24,8 +27,8 @@ pub struct Policies<K: Ord + Clone> {
 
 impl<K: Ord + Clone> Default for Policies<K> {
     fn default() -> Self {
-        let (all, inbound, any_service, by_service, by_route) = Default::default();
-        Self { all, inbound, any_service, by_service, by_route }
+        let (all, inbound, whole, by_tags, any_service, by_service, by_route) = Default::default();
+        Self { all, inbound, whole, by_tags, any_service, by_service, by_route }
     }
 }
 
@@ -39,6 +42,10 @@ impl<K: Ord + Clone> Policies<K> {
         if policy.has_inbound() {
             self.inbound.insert(key.clone(), policy.clone());
         }
+        if !policy.whole.is_empty() {
+            self.whole.insert(key.clone(), policy.clone());
+        }
+        self.by_tags.extend(policy.needs_tags_header().then(|| key.clone()));
         match self.index_of(&policy) {
             Some((index, names)) => {
                 for name in names {
@@ -56,6 +63,8 @@ impl<K: Ord + Clone> Policies<K> {
     pub fn remove(&mut self, key: &K) -> Option<Arc<Policy>> {
         let policy = self.all.remove(key)?;
         self.inbound.remove(key);
+        self.whole.remove(key);
+        self.by_tags.remove(key);
         self.any_service.remove(key);
         if let Some((index, names)) = self.index_of(&policy) {
             for name in names {
@@ -83,6 +92,23 @@ impl<K: Ord + Clone> Policies<K> {
     /// Returns true only if `other` is an unmodified clone.
     pub fn is_same(&self, other: &Self) -> bool {
         self.all.ptr_eq(&other.all)
+    }
+
+    /// Returns whether any policy [needs](Policy::needs_tags_header) the clients' tags.
+    pub fn needs_tags_header(&self) -> bool {
+        !self.by_tags.is_empty()
+    }
+
+    /// Selects the policies that configure a proxy as a whole.
+    pub fn for_proxy(&self, proxy: &Proxy<'_>) -> Selection {
+        let mut selection = Builder::default();
+        for policy in self.whole.values().filter(|policy| policy.selects(proxy)) {
+            match policy.is_legacy() {
+                true => selection.add_legacy(policy, policy.source_rank(proxy)),
+                false => selection.add(policy),
+            }
+        }
+        selection.build()
     }
 
     pub fn len(&self) -> usize {

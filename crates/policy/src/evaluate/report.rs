@@ -65,6 +65,8 @@ pub struct Effective {
 pub enum Place {
     /// All traffic of the outbound, except on routes that have their own configuration.
     Outbound,
+    /// All traffic of the proxy.
+    Proxy,
     /// The requests that match a MeshHTTPRoute rule.
     Route(Arc<RuleId>),
     /// An inbound's traffic from a client. Kinds whose items add up, such as permissions, have one

@@ -54,7 +54,10 @@ impl Selector<'_> {
         for policy in &self.inbound {
             if policy.kind.is_legacy() {
                 let ranks = inbounds.clone().filter_map(|inbound| policy.inbound_rank(inbound));
-                selection.add_legacy(policy, ranks.max());
+                match ranks.max() {
+                    Some(_) if policy.kind.inbound_is_additive => selection.add(policy),
+                    rank => selection.add_legacy(policy, rank),
+                }
             } else if inbounds.clone().any(|inbound| policy.selects_inbound(self.proxy, inbound)) {
                 selection.add(policy);
             }
@@ -111,18 +114,18 @@ pub(super) fn owns(policy: &Policy, service: &str, services: &dyn Services) -> b
 }
 
 #[derive(Default)]
-struct Builder<'a> {
+pub(super) struct Builder<'a> {
     policies: Vec<Arc<Policy>>,
     /// The best match of each legacy kind.
     legacy: Vec<(Rank, &'a Arc<Policy>)>,
 }
 
 impl<'a> Builder<'a> {
-    fn add(&mut self, policy: &Arc<Policy>) {
+    pub(super) fn add(&mut self, policy: &Arc<Policy>) {
         self.policies.push(policy.clone());
     }
 
-    fn add_legacy(&mut self, policy: &'a Arc<Policy>, rank: Option<Rank>) {
+    pub(super) fn add_legacy(&mut self, policy: &'a Arc<Policy>, rank: Option<Rank>) {
         let Some(rank) = rank else { return };
         match self.legacy.iter_mut().find(|(_, best)| best.kind == policy.kind) {
             Some(best) if (rank, policy.tie_breaker()) > (best.0, best.1.tie_breaker()) => {
@@ -133,7 +136,7 @@ impl<'a> Builder<'a> {
         }
     }
 
-    fn build(mut self) -> Selection {
+    pub(super) fn build(mut self) -> Selection {
         self.policies.extend(self.legacy.into_iter().map(|(_, policy)| policy.clone()));
         // Any fixed order makes selections comparable. Evaluation sorts by precedence.
         self.policies.sort_unstable_by_key(Arc::as_ptr);

@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::collector::CollectorRef;
 use super::{ANY_DESTINATION, PROXIES};
 use crate::destination::Protocol;
 use crate::evaluate::Apply;
@@ -28,7 +29,6 @@ const TCP_FORMAT: &str = "[%START_TIME%] %RESPONSE_FLAGS% %KUMA_MESH% \
     %KUMA_SOURCE_ADDRESS_WITHOUT_PORT%(%KUMA_SOURCE_SERVICE%)->%UPSTREAM_HOST%\
     (%KUMA_DESTINATION_SERVICE%) took %DURATION%ms, sent %BYTES_SENT% bytes, received: \
     %BYTES_RECEIVED% bytes";
-const OTLP_PORT: u16 = 4317;
 /// Limits for an OpenTelemetry body.
 const MAX_BODY_DEPTH: usize = 4;
 const MAX_BODY_BYTES: usize = 16 << 10;
@@ -51,7 +51,7 @@ struct Backend {
     tcp: Option<Tcp>,
     /// Appends lines to a file on the proxy's host. The file is not rotated.
     file: Option<File>,
-    /// Sends records to an OpenTelemetry collector, over gRPC without TLS.
+    /// Sends records to an OpenTelemetry collector.
     open_telemetry: Option<OpenTelemetry>,
 }
 
@@ -122,12 +122,8 @@ struct OpenTelemetry {
     /// `stringValue`, `kvlistValue` and `arrayValue`. Defaults to Kuma's plain format.
     #[schemars(extend("examples" = ["%RESPONSE_CODE%"]))]
     body: Option<Value>,
-    /// The collector's `HOST` or `HOST:PORT`. The port defaults to 4317.
-    #[schemars(extend("format" = "endpoint", "examples" = ["otel.example.com:4317"]))]
-    endpoint: String,
-    /// It refers to a MeshOpenTelemetryBackend. Set endpoint instead.
-    #[serde(rename = "backendRef")]
-    _backend_ref: Option<Unsupported>,
+    #[serde(flatten)]
+    collector: CollectorRef,
 }
 
 impl Conf for MeshAccessLog {
@@ -152,6 +148,7 @@ impl Conf for MeshAccessLog {
                 validate_keys(format.json.as_deref().unwrap_or_default(), "json", &at);
             }
             let (at, Some(conf)) = (at.field("openTelemetry"), open_telemetry) else { continue };
+            conf.collector.validate(&at);
             validate_keys(&conf.attributes, "attributes", &at);
             if let Some(body) = &conf.body {
                 at.ensure(
@@ -226,7 +223,8 @@ pub(super) fn plain(text: &str, protocol: Protocol) -> LogFormat {
 }
 
 impl Backend {
-    fn to_sink(&self, protocol: Protocol) -> Option<LogSink> {
+    fn to_sink(&self, cx: &mut Apply<'_>) -> Option<LogSink> {
+        let protocol = cx.protocol;
         let format = |format: &Option<Format>| {
             let Some(Format { plain: text, json, omit_empty_values, .. }) = format else {
                 return plain("", protocol);
@@ -246,19 +244,19 @@ impl Backend {
             }
             Self { open_telemetry, .. } => {
                 let conf = open_telemetry.as_ref()?;
-                let (host, port) = formats::host_port(&conf.endpoint, Some(OTLP_PORT))?;
+                let collector = conf.collector.resolve(cx)?;
                 let body = conf.body.as_ref().and_then(|body| any_value(body, 0).ok());
                 let body = body.unwrap_or_else(|| plain("", protocol).value);
                 let attributes = entries(&conf.attributes);
-                Some(LogSink::OpenTelemetry { host: host.to_owned(), port, body, attributes })
+                Some(LogSink::OpenTelemetry { collector, body, attributes })
             }
         }
     }
 }
 
 impl MeshAccessLog {
-    fn to_plan(&self, cx: &Apply<'_>) -> Result<Vec<AccessLog>, String> {
-        let sinks = self.backends.iter().filter_map(|backend| backend.to_sink(cx.protocol));
+    fn to_plan(&self, cx: &mut Apply<'_>) -> Result<Vec<AccessLog>, String> {
+        let sinks: Vec<_> = self.backends.iter().filter_map(|backend| backend.to_sink(cx)).collect();
         let log = |mut sink| {
             if cx.is_set_by_producer("backends") && accesses_host(&mut sink) {
                 return Err("at its clients, a producer policy may only log to /dev/stdout, \
@@ -267,7 +265,7 @@ impl MeshAccessLog {
             }
             Ok(AccessLog { sink, filter: LogFilter::All })
         };
-        sinks.map(log).collect()
+        sinks.into_iter().map(log).collect()
     }
 }
 

@@ -112,16 +112,17 @@ impl PolicyType for MeshTimeout {
         Ok(())
     }
 
-    fn cluster(conf: &Self, cluster: &mut ClusterSettings) {
+    fn cluster(conf: &Self, _: &mut Apply<'_>, cluster: &mut ClusterSettings) -> Applied {
         cluster.connect = conf.connection_timeout.map_or(cluster.connect, |timeout| timeout.0);
         cluster.idle.set(conf.idle_timeout);
         cluster.max_duration.set(conf.http.max_connection_duration);
+        Ok(())
     }
 
-    fn inbound(conf: &Self, client: &Client, _: &mut Apply<'_>, plan: &mut InboundPlan) -> Applied {
+    fn inbound(conf: &Self, client: &Client, cx: &mut Apply<'_>, plan: &mut InboundPlan) -> Applied {
         if *client == Client::Any {
             conf.connection(&mut plan.connection);
-            Self::cluster(conf, &mut plan.cluster);
+            Self::cluster(conf, cx, &mut plan.cluster)?;
             plan.timeouts.clear();
         }
         // Narrower matchers come later.

@@ -79,6 +79,13 @@ impl Client {
         }
     }
 
+    /// Returns the tags that a client must have. Every client has some service.
+    pub(crate) fn tags(&self) -> Vec<(&str, &str)> {
+        let Self::Tagged(tags) = self else { return Vec::new() };
+        let tags = tags.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        tags.filter(|tag| *tag != (SERVICE_TAG, "*")).collect()
+    }
+
     /// Returns a sort key that is greater for narrower matchers.
     pub(crate) fn specificity(&self) -> (bool, usize) {
         match self {
@@ -101,6 +108,12 @@ impl Client {
 }
 
 impl Access {
+    /// Returns the rules that allow every client of the mesh.
+    pub fn allow_all() -> Self {
+        let rules = vec![AccessRule { client: Client::Any, decision: Decision::Allow }];
+        Self { rules, ..Self::default() }
+    }
+
     pub(crate) fn add_from_item(&mut self, client: Client, decision: Decision) {
         self.from_items.push(AccessRule { client, decision });
     }

@@ -1,6 +1,6 @@
 //! Access logs.
 
-use super::Client;
+use super::{Client, Collector};
 use crate::schema::log_format;
 
 /// An access log of an inbound or outbound.
@@ -17,8 +17,7 @@ pub enum LogSink {
     File(String, LogFormat),
     /// The `HOST:PORT` of a collector, to which the agent forwards lines.
     Tcp(String, LogFormat),
-    /// An OTLP/gRPC collector.
-    OpenTelemetry { host: String, port: u16, body: LogValue, attributes: Vec<(String, LogValue)> },
+    OpenTelemetry { collector: Collector, body: LogValue, attributes: Vec<(String, LogValue)> },
 }
 
 /// The format of a line.

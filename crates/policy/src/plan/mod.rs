@@ -2,13 +2,25 @@
 //! complete without any policy: every default is here.
 
 mod access;
+mod cluster;
+mod limits;
 mod log;
+mod proxy;
 mod retry;
 mod route;
 
 use std::time::Duration;
 
 pub use access::{Access, Caller, Client, ClientSet, Decision};
+pub use cluster::{
+    ClusterSettings, ConnectionLimits, Failover, HashPolicy, HashSource, HealthCheck, HealthProbe, LoadBalancer,
+    Locality, OutlierDetection, Panic, RateDetector,
+};
+pub use limits::{ClientFault, Fault, MAX_FAULTS, MAX_LIMIT_RESPONSES, Rate, RequestLimit};
+pub use proxy::{
+    Collector, CollectorProtocol, Host, MetricsSettings, Operation, Passthrough, PassthroughMatch, PassthroughProtocol, Patch, PatchChange, PatchTarget,
+    PrometheusEndpoint, ProxySettings, SpanTag, TlsParams, TlsVersion, Tracer, Tracing,
+};
 pub use log::{AccessLog, LogFilter, LogFormat, LogSink, LogSource, LogValue};
 pub use retry::{
     HostSelection, RETRY_POLICY_HEADER, RateLimitedBackOff, ResetFormat, Retry, RetryRule,
@@ -16,7 +28,7 @@ pub use retry::{
 };
 pub use route::{
     Action, Backend, Forward, HeaderChanges, HeaderMatch, HeaderUpdate, HostRewrite, Mirror,
-    PathMatch, PathRewrite, Redirect, RegexReplace, RequestMatch, RoutePlan, RuleId, ValueMatch,
+    PathMatch, PathRewrite, Redirect, RegexReplace, RequestMatch, RoutePlan, RuleId, TAGS_HEADER, ValueMatch,
 };
 
 use crate::GoDuration;
@@ -25,9 +37,6 @@ use crate::destination::{Destination, Protocol};
 /// Kuma's defaults for outbounds. Inbounds use twice these values.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Connections between proxies are replaced after this time. An ingress balances connections, not
-/// requests, so a new instance would get no traffic from a long-lived connection.
-const MAX_CONNECTION_DURATION: Duration = Duration::from_secs(10);
 /// As in Kuma.
 pub const CONNECT_ATTEMPTS: u32 = 5;
 
@@ -76,41 +85,6 @@ impl ConnectionSettings {
     }
 }
 
-/// The settings of the connections to a service or an application.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct ClusterSettings {
-    pub connect: Duration,
-    /// For HTTP.
-    pub idle: Limit,
-    /// For HTTP. Requests in flight finish first.
-    pub max_duration: Limit,
-}
-
-impl ClusterSettings {
-    /// The defaults for connections to other proxies.
-    pub const OUTBOUND: Self = Self {
-        connect: CONNECT_TIMEOUT,
-        idle: Limit::After(IDLE_TIMEOUT),
-        max_duration: Limit::After(MAX_CONNECTION_DURATION),
-    };
-}
-
-/// The algorithm that selects an instance.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub enum LoadBalancer {
-    #[default]
-    RoundRobin,
-    /// The least busy of this many random instances.
-    LeastRequest(u32),
-    RingHash {
-        is_murmur: bool,
-        min_size: u64,
-        max_size: u64,
-    },
-    Random,
-    Maglev,
-}
-
 /// Traffic from other proxies to the application.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct InboundPlan {
@@ -120,6 +94,15 @@ pub struct InboundPlan {
     /// The first entry that matches the client applies. The last one matches all.
     pub timeouts: Vec<(Client, RequestTimeouts)>,
     pub retries: Vec<RetryRule>,
+    /// The faults of all matching entries are injected.
+    pub faults: Vec<ClientFault>,
+    /// The faults of the first matching entry are injected as well.
+    pub faults_by_client: Vec<(Client, Vec<Fault>)>,
+    /// The first entry that matches the client applies. `None` exempts it.
+    pub request_limits: Vec<(Client, Option<RequestLimit>)>,
+    pub connection_limit: Option<Rate>,
+    /// Whether to accept plaintext in a mesh with mTLS, if a policy decides that.
+    pub is_permissive: Option<bool>,
     pub access: Access,
     pub logs: Vec<AccessLog>,
 }
@@ -132,9 +115,14 @@ impl InboundPlan {
         Self {
             protocol,
             connection,
-            cluster: ClusterSettings { connect, idle, max_duration: Limit::Never },
+            cluster: ClusterSettings::new(connect, idle),
             timeouts: vec![(Client::Any, RequestTimeouts::default())],
             retries: RetryRule::inbound(),
+            faults: Vec::new(),
+            faults_by_client: Vec::new(),
+            request_limits: Vec::new(),
+            connection_limit: None,
+            is_permissive: None,
             access: Access::default(),
             logs: Vec::new(),
         }

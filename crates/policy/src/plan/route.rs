@@ -3,12 +3,16 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use super::{AccessLog, Client, RequestTimeouts, RetryRule};
+use super::{AccessLog, Client, Fault, HashPolicy, RequestTimeouts, RetryRule};
 use crate::destination::Destination;
 use crate::policy::PolicyName;
 
 /// Matches a path with a `.` or `..` segment, also percent-encoded or with path parameters.
 const DOT_SEGMENT: &str = r"(?i).*(/|\\|%2f|%5c)(\.|%2e){1,2}((/|\\|;|%2f|%5c).*)?";
+
+const CERTIFICATE_HEADER: &str = "x-forwarded-client-cert";
+/// Carries the tags of a client, as in Kuma: `&KEY=VALUE,VALUE&&KEY=VALUE&`.
+pub const TAGS_HEADER: &str = "x-kuma-tags";
 
 /// What happens to the requests that meet a condition.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -22,6 +26,10 @@ pub struct RoutePlan {
     pub timeouts: RequestTimeouts,
     /// The first rule that matches the request applies. The last one matches all.
     pub retries: Arc<[RetryRule]>,
+    /// What a hashing load balancer hashes, in order.
+    pub hashes: Vec<HashPolicy>,
+    /// Injected in order, if the request has their headers.
+    pub faults: Vec<(Vec<HeaderMatch>, Fault)>,
     /// The route's own access logs, until they move to the outbound.
     pub(crate) logs: Option<Vec<AccessLog>>,
 }
@@ -54,6 +62,8 @@ impl RoutePlan {
             response_headers: HeaderChanges::default(),
             timeouts: RequestTimeouts::default(),
             retries: RetryRule::outbound(),
+            hashes: Vec::new(),
+            faults: Vec::new(),
             logs: None,
         }
     }
@@ -155,7 +165,21 @@ impl HeaderMatch {
         let Client::Spiffe { id, is_prefix } = client else { return None };
         let (id, suffix) = (id.replace('.', r"\."), if *is_prefix { "[;/]" } else { ";" });
         let pattern = format!(".*;URI={id}({suffix}.*)?");
-        Some(Self::new("x-forwarded-client-cert", ValueMatch::Regex(pattern)))
+        Some(Self::new(CERTIFICATE_HEADER, ValueMatch::Regex(pattern)))
+    }
+
+    /// Returns the conditions for an inbound's requests from any kind of client. With `mtls`, tags come
+    /// from the client's certificate, and otherwise from the header that its proxy sets.
+    pub fn all_for(client: &Client, mtls: bool) -> Vec<Self> {
+        let tags = client.tags().into_iter().map(|(key, value)| {
+            let key = regex_syntax::escape(key);
+            let value = if value == "*" { "[^;&]*".to_owned() } else { regex_syntax::escape(value) };
+            match mtls {
+                true => Self::new(CERTIFICATE_HEADER, ValueMatch::Regex(format!(".*;URI=kuma://{key}/{value}(;.*)?"))),
+                false => Self::new(TAGS_HEADER, ValueMatch::Regex(format!(".*&{key}=([^&]*,)?{value}[,&].*"))),
+            }
+        });
+        tags.chain(Self::client(client)).collect()
     }
 }
 

@@ -55,6 +55,15 @@ pub(super) fn check(schema: &Value, text: &str, source: SpecSource) -> Result<St
             text.bytes().all(|c| c.is_ascii_alphanumeric() || b".-_:/".contains(&c)),
             "may contain only letters, digits and . - _ : /",
         ),
+        "url" => ensure(url(text).is_some(), "must be an http or https URL without a query"),
+        "host" => ensure(is_hostname(text) || text.parse::<IpAddr>().is_ok(), "must be a DNS name or an IP address"),
+        "request-target" => ensure(
+            text.starts_with('/') && is_path_text(&text.replace('?', "")),
+            "must be an absolute URL path, such as /health",
+        ),
+        "token" => ensure(is_header_name(text.trim_start_matches(':')), "must be a header or cookie name"),
+        "authority" => ensure(host_port(text, Some(1)).is_some(), "must be HOST or HOST:PORT"),
+        "base64" => ensure(base64(text).is_some_and(|bytes| !bytes.is_empty()), "must be base64, and not empty"),
         "spiffe-id" => spiffe_id(text, source),
         _ => Ok(()),
     };
@@ -153,6 +162,55 @@ pub(crate) fn host_port(text: &str, default: Option<u16>) -> Option<(&str, u16)>
     (port != 0).then_some((host, port))
 }
 
+/// Parses a URL into whether it is https, its host, its port and its path, which may be empty.
+pub(crate) fn url(text: &str) -> Option<(bool, &str, u16, &str)> {
+    let (scheme, rest) = text.split_once("://").filter(|(scheme, _)| matches!(*scheme, "http" | "https"))?;
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let (host, port) = host_port(authority, Some(if scheme == "https" { 443 } else { 80 }))?;
+    is_path_text(path).then_some((scheme == "https", host, port, path))
+}
+
+pub(crate) fn base64(text: &str) -> Option<Vec<u8>> {
+    base64::Engine::decode(&base64::engine::general_purpose::STANDARD, text).ok()
+}
+
+/// A non-negative number: an integer, or a decimal number in a string.
+#[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
+#[schemars(extend("type" = ["integer", "string"], "format" = "decimal", "examples" = [2, "1.5"]))]
+pub(crate) struct Decimal(Value);
+
+impl Decimal {
+    pub(crate) fn thousandths(&self) -> u32 {
+        (to_decimal(&self.0).unwrap_or_default() * 1000.0).round() as u32
+    }
+}
+
+fn to_decimal(value: &Value) -> Option<f64> {
+    let number = match value {
+        Value::String(text) => text.parse().ok()?,
+        other => f64::from(u32::try_from(other.as_u64()?).ok()?),
+    };
+    (0.0..=1e6).contains(&number).then_some(number)
+}
+
+pub(super) fn decimal(value: &Value) -> Result<Value, String> {
+    let reason = "must be from 0 to 1000000: an integer, or a decimal number in quotes";
+    to_decimal(value).map(|_| value.clone()).ok_or_else(|| reason.to_owned())
+}
+
+/// Checks a floating-point field of a legacy kind against the schema's `maximum`.
+pub(super) fn number(schema: &Value, value: &Value) -> Result<Value, String> {
+    let max = schema["maximum"].as_f64().unwrap_or(1e6);
+    let number = value.as_f64().or_else(|| value.as_str()?.parse().ok()).filter(|it| (0.0..=max).contains(it));
+    let canonical = |it: f64| if it.fract() == 0.0 { Value::from(it as u64) } else { it.into() };
+    number.map(canonical).ok_or_else(|| format!("must be a number from 0 to {max}"))
+}
+
+/// Converts a percentage to parts per million.
+pub(crate) fn per_million(percent: f64) -> u32 {
+    (percent * 10_000.0).round() as u32
+}
+
 /// A percentage: an integer, or a decimal number in a string.
 #[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
 #[schemars(extend("type" = ["integer", "string"], "format" = "percent", "examples" = [10, "0.5"]))]
@@ -161,19 +219,21 @@ pub(crate) struct Percent(Value);
 impl Percent {
     /// Returns the share in parts per million.
     pub(crate) fn per_million(&self) -> u32 {
-        (to_percent(&self.0).unwrap_or_default() * 10_000.0).round() as u32
+        per_million(to_percent(&self.0).unwrap_or_default())
     }
 }
 
 fn to_percent(value: &Value) -> Option<f64> {
-    let number = match value {
-        Value::String(text) => text.parse().ok()?,
-        other => f64::from(u8::try_from(other.as_u64()?).ok()?),
-    };
-    (0.0..=100.0).contains(&number).then_some(number)
+    to_decimal(value).filter(|number| *number <= 100.0)
 }
 
 pub(super) fn percent(value: &Value) -> Result<Value, String> {
     let reason = "must be from 0 to 100: an integer, or a decimal number in quotes";
     to_percent(value).map(|_| value.clone()).ok_or_else(|| reason.to_owned())
+}
+
+impl From<f64> for Decimal {
+    fn from(number: f64) -> Self {
+        Self(number.to_string().into())
+    }
 }

@@ -69,6 +69,8 @@ impl Walker {
         }
         let checked = match (schema["type"].as_str(), value) {
             _ if schema["format"] == "percent" => formats::percent(value),
+            _ if schema["format"] == "decimal" => formats::decimal(value),
+            (Some("number"), _) => formats::number(schema, value),
             _ if schema["format"] == "port-or-name" => formats::port_or_name(value),
             (None, _) | (Some("boolean"), Value::Bool(_)) => Ok(value.clone()),
             (Some("object"), Value::Object(fields)) if schema["properties"].is_object() => {

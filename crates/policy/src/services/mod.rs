@@ -41,7 +41,7 @@ pub struct SpecType {
 }
 
 impl SpecType {
-    const fn new<C: Conf>(name: &'static str) -> Self {
+    pub(crate) const fn new<C: Conf>(name: &'static str) -> Self {
         let (generate, validate) = (schema::generate::<C>, crate::kind::validate::<C>);
         Self { name, is_legacy: false, generate, validate }
     }

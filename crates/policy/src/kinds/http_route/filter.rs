@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::kinds::backend::BackendRef;
+use crate::kinds::headers::HeaderValue;
 use crate::plan::{HeaderChanges, HeaderUpdate, Redirect};
 use crate::schema::Unsupported;
 use crate::schema::formats::{self, Percent};
@@ -55,16 +56,6 @@ pub(super) struct HeaderModifier {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[schemars(extend("format" = "mutable-header", "examples" = ["x-debug"]))]
 struct HeaderName(String);
-
-#[derive(Debug, Deserialize, JsonSchema)]
-struct HeaderValue {
-    /// The header's name, in lowercase.
-    #[schemars(extend("format" = "header-name", "examples" = ["x-version"]))]
-    name: String,
-    /// The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
-    #[schemars(extend("format" = "header-value"))]
-    value: String,
-}
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

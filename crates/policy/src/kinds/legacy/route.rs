@@ -103,14 +103,14 @@ impl Balancer {
     fn to_plan(&self) -> Result<LoadBalancer, Violation> {
         let least_request = self.least_request.as_ref().map(|conf| match conf.choice_count {
             1 => Err(("leastRequest.choiceCount", "must be at least 2")),
-            count => Ok(LoadBalancer::LeastRequest(count.max(2))),
+            count => Ok(LoadBalancer::LeastRequest { choices: count.max(2), bias: None }),
         });
         let chosen = [
             self.round_robin.as_ref().map(|_| Ok(LoadBalancer::RoundRobin)),
             least_request,
             self.ring_hash.as_ref().map(RingHash::to_plan),
             self.random.as_ref().map(|_| Ok(LoadBalancer::Random)),
-            self.maglev.as_ref().map(|_| Ok(LoadBalancer::Maglev)),
+            self.maglev.as_ref().map(|_| Ok(LoadBalancer::Maglev(None))),
         ];
         let mut chosen = chosen.into_iter().flatten();
         match (chosen.next(), chosen.next()) {

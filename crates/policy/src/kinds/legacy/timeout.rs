@@ -105,7 +105,7 @@ impl PolicyType for LegacyTimeout {
         MeshTimeout::route(&conf.convert(cx.protocol), cx, route)
     }
 
-    fn cluster(conf: &Self, cluster: &mut ClusterSettings) {
-        MeshTimeout::cluster(&conf.convert(Protocol::Http), cluster);
+    fn cluster(conf: &Self, cx: &mut Apply<'_>, cluster: &mut ClusterSettings) -> Applied {
+        MeshTimeout::cluster(&conf.convert(Protocol::Http), cx, cluster)
     }
 }

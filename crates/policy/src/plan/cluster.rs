@@ -1,0 +1,227 @@
+//! Connections to a service or an application, and the choice of an instance.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{CONNECT_TIMEOUT, HeaderUpdate, IDLE_TIMEOUT, Limit};
+
+/// Connections between proxies are replaced after this time. An ingress balances connections, not
+/// requests, so a new instance would get no traffic from a long-lived connection.
+const MAX_CONNECTION_DURATION: Duration = Duration::from_secs(10);
+
+/// The settings of the connections to a service or an application.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct ClusterSettings {
+    pub connect: Duration,
+    /// For HTTP.
+    pub idle: Limit,
+    /// For HTTP. Requests in flight finish first.
+    pub max_duration: Limit,
+    pub limits: ConnectionLimits,
+    pub outliers: Option<OutlierDetection>,
+    pub health_check: Option<Arc<HealthCheck>>,
+    /// `None` while no policy removes instances.
+    pub panic: Option<Panic>,
+    pub balancer: Option<LoadBalancer>,
+    /// `None` leaves the choice of zones to the Mesh.
+    pub locality: Option<Arc<Locality>>,
+}
+
+impl ClusterSettings {
+    /// The defaults for connections to other proxies.
+    pub const OUTBOUND: Self = {
+        let mut settings = Self::new(CONNECT_TIMEOUT, Limit::After(IDLE_TIMEOUT));
+        settings.max_duration = Limit::After(MAX_CONNECTION_DURATION);
+        settings.outliers = Some(OutlierDetection::CONNECTION_FAILURES);
+        settings
+    };
+
+    pub const fn new(connect: Duration, idle: Limit) -> Self {
+        Self {
+            connect,
+            idle,
+            max_duration: Limit::Never,
+            limits: ConnectionLimits { connections: None, pools: None, pending: None, retries: None, requests: None },
+            outliers: None,
+            health_check: None,
+            panic: None,
+            balancer: None,
+            locality: None,
+        }
+    }
+}
+
+/// Upper bounds for one proxy's concurrent use of a cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub struct ConnectionLimits {
+    pub connections: Option<u32>,
+    pub pools: Option<u32>,
+    pub pending: Option<u32>,
+    pub retries: Option<u32>,
+    pub requests: Option<u32>,
+}
+
+/// Ejection of endpoints that fail. A detector that is `None` is off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct OutlierDetection {
+    pub interval: Duration,
+    pub base_ejection: Duration,
+    pub max_ejection: Duration,
+    pub max_percent: u32,
+    /// Whether one endpoint may be ejected even if that exceeds `max_percent`.
+    pub always_ejects_one: bool,
+    /// Whether connection failures count only for `local_failures`.
+    pub splits_errors: bool,
+    /// Numbers of consecutive failures.
+    pub total_failures: Option<u32>,
+    pub gateway_failures: Option<u32>,
+    pub local_failures: Option<u32>,
+    /// The threshold is in thousandths of a standard deviation.
+    pub success_rate: Option<RateDetector>,
+    /// The threshold is in percent.
+    pub failure_percentage: Option<RateDetector>,
+}
+
+impl OutlierDetection {
+    /// The default between proxies. Error responses never count, because behind an ingress they may come
+    /// from any instance. A dead ingress delays a client by about two seconds.
+    pub const CONNECTION_FAILURES: Self = Self {
+        interval: Duration::from_millis(500),
+        base_ejection: Duration::from_secs(5),
+        max_ejection: Duration::from_secs(30),
+        max_percent: 100,
+        always_ejects_one: true,
+        splits_errors: true,
+        total_failures: None,
+        gateway_failures: None,
+        local_failures: Some(3),
+        success_rate: None,
+        failure_percentage: None,
+    };
+}
+
+/// A detector that compares the requests of one interval with a threshold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct RateDetector {
+    pub min_hosts: u32,
+    pub min_requests: u32,
+    pub threshold: u32,
+}
+
+/// What happens if too few endpoints are healthy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Panic {
+    /// The required share of healthy endpoints, in parts per million.
+    pub threshold: u32,
+    /// Whether requests fail, instead of going to all endpoints.
+    pub fails: bool,
+}
+
+impl Panic {
+    /// The default between proxies: only if all are ejected.
+    pub const LAST_RESORT: Self = Self { threshold: 10_000, fails: false };
+}
+
+impl Default for Panic {
+    /// As in Kuma.
+    fn default() -> Self {
+        Self { threshold: 500_000, fails: false }
+    }
+}
+
+/// An active health check of each endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct HealthCheck {
+    pub probe: HealthProbe,
+    pub interval: Duration,
+    /// The interval while the cluster has had no traffic.
+    pub idle_interval: Duration,
+    pub timeout: Duration,
+    pub initial_jitter: Option<Duration>,
+    pub jitter: Option<Duration>,
+    pub jitter_percent: u32,
+    pub unhealthy_threshold: u32,
+    pub healthy_threshold: u32,
+    pub reuses_connection: bool,
+    pub log_path: Option<String>,
+    pub logs_all_failures: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum HealthProbe {
+    /// Without `statuses`, only 200 is healthy.
+    Http { path: String, headers: Vec<HeaderUpdate>, statuses: Vec<u16> },
+    Tcp { send: Vec<u8>, receive: Vec<Vec<u8>> },
+    Grpc { service: String, authority: String },
+}
+
+/// The algorithm that selects an instance.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub enum LoadBalancer {
+    #[default]
+    RoundRobin,
+    /// The least busy of some random instances. `bias` is in thousandths.
+    LeastRequest { choices: u32, bias: Option<u32> },
+    RingHash { is_murmur: bool, min_size: u64, max_size: u64 },
+    Random,
+    /// With the size of the table.
+    Maglev(Option<u64>),
+}
+
+/// A part of a request that selects its instance.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct HashPolicy {
+    pub source: HashSource,
+    /// Whether later policies are skipped if this one yields a hash.
+    pub is_terminal: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum HashSource {
+    Header(String),
+    /// With a `ttl`, the proxy sets a missing cookie.
+    Cookie { name: String, ttl: Option<Duration>, path: String },
+    SourceIp,
+    QueryParameter(String),
+    FilterState(String),
+}
+
+/// The order in which a client uses instances and zones.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Locality {
+    /// Whether all zones get traffic alike. The other fields then have no effect.
+    pub is_disabled: bool,
+    /// Tags, each with the weight of the local instances that have the client's value. The first match
+    /// counts, and the remaining instances have the weight 1.
+    pub affinity: Vec<(String, u32)>,
+    /// The first rule that matches a zone gives its priority. A zone without one gets no traffic.
+    pub failover: Vec<Failover>,
+    /// Traffic spills over once a smaller share of instances is healthy, in parts per million.
+    pub threshold: u32,
+}
+
+/// The zones that some zones fail over to.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct Failover {
+    /// Empty for all.
+    pub from: Vec<String>,
+    /// The only zones that match, if it is set.
+    pub only: Option<Vec<String>>,
+    pub except: Vec<String>,
+    /// Whether later rules are ignored.
+    pub is_last: bool,
+}
+
+impl Locality {
+    /// Returns the priority of another zone for clients in `own`, where 0 is that of local instances.
+    pub fn priority(&self, own: &str, zone: &str) -> Option<u32> {
+        if self.is_disabled {
+            return Some(0);
+        }
+        let has = |zones: &[String], zone: &str| zones.iter().any(|listed| listed == zone);
+        let rules = self.failover.iter().filter(|rule| rule.from.is_empty() || has(&rule.from, own));
+        let mut rules = rules.take_while(|rule| !rule.is_last).zip(1..);
+        let matches = |rule: &Failover| rule.only.as_ref().is_none_or(|only| has(only, zone)) && !has(&rule.except, zone);
+        rules.find(|(rule, _)| matches(rule)).map(|(_, priority)| priority)
+    }
+}
