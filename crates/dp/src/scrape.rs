@@ -1,8 +1,11 @@
 //! The proxy's Prometheus endpoint, which merges Envoy and application metrics. Envoy forwards
 //! scrapes here, with the mesh's metrics settings in a header.
 
+mod otlp;
+mod select;
 mod text;
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +45,10 @@ struct ScrapeConfig {
     filter_regex: String,
     used_only: bool,
     applications: Vec<Application>,
+    names: Option<select::Names>,
+    /// Added to each of Envoy's series.
+    labels: BTreeMap<String, String>,
+    export: Option<otlp::Export>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -58,6 +65,7 @@ struct Scraper {
     admin: AdminAddress,
     client: Client,
     is_transparent: bool,
+    exporter: otlp::Exporter,
 }
 
 /// Binds a loopback port: `preferred` if it is free, otherwise any.
@@ -75,17 +83,35 @@ pub(crate) async fn bind(preferred: Option<u16>) -> std::io::Result<(TcpListener
 
 pub(crate) fn router(admin: AdminAddress, is_transparent: bool) -> Result<Router, CallError> {
     let client = call::client(None, SCRAPE_TIMEOUT)?;
-    let scraper = Arc::new(Scraper { envoy: Admin::new(&admin)?, admin, client, is_transparent });
-    Ok(Router::new().route("/metrics", get(handle)).with_state(scraper))
+    let exporter = otlp::Exporter::new()?;
+    let scraper = Arc::new(Scraper { envoy: Admin::new(&admin)?, admin, client, is_transparent, exporter });
+    Ok(Router::new().route("/metrics", get(handle)).route("/export", get(export)).with_state(scraper))
 }
 
-async fn handle(State(scraper): State<Arc<Scraper>>, headers: HeaderMap) -> Response {
-    let request = headers.get(SCRAPE_CONFIG_HEADER).and_then(|config| hex::decode(config).ok());
-    let config: ScrapeConfig = match request.map(|json| serde_json::from_slice(&json)) {
-        None => ScrapeConfig::default(),
-        Some(Ok(config)) => config,
-        Some(Err(error)) => return (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
-    };
+type Failure = (StatusCode, String);
+
+fn parse(headers: &HeaderMap) -> Result<ScrapeConfig, Failure> {
+    let json = headers.get(SCRAPE_CONFIG_HEADER).and_then(|config| hex::decode(config).ok());
+    let config = json.map(|json| serde_json::from_slice(&json)).transpose();
+    Ok(config.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?.unwrap_or_default())
+}
+
+async fn handle(State(scraper): State<Arc<Scraper>>, headers: HeaderMap) -> Result<Response, Failure> {
+    Ok(([(header::CONTENT_TYPE, TEXT_FORMAT)], collect(&scraper, &parse(&headers)?).await?).into_response())
+}
+
+/// Exports once. Envoy's health checks request this at the configured interval.
+async fn export(State(scraper): State<Arc<Scraper>>, headers: HeaderMap) -> Result<(), Failure> {
+    let mut config = parse(&headers)?;
+    let to = config.export.take().ok_or_else(|| (StatusCode::BAD_REQUEST, "no collector".to_owned()))?;
+    let labels = std::mem::take(&mut config.labels);
+    let exported = scraper.exporter.export(&to, collect(&scraper, &config).await?, &labels).await;
+    exported.map_err(|error| (StatusCode::BAD_GATEWAY, format!("{error:#}")))
+}
+
+async fn collect(scraper: &Arc<Scraper>, config: &ScrapeConfig) -> Result<Body, Failure> {
+    let selection = select::Selection::new(config.names.as_ref(), &config.labels);
+    let selection = selection.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
     let add_label = config.applications.len() > 1;
     let mut request = JoinSet::new();
     for (i, application) in config.applications.iter().cloned().enumerate() {
@@ -95,7 +121,7 @@ async fn handle(State(scraper): State<Arc<Scraper>>, headers: HeaderMap) -> Resp
     let mut families = Families::default();
     let envoy = match scraper.envoy.prometheus(config.used_only, &config.filter_regex).await {
         Ok(response) => response,
-        Err(error) => return (StatusCode::BAD_GATEWAY, format!("Envoy: {error}")).into_response(),
+        Err(error) => return Err((StatusCode::BAD_GATEWAY, format!("Envoy: {error}"))),
     };
     let mut responses: Vec<_> = request.join_all().await;
     responses.sort_by_key(|(i, _)| *i);
@@ -117,25 +143,25 @@ async fn handle(State(scraper): State<Arc<Scraper>>, headers: HeaderMap) -> Resp
         }
         families.add(&format!("{up}{{{APPLICATION_LABEL}=\"{name}\"}} {is_up}\n"), None);
     }
-    ([(header::CONTENT_TYPE, TEXT_FORMAT)], merge(envoy, families)).into_response()
+    Ok(merge(envoy, Arc::new(selection), families))
 }
 
 /// Streams Envoy's metrics, which take megabytes with many services, and adds the applications'.
-fn merge(envoy: reqwest::Response, applications: Families) -> Body {
+fn merge(envoy: reqwest::Response, selection: Arc<select::Selection>, applications: Families) -> Body {
     let start = Some((envoy, applications, Bytes::new(), Vec::new()));
-    Body::from_stream(futures::stream::try_unfold(start, |state| async move {
+    Body::from_stream(futures::stream::try_unfold(start, move |state| { let selection = selection.clone(); async move {
         let Some((mut envoy, mut applications, unread, mut lines)) = state else { return Ok(None) };
         let chunk = if unread.is_empty() { envoy.chunk().await? } else { Some(unread) };
         let Some(mut chunk) = chunk else {
-            let last = applications.interleave(&String::from_utf8_lossy(&lines));
+            let last = applications.interleave(&selection.apply(&String::from_utf8_lossy(&lines)));
             return Ok(Some((last + &applications.text(), None)));
         };
         lines.extend_from_slice(&chunk.split_to(chunk.len().min(CHUNK_BYTES)));
         let end = lines.iter().rposition(|byte| *byte == b'\n').map_or(0, |i| i + 1);
         let partial = lines.split_off(end);
-        let text = applications.interleave(&String::from_utf8_lossy(&lines));
+        let text = applications.interleave(&selection.apply(&String::from_utf8_lossy(&lines)));
         reqwest::Result::Ok(Some((text, Some((envoy, applications, chunk, partial)))))
-    }))
+    }}))
 }
 
 /// A failed application scrape.

@@ -271,6 +271,27 @@ kinds! {
         since: ClusterVersion::KUBERNETES,
         ..LOCAL_DEFAULTS
     },
+    MeshCircuitBreaker: KindInfo { path: "meshcircuitbreakers", ..policy(&kinds::MESH_CIRCUIT_BREAKER, 13) },
+    MeshFaultInjection: KindInfo { path: "meshfaultinjections", ..policy(&kinds::MESH_FAULT_INJECTION, 13) },
+    MeshHealthCheck: KindInfo { path: "meshhealthchecks", ..policy(&kinds::MESH_HEALTH_CHECK, 13) },
+    MeshLoadBalancingStrategy: KindInfo { path: "meshloadbalancingstrategies", ..policy(&kinds::MESH_LOAD_BALANCING_STRATEGY, 13) },
+    MeshMetric: KindInfo { path: "meshmetrics", ..policy(&kinds::MESH_METRIC, 13) },
+    MeshPassthrough: KindInfo { path: "meshpassthroughs", ..policy(&kinds::MESH_PASSTHROUGH, 13) },
+    MeshProxyPatch: KindInfo { path: "meshproxypatches", ..policy(&kinds::MESH_PROXY_PATCH, 13) },
+    MeshRateLimit: KindInfo { path: "meshratelimits", ..policy(&kinds::MESH_RATE_LIMIT, 13) },
+    MeshTLS: KindInfo { path: "meshtlses", ..policy(&kinds::MESH_TLS, 13) },
+    MeshTrace: KindInfo { path: "meshtraces", ..policy(&kinds::MESH_TRACE, 13) },
+    CircuitBreaker: KindInfo { path: "circuit-breakers", ..policy(&kinds::CIRCUIT_BREAKER, 13) },
+    FaultInjection: KindInfo { path: "fault-injections", ..policy(&kinds::FAULT_INJECTION, 13) },
+    HealthCheck: KindInfo { path: "health-checks", ..policy(&kinds::HEALTH_CHECK, 13) },
+    ProxyTemplate: KindInfo { path: "proxytemplates", ..policy(&kinds::PROXY_TEMPLATE, 13) },
+    RateLimit: KindInfo { path: "rate-limits", ..policy(&kinds::RATE_LIMIT, 13) },
+    TrafficTrace: KindInfo { path: "traffic-traces", ..policy(&kinds::TRAFFIC_TRACE, 13) },
+    MeshOpenTelemetryBackend: KindInfo {
+        path: "meshopentelemetrybackends",
+        since: ClusterVersion(13),
+        ..service(&kinds::OPEN_TELEMETRY_BACKEND)
+    },
 }
 
 impl Kind {

@@ -10,7 +10,8 @@ use higuma_policy::{ANY_SERVICE, Destination};
 use crate::cache::Shared;
 use crate::config::{ResourceType, ResourceUpdate};
 use crate::envoy;
-use crate::plan::{self, BoundOutbound, ClusterPlan, HostnamePlan, ProxyPlan};
+use crate::plan::{self, BoundOutbound, ClusterPlan, HostnamePlan, ProxyPlan, WholeProxy};
+use crate::patch::Patched;
 use crate::proxy::{Problem, Proxy, ProxyKind};
 use crate::world::{Endpoints, ServiceKey, SniRoute, World, lookup_key};
 
@@ -29,6 +30,8 @@ pub struct PlanState {
     outbounds: Box<[BoundOutbound]>,
     _ingress_clusters: Box<[Shared<ClusterPlan>]>,
     _hostnames: Box<[Shared<HostnamePlan>]>,
+    whole: Option<Arc<WholeProxy>>,
+    pub(crate) patched: Box<[Patched]>,
     /// Whether the configuration has problems that an endpoint change may resolve.
     needs_replan: bool,
     has_direct_access: bool,
@@ -45,6 +48,8 @@ impl Dependencies {
             outbounds: plan.outbounds.as_slice().into(),
             _ingress_clusters: plan.clusters.iter().filter(|_| is_ingress).cloned().collect(),
             _hostnames: plan.hostnames.as_slice().into(),
+            whole: plan.whole.clone(),
+            patched: Box::default(),
             has_direct_access: !plan.direct_access.is_empty(),
             // The endpoints of the service that lost an SNI must not replace those of its holder.
             needs_replan: plan.has_conflict
@@ -81,11 +86,13 @@ impl World {
             return service.sni_routes().iter().map(encode).collect();
         }
         let clusters = state.outbounds.iter().flat_map(|bound| &bound.outbound.clusters);
-        let subsets = clusters.filter(|(to, _)| to.service == service.name);
-        let subsets = subsets.map(|(to, _)| service.subset(&to.tags));
-        subsets
-            .map(|subset| subset.problems.is_empty().then(|| update(&subset.endpoints)))
-            .collect()
+        let dataplane = self.mesh(mesh)?.dataplanes.get(&proxy.key)?;
+        let encode = |(to, cluster): &(Destination, Shared<ClusterPlan>)| {
+            let subset = service.subset(&to.tags);
+            let endpoints = subset.endpoints_for(service, cluster.preference(dataplane));
+            subset.problems.is_empty().then(|| update(&endpoints))
+        };
+        clusters.filter(|(to, _)| to.service == service.name).map(encode).collect()
     }
 
     /// Plans the outbounds that involve `services` again, after their policies changed. Returns their
@@ -97,7 +104,7 @@ impl World {
         state: &mut PlanState,
         services: &BTreeSet<ServiceKey>,
     ) -> Option<Vec<ResourceUpdate>> {
-        if state.has_direct_access {
+        if state.has_direct_access || state.whole.as_ref().is_some_and(|it| !it.settings.patches.is_empty()) {
             return None;
         }
         let is_changed = |name: &Arc<str>| {

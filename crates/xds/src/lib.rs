@@ -15,6 +15,7 @@ mod dependencies;
 mod disruption;
 mod envoy;
 mod names;
+mod patch;
 mod plan;
 mod proxy;
 mod rules;
@@ -27,6 +28,7 @@ pub use dependencies::{Dependencies, PlanState};
 pub use disruption::disruptions;
 pub use envoy::{BootstrapRequest, bootstrap, unwritable_log};
 pub use higuma_policy::ANY_SERVICE;
+pub use patch::PatchStatus;
 pub use plan::{InboundInspection, Inspection, OutboundInspection};
 pub use proxy::{Identity, Problem, Proxy, ProxyKind};
 pub use rules::rules;
@@ -54,6 +56,9 @@ pub fn configure(world: &World, proxy: &Proxy, identity: &Identity) -> ProxyConf
             until one is issued";
         plan.problems.push(Problem::new(&proxy.key, message));
     }
-    let (config, dependencies) = (envoy::config(&plan, identity), Dependencies::new(proxy, &plan));
+    let mut config = envoy::config(&plan, identity);
+    let patched = patch::apply(proxy, &mut plan, &mut config);
+    let mut dependencies = Dependencies::new(proxy, &plan);
+    dependencies.state.patched = patched.into();
     ProxyConfig { config, problems: plan.problems, dependencies }
 }

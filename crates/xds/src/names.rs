@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use higuma_model::fnv1a;
 use higuma_model::spec::{Protocol, Tags};
+use higuma_policy::plan::{Collector, CollectorProtocol};
 use higuma_policy::Destination;
 use higuma_policy::services::{ServiceId, ServiceKind, ServicePort};
 use sha2::{Digest, Sha256};
@@ -59,8 +60,13 @@ pub(crate) fn backend(destination: Option<&Destination>) -> String {
 }
 
 /// Returns the cluster name of an OpenTelemetry collector.
-pub(crate) fn collector(host: &str, port: u16) -> String {
-    format!("opentelemetry{SEPARATOR}{host}:{port}")
+pub(crate) fn collector(Collector { host, port, protocol, .. }: &Collector) -> String {
+    let kind = match protocol {
+        CollectorProtocol::Grpc => "opentelemetry",
+        CollectorProtocol::Http => "collector",
+        CollectorProtocol::Https => "collector-tls",
+    };
+    format!("{kind}{SEPARATOR}{host}:{port}")
 }
 
 /// Returns a listener's name, which also appears in its stats.

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use higuma_model::{Key, Kind};
+
+use crate::patch::PatchStatus;
 
 /// A proxy: the key of its Dataplane or ZoneIngress, and the zone that serves it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +23,11 @@ pub struct Proxy {
     pub forwards_logs: bool,
     /// The access log files that Envoy failed to open.
     pub unwritable_logs: BTreeSet<String>,
+    /// The file with the CAs that its host trusts.
+    pub system_roots: Option<Arc<str>>,
+    /// The address of its Kubernetes node.
+    pub node_address: Option<IpAddr>,
+    pub patches: PatchStatus,
 }
 
 impl Proxy {
@@ -35,6 +42,9 @@ impl Proxy {
             metrics: None,
             forwards_logs: true,
             unwritable_logs: BTreeSet::new(),
+            system_roots: None,
+            node_address: None,
+            patches: PatchStatus::default(),
         }
     }
 }

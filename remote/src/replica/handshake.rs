@@ -21,6 +21,9 @@ pub(crate) const BIND_OUTBOUNDS_KEY: &str = "higuma.bind-outbounds";
 pub(crate) const METRICS_KEY: &str = "higuma.metrics";
 /// Node metadata key, set to `true` by an agent that forwards access logs to TCP collectors.
 pub(crate) const ACCESS_LOGS_KEY: &str = "higuma.access-logs";
+/// The file with the CAs that the proxy's host trusts, and the address of its Kubernetes node.
+pub(crate) const SYSTEM_ROOTS_KEY: &str = "higuma.system-roots";
+pub(crate) const NODE_ADDRESS_KEY: &str = "higuma.node-address";
 
 /// Extracts the document and the instance ID from a node's metadata.
 pub(crate) fn parse_node(node: &Node) -> Result<(Document, String), Status> {

@@ -30,10 +30,9 @@ pub(super) fn unknown_in_mtls(field: &str) -> Option<&'static str> {
 
 pub(super) fn check(mesh: &Mesh, spec: &Value, report: &mut Report) {
     check_backends(spec, "logging", &["file", "tcp"], report);
+    check_backends(spec, "tracing", &["zipkin", "datadog"], report);
     check_logging(mesh, report);
-    if check_backends(spec, "tracing", &["zipkin", "datadog"], report) {
-        report.warn("tracing", "is stored but has no effect: no supported policy uses it yet");
-    }
+    check_tracing(mesh, report);
     if spec["mtls"]["skipValidation"] == true {
         report.warn("mtls.skipValidation", "has no effect: the CA is always validated");
     }
@@ -94,8 +93,18 @@ fn check_logging(mesh: &Mesh, report: &mut Report) {
     }
 }
 
-/// Validates the names and types of logging or tracing backends. Returns whether there are any.
-fn check_backends(spec: &Value, section: &str, types: &[&str], report: &mut Report) -> bool {
+/// Validates the settings of the backends that a TrafficTrace can use.
+fn check_tracing(mesh: &Mesh, report: &mut Report) {
+    let backends = mesh.tracing.iter().flat_map(|tracing| &tracing.backends).enumerate();
+    for (index, backend) in backends.filter(|(_, backend)| matches!(&*backend.r#type, "zipkin" | "datadog")) {
+        if let Err(violation) = backend.to_plan() {
+            report.reject(path::join(&path::index("tracing.backends", index), &violation.field), violation.reason);
+        }
+    }
+}
+
+/// Validates the names and types of logging or tracing backends.
+fn check_backends(spec: &Value, section: &str, types: &[&str], report: &mut Report) {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let backends = spec[section]["backends"].as_array().map_or(&[][..], Vec::as_slice);
     let mut names = BTreeSet::new();
@@ -118,7 +127,6 @@ fn check_backends(spec: &Value, section: &str, types: &[&str], report: &mut Repo
         let reason = "has to be set to one of the backends in the mesh";
         report.reject(path::field(section, "defaultBackend"), reason);
     }
-    !names.is_empty()
 }
 
 /// The allowed RSA key sizes. Larger keys take minutes to generate.

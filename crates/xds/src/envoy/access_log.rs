@@ -11,12 +11,13 @@ use envoy_types::pb::envoy::extensions::access_loggers::open_telemetry::v3::Open
 use envoy_types::pb::google::protobuf::Any;
 use envoy_types::pb::opentelemetry::proto::common::v1 as otel;
 use higuma_policy::plan::{
-    AccessLog, Client, HeaderMatch, LogFilter, LogFormat, LogSink, LogValue,
+    AccessLog, Client, Collector, HeaderMatch, LogFilter, LogFormat, LogSink, LogValue,
 };
 use prost::Message as _;
 
 use super::failures::{all_of, any_of, cel, filter};
-use super::message::{header_matcher, pack, text_format, text_value};
+use super::tracing::{grpc_service, http_service};
+use super::message::{field, header_matcher, pack, text_format, text_value};
 use crate::names;
 
 /// The pipe from which the agent (`dp`) forwards lines to TCP collectors. Each line is a JSON object
@@ -49,7 +50,7 @@ pub(super) fn tcp(plan: &AccessLog) -> pb::AccessLog {
 /// Returns the clusters that `logs` refer to.
 pub(super) fn clusters(logs: &[AccessLog]) -> impl Iterator<Item = Arc<str>> {
     logs.iter().filter_map(|log| match &log.sink {
-        LogSink::OpenTelemetry { host, port, .. } => Some(names::collector(host, *port).into()),
+        LogSink::OpenTelemetry { collector, .. } => Some(names::collector(collector).into()),
         LogSink::File(..) | LogSink::Tcp(..) => None,
     })
 }
@@ -86,8 +87,8 @@ fn log(plan: &AccessLog, by_client: impl Fn(&Client) -> pb::AccessLogFilter) -> 
             let value = LogValue::Map(vec![address, ("message".to_owned(), message)]);
             ("file", file(ACCESS_LOG_PIPE, &LogFormat { value, ..*format }))
         }
-        LogSink::OpenTelemetry { host, port, body, attributes } => {
-            ("open_telemetry", open_telemetry(names::collector(host, *port), body, attributes))
+        LogSink::OpenTelemetry { collector, body, attributes } => {
+            ("open_telemetry", open_telemetry(collector, body, attributes))
         }
     };
     let config_type = Some(pb::access_log::ConfigType::TypedConfig(config));
@@ -124,25 +125,11 @@ fn json_object(entries: &[(String, LogValue)]) -> Vec<u8> {
     entries.collect()
 }
 
-/// Encodes a length-delimited protobuf field.
-fn field(number: u32, content: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    prost::encoding::bytes::encode(number, &content.to_vec(), &mut bytes);
-    bytes
-}
-
-fn open_telemetry(cluster_name: String, body: &LogValue, attributes: &[(String, LogValue)]) -> Any {
-    use core::grpc_service::{EnvoyGrpc, TargetSpecifier};
-    // The default authority is the cluster's name, which is not a valid one.
-    let target =
-        EnvoyGrpc { cluster_name, authority: "opentelemetry".to_owned(), ..Default::default() };
-    let service = core::GrpcService {
-        target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
-        ..Default::default()
-    };
+fn open_telemetry(collector: &Collector, body: &LogValue, attributes: &[(String, LogValue)]) -> Any {
     #[expect(deprecated, reason = "older supported Envoys lack the replacement")]
     pack(OpenTelemetryAccessLogConfig {
-        common_config: Some(CommonGrpcAccessLogConfig {
+        http_service: http_service(collector, "logs"),
+ common_config: grpc_service(collector).map(|service| CommonGrpcAccessLogConfig {
             log_name: "MeshAccessLog".to_owned(),
             grpc_service: Some(service),
             transport_api_version: core::ApiVersion::V3.into(),

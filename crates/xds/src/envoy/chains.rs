@@ -160,6 +160,11 @@ pub(crate) fn successor(desired: &Arc<Encoded>, earlier: &str) -> Arc<Encoded> {
     variant
 }
 
+/// Returns `version` with another hash, and the same history if it has one.
+pub(crate) fn with_hash(version: &str, hash: &str) -> String {
+    format!("{hash}{}", &version[version.find(SEPARATOR).unwrap_or(version.len())..])
+}
+
 /// Returns whether a listener with this resource version proxies traffic.
 pub(crate) fn has_history(version: &str) -> bool {
     version.contains(SEPARATOR)

@@ -11,16 +11,15 @@ use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_optio
 use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_options::{
     ExplicitHttpConfig, UpstreamProtocolOptions,
 };
-use envoy_types::pb::envoy::r#type::v3::Percent;
 use envoy_types::pb::google::protobuf::{Any, ListValue, UInt64Value, Value, value};
 use higuma_policy::plan::{Limit, LoadBalancer};
 
 use super::message::{
     address, ads, boolean, duration, host_metadata, limit, pack, text_value, uint32, unless_default,
 };
-use super::{protocol, tls};
+use super::{health, protocol, tls};
 use crate::config::{Encoded, NamedResource, References};
-use crate::plan::{ClusterPlan, Discovery, HttpPool, OutlierDetection, UpstreamTls};
+use crate::plan::{ClusterPlan, Discovery, HttpPool};
 use crate::world::{Endpoint, Endpoints};
 
 /// Envoy's default.
@@ -31,9 +30,7 @@ const MAX_WEIGHT: u64 = 100_000;
 pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
     let keepalive =
         if plan.probes_peers { protocol::proxy_keepalive() } else { protocol::keepalive() };
-    let tls = |UpstreamTls { mesh, services, sni }: &UpstreamTls| {
-        tls::upstream(mesh, services, sni.clone())
-    };
+    let external = || plan.server_tls.as_ref().map(|(host, roots)| tls::external(host, roots));
     let mut cluster = pb::Cluster {
         name: plan.name.to_string(),
         alt_stat_name: if *plan.stat_name == *plan.name {
@@ -46,18 +43,12 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
             tcp_keepalive: keepalive,
             ..Default::default()
         }),
-        circuit_breakers: Some(no_circuit_breakers()),
-        outlier_detection: plan.outliers.as_ref().map(outlier_detection),
-        common_lb_config: plan.outliers.map(|outliers| pb::cluster::CommonLbConfig {
-            healthy_panic_threshold: Some(Percent { value: outliers.panic_percent.into() }),
-            ..Default::default()
-        }),
         typed_extension_protocol_options: plan
             .http
             .iter()
             .map(|pool| http_options(pool, plan.probes_peers))
             .collect(),
-        transport_socket: plan.tls.as_ref().map(tls),
+        transport_socket: plan.tls.as_ref().map(tls::upstream).or_else(external),
         upstream_bind_config: plan.source.map(|ip| core::BindConfig {
             source_address: Some(core::SocketAddress {
                 address: ip.to_string(),
@@ -68,6 +59,7 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
         }),
         ..Default::default()
     };
+    health::configure(&mut cluster, plan);
     set_balancer(&mut cluster, plan.balancer);
     set_discovery(&mut cluster, &plan.discovery);
     (plan.name.clone(), Encoded::new(cluster, References::default()))
@@ -108,14 +100,21 @@ fn set_discovery(cluster: &mut pb::Cluster, discovery: &Discovery) {
 
 fn set_balancer(cluster: &mut pb::Cluster, balancer: LoadBalancer) {
     use pb::cluster::ring_hash_lb_config::HashFunction;
-    use pb::cluster::{LbConfig, LbPolicy, LeastRequestLbConfig, RingHashLbConfig};
+    use pb::cluster::{LbConfig, LbPolicy, LeastRequestLbConfig, MaglevLbConfig, RingHashLbConfig};
     let (policy, config) = match balancer {
         LoadBalancer::RoundRobin => (LbPolicy::RoundRobin, None),
         LoadBalancer::Random => (LbPolicy::Random, None),
-        LoadBalancer::Maglev => (LbPolicy::Maglev, None),
-        LoadBalancer::LeastRequest(choices) => {
+        LoadBalancer::Maglev(size) => {
+            let config = size.map(|value| MaglevLbConfig { table_size: Some(UInt64Value { value }) });
+            (LbPolicy::Maglev, config.map(LbConfig::MaglevLbConfig))
+        }
+        LoadBalancer::LeastRequest { choices, bias } => {
+            let active_request_bias = bias.map(|bias| core::RuntimeDouble {
+                default_value: f64::from(bias) / 1000.0,
+                runtime_key: "higuma.active_request_bias".to_owned(),
+            });
             let config =
-                LeastRequestLbConfig { choice_count: uint32(choices), ..Default::default() };
+                LeastRequestLbConfig { choice_count: uint32(choices), active_request_bias, ..Default::default() };
             (LbPolicy::LeastRequest, Some(LbConfig::LeastRequestLbConfig(config)))
         }
         LoadBalancer::RingHash { is_murmur, min_size, max_size } => {
@@ -164,37 +163,6 @@ fn http_options(pool: &HttpPool, pings: bool) -> (String, Any) {
     ("envoy.extensions.upstreams.http.v3.HttpProtocolOptions".to_owned(), pack(options))
 }
 
-/// By default Envoy allows 1,024 connections, requests and pending requests per cluster, and 3 retries.
-fn no_circuit_breakers() -> pb::CircuitBreakers {
-    let unlimited = uint32(protocol::UNLIMITED);
-    let thresholds = pb::circuit_breakers::Thresholds {
-        max_connections: unlimited,
-        max_pending_requests: unlimited,
-        max_requests: unlimited,
-        max_retries: unlimited,
-        ..Default::default()
-    };
-    pb::CircuitBreakers { thresholds: vec![thresholds], ..Default::default() }
-}
-
-fn outlier_detection(plan: &OutlierDetection) -> pb::OutlierDetection {
-    pb::OutlierDetection {
-        split_external_local_origin_errors: true,
-        consecutive_local_origin_failure: uint32(plan.consecutive_failures),
-        enforcing_consecutive_local_origin_failure: uint32(100),
-        enforcing_local_origin_success_rate: uint32(0),
-        enforcing_consecutive_5xx: uint32(0),
-        enforcing_consecutive_gateway_failure: uint32(0),
-        enforcing_success_rate: uint32(0),
-        interval: duration(plan.interval),
-        base_ejection_time: duration(plan.base_ejection),
-        max_ejection_time: duration(plan.max_ejection),
-        max_ejection_percent: uint32(100),
-        always_eject_one_host: boolean(true),
-        ..Default::default()
-    }
-}
-
 fn lb_endpoint(host: &str, port: u16) -> eds::LbEndpoint {
     let host = eds::Endpoint { address: Some(address(host, port)), ..Default::default() };
     eds::LbEndpoint {
@@ -235,6 +203,10 @@ pub(super) fn endpoints(plan: &Endpoints) -> Arc<Encoded> {
     let assignment = eds::ClusterLoadAssignment {
         cluster_name: plan.name.to_string(),
         endpoints: plan.localities.iter().map(locality).collect(),
+        policy: plan.failover_threshold.map(|threshold| eds::cluster_load_assignment::Policy {
+            overprovisioning_factor: uint32(100_000_000 / threshold.max(1)),
+            ..Default::default()
+        }),
         ..Default::default()
     };
     Encoded::new(assignment, References::default())

@@ -2,6 +2,7 @@
 
 use envoy_types::pb::envoy::config::core::v3::TypedExtensionConfig;
 use envoy_types::pb::envoy::config::listener::v3::Filter;
+use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
 use envoy_types::pb::envoy::extensions::filters::http::lua::v3::Lua;
 use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::Rbac;
 use envoy_types::pb::envoy::extensions::filters::http::router::v3::Router;
@@ -11,7 +12,7 @@ use envoy_types::pb::google::protobuf::Any;
 use higuma_policy::plan::UNDELIVERED_HEADER;
 
 use super::message::{ads, header, inline_text, pack, seconds, uint32};
-use super::{access_log, failures, filter, protocol, rbac};
+use super::{access_log, failures, filter, limits, protocol, rbac, tracing};
 use crate::names;
 use crate::plan::{Direction, HttpPlan};
 
@@ -35,11 +36,12 @@ pub(super) fn manager(plan: &HttpPlan, direction: Direction, mtls: bool) -> Filt
         Direction::Inbound => {
             manager.local_reply_config = Some(mark_undelivered());
             manager.access_log = vec![failures::http_inbound()];
-            manager.http_filters.insert(0, drain_after_undelivered());
+            manager.http_filters.splice(..0, limits::filters().chain([drain_after_undelivered()]));
         }
         Direction::Outbound => manager.access_log = vec![failures::http_outbound()],
     }
     manager.access_log.extend(plan.logs.iter().map(access_log::http));
+    manager.tracing = plan.tracing.as_ref().map(|(tracing, service)| tracing::config(tracing, service));
     if mtls {
         manager.common_http_protocol_options.get_or_insert_default().max_connection_duration =
             seconds(MAX_MTLS_CONNECTION_SECS);
@@ -59,6 +61,12 @@ pub(super) fn manager(plan: &HttpPlan, direction: Direction, mtls: bool) -> Filt
 /// Builds the connection manager for probes.
 pub(super) fn probes(route: &str) -> Filter {
     network_filter(base(route, PROBES, PROBES))
+}
+
+/// Builds a connection manager with fixed routes, for requests that leave the mesh.
+pub(super) fn fixed(routes: RouteConfiguration) -> Filter {
+    let route_specifier = Some(hcm::http_connection_manager::RouteSpecifier::RouteConfig(routes.clone()));
+    network_filter(hcm::HttpConnectionManager { route_specifier, ..base("", &routes.name, "unknown") })
 }
 
 /// Marks the local reply that an inbound sends when it cannot connect to the application.
@@ -125,7 +133,7 @@ fn untrusted_ip_detection() -> TypedExtensionConfig {
     }
 }
 
-fn http_filter(name: &str, config: Any) -> hcm::HttpFilter {
+pub(super) fn http_filter(name: &str, config: Any) -> hcm::HttpFilter {
     hcm::HttpFilter {
         name: name.to_owned(),
         config_type: Some(hcm::http_filter::ConfigType::TypedConfig(config)),

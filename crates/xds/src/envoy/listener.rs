@@ -1,24 +1,22 @@
 //! Listeners.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
-use envoy_types::pb::envoy::config::core::v3::{CidrRange, TrafficDirection};
+use envoy_types::pb::envoy::config::core::v3::TrafficDirection;
 use envoy_types::pb::envoy::config::listener::v3 as pb;
 use envoy_types::pb::envoy::extensions::filters::listener::tls_inspector::v3::TlsInspector;
 use envoy_types::pb::envoy::extensions::filters::network::direct_response::v3::Config as DirectResponse;
 use envoy_types::pb::envoy::extensions::filters::network::sni_cluster::v3::SniCluster;
 use envoy_types::pb::google::protobuf::BoolValue;
-use higuma_model::vip;
 use higuma_policy::plan::{CONNECT_ATTEMPTS, Limit};
 
 use super::chains::{self, History};
-use super::message::{address, pack, seconds, uint32};
+use super::message::{address, pack, seconds};
 use super::permitted::Permitted;
-use super::{access_log, failures, filter, http, matcher, protocol, rbac, route, tls};
+use super::{access_log, failures, filter, http, limits, matcher, passthrough, protocol, rbac, route, tls};
 use crate::config::{Encoded, NamedResource, References, ResourceType};
 use crate::names;
-use crate::plan::{Direction, Handler, ListenerPlan, Refusal};
+use crate::plan::{Direction, Handler, ListenerPlan};
 use crate::world::Fallback;
 
 /// A client that sends nothing for this long is treated as plaintext. Proxies start the handshake
@@ -43,7 +41,8 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
         }
         Handler::Http(conf) => {
             let listener = listener(plan, |mtls| vec![http::manager(conf, plan.direction, mtls)]);
-            let refs = References::clusters(access_log::clusters(&conf.logs));
+            let tracing = conf.tracing.iter().map(|(tracing, _)| names::collector(&tracing.collector).into());
+            let refs = References::clusters(access_log::clusters(&conf.logs).chain(tracing));
             let refs = References { routes: vec![conf.route.clone()], ..refs };
             chains::encode(listener, &History::http(&conf.connection, permitted()), refs)
         }
@@ -69,9 +68,10 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
                 Some(pb::FilterChainMatch { source_type, ..Default::default() });
             Encoded::new(listener, refs)
         }
-        Handler::Redirected(passthrough, closed) => {
-            let refs = References::clusters(passthrough.iter().cloned());
-            Encoded::new(redirected(plan, passthrough, closed), refs)
+        Handler::Redirected(unmatched) => {
+            let clusters = unmatched.allowed.iter().map(|(_, cluster)| cluster).chain(&unmatched.others);
+            let listener = passthrough::listener(listener(plan, |_| Vec::new()), plan, unmatched);
+            Encoded::new(listener, References::clusters(clusters.cloned()))
         }
         Handler::Probes(route) => {
             let refs = References { routes: vec![route.clone()], ..References::default() };
@@ -87,9 +87,11 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
 
 /// Builds a listener for mTLS, plaintext or both. `filters` receives whether the chain uses mTLS.
 fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> pb::Listener {
-    let chain = |mtls| pb::FilterChain { filters: filters(mtls), ..Default::default() };
+    let chain = |mtls| {
+ let limit = plan.connection_limit.map(limits::connections);
+ pb::FilterChain { filters: limit.into_iter().chain(filters(mtls)).collect(), ..Default::default() } };
     let mtls = plan.mtls.as_ref().map(|authorization| pb::FilterChain {
-        transport_socket: Some(tls::downstream(&authorization.mesh)),
+        transport_socket: Some(tls::downstream(&authorization.mesh, plan.tls.as_deref())),
         ..chain(true)
     });
     let (direction, tcp_keepalive) = match plan.direction {
@@ -119,7 +121,7 @@ fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> p
     listener
 }
 
-fn tls_inspector() -> pb::ListenerFilter {
+pub(super) fn tls_inspector() -> pb::ListenerFilter {
     pb::ListenerFilter {
         name: "envoy.filters.listener.tls_inspector".to_owned(),
         config_type: Some(pb::listener_filter::ConfigType::TypedConfig(pack(
@@ -127,41 +129,6 @@ fn tls_inspector() -> pb::ListenerFilter {
         ))),
         ..Default::default()
     }
-}
-
-/// Builds the listener to which the host redirects connections. It never passes a VIP through.
-fn redirected(
-    plan: &ListenerPlan,
-    passthrough: &Result<Arc<str>, Refusal>,
-    closed: &[IpAddr],
-) -> pb::Listener {
-    let forward = |to: &Result<Arc<str>, Refusal>| {
-        // A TCP proxy closes the connection if its cluster does not exist.
-        let cluster = to.clone().unwrap_or_else(|_| names::NO_BACKEND.into());
-        let mut proxy = filter::proxy(&cluster.clone(), &[(cluster, 1)], Limit::Never, 1);
-        proxy.access_log.extend(to.as_ref().err().copied().map(failures::refused));
-        vec![filter::inline(names::TCP_PROXY_FILTER, pack(proxy))]
-    };
-    let mut listener = listener(plan, |_| forward(passthrough));
-    listener.use_original_dst = Some(BoolValue { value: true });
-    let is_ipv4 = plan.address.0.is_ipv4();
-    let vips = (plan.direction == Direction::Outbound && is_ipv4).then_some(vip::RANGE);
-    let hosts = closed.iter().filter(|ip| ip.is_ipv4() == is_ipv4);
-    let hosts = hosts.map(|ip| (*ip, if is_ipv4 { 32 } else { 128 }));
-    let ranges = vips.map(|(ip, length)| (ip.into(), length)).into_iter().chain(hosts);
-    let ranges = ranges.map(|(ip, length)| CidrRange {
-        address_prefix: ip.to_string(),
-        prefix_len: uint32(length.into()),
-    });
-    let prefix_ranges: Vec<_> = ranges.collect();
-    if !prefix_ranges.is_empty() {
-        listener.filter_chains.push(pb::FilterChain {
-            filter_chain_match: Some(pb::FilterChainMatch { prefix_ranges, ..Default::default() }),
-            filters: forward(&Err(Refusal::NotReachable)),
-            ..Default::default()
-        });
-    }
-    listener
 }
 
 /// Forwards TLS to the cluster that is named after its SNI. One chain serves all of them, whichever

@@ -65,21 +65,25 @@ fn service_prefix(sni: &str) -> &str {
     sni.split_inclusive('{').next().unwrap_or_default()
 }
 
-fn first_of(matchers: impl IntoIterator<Item = FieldMatcher>) -> MatcherType {
+pub(super) fn first_of(matchers: impl IntoIterator<Item = FieldMatcher>) -> MatcherType {
     MatcherType::MatcherList(MatcherList { matchers: matchers.into_iter().collect() })
 }
 
 fn when(input: Any, pattern: MatchPattern, on_match: OnMatch) -> FieldMatcher {
-    let pattern = StringMatcher { match_pattern: Some(pattern), ignore_case: false };
-    let predicate = SinglePredicate {
-        input: Some(TypedExtensionConfig { name: "input".to_owned(), typed_config: Some(input) }),
-        matcher: Some(single_predicate::Matcher::ValueMatch(pattern)),
-    };
-    let predicate = Some(Predicate { match_type: Some(MatchType::SinglePredicate(predicate)) });
-    FieldMatcher { predicate, on_match: Some(on_match) }
+    FieldMatcher { predicate: Some(is(input, pattern)), on_match: Some(on_match) }
 }
 
-fn select(chain: String) -> OnMatch {
+pub(super) fn is(input: Any, pattern: MatchPattern) -> Predicate {
+    let pattern = StringMatcher { match_pattern: Some(pattern), ignore_case: false };
+    predicate(input, single_predicate::Matcher::ValueMatch(pattern))
+}
+
+pub(super) fn predicate(input: Any, matcher: single_predicate::Matcher) -> Predicate {
+    let input = Some(TypedExtensionConfig { name: "input".to_owned(), typed_config: Some(input) });
+    Predicate { match_type: Some(MatchType::SinglePredicate(SinglePredicate { input, matcher: Some(matcher) })) }
+}
+
+pub(super) fn select(chain: String) -> OnMatch {
     let typed_config = Some(pack(StringValue { value: chain }));
     let action = TypedExtensionConfig { name: "chain".to_owned(), typed_config };
     OnMatch { on_match: Some(on_match::OnMatch::Action(action)), keep_matching: false }

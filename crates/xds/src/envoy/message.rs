@@ -7,11 +7,13 @@ use envoy_types::pb::envoy::config::route::v3::{
 use envoy_types::pb::envoy::r#type::matcher::v3::{
     RegexMatcher, StringMatcher, string_matcher::MatchPattern,
 };
+use envoy_types::pb::envoy::r#type::v3::fractional_percent::DenominatorType;
+use envoy_types::pb::envoy::r#type::v3::{FractionalPercent, Percent};
 use envoy_types::pb::google::protobuf::{
     Any, BoolValue, Duration, Struct, UInt32Value, Value, value,
 };
 use envoy_types::util::pack_any;
-use higuma_policy::plan::{HeaderMatch, Limit, ValueMatch};
+use higuma_policy::plan::{HeaderMatch, HeaderUpdate, Limit, ValueMatch};
 use prost::{Message, Name};
 
 pub(super) fn uint32(value: u32) -> Option<UInt32Value> {
@@ -150,4 +152,34 @@ pub(super) fn header(key: &str, value: &str, append: bool) -> core::HeaderValueO
         keep_empty_value: value.is_empty(),
         ..Default::default()
     }
+}
+
+/// Encodes a length-delimited protobuf field.
+pub(super) fn field(number: u32, content: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    prost::encoding::bytes::encode(number, &content.to_vec(), &mut bytes);
+    bytes
+}
+
+/// Encodes the entries of a map field in order. The generated maps have no deterministic order.
+pub(super) fn map_field(number: u32, entries: &[(String, Any)]) -> Vec<u8> {
+    let entry = |(key, value): &(String, Any)| [field(1, key.as_bytes()), field(2, &value.encode_to_vec())].concat();
+    entries.iter().flat_map(|it| field(number, &entry(it))).collect()
+}
+
+pub(super) fn per_million(numerator: u32) -> Option<FractionalPercent> {
+    Some(FractionalPercent { numerator, denominator: DenominatorType::Million.into() })
+}
+
+/// Converts parts per million.
+pub(super) fn percent(per_million: u32) -> Option<Percent> {
+    Some(Percent { value: f64::from(per_million) / 10_000.0 })
+}
+
+pub(super) fn headers(updates: &[HeaderUpdate]) -> Vec<core::HeaderValueOption> {
+    updates.iter().map(|update| header(&update.name, &update.value, update.append)).collect()
+}
+
+pub(super) fn cidr(ip: std::net::IpAddr, length: u8) -> core::CidrRange {
+    core::CidrRange { address_prefix: ip.to_string(), prefix_len: uint32(length.into()) }
 }

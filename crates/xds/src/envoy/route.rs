@@ -7,52 +7,67 @@ use envoy_types::pb::envoy::config::core::v3 as core;
 use envoy_types::pb::envoy::config::route::v3 as pb;
 use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::{Rbac, RbacPerRoute};
 use envoy_types::pb::envoy::r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher};
-use envoy_types::pb::envoy::r#type::v3::FractionalPercent;
-use envoy_types::pb::envoy::r#type::v3::fractional_percent::DenominatorType;
 use envoy_types::pb::google::protobuf::UInt64Value;
 use higuma_policy::plan::{
-    Action, Backend, Forward, HeaderChanges, HostRewrite, Limit, Mirror, PathMatch, PathRewrite,
+    Action, Backend, Forward, HashPolicy, HashSource, HostRewrite, Limit, Mirror, PathMatch, PathRewrite,
     RETRY_POLICY_HEADER, Redirect, RegexReplace, RequestMatch, RequestTimeouts, RetryRule,
     RoutePlan,
 };
+use prost::Message as _;
 
 use super::http::RBAC_FILTER;
 use super::message::{
-    header, header_matcher, inline_text, pack, string_matcher, uint32, unless_default,
+    duration, field, headers, map_field, header, header_matcher, inline_text, pack, string_matcher, uint32, unless_default,
 };
 use super::rbac::{self, RbacRules};
-use super::retries;
-use crate::config::{Encoded, NamedResource, References};
+use super::{limits, retries};
+use crate::config::{Encoded, NamedResource, References, digest};
 use crate::names;
 use crate::plan::RouteTable;
 
 /// Envoy's default.
 const DEFAULT_TIMEOUT: Limit = Limit::After(Duration::from_secs(15));
+/// The numbers of protobuf fields.
+const VIRTUAL_HOSTS: u32 = 2;
+const ROUTES: u32 = 3;
+const HOST_FILTERS: u32 = 15;
+const ROUTE_FILTERS: u32 = 13;
 
 pub(super) fn encode(plan: &RouteTable) -> NamedResource {
-    let mut host = pb::VirtualHost {
-        name: plan.host.to_string(),
-        domains: vec!["*".to_owned()],
-        routes: plan.routes.iter().flat_map(routes).collect(),
-        ..Default::default()
-    };
-    host.retry_policy = take_common_retries(&mut host.routes);
-    if let Some(RbacRules { rules, shadow }) = plan.authorization.as_ref().map(rbac::build_rules) {
-        let rbac = Some(Rbac { rules: Some(rules), shadow_rules: shadow, ..Default::default() });
-        host.typed_per_filter_config =
-            [(RBAC_FILTER.to_owned(), pack(RbacPerRoute { rbac }))].into();
-    }
     let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
-    let configuration = pb::RouteConfiguration {
+    let mut configuration = pack(pb::RouteConfiguration {
         name: plan.name.to_string(),
-        virtual_hosts: vec![host],
+        request_headers_to_add: headers(plan.add_to_requests.as_slice()),
         request_headers_to_remove: names(plan.remove_from_requests),
         response_headers_to_remove: names(plan.remove_from_responses),
         ..Default::default()
-    };
+    });
+    configuration.value.extend(field(VIRTUAL_HOSTS, &virtual_host(plan)));
     let destinations = plan.routes.iter().flat_map(RoutePlan::destinations);
     let clusters = destinations.map(|destination| Arc::from(names::backend(Some(destination))));
-    (plan.name.clone(), Encoded::new(configuration, References::clusters(clusters)))
+    let version = digest(&configuration.value);
+    (plan.name.clone(), Encoded::with_version(configuration, version, References::clusters(clusters)))
+}
+
+/// Encodes the virtual host field by field, because it and its routes may configure several filters.
+fn virtual_host(plan: &RouteTable) -> Vec<u8> {
+    let all = plan.routes.iter().flat_map(|plan| routes(plan).into_iter().map(move |route| (route, plan)));
+    let (mut routes, plans): (Vec<_>, Vec<_>) = all.unzip();
+    let host = pb::VirtualHost {
+        name: plan.host.to_string(),
+        domains: vec!["*".to_owned()],
+        retry_policy: take_common_retries(&mut routes),
+        ..Default::default()
+    };
+    let mut filters = limits::requests(&plan.limits, plan.authorization.is_some());
+    if let Some(RbacRules { rules, shadow }) = plan.authorization.as_ref().map(rbac::build_rules) {
+        let rbac = Some(Rbac { rules: Some(rules), shadow_rules: shadow, ..Default::default() });
+        filters.push((RBAC_FILTER.to_owned(), pack(RbacPerRoute { rbac })));
+    }
+    let routes = routes.iter().zip(plans).flat_map(|(route, plan)| {
+        field(ROUTES, &[route.encode_to_vec(), map_field(ROUTE_FILTERS, &limits::faults(&plan.faults))].concat())
+    });
+    [host.encode_to_vec(), routes.collect(), map_field(HOST_FILTERS, &filters)].concat()
 }
 
 /// Removes and returns the retry policy of several routes, if all have the same. It is most of a
@@ -69,20 +84,13 @@ fn take_common_retries(routes: &mut [pb::Route]) -> Option<pb::RetryPolicy> {
 
 /// Builds one Envoy route for each retry rule of `plan`.
 fn routes(plan: &RoutePlan) -> Vec<pb::Route> {
-    let updates = |changes: &HeaderChanges| {
-        changes
-            .update
-            .iter()
-            .map(|update| header(&update.name, &update.value, update.append))
-            .collect()
-    };
     let route = pb::Route {
         name: plan.name().unwrap_or_default(),
         r#match: Some(route_match(&plan.matches)),
         action: Some(action(plan)),
-        request_headers_to_add: updates(&plan.request_headers),
+        request_headers_to_add: headers(&plan.request_headers.update),
         request_headers_to_remove: plan.request_headers.remove.clone(),
-        response_headers_to_add: updates(&plan.response_headers),
+        response_headers_to_add: headers(&plan.response_headers.update),
         response_headers_to_remove: plan.response_headers.remove.clone(),
         ..Default::default()
     };
@@ -131,7 +139,8 @@ fn route_match(RequestMatch { path, headers, query }: &RequestMatch) -> pb::Rout
 
 fn action(plan: &RoutePlan) -> pb::route::Action {
     match &plan.action {
-        Action::Forward(conf) => pb::route::Action::Route(forward(conf, &plan.timeouts)),
+        Action::Forward(conf) => pb::route::Action::Route(pb::RouteAction {
+ hash_policy: plan.hashes.iter().map(hash).collect(), ..forward(conf, &plan.timeouts) }),
         Action::Redirect(conf) => pb::route::Action::Redirect(redirect(conf)),
         Action::Respond(status, body) => {
             pb::route::Action::DirectResponse(pb::DirectResponseAction {
@@ -176,6 +185,20 @@ fn forward(plan: &Forward, timeouts: &RequestTimeouts) -> pb::RouteAction {
     action
 }
 
+fn hash(HashPolicy { source, is_terminal }: &HashPolicy) -> pb::route_action::HashPolicy {
+    use pb::route_action::hash_policy::{self as hash, PolicySpecifier};
+    let specifier = match source.clone() {
+        HashSource::Header(header_name) => PolicySpecifier::Header(hash::Header { header_name, regex_rewrite: None }),
+        HashSource::Cookie { name, ttl, path } => {
+            PolicySpecifier::Cookie(hash::Cookie { name, ttl: ttl.and_then(duration), path, attributes: Vec::new() })
+        }
+        HashSource::SourceIp => PolicySpecifier::ConnectionProperties(hash::ConnectionProperties { source_ip: true }),
+        HashSource::QueryParameter(name) => PolicySpecifier::QueryParameter(hash::QueryParameter { name }),
+        HashSource::FilterState(key) => PolicySpecifier::FilterState(hash::FilterState { key }),
+    };
+    pb::route_action::HashPolicy { policy_specifier: Some(specifier), terminal: *is_terminal }
+}
+
 fn clusters(backends: &[Backend]) -> pb::route_action::ClusterSpecifier {
     use pb::route_action::ClusterSpecifier;
     let weight = |backend: &Backend| pb::weighted_cluster::ClusterWeight {
@@ -193,12 +216,10 @@ fn clusters(backends: &[Backend]) -> pb::route_action::ClusterSpecifier {
 }
 
 fn mirror(Mirror { destination, per_million }: &Mirror) -> pb::route_action::RequestMirrorPolicy {
-    let share =
-        FractionalPercent { numerator: *per_million, denominator: DenominatorType::Million.into() };
     pb::route_action::RequestMirrorPolicy {
         cluster: names::backend(Some(destination)),
         runtime_fraction: Some(core::RuntimeFractionalPercent {
-            default_value: Some(share),
+            default_value: super::message::per_million(*per_million),
             ..Default::default()
         }),
         ..Default::default()

@@ -3,9 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use higuma_model::spec::{Inbound, Networking, TransparentProxying};
+use higuma_model::spec::{Inbound, METRICS_SERVICE, Networking, TransparentProxying};
 use higuma_policy::plan::{
-    Action, Backend, ClusterSettings, Forward, HeaderMatch, InboundPlan, RETRY_POLICY_HEADER,
+    Access, TAGS_HEADER, Action, Backend, ClusterSettings, Forward, HeaderMatch, InboundPlan, RETRY_POLICY_HEADER,
     RequestMatch, RoutePlan, UNDELIVERED_HEADER,
 };
 use higuma_policy::{Destination, Protocol, Report, Tags};
@@ -17,8 +17,7 @@ use super::{
 use crate::cache::Shared;
 use crate::names;
 
-/// Kuma's proxies send their tags in the first header, for inbound policies only.
-const PROXY_REQUEST_HEADERS: &[&str] = &["x-kuma-tags", RETRY_POLICY_HEADER];
+const PROXY_REQUEST_HEADERS: &[&str] = &[TAGS_HEADER, RETRY_POLICY_HEADER];
 
 /// A local server that a listener forwards to.
 #[derive(Debug, Clone, Copy)]
@@ -30,19 +29,23 @@ pub(super) struct Application {
 impl Application {
     /// Returns a route for all requests, without retries.
     pub(super) fn route(self) -> RoutePlan {
-        let service = names::application(self.address.0, self.address.1, self.protocol).into();
-        let destination = Some(Destination { service, tags: Tags::new() });
-        let forward = Forward::new(vec![Backend { destination, weight: 1 }]);
-        let mut route = RoutePlan::new(RequestMatch::default(), Action::Forward(forward));
-        route.retries = Arc::new([]);
-        route
+        route_to(names::application(self.address.0, self.address.1, self.protocol).into())
     }
+}
+
+/// Returns a route for all requests to a cluster, without retries.
+pub(super) fn route_to(cluster: Arc<str>) -> RoutePlan {
+    let destination = Some(Destination { service: cluster, tags: Tags::new() });
+    let forward = Forward::new(vec![Backend { destination, weight: 1 }]);
+    let mut route = RoutePlan::new(RequestMatch::default(), Action::Forward(forward));
+    route.retries = Arc::new([]);
+    route
 }
 
 /// An inbound whose addresses are known.
 pub(super) struct BoundInbound<'a> {
-    /// The position among the inbounds that policies select.
-    pub(super) index: usize,
+    /// The position among the inbounds that policies select. Without one, all of the mesh may call it.
+    pub(super) index: Option<usize>,
     pub(super) service: &'a str,
     pub(super) address: Address,
     pub(super) application: Application,
@@ -71,7 +74,8 @@ impl Sidecar<'_> {
                     continue;
                 }
             };
-            let (service, route) = (inbound.service(), application.route());
+            self.tag_listener(address, || inbound.tags.clone());
+            let (index, service, route) = (Some(index), inbound.service(), application.route());
             let inbound =
                 BoundInbound { index, service, address, application, uses_mtls: true, route };
             let listener = ListenerPlan {
@@ -102,13 +106,13 @@ impl Sidecar<'_> {
     /// Adds everything that an inbound's listener refers to, and returns the listener.
     pub(super) fn add_inbound(&mut self, inbound: &BoundInbound<'_>) -> ListenerPlan {
         let (protocol, mut report) = (inbound.application.protocol, Report::default());
-        let selection = self.policies.inbound(inbound.index);
+        let selection = inbound.index.map(|index| self.policies.inbound(index)).unwrap_or_default();
         let mut plan = selection.inbound(inbound.service, protocol, self.context(), &mut report);
         self.plan.add_notes(&self.mesh_name, &report.notes);
         let cluster = self.application_cluster(inbound.application, &plan.cluster);
         let mtls = (inbound.uses_mtls && self.mesh.mtls.takes_tls).then(|| Authorization {
             mesh: self.mesh_name.clone(),
-            access: Arc::new(std::mem::take(&mut plan.access)),
+            access: Arc::new(inbound.index.map_or_else(Access::allow_all, |_| std::mem::take(&mut plan.access))),
         });
         let name = Arc::<str>::from(names::listener(true, inbound.address));
         let (logs, connection) =
@@ -117,14 +121,17 @@ impl Sidecar<'_> {
             self.plan.routes.push(Shared::new(RouteTable {
                 name: name.clone(),
                 host: inbound.service.into(),
-                routes: routes(&inbound.route, &plan),
+                routes: routes(&inbound.route, &plan, mtls.is_some()),
+ limits: std::mem::take(&mut plan.request_limits),
+ add_to_requests: None,
                 authorization: mtls.clone(),
                 remove_from_requests: PROXY_REQUEST_HEADERS,
                 remove_from_responses: &[UNDELIVERED_HEADER],
             }));
             let (stat_prefix, default_host) =
                 (cluster.stat_name.as_str().into(), inbound.service.into());
-            Handler::Http(HttpPlan { route: name, stat_prefix, default_host, connection, logs })
+            let tracing = self.tracing(None).filter(|_| inbound.service != METRICS_SERVICE);
+            Handler::Http(HttpPlan { route: name, stat_prefix, default_host, connection, logs, tracing })
         } else {
             let filter = |filter: &str, stat_prefix: &Arc<str>, kind| {
                 let (name, stat_prefix) = (format!("{name}|{filter}").into(), stat_prefix.clone());
@@ -136,13 +143,16 @@ impl Sidecar<'_> {
             let clusters = vec![(cluster.name.clone(), 1)];
             let proxy = FilterKind::TcpProxy { clusters, connection, logs_failures: false, logs };
             let (proxy, ecds) =
-                (filter(names::TCP_PROXY_FILTER, &cluster.name, proxy), self.world.serves_ecds());
+                (filter(names::TCP_PROXY_FILTER, &cluster.name, proxy), self.uses_ecds());
             self.plan.filters.extend(rbac.iter().chain([&proxy]).filter(|_| ecds).cloned());
             Handler::Tcp { rbac, proxy, ecds }
         };
         self.plan.clusters.push(Shared::new(cluster));
-        let accepts_plaintext = mtls.is_none() || self.mesh.mtls.takes_plain;
+        let is_permissive = plan.is_permissive.filter(|&open| open || self.mesh.has_completed_mtls());
+        let accepts_plaintext = mtls.is_none() || is_permissive.unwrap_or(self.mesh.mtls.takes_plain);
         ListenerPlan {
+            tls: self.whole.settings.tls.clone().filter(|_| mtls.is_some()),
+            connection_limit: plan.connection_limit,
             mtls,
             accepts_plaintext,
             ..ListenerPlan::new(Direction::Inbound, inbound.address, handler)
@@ -150,16 +160,24 @@ impl Sidecar<'_> {
     }
 }
 
-/// Returns a copy of `template` for each group of clients that has its own timeouts.
-fn routes(template: &RoutePlan, plan: &InboundPlan) -> Vec<RoutePlan> {
-    let retries: Arc<[_]> = plan.retries.as_slice().into();
-    let routes = plan.timeouts.iter().map(|(client, timeouts)| {
-        let mut route = template.clone();
-        route.matches.headers.extend(HeaderMatch::client(client));
-        (route.timeouts, route.retries) = (*timeouts, retries.clone());
-        route
-    });
-    routes.collect()
+/// Returns a copy of `template` for each group of clients that has its own timeouts or faults.
+fn routes(template: &RoutePlan, plan: &InboundPlan, mtls: bool) -> Vec<RoutePlan> {
+    let (retries, mut routes) = (Arc::<[_]>::from(plan.retries.as_slice()), Vec::new());
+    let common = plan.faults.iter().map(|(client, fault)| (HeaderMatch::all_for(client, mtls), *fault));
+    let groups = plan.faults_by_client.iter().map(|(client, all)| (HeaderMatch::all_for(client, mtls), &all[..]));
+    for (conditions, faults) in groups.chain([(Vec::new(), &[][..])]) {
+        for (client, timeouts) in &plan.timeouts {
+            let mut route = template.clone();
+            route.matches.headers.extend(conditions.iter().cloned().chain(HeaderMatch::client(client)));
+            (route.timeouts, route.retries) = (*timeouts, retries.clone());
+            route.faults = common.clone().chain(faults.iter().map(|fault| (Vec::new(), *fault))).collect();
+            routes.push(route);
+        }
+        if conditions.is_empty() {
+            break;
+        }
+    }
+    routes
 }
 
 /// Returns the proxy's bind address and the application's address.

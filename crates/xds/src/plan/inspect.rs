@@ -19,6 +19,8 @@ pub struct Inspection {
     pub inbounds: Vec<InboundInspection>,
     /// The Dataplane's outbounds in order, then the mesh's other services.
     pub outbounds: Vec<OutboundInspection>,
+    /// The policies for the whole proxy.
+    pub whole: Report,
     /// Policies of the mesh that are not enforced as written at any proxy.
     pub problems: Vec<Problem>,
 }
@@ -101,7 +103,10 @@ impl World {
             let port = mesh.port(&destination.service);
             OutboundInspection { destination, port, is_declared, protocol, report }
         });
+        let mut whole = Report::detailed();
+        mesh.policies.for_proxy(&target).proxy(cx, &mut whole);
         Ok(Inspection {
+            whole,
             inbounds: inbounds.collect(),
             outbounds: outbounds.collect(),
             problems: self.policy_problems(key.mesh()).cloned().collect(),

@@ -1,13 +1,27 @@
 //! Binding of access logs to one proxy.
 
-use higuma_policy::plan::{AccessLog, LogSink, LogSource};
+use std::sync::Arc;
 
+use higuma_policy::plan::{AccessLog, HealthCheck, LogSink, LogSource};
+
+use super::whole::WORKLOAD_LABEL;
 use super::{ClusterPlan, Direction, Sidecar};
 use crate::proxy::Problem;
 
-const WORKLOAD_LABEL: &str = "kuma.io/workload";
-
 impl Sidecar<'_> {
+    /// Removes the logs of health checks that Envoy cannot open, for which it rejects their clusters.
+    pub(super) fn skip_unwritable_health_logs(&mut self) {
+        let mut problems = Vec::new();
+        for cluster in &mut self.plan.clusters {
+            let Some(check) = &cluster.health_check else { continue };
+            let Some(path) = check.log_path.as_ref().filter(|it| self.proxy.unwritable_logs.contains(*it)) else { continue };
+            problems.push(Problem::new(&self.proxy.key, format!("health check log {path} is skipped, because Envoy cannot open it")));
+            let health_check = Some(Arc::new(HealthCheck { log_path: None, ..HealthCheck::clone(check) }));
+            *cluster = self.world.cache().clusters.intern(&ClusterPlan { health_check, ..ClusterPlan::clone(cluster) });
+        }
+        problems.into_iter().for_each(|problem| self.plan.report(problem));
+    }
+
     /// Replaces the placeholders in the logs of traffic to `service`, and adds the collectors'
     /// clusters. Logs that this proxy cannot write are reported and skipped.
     pub(super) fn resolve_logs(
@@ -39,12 +53,13 @@ impl Sidecar<'_> {
                 LogSink::Tcp(address, _) if !proxy.forwards_logs => {
                     format!("access log to {address} is skipped: a newer `higuma dp` is required")
                 }
-                sink => {
-                    if let LogSink::OpenTelemetry { host, port, .. } = sink {
-                        let cluster = ClusterPlan::collector(host, *port);
-                        self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
+                _ => {
+                    let mut log = log.resolve(&source);
+                    if let LogSink::OpenTelemetry { collector, .. } = &mut log.sink {
+                        let Some(bound) = self.add_collector(collector) else { continue };
+                        *collector = bound;
                     }
-                    resolved.push(log.resolve(&source));
+                    resolved.push(log);
                     continue;
                 }
             };

@@ -1,22 +1,25 @@
 //! Listeners for metrics and platform health probes.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use higuma_model::spec::{
     ApplicationMetrics, METRICS_SERVICE, ProbeEndpoint, Prometheus, Protocol,
 };
-use higuma_policy::plan::{Action, HeaderUpdate, Limit, PathMatch, PathRewrite, RoutePlan};
-use serde_json::json;
+use higuma_policy::plan::{Action, Collector, CollectorProtocol, HealthProbe, HostRewrite, PrometheusEndpoint, HeaderUpdate, Limit, PathMatch, PathRewrite, RoutePlan};
+use serde_json::{Value, json};
 
-use super::inbound::{Application, BoundInbound};
-use super::{Direction, Handler, ListenerPlan, RouteTable, Sidecar, SkipReason};
+use super::inbound::{Application, BoundInbound, route_to};
+use super::{Address, ClusterPlan, Direction, Handler, ListenerPlan, RouteTable, Sidecar, SkipReason};
 use crate::cache::Shared;
 use crate::names;
 
 /// Carries the scrape configuration to the agent (`dp`).
 const SCRAPE_CONFIG_HEADER: &str = "x-higuma-metrics";
+/// Exports use the agent's port on the loopback addresses from this one.
+const FIRST_EXPORT_HOST: u8 = 100;
+const EXPORT_METHOD: &str = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns a route that forwards requests for `path` to `application_path`.
@@ -30,45 +33,88 @@ fn path_route(application: Application, path: &str, application_path: &str) -> R
 }
 
 impl Sidecar<'_> {
-    /// Adds the metrics listener, which forwards to the agent. Policies select it as the inbound at
-    /// `index`.
+    /// Adds what exposes and exports metrics. Policies select the Mesh's endpoint as the inbound at `index`.
     pub(super) fn add_metrics(&mut self, index: usize) {
-        let Some(conf) = self.mesh.metrics(self.dataplane) else {
-            if self.dataplane.metrics.is_some() {
-                self.report(
-                    "metrics: ignored because the mesh has no enabled metrics backend".to_owned(),
-                );
+        let (whole, own_address) = (self.whole.clone(), &self.dataplane.networking.address);
+        if let Some(settings) = &whole.settings.metrics {
+            let mut scrape = settings.scrape.clone();
+            for application in scrape["applications"].as_array_mut().into_iter().flatten() {
+                application["address"] = application["address"].as_str().unwrap_or(own_address).into();
             }
-            return;
-        };
-        let addresses = self.address(conf.port()).and_then(|address| {
-            let agent = self.proxy.metrics.ok_or(SkipReason::MetricsUnsupported)?;
-            self.bind(address).map(|()| (address, agent))
-        });
-        let (address, agent) = match addresses {
-            Ok(addresses) => addresses,
-            Err(reason) => {
-                return self.report(format!("metrics on port {}: {reason}", conf.port()));
+            let (key, service) = (&self.proxy.key, self.dataplane.services().next().unwrap_or_default());
+            scrape["labels"] = json!({"mesh": key.mesh(), "zone": self.world.zone(), "service": service, "dataplane": key.name()});
+            settings.endpoints.iter().for_each(|endpoint| self.add_scrape_endpoint(None, endpoint, &scrape));
+            return settings.exports.iter().zip(0..).for_each(|(export, number)| self.add_export(number, export, scrape.clone()));
+        }
+        match self.mesh.metrics(self.dataplane) {
+            Some(conf) => {
+                let endpoint = PrometheusEndpoint { port: conf.port(), path: conf.path().to_owned(), uses_mtls: !conf.skips_mtls() };
+                self.add_scrape_endpoint(Some(index), &endpoint, &scrape_config(&conf, own_address));
             }
+            None if self.dataplane.metrics.is_some() => {
+                self.report("metrics: ignored because the mesh has no enabled metrics backend".to_owned());
+            }
+            None => {}
+        }
+    }
+
+    /// Returns the agent's metrics server, and reserves the address of a listener that needs it.
+    fn bind_for_agent(&mut self, address: impl FnOnce(Address) -> Result<Address, SkipReason>) -> Result<(Address, Application), SkipReason> {
+        let agent = self.proxy.metrics.ok_or(SkipReason::MetricsUnsupported)?;
+        let agent = Application { address: (agent.ip(), agent.port()), protocol: Protocol::Http };
+        let address = address(agent.address)?;
+        self.bind(address).map(|()| (address, agent))
+    }
+
+    /// Adds a listener that forwards scrapes to the agent.
+    fn add_scrape_endpoint(&mut self, index: Option<usize>, endpoint: &PrometheusEndpoint, scrape: &Value) {
+        let PrometheusEndpoint { port, ref path, uses_mtls } = *endpoint;
+        if uses_mtls && index.is_none() && !self.mesh.mtls.takes_tls {
+            return self.report(format!("metrics on port {port}: the mesh has no mTLS; skipped"));
+        }
+        let address = self.address(port);
+        let (address, application) = match self.bind_for_agent(|_| address) {
+            Ok(bound) => bound,
+            Err(reason) => return self.report(format!("metrics on port {port}: {reason}")),
         };
-        let application =
-            Application { address: (agent.ip(), agent.port()), protocol: Protocol::Http };
-        let mut route = path_route(application, conf.path(), "/metrics");
-        let scrape_config = scrape_config(&conf, &self.dataplane.networking.address);
-        route.request_headers.update.push(HeaderUpdate::new(
-            SCRAPE_CONFIG_HEADER,
-            &scrape_config,
-            false,
-        ));
-        let (service, uses_mtls) = (METRICS_SERVICE, !conf.skips_mtls());
-        let listener = self.add_inbound(&BoundInbound {
-            index,
-            service,
-            address,
-            application,
-            uses_mtls,
-            route,
-        });
+        let mut route = path_route(application, path, "/metrics");
+        route.request_headers.update.push(scrape_header(scrape));
+        let service = METRICS_SERVICE;
+        let mut listener = self.add_inbound(&BoundInbound { index, service, address, application, uses_mtls, route });
+        listener.accepts_plaintext &= index.is_some() || !uses_mtls;
+        self.plan.listeners.push(Shared::new(listener));
+    }
+
+    /// Makes the agent export to a collector. A health check tells it when and what, so that the schedule
+    /// is part of the cached configuration. It sends through a loopback listener, so that no other local
+    /// process can make it reach a host outside the mesh.
+    fn add_export(&mut self, number: u8, (collector, interval): &(Collector, Duration), mut scrape: Value) {
+        let Some(collector) = self.add_collector(collector) else { return };
+        let ip = Ipv4Addr::new(127, 0, 0, FIRST_EXPORT_HOST + number);
+        let (address, agent) = match self.bind_for_agent(|(_, port)| Ok((ip.into(), port))) {
+            Ok(bound) => bound,
+            Err(reason) => return self.report(format!("metrics export: {reason}")),
+        };
+        let is_grpc = collector.protocol == CollectorProtocol::Grpc;
+        let mut route = route_to(names::collector(&collector).into());
+        if let Action::Forward(forward) = &mut route.action {
+            let path = format!("{}/v1/metrics", collector.path.trim_end_matches('/'));
+            forward.host = Some(HostRewrite::Literal(collector.authority()));
+            forward.path = (!is_grpc).then_some(PathRewrite::Prefix(path));
+        }
+        route.matches.path = PathMatch::Exact(if is_grpc { EXPORT_METHOD } else { "/" }.to_owned());
+        self.add_plain_listener(address, "metrics", vec![route]);
+        scrape["export"] = json!({"address": SocketAddr::from(address), "grpc": is_grpc});
+        let probe = HealthProbe::Http { path: "/export".to_owned(), headers: vec![scrape_header(&scrape)], statuses: Vec::new() };
+        let name = format!("metrics:export:{number}").into();
+        self.plan.clusters.push(Shared::new(ClusterPlan::timer(&name, agent.address, probe, *interval)));
+    }
+
+    /// Adds a listener to which no policy applies.
+    fn add_plain_listener(&mut self, address: Address, host: &str, routes: Vec<RoutePlan>) {
+        let name = Arc::<str>::from(names::listener(true, address));
+        self.plan.routes.push(Shared::new(RouteTable { name: name.clone(), host: host.into(), routes, ..RouteTable::default() }));
+        let listener = ListenerPlan::new(Direction::Inbound, address, Handler::Probes(name));
         self.plan.listeners.push(Shared::new(listener));
     }
 
@@ -86,17 +132,7 @@ impl Sidecar<'_> {
             route.timeouts.request = Limit::After(PROBE_TIMEOUT);
             Some(route)
         };
-        let name = Arc::<str>::from(names::listener(true, address));
-        self.plan.routes.push(Shared::new(RouteTable {
-            name: name.clone(),
-            host: "probes".into(),
-            routes: probes.endpoints.iter().filter_map(route).collect(),
-            authorization: None,
-            remove_from_requests: &[],
-            remove_from_responses: &[],
-        }));
-        let listener = ListenerPlan::new(Direction::Inbound, address, Handler::Probes(name));
-        self.plan.listeners.push(Shared::new(listener));
+        self.add_plain_listener(address, "probes", probes.endpoints.iter().filter_map(route).collect());
     }
 
     /// Combines the Dataplane's address with `port`.
@@ -106,18 +142,21 @@ impl Sidecar<'_> {
     }
 }
 
-/// Encodes the scrape configuration that is sent to the agent with each request.
-fn scrape_config(conf: &Prometheus, default_address: &str) -> String {
+fn scrape_header(scrape: &Value) -> HeaderUpdate {
+    HeaderUpdate::new(SCRAPE_CONFIG_HEADER, &hex::encode(scrape.to_string()), false)
+}
+
+/// Returns the scrape configuration that is sent to the agent with each request.
+fn scrape_config(conf: &Prometheus, default_address: &str) -> Value {
     let envoy = conf.envoy.clone().unwrap_or_default();
     let application = |app: &ApplicationMetrics| {
         let address = if app.address.is_empty() { default_address } else { &app.address };
         json!({"name": app.name, "address": address, "port": app.port, "path": app.path()})
     };
     let applications = conf.aggregate.iter().filter(|app| app.is_enabled()).map(application);
-    let scrape_config = json!({
+    json!({
         "filterRegex": envoy.filter_regex,
         "usedOnly": envoy.used_only.unwrap_or(false),
         "applications": applications.collect::<Vec<_>>(),
-    });
-    hex::encode(scrape_config.to_string())
+    })
 }

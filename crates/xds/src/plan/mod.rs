@@ -8,6 +8,7 @@
 //! The policy engine plans each inbound and outbound. This module binds those plans to addresses
 //! and endpoints. Proxies for which the same policies select a destination share its plan.
 
+mod cluster;
 mod inbound;
 mod ingress;
 mod inspect;
@@ -16,21 +17,23 @@ mod metrics;
 mod outbound;
 mod resources;
 mod transparent;
+mod whole;
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use higuma_model::spec::Dataplane;
 use higuma_model::{Key, Kind};
-use higuma_policy::{Context, Note, Selector, Severity};
+use higuma_policy::plan::Tracing;
+use higuma_policy::{Context, Note, Selector, Severity, Tags};
 
 pub use inspect::{InboundInspection, Inspection, OutboundInspection};
 pub(crate) use outbound::{BoundOutbound, Outbound};
+pub(crate) use cluster::{ClusterPlan, Discovery, HttpPool, UpstreamTls};
 pub(crate) use resources::{
-    Address, Authorization, ClusterPlan, Direction, Discovery, FilterKind, FilterPlan, Handler,
-    HostnamePlan, HttpPlan, HttpPool, ListenerPlan, OutlierDetection, Refusal, RouteTable,
-    UpstreamTls,
+    Address, Authorization, Direction, FilterKind, FilterPlan, Handler, HostnamePlan, HttpPlan, ListenerPlan, Refusal, RouteTable, Unmatched,
 };
+pub(crate) use whole::WholeProxy;
 
 use crate::cache::{Shared, Slot, WeakSet};
 use crate::proxy::{Problem, Proxy, ProxyKind};
@@ -61,6 +64,10 @@ pub(crate) struct ProxyPlan {
     pub(crate) direct_access: Vec<Arc<str>>,
     /// The lookups of the Dataplane's own references to resources.
     pub(crate) lookups: Vec<Arc<str>>,
+    /// The settings of a whole sidecar.
+    pub(crate) whole: Option<Arc<WholeProxy>>,
+    /// For patches, the tags of each inbound and outbound listener.
+    pub(crate) listener_tags: Vec<(Address, Tags)>,
     /// Two services claim the same SNI at an ingress.
     pub(crate) has_conflict: bool,
 }
@@ -69,6 +76,7 @@ pub(crate) struct ProxyPlan {
 #[derive(Debug, Default)]
 pub(crate) struct PlanCache {
     outbounds: WeakSet<Outbound>,
+    whole: WeakSet<WholeProxy>,
     listeners: WeakSet<Slot<ListenerPlan>>,
     routes: WeakSet<Slot<RouteTable>>,
     filters: WeakSet<Slot<FilterPlan>>,
@@ -77,7 +85,7 @@ pub(crate) struct PlanCache {
 }
 
 impl ProxyPlan {
-    fn report(&mut self, problem: Problem) {
+    pub(crate) fn report(&mut self, problem: Problem) {
         if !self.problems.contains(&problem) {
             self.problems.push(problem);
         }
@@ -124,7 +132,7 @@ pub(crate) fn replan<'a>(
     let (mesh, dataplane) = find(world, proxy).ok()?;
     let target = mesh.proxy(world.zone(), &proxy.key, dataplane);
     let policies = mesh.policies.outbound_selector(&target);
-    let mut sidecar = Sidecar::new(world, proxy, (mesh, dataplane), policies);
+    let mut sidecar = Sidecar::new(world, proxy, (mesh, dataplane), (&target, policies));
     for bound in outbounds {
         let outbound = sidecar.outbound(&bound.outbound.plan.destination);
         sidecar.add_listener(bound.listener.address, outbound);
@@ -140,6 +148,10 @@ struct Sidecar<'a> {
     mesh_name: Arc<str>,
     dataplane: &'a Dataplane,
     policies: Selector<'a>,
+    whole: Arc<WholeProxy>,
+    /// The proxy's tags for its requests, if a policy of the mesh depends on them.
+    tags_header: Option<Arc<str>>,
+    tracing: Option<Arc<Tracing>>,
     /// Addresses that have a listener.
     bound_addresses: HashSet<Address>,
     plan: ProxyPlan,
@@ -170,8 +182,8 @@ fn sidecar(world: &World, proxy: &Proxy, add_implicit: impl FnOnce(&mut Sidecar<
     problems.extend(world.policy_problems(proxy.key.mesh()).cloned());
     let target = mesh.proxy(world.zone(), &proxy.key, dataplane);
     let mut sidecar =
-        Sidecar::new(world, proxy, (mesh, dataplane), mesh.policies.selector(&target));
-    sidecar.plan.problems = problems;
+        Sidecar::new(world, proxy, (mesh, dataplane), (&target, mesh.policies.selector(&target)));
+    sidecar.plan.problems.splice(..0, problems);
     let applications = sidecar.add_inbounds();
     sidecar.add_declared_outbounds();
     add_implicit(&mut sidecar);
@@ -204,11 +216,17 @@ impl<'a> Sidecar<'a> {
         world: &'a World,
         proxy: &'a Proxy,
         (mesh, dataplane): (&'a MeshWorld, &'a Dataplane),
-        policies: Selector<'a>,
+        (target, policies): (&higuma_policy::Proxy<'_>, Selector<'a>),
     ) -> Self {
         let (mesh_name, bound_addresses, plan) =
             (proxy.key.mesh().into(), HashSet::new(), ProxyPlan::default());
-        Self { proxy, world, mesh, mesh_name, dataplane, policies, bound_addresses, plan }
+        let whole = WholeProxy::shared(world, mesh, target);
+        let tags_header = mesh.policies.needs_tags_header().then(|| whole::tags_header(target));
+        let mut sidecar =
+            Self { proxy, world, mesh, mesh_name, dataplane, policies, whole, tags_header, tracing: None, bound_addresses, plan };
+        sidecar.plan.add_notes(proxy.key.mesh(), &sidecar.whole.notes);
+        sidecar.tracing = sidecar.bind_tracing(target);
+        sidecar
     }
 
     fn context(&self) -> Context<'a> {
@@ -225,11 +243,13 @@ impl<'a> Sidecar<'a> {
     }
 
     fn finish(mut self, has_inbounds: bool) -> ProxyPlan {
+        self.skip_unwritable_health_logs();
         let (mtls, plan) = (&self.mesh.mtls, &mut self.plan);
         let needs_identity = mtls.sends_tls && has_inbounds
             || plan.clusters.iter().any(|cluster| cluster.tls.is_some())
             || mtls.sends_tls && !plan.outbounds.is_empty()
             || plan.listeners.iter().any(|listener| listener.mtls.is_some());
+        plan.whole = Some(self.whole);
         plan.identity = needs_identity.then_some(self.mesh_name);
         // Outbounds share the cluster of a destination, so one that chose an algorithm decides.
         plan.clusters.sort_by_key(|cluster| cluster.balancer != Default::default());

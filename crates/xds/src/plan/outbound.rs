@@ -7,10 +7,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use higuma_model::spec::BackendRef;
-use higuma_policy::plan::{ClusterSettings, OutboundPlan, UNDELIVERED_HEADER};
+use higuma_policy::plan::{ClusterSettings, HeaderUpdate, OutboundPlan, TAGS_HEADER, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::services::{ServicePort, ServiceRef};
 use higuma_policy::{
-    Context, Destination, MeshContext, Note, Protocol, Report, Selection, Services, Tags,
+    Context, Destination, MeshContext, Note, Protocol, Report, SERVICE_TAG, Selection, Services, Tags,
 };
 
 use super::{
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::cache::Shared;
 use crate::names;
-use crate::world::{MeshWorld, ServiceFacts, Subset, VipClaim, lookup_key};
+use crate::world::{MeshWorld, ServiceFacts, VipClaim, lookup_key};
 
 /// Port of every VIP listener, regardless of the instances' ports.
 pub(super) const VIP_PORT: u16 = 80;
@@ -44,6 +44,8 @@ struct Inputs {
     mesh: Arc<str>,
     context: Arc<MeshContext>,
     sends_mtls: bool,
+    tls: Option<Arc<TlsParams>>,
+    tags_header: Option<Arc<str>>,
     selection: Selection,
     /// The other services that get traffic, with the policies that configure their clusters.
     backends: Vec<(Arc<str>, Selection)>,
@@ -206,12 +208,20 @@ impl Sidecar<'_> {
         let outbound = self.outbound(destination);
         self.plan.add_notes(&self.mesh_name, &outbound.notes);
         for (destination, cluster) in &outbound.clusters {
-            let subset = self.subset(destination);
+            let name = &destination.service;
+            // An unknown service has no endpoints, so requests fail fast.
+            let empty = || Arc::new(self.world.empty_service(&self.mesh_name, name));
+            let service = self.mesh.service(name).cloned().unwrap_or_else(empty);
+            let subset = service.subset(&destination.tags);
             subset.problems.iter().for_each(|problem| self.plan.report(problem.clone()));
             self.plan.clusters.push(cluster.clone());
-            self.plan.endpoints.push(subset.endpoints.clone());
+            self.plan.endpoints.push(subset.endpoints_for(&service, cluster.preference(self.dataplane)));
             self.plan.subsets.push(subset);
         }
+        self.tag_listener(address, || {
+ let mut tags = destination.tags.clone();
+ tags.insert(SERVICE_TAG.to_owned(), destination.service.to_string());
+ tags });
         self.add_listener(address, outbound);
     }
 
@@ -219,7 +229,7 @@ impl Sidecar<'_> {
     pub(super) fn outbound(&self, destination: &Destination) -> Arc<Outbound> {
         let selection = self.policies.outbound(&destination.service, self.mesh);
         self.world.cache().outbounds.get_or_insert_with(
-            (&self.mesh_name, destination, &selection),
+            (&self.mesh_name, destination, &selection, &self.tags_header),
             |known| {
                 known.plan.destination == *destination && self.has_inputs(&known.inputs, &selection)
             },
@@ -255,6 +265,7 @@ impl Sidecar<'_> {
                 default_host,
                 connection,
                 logs,
+                tracing: self.tracing(Some(service)),
             });
         }
         let clusters = plan.backends.iter();
@@ -267,7 +278,7 @@ impl Sidecar<'_> {
             logs,
         };
         let proxy = self.world.cache().filters.intern(&FilterPlan { name, stat_prefix, kind });
-        let ecds = self.world.serves_ecds();
+        let ecds = self.uses_ecds();
         if plan.protocol.is_none() {
             return Handler::Closed { route: route.clone(), filter: ecds.then_some(proxy) };
         }
@@ -279,6 +290,7 @@ impl Sidecar<'_> {
         let Inputs { mesh, context, sends_mtls, backends, services, lookups, .. } = inputs;
         (mesh, context, *sends_mtls)
             == (&self.mesh_name, &self.mesh.context, self.mesh.mtls.sends_tls)
+            && (&inputs.tls, &inputs.tags_header) == (&self.whole.settings.tls, &self.tags_header)
             && inputs.selection == *selection
             && services.iter().all(|(service, facts)| self.mesh.facts(service) == facts.as_ref())
             && lookups.iter().all(|(reference, found)| self.mesh.resolve(reference) == *found)
@@ -296,16 +308,16 @@ impl Sidecar<'_> {
             let select = || self.policies.outbound(&to.service, recorder.record(&to.service));
             let settings =
                 backends.entry(to.service.clone()).or_insert_with(select).cluster(&to.service, cx);
-            let cluster = ClusterPlan { balancer: plan.balancer, ..self.cluster(to, &settings) };
+            let cluster = ClusterPlan { balancer: settings.balancer.unwrap_or(plan.balancer), ..self.cluster(to, &settings) };
             clusters.push((to.clone(), self.world.cache().clusters.intern(&cluster)));
         }
         let route = self.world.cache().routes.intern(&RouteTable {
             name: format!("outbound:{}", names::backend(Some(destination))).into(),
             host: names::short(&destination.service),
             routes: std::mem::take(&mut plan.routes),
-            authorization: None,
-            remove_from_requests: &[],
+            add_to_requests: self.tags_header.as_ref().map(|tags| HeaderUpdate::new(TAGS_HEADER, tags, false)),
             remove_from_responses: &[UNDELIVERED_HEADER],
+            ..RouteTable::default()
         });
         backends.remove(&destination.service);
         recorder.record(&destination.service);
@@ -314,6 +326,8 @@ impl Sidecar<'_> {
             mesh: self.mesh_name.clone(),
             context: self.mesh.context.clone(),
             sends_mtls: self.mesh.mtls.sends_tls,
+            tls: self.whole.settings.tls.clone(),
+            tags_header: self.tags_header.clone(),
             selection: selection.clone(),
             backends: backends.into_iter().collect(),
             services: services
@@ -335,19 +349,12 @@ impl Sidecar<'_> {
             mesh: self.mesh_name.clone(),
             services: identities
                 .map_or_else(|| vec![to.service.clone()], |all| Vec::from_iter(all.clone())),
+            params: self.whole.settings.tls.clone(),
             sni: (sni.len() <= names::MAX_SNI_BYTES).then_some(sni),
         });
         if let Some(port) = facts.and_then(|facts| facts.port.as_ref()) {
             cluster.stat_name = names::port_stat(&self.mesh_name, port);
         }
         cluster
-    }
-
-    /// Returns a subset. For an unknown service it is empty, so requests fail fast.
-    fn subset(&self, Destination { service, tags }: &Destination) -> Arc<Subset> {
-        match self.mesh.service(service) {
-            Some(service) => service.subset(tags),
-            None => self.world.empty_service(&self.mesh_name, service).subset(tags),
-        }
     }
 }

@@ -7,13 +7,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use higuma_model::spec::{Redirect, TransparentProxying};
-use higuma_policy::plan::{ClusterSettings, ConnectionSettings, Limit};
+use higuma_policy::plan::{ClusterSettings, ConnectionSettings, Limit, Passthrough};
 use higuma_policy::{ANY_SERVICE, Destination, Tags};
 
 use super::outbound::VIP_PORT;
 use super::{
     Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HostnamePlan, ListenerPlan,
-    Refusal, Sidecar, UpstreamTls,
+    Refusal, Sidecar, Unmatched, UpstreamTls,
 };
 use crate::cache::Shared;
 use crate::world::{Service, VipClaim};
@@ -51,8 +51,12 @@ impl Sidecar<'_> {
     }
 
     fn add_redirect_listener(&mut self, redirect: Redirect, address: Address) {
-        let allows_passthrough =
-            self.mesh.spec.as_ref().is_some_and(|mesh| mesh.allows_passthrough());
+        let whole = self.whole.clone();
+        let (allows_passthrough, matches) = match &whole.settings.passthrough {
+            None => (self.mesh.spec.as_ref().is_some_and(|mesh| mesh.allows_passthrough()), &[][..]),
+            Some(Passthrough::All) => (true, &[][..]),
+            Some(Passthrough::Only(matches)) => (false, &matches[..]),
+        };
         let (direction, passthrough) = match redirect {
             Redirect::Inbound if self.mesh.is_strict() => {
                 (Direction::Inbound, Err(Refusal::UndeclaredPort))
@@ -71,9 +75,15 @@ impl Sidecar<'_> {
             self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
             name
         });
-        let is_open = direction == Direction::Outbound && passthrough.is_ok();
+        let mut allowed = Vec::new();
+        for entry in matches.iter().filter(|_| direction == Direction::Outbound) {
+            let cluster = self.world.cache().clusters.intern(&ClusterPlan::outside(entry));
+            allowed.push((entry.clone(), cluster.name.clone()));
+            self.plan.clusters.push(cluster);
+        }
+        let is_open = direction == Direction::Outbound && (passthrough.is_ok() || !allowed.is_empty());
         let closed = if is_open { self.mesh.cluster_ips.clone() } else { Arc::default() };
-        let handler = Handler::Redirected(passthrough, closed);
+        let handler = Handler::Redirected(Unmatched { closed, allowed, others: passthrough });
         let listener = ListenerPlan::new(direction, address, handler);
         self.plan.listeners.push(self.world.cache().listeners.intern(&listener));
     }
@@ -125,7 +135,8 @@ impl Sidecar<'_> {
         let (mesh, mut to) = (self.mesh_name.clone(), Vec::new());
         to.extend(service.facts.identities.iter().cloned());
         to.extend(to.is_empty().then(|| service.name.clone()));
-        let tls = self.mesh.mtls.sends_tls.then_some(UpstreamTls { mesh, services: to, sni: None });
+        let params = self.whole.settings.tls.clone();
+        let tls = self.mesh.mtls.sends_tls.then_some(UpstreamTls { mesh, services: to, sni: None, params });
         let selection = self.policies.outbound(&service.name, self.mesh);
         let ClusterSettings { connect, .. } = selection.cluster(&service.name, self.context());
         let cluster = ClusterPlan {

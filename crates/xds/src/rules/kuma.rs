@@ -48,7 +48,7 @@ impl KindRules<'_> {
     fn render(&self, inspection: &Inspection) -> Option<Value> {
         let inbounds = inspection.inbounds.iter().map(|inbound| &inbound.report);
         let reports = inbounds.chain(inspection.outbounds.iter().map(|outbound| &outbound.report));
-        let notes = reports.flat_map(|report| &report.notes);
+        let notes = reports.chain([&inspection.whole]).flat_map(|report| &report.notes);
         let mut warnings: BTreeSet<_> = notes
             .filter(|note| note.policy.kind == self.kind.name())
             .map(|note| format!("{}: {}", note.policy, note.message))
@@ -70,9 +70,13 @@ impl KindRules<'_> {
         let (to, to_resources) = (self.outbound_rules(inspection), self.resource_rules(inspection));
         let is_empty =
             [&to, &to_resources, &by_tags, &by_identity].iter().all(|rules| rules.is_empty());
-        (!is_empty || !warnings.is_empty()).then(|| {
-            json!({"type": self.kind, "toRules": to, "toResourceRules": to_resources,
-                "fromRules": by_tags, "inboundRules": by_identity, "warnings": warnings})
+        let whole = self.applied(&inspection.whole).find(|_| is_empty);
+        let whole = whole.map(|it| json!({"conf": it.conf, "origin": self.origins(it).collect::<Value>()}));
+        (!is_empty || whole.is_some() || !warnings.is_empty()).then(|| {
+            let mut rule = json!({"type": self.kind, "toRules": to, "toResourceRules": to_resources,
+                "fromRules": by_tags, "inboundRules": by_identity, "warnings": warnings});
+            whole.into_iter().for_each(|whole| rule["proxyRule"] = whole);
+            rule
         })
     }
 

@@ -40,6 +40,7 @@ pub fn rules(state: &Snapshot, dataplane: &Resource) -> Result<Value, Problem> {
     let problems = world.problems_for(key).iter().chain(&inspection.problems);
     response["higuma"] = json!({
         "zone": **zone,
+        "proxy": with_report(json!({}), &inspection.whole),
         "inbounds": inspection.inbounds.iter().map(inbound).collect::<Value>(),
         "outbounds": inspection.outbounds.iter().map(outbound).collect::<Value>(),
         "problems": problems.map(ToString::to_string).collect::<Value>(),
@@ -82,7 +83,7 @@ fn with_report(mut entry: Value, report: &Report) -> Value {
 fn setting(effective: &Effective) -> Value {
     let mut entry = json!({"type": effective.kind});
     match &effective.place {
-        Place::Outbound | Place::Inbound(Client::Any) => {}
+        Place::Proxy | Place::Outbound | Place::Inbound(Client::Any) => {}
         Place::Inbound(Client::Tagged(tags)) => entry["client"] = json!({"tags": tags}),
         Place::Inbound(client) => entry["client"] = spiffe_match(client),
         Place::Route(rule) => {

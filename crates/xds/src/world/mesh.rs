@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Outbound, Prometheus, Tags};
 use higuma_model::{Key, Kind, Resource};
+use higuma_policy::plan::Collector;
 use higuma_policy::services::{ServicePort, ServiceRef, VirtualOutbound};
 use higuma_policy::{BackendName, Labels, MeshContext, Policies, Protocol, Proxy, Services};
 use imbl::{OrdMap, OrdSet};
@@ -32,6 +33,8 @@ pub(crate) struct MeshWorld {
     /// Index of Dataplanes by service.
     pub(super) by_service: OrdSet<(Arc<str>, Key)>,
     pub(crate) context: Arc<MeshContext>,
+    /// The MeshOpenTelemetryBackends, with their creation times.
+    pub(super) collectors: OrdMap<Key, (i64, (Labels, Collector))>,
     pub(crate) policies: Policies<Key>,
     pub(super) services: OrdMap<Arc<str>, Arc<Service>>,
     pub(super) members: OrdMap<Arc<str>, Members>,
@@ -59,10 +62,20 @@ impl MeshWorld {
         let goal = || self.spec.as_ref().map(|mesh| Arc::new(MtlsProgress::target(mesh)));
         self.mtls = self.progress.clone().or_else(goal).unwrap_or_default();
         let logging = self.spec.as_ref().and_then(|mesh| mesh.logging.clone());
-        self.context = Arc::new(MeshContext { logging });
+        let tracing = self.spec.as_ref().and_then(|mesh| mesh.tracing.clone());
+        let mut collectors: Vec<_> = self.collectors.values().collect();
+        collectors.sort_by_key(|(created, _)| created);
+        let collectors = collectors.into_iter().map(|(_, collector)| collector.clone()).collect();
+        self.context = Arc::new(MeshContext { logging, tracing, collectors });
         let metrics = self.spec.as_ref().and_then(|mesh| mesh.metrics.as_ref()?.enabled());
         let tags = |conf: Option<&Prometheus>| conf.cloned().unwrap_or_default().tags();
         self.metrics_tags = metrics.map(|backend| Arc::new(tags(backend.conf.as_ref())));
+    }
+
+    /// Returns whether all proxies use mTLS, so that an inbound can require it.
+    pub(crate) fn has_completed_mtls(&self) -> bool {
+        let target = self.spec.as_ref().map(|mesh| MtlsProgress::target(mesh));
+        self.mtls.sends_tls && target.is_some_and(|it| it.sends_tls && it.takes_plain == self.mtls.takes_plain)
     }
 
     /// Returns a proxy's metrics configuration, if metrics are enabled.

@@ -1,11 +1,12 @@
 //! Service subsets: the instances that match a set of tags and back one cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use higuma_model::Key;
 use higuma_model::spec::{Tags, ZoneStatus};
+use higuma_policy::plan::Locality;
 
 use super::service::{Instance, RemoteEndpoints, Service, includes};
 use crate::config::Encoded;
@@ -14,6 +15,10 @@ use crate::proxy::Problem;
 
 /// Keeps the sum of weights well within Envoy's 32-bit limit.
 const MAX_SCALE: u64 = 1_000;
+/// The weight of the most preferred instances.
+const AFFINITY_SCALE: f64 = 10_000.0;
+/// Bounds the cached variants of a subset, whose clients may have any tags.
+const MAX_PREFERENCES: usize = 256;
 
 /// The matching local instances, and the ingresses of other zones with matching instances.
 #[derive(Debug)]
@@ -24,6 +29,15 @@ pub(crate) struct Subset {
     pub(crate) mesh: Arc<str>,
     pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) problems: Vec<Problem>,
+    /// The endpoints for clients with a load balancing policy.
+    by_preference: Mutex<HashMap<Preference, Arc<Endpoints>>>,
+}
+
+/// A client's locality policy, with its own value of each affinity tag.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Preference {
+    pub(crate) locality: Arc<Locality>,
+    pub(crate) values: Vec<Option<String>>,
 }
 
 /// The endpoints of a cluster.
@@ -34,13 +48,15 @@ pub(crate) struct Endpoints {
     pub(crate) localities: Localities,
     /// The labels by which retries avoid an endpoint.
     pub(crate) labels: BTreeMap<(IpAddr, u16), Vec<String>>,
+    /// The share of healthy endpoints below which traffic spills over, in parts per million.
+    pub(crate) failover_threshold: Option<u32>,
     /// The lazily encoded EDS resource.
     pub(crate) encoded: OnceLock<Arc<Encoded>>,
 }
 
 impl Endpoints {
     pub(super) fn new(name: Arc<str>, localities: Localities) -> Self {
-        Self { name, localities, labels: BTreeMap::new(), encoded: OnceLock::new() }
+        Self { name, localities, labels: BTreeMap::new(), failover_threshold: None, encoded: OnceLock::new() }
     }
 }
 
@@ -63,8 +79,7 @@ impl Subset {
     pub(super) fn new(service: &Service, tags: &Tags) -> Self {
         let settings = &service.settings;
         let mut problems = Vec::new();
-        let has_sni = names::sni(&settings.mesh, &service.name, tags).len() <= names::MAX_SNI_BYTES;
-        if !has_sni && service.remotes().next().is_some() {
+        if !has_sni(service, tags) && service.remotes().next().is_some() {
             problems.push(Problem::new(
                 &Key::mesh_resource(&settings.mesh),
                 format!(
@@ -80,11 +95,54 @@ impl Subset {
             true => service.name.clone(),
             false => names::cluster(&service.name, tags).into(),
         };
-        let localities = endpoints(service, tags, has_sni, &mut problems);
+        let localities = endpoints(service, tags, None, &mut problems);
         let endpoints =
             Endpoints { labels: labels(service, tags), ..Endpoints::new(name, localities) };
         let (service, tags, mesh) = (service.name.clone(), tags.clone(), settings.mesh.clone());
-        Self { service, tags, mesh, endpoints: Arc::new(endpoints), problems }
+        Self { service, tags, mesh, endpoints: Arc::new(endpoints), problems, by_preference: Mutex::default() }
+    }
+
+    /// Returns the endpoints in the order that a client prefers. `service` must be the subset's.
+    pub(crate) fn endpoints_for(&self, service: &Service, preference: Option<Preference>) -> Arc<Endpoints> {
+        let Some(preference) = preference else { return self.endpoints.clone() };
+        let mut cache = self.by_preference.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.len() >= MAX_PREFERENCES {
+            cache.clear();
+        }
+        let build = |preference: &Preference| {
+            let localities = endpoints(service, &self.tags, Some(preference), &mut Vec::new());
+            Arc::new(Endpoints {
+                labels: self.endpoints.labels.clone(),
+                failover_threshold: Some(preference.locality.threshold),
+                ..Endpoints::new(self.endpoints.name.clone(), localities)
+            })
+        };
+        cache.entry(preference).or_insert_with_key(build).clone()
+    }
+}
+
+fn has_sni(service: &Service, tags: &Tags) -> bool {
+    names::sni(&service.settings.mesh, &service.name, tags).len() <= names::MAX_SNI_BYTES
+}
+
+impl Preference {
+    /// Sets the weights of local endpoints, so that each affinity group gets its share of traffic.
+    fn weigh(&self, local: &Instances, endpoints: &mut [Endpoint]) {
+        let tags = || self.locality.affinity.iter().zip(&self.values);
+        let group = |at: &Endpoint| {
+            let own = &local[&(at.address, at.port)].tags;
+            tags().position(|((key, _), value)| value.is_some() && own.get(key) == value.as_ref())
+        };
+        let groups: Vec<_> = endpoints.iter().map(group).collect();
+        let mut sizes = BTreeMap::<_, u32>::new();
+        groups.iter().for_each(|group| *sizes.entry(*group).or_default() += 1);
+        let share = |group: &Option<usize>| {
+            f64::from(group.map_or(1, |index| self.locality.affinity[index].1)) / f64::from(sizes[group])
+        };
+        let largest = sizes.keys().map(share).fold(0.0, f64::max);
+        for (endpoint, group) in endpoints.iter_mut().zip(&groups).filter(|_| sizes.len() > 1) {
+            endpoint.weight = (share(group) / largest * AFFINITY_SCALE).max(1.0) as u64;
+        }
     }
 }
 
@@ -200,14 +258,19 @@ fn remote_zones(
 fn endpoints(
     service: &Service,
     tags: &Tags,
-    cross_zones: bool,
+    preference: Option<&Preference>,
     problems: &mut Vec<Problem>,
 ) -> Localities {
     let local = instances(service, &[tags], problems);
-    let mut zones = match cross_zones {
+    let mut zones = match has_sni(service, tags) {
         true => remote_zones(service, tags, &local, problems),
         false => BTreeMap::new(),
     };
+    let priority = |zone: &str| match preference {
+        Some(preference) => preference.locality.priority(&service.settings.zone, zone),
+        None => Some(if service.settings.locality_aware { FAILOVER } else { PRIMARY }),
+    };
+    zones.retain(|name, _| priority(name).is_some());
     if local.values().any(|instance| !instance.silent)
         || zones.values().any(|zone| zone.status.is_normal() && zone.confirmed() > 0)
     {
@@ -217,15 +280,14 @@ fn endpoints(
     let scale = ingress_count.fold(1, least_common_multiple);
     let scale = if scale > MAX_SCALE { 1 } else { scale };
     let mut localities = local_endpoints(service, &local, scale);
+    if let Some((preference, endpoints)) = preference.zip(localities.get_mut(&(PRIMARY, service.settings.zone.clone()))) {
+        preference.weigh(&local, endpoints);
+    }
     for (name, zone) in zones {
         let ingress_count = zone.confirmed().max(1);
         for ((address, port), instances) in zone.ingresses {
             let degraded = zone.status.offline || instances == 0;
-            let priority = match (degraded, service.settings.locality_aware) {
-                (true, _) => LAST_RESORT,
-                (false, true) => FAILOVER,
-                (false, false) => PRIMARY,
-            };
+            let priority = priority(&name).filter(|_| !degraded).unwrap_or(LAST_RESORT);
             let weight = (instances.saturating_mul(scale) / ingress_count).max(1);
             let endpoint = Endpoint { address, port, weight, degraded };
             localities.entry((priority, name.clone())).or_default().push(endpoint);
@@ -237,7 +299,7 @@ fn endpoints(
 /// Envoy priorities. Traffic spills to the next level if one has too few healthy endpoints.
 const PRIMARY: u32 = 0;
 const FAILOVER: u32 = 1;
-const LAST_RESORT: u32 = 2;
+const LAST_RESORT: u32 = u32::MAX;
 
 /// Renumbers priorities, which Envoy requires to be contiguous from 0.
 pub(super) fn compact_priorities(localities: Localities) -> Localities {

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, SERVICE_TAG, Tags};
 use higuma_model::spec::{Vip, ZONE_TAG, ZoneIngress, ZoneStatus};
 use higuma_model::vip::is_mesh_name;
-use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError};
+use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError, labels};
 use higuma_policy::NAMESPACE_LABEL;
+use higuma_policy::kinds::OpenTelemetryBackend;
 
 use super::affected::{self, Affected};
 use super::available::ingress_services;
@@ -95,6 +96,14 @@ impl World {
                 stale.mark_names(key.name(), &vip);
                 self.vips.insert(key.name().into(), vip);
                 self.public_names.extend(Some(key.name()).filter(|name| !is_mesh_name(name)));
+            }
+            Kind::MeshOpenTelemetryBackend => {
+                let mut labels = resource.labels.clone();
+                labels.insert(labels::DISPLAY_NAME.to_owned(), resource.name_at_owner().to_owned());
+                let collector = (labels, decode::<OpenTelemetryBackend>(resource)?.to_plan());
+                let world = self.meshes.entry(mesh).or_default();
+                world.collectors.insert(key, (resource.created.0, collector));
+                world.recompute();
             }
             Kind::VirtualOutbound => {
                 let spec = Arc::new(decode(resource)?);
@@ -187,6 +196,11 @@ impl World {
                 world.labels.remove(key);
                 world.scopes.remove(key);
                 world.dataplanes.remove(key);
+            }
+            Kind::MeshOpenTelemetryBackend => {
+                let Some(world) = self.meshes.get_mut(&mesh) else { return };
+                world.collectors.remove(key);
+                world.recompute();
             }
             Kind::VirtualOutbound => {
                 self.meshes.get_mut(&mesh).map(|world| world.virtual_outbounds.remove(key));

@@ -1,0 +1,134 @@
+//! Circuit breakers, outlier detection and health checks.
+
+use envoy_types::pb::envoy::config::cluster::v3 as pb;
+use envoy_types::pb::envoy::config::core::v3 as core;
+use envoy_types::pb::envoy::config::core::v3::health_check::{self as check, HealthChecker};
+use envoy_types::pb::envoy::extensions::health_check::event_sinks::file::v3::HealthCheckEventFileSink;
+use envoy_types::pb::envoy::r#type::v3::{CodecClientType, Int64Range};
+use higuma_policy::plan::{ConnectionLimits, HealthCheck, HealthProbe, OutlierDetection, Panic};
+
+use super::message::{boolean, duration, headers, pack, percent, uint32};
+use super::protocol;
+use crate::plan::ClusterPlan;
+
+pub(super) fn configure(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
+    cluster.circuit_breakers = Some(circuit_breakers(plan.limits));
+    cluster.outlier_detection = plan.outliers.as_ref().map(outlier_detection);
+    cluster.common_lb_config = plan.panic.map(panic);
+    if let Some(check) = &plan.health_check {
+        cluster.health_checks = vec![health_check(check, plan)];
+        // An instance that leaves must get no more traffic, although it still passes its checks.
+        cluster.ignore_health_on_host_removal = true;
+        // A slow check must not hold back the proxy's other updates.
+        cluster.wait_for_warm_on_init = boolean(false).filter(|_| !plan.probes_peers);
+    }
+}
+
+/// By default Envoy allows 1,024 connections, requests and pending requests per cluster, and 3 retries.
+fn circuit_breakers(limits: ConnectionLimits) -> pb::CircuitBreakers {
+    let at_most = |limit: Option<u32>| uint32(limit.unwrap_or(protocol::UNLIMITED));
+    let thresholds = pb::circuit_breakers::Thresholds {
+        max_connections: at_most(limits.connections),
+        max_pending_requests: at_most(limits.pending),
+        max_requests: at_most(limits.requests),
+        max_retries: at_most(limits.retries),
+        max_connection_pools: limits.pools.and_then(uint32),
+        track_remaining: limits != ConnectionLimits::default(),
+        ..Default::default()
+    };
+    pb::CircuitBreakers { thresholds: vec![thresholds], ..Default::default() }
+}
+
+fn panic(Panic { threshold, fails }: Panic) -> pb::cluster::CommonLbConfig {
+    use pb::cluster::common_lb_config::{LocalityConfigSpecifier, ZoneAwareLbConfig};
+    let config = ZoneAwareLbConfig { fail_traffic_on_panic: true, ..Default::default() };
+    pb::cluster::CommonLbConfig {
+        healthy_panic_threshold: percent(threshold),
+        locality_config_specifier: fails.then_some(LocalityConfigSpecifier::ZoneAwareLbConfig(config)),
+        ..Default::default()
+    }
+}
+
+fn outlier_detection(plan: &OutlierDetection) -> pb::OutlierDetection {
+    let enforce = |is_on: bool| uint32(if is_on { 100 } else { 0 });
+    let (rate, failures) = (plan.success_rate, plan.failure_percentage);
+    pb::OutlierDetection {
+        interval: duration(plan.interval),
+        base_ejection_time: duration(plan.base_ejection),
+        max_ejection_time: duration(plan.max_ejection),
+        max_ejection_percent: uint32(plan.max_percent),
+        always_eject_one_host: boolean(plan.always_ejects_one),
+        split_external_local_origin_errors: plan.splits_errors,
+        consecutive_5xx: plan.total_failures.and_then(uint32),
+        enforcing_consecutive_5xx: enforce(plan.total_failures.is_some()),
+        consecutive_gateway_failure: plan.gateway_failures.and_then(uint32),
+        enforcing_consecutive_gateway_failure: enforce(plan.gateway_failures.is_some()),
+        consecutive_local_origin_failure: plan.local_failures.and_then(uint32),
+        enforcing_consecutive_local_origin_failure: enforce(plan.local_failures.is_some()),
+        success_rate_minimum_hosts: rate.and_then(|it| uint32(it.min_hosts)),
+        success_rate_request_volume: rate.and_then(|it| uint32(it.min_requests)),
+        success_rate_stdev_factor: rate.and_then(|it| uint32(it.threshold)),
+        enforcing_success_rate: enforce(rate.is_some()),
+        enforcing_local_origin_success_rate: enforce(rate.is_some()),
+        failure_percentage_minimum_hosts: failures.and_then(|it| uint32(it.min_hosts)),
+        failure_percentage_request_volume: failures.and_then(|it| uint32(it.min_requests)),
+        failure_percentage_threshold: failures.and_then(|it| uint32(it.threshold)),
+        enforcing_failure_percentage: failures.and_then(|_| uint32(100)),
+        enforcing_failure_percentage_local_origin: failures.and_then(|_| uint32(100)),
+        ..Default::default()
+    }
+}
+
+fn health_check(plan: &HealthCheck, cluster: &ClusterPlan) -> core::HealthCheck {
+    let logger = plan.log_path.clone().map(|event_log_path| core::TypedExtensionConfig {
+        name: "envoy.health_check.event_sinks.file".to_owned(),
+        typed_config: Some(pack(HealthCheckEventFileSink { event_log_path })),
+    });
+    core::HealthCheck {
+        timeout: duration(plan.timeout),
+        interval: duration(plan.interval),
+        no_traffic_interval: duration(plan.idle_interval),
+        initial_jitter: plan.initial_jitter.and_then(duration),
+        interval_jitter: plan.jitter.and_then(duration),
+        interval_jitter_percent: plan.jitter_percent,
+        unhealthy_threshold: uint32(plan.unhealthy_threshold),
+        healthy_threshold: uint32(plan.healthy_threshold),
+        reuse_connection: boolean(plan.reuses_connection),
+        event_logger: logger.into_iter().collect(),
+        always_log_health_check_failures: plan.logs_all_failures,
+        health_checker: Some(checker(&plan.probe, cluster)),
+        ..Default::default()
+    }
+}
+
+fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
+    // The default is the cluster's name, which is not always a valid host.
+    let host = cluster.stat_name.replace(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c), "_");
+    let payload = |bytes: &Vec<u8>| {
+        (!bytes.is_empty()).then(|| check::Payload { payload: Some(check::payload::Payload::Binary(bytes.clone())) })
+    };
+    match probe {
+        HealthProbe::Http { path, headers: updates, statuses } => {
+            let is_http2 = cluster.http.is_some_and(|pool| pool.is_http2);
+            let range = |status: &u16| Int64Range { start: (*status).into(), end: i64::from(*status) + 1 };
+            HealthChecker::HttpHealthCheck(check::HttpHealthCheck {
+                host,
+                path: path.clone(),
+                request_headers_to_add: headers(updates),
+                expected_statuses: statuses.iter().map(range).collect(),
+                codec_client_type: if is_http2 { CodecClientType::Http2 } else { CodecClientType::Http1 }.into(),
+                ..Default::default()
+            })
+        }
+        HealthProbe::Tcp { send, receive } => HealthChecker::TcpHealthCheck(check::TcpHealthCheck {
+            send: payload(send),
+            receive: receive.iter().filter_map(payload).collect(),
+            ..Default::default()
+        }),
+        HealthProbe::Grpc { service, authority } => HealthChecker::GrpcHealthCheck(check::GrpcHealthCheck {
+            service_name: service.clone(),
+            authority: if authority.is_empty() { host } else { authority.clone() },
+            ..Default::default()
+        }),
+    }
+}

@@ -1,0 +1,196 @@
+//! The plans of clusters. Each is the whole input of its encoder, and its cache key.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use higuma_model::spec::Dataplane;
+use higuma_policy::Protocol;
+use higuma_policy::plan::{
+    ClusterSettings, Collector, CollectorProtocol, ConnectionLimits, HealthCheck, HealthProbe, Host, Limit, LoadBalancer,
+    Locality, OutlierDetection, Panic, PassthroughMatch, PassthroughProtocol, TlsParams,
+};
+
+use super::Address;
+use crate::names;
+use crate::world::Preference;
+
+/// Connect timeout from the zone ingress to an instance. It is shorter than the caller's 5 s, so
+/// the ingress tries another instance before the caller times out.
+const INGRESS_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// As long as Linux retries a connection by default, so that the application's own timeout applies.
+const PASSTHROUGH_CONNECT_TIMEOUT: Duration = Duration::from_secs(127);
+/// Connections to a service in other zones are replaced after this many requests, because an ingress
+/// balances connections. Each handshake costs about two milliseconds of CPU time.
+const MAX_REQUESTS_PER_CONNECTION: u32 = 100;
+/// The time that the agent has for one export of metrics.
+const TIMER_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct ClusterPlan {
+    pub(crate) name: Arc<str>,
+    pub(crate) stat_name: String,
+    pub(crate) discovery: Discovery,
+    /// The source address of connections, if it matters.
+    pub(crate) source: Option<IpAddr>,
+    pub(crate) connect_timeout: Duration,
+    /// `None` for a cluster that only carries TCP.
+    pub(crate) http: Option<HttpPool>,
+    pub(crate) tls: Option<UpstreamTls>,
+    /// For TLS to a server outside the mesh, its name and the file with the trusted CAs.
+    pub(crate) server_tls: Option<(String, Arc<str>)>,
+    pub(crate) balancer: LoadBalancer,
+    pub(crate) locality: Option<Arc<Locality>>,
+    pub(crate) limits: ConnectionLimits,
+    pub(crate) outliers: Option<OutlierDetection>,
+    pub(crate) health_check: Option<Arc<HealthCheck>>,
+    pub(crate) panic: Option<Panic>,
+    /// Whether the peers are proxies, whose loss must be noticed within seconds.
+    pub(crate) probes_peers: bool,
+}
+
+/// The source of a cluster's endpoints.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum Discovery {
+    /// The endpoints with the cluster's name.
+    Eds,
+    Static(Address),
+    Dns(String, u16),
+    /// The address that a redirected connection was made to.
+    OriginalDestination,
+}
+
+/// The HTTP connections of a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct HttpPool {
+    pub(crate) is_http2: bool,
+    pub(crate) idle: Limit,
+    pub(crate) max_duration: Limit,
+    pub(crate) max_requests: Option<u32>,
+}
+
+/// mTLS to the instances of a service.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct UpstreamTls {
+    pub(crate) mesh: Arc<str>,
+    /// The service tags of which the server must have one. Never empty.
+    pub(crate) services: Vec<Arc<str>>,
+    /// `None` if it would be too long, which makes other zones unreachable.
+    pub(crate) sni: Option<String>,
+    pub(crate) params: Option<Arc<TlsParams>>,
+}
+
+impl Discovery {
+    fn of(host: &str, port: u16) -> Self {
+        host.parse().map_or_else(|_| Self::Dns(host.to_owned(), port), |ip| Self::Static((ip, port)))
+    }
+}
+
+impl HttpPool {
+    fn new(is_http2: bool, settings: &ClusterSettings) -> Self {
+        Self { is_http2, idle: settings.idle, max_duration: settings.max_duration, max_requests: None }
+    }
+}
+
+impl ClusterPlan {
+    fn new(name: &Arc<str>, discovery: Discovery, settings: &ClusterSettings) -> Self {
+        Self {
+            name: name.clone(),
+            stat_name: names::stat(name),
+            probes_peers: discovery == Discovery::Eds,
+            discovery,
+            source: None,
+            connect_timeout: settings.connect,
+            http: None,
+            tls: None,
+            server_tls: None,
+            balancer: LoadBalancer::default(),
+            locality: settings.locality.clone(),
+            limits: settings.limits,
+            outliers: settings.outliers,
+            health_check: settings.health_check.clone(),
+            panic: settings.panic.or_else(|| settings.outliers.map(|_| Panic::LAST_RESORT)),
+        }
+    }
+
+    /// Returns the cluster with which an ingress passes TLS through to instances.
+    pub(super) fn passthrough(name: &Arc<str>, stat_name: &str) -> Self {
+        let cluster = Self::new(name, Discovery::Eds, &ClusterSettings::OUTBOUND);
+        Self { stat_name: names::stat(stat_name), connect_timeout: INGRESS_CONNECT_TIMEOUT, ..cluster }
+    }
+
+    /// Returns a cluster that connects to the original destination of a redirected connection.
+    pub(super) fn original_destination(name: &Arc<str>) -> Self {
+        Self::new(name, Discovery::OriginalDestination, &ClusterSettings::new(PASSTHROUGH_CONNECT_TIMEOUT, Limit::Never))
+    }
+
+    /// Returns the cluster for an allowed destination outside the mesh. The proxy resolves an exact name
+    /// itself, so that a client cannot claim that name for another address.
+    pub(super) fn outside(PassthroughMatch { host, port, protocol }: &PassthroughMatch) -> Self {
+        let is_http2 = protocol.is_http().then_some(*protocol != PassthroughProtocol::Http);
+        let name = format!("meshpassthrough:{}", is_http2.map_or("tcp", |it| if it { "http2" } else { "http" }));
+        let mut cluster = match (host, port) {
+            (Host::Name(host), Some(port)) if !host.starts_with('*') => {
+                let cluster = Self::original_destination(&format!("{name}:{host}:{port}").into());
+                Self { discovery: Discovery::Dns(host.clone(), *port), ..cluster }
+            }
+            _ => Self::original_destination(&name.into()),
+        };
+        let settings = ClusterSettings::new(cluster.connect_timeout, ClusterSettings::OUTBOUND.idle);
+        cluster.http = is_http2.map(|is_http2| HttpPool::new(is_http2, &settings));
+        cluster
+    }
+
+    /// Returns the cluster of other proxies. They speak HTTP/2, regardless of the service's version.
+    pub(super) fn service(name: &Arc<str>, settings: &ClusterSettings, is_remote: bool) -> Self {
+        let max_requests = is_remote.then_some(MAX_REQUESTS_PER_CONNECTION);
+        let http = Some(HttpPool { max_requests, ..HttpPool::new(true, settings) });
+        Self { http, ..Self::new(name, Discovery::Eds, settings) }
+    }
+
+    /// Returns the cluster of a local application. Its name in statistics matches Kuma's.
+    pub(super) fn application(address: Address, protocol: Protocol, settings: &ClusterSettings) -> Self {
+        let name = names::application(address.0, address.1, protocol).into();
+        Self {
+            stat_name: format!("localhost_{}", address.1),
+            http: protocol.is_http().then(|| HttpPool::new(protocol != Protocol::Http, settings)),
+            ..Self::new(&name, Discovery::Static(address), settings)
+        }
+    }
+
+    /// Returns the cluster of a collector of traces, logs or metrics.
+    pub(super) fn collector(collector: &Collector) -> Self {
+        let settings = ClusterSettings::new(ClusterSettings::OUTBOUND.connect, ClusterSettings::OUTBOUND.idle);
+        let http = Some(HttpPool::new(collector.protocol == CollectorProtocol::Grpc, &settings));
+        let (name, discovery) = (names::collector(collector).into(), Discovery::of(&collector.host, collector.port));
+        Self { http, ..Self::new(&name, discovery, &settings) }
+    }
+
+    /// Returns a cluster that gets no traffic, but sends `probe` to a local server at each interval.
+    pub(super) fn timer(name: &Arc<str>, address: Address, probe: HealthProbe, interval: Duration) -> Self {
+        let check = HealthCheck {
+            probe,
+            interval,
+            idle_interval: interval,
+            timeout: TIMER_TIMEOUT,
+            initial_jitter: None,
+            jitter: None,
+            jitter_percent: 0,
+            unhealthy_threshold: 1,
+            healthy_threshold: 1,
+            reuses_connection: true,
+            log_path: None,
+            logs_all_failures: false,
+        };
+        let settings = ClusterSettings::new(INGRESS_CONNECT_TIMEOUT, Limit::Never);
+        Self { health_check: Some(Arc::new(check)), ..Self::new(name, Discovery::Static(address), &settings) }
+    }
+
+    /// Returns what decides the order of the cluster's endpoints for one client.
+    pub(crate) fn preference(&self, Dataplane { networking, .. }: &Dataplane) -> Option<Preference> {
+        let locality = self.locality.clone()?;
+        let own = networking.inbound.iter().map(|it| &it.tags).chain(networking.gateway.iter().map(|it| &it.tags));
+        let values = locality.affinity.iter().map(|(key, _)| own.clone().find_map(|tags| tags.get(key)).cloned());
+        Some(Preference { values: values.collect(), locality })
+    }
+}
