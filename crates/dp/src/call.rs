@@ -4,11 +4,19 @@ use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Response};
+use tokio::net::TcpStream;
 
 /// Envoy and the applications are on this host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+const MAX_HTTP2_RESPONSE_BYTES: usize = 64 << 10;
+pub(crate) const GRPC: &str = "application/grpc";
 
 /// A failed HTTP request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -64,6 +72,27 @@ pub(crate) fn builder(timeout: Duration) -> reqwest::ClientBuilder {
     // No local endpoint has a legitimate reason to redirect.
     let builder = Client::builder().no_proxy().redirect(Policy::none());
     builder.connect_timeout(CONNECT_TIMEOUT).timeout(timeout).tls_certs_only([])
+}
+
+/// Makes one POST request over HTTP/2 without TLS. A gRPC `message` is sent in a frame.
+pub(crate) async fn post_http2(
+    stream: TcpStream,
+    path: &str,
+    (content_type, message): (&str, Vec<u8>),
+) -> anyhow::Result<http::Response<Bytes>> {
+    let length = u32::try_from(message.len())?.to_be_bytes();
+    let body = if content_type == GRPC { [&[0][..], &length, &message].concat() } else { message };
+    let request = http::Request::post(format!("http://{}{path}", stream.peer_addr()?));
+    let request = request.header("content-type", content_type).header("te", "trailers");
+    let request = request.body(Full::new(Bytes::from(body)))?;
+    let (mut sender, connection) =
+        http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+    let call = async move {
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let body = Limited::new(body, MAX_HTTP2_RESPONSE_BYTES).collect().await;
+        Ok(http::Response::from_parts(head, body.map_err(anyhow::Error::from_boxed)?.to_bytes()))
+    };
+    tokio::join!(call, connection).0
 }
 
 /// Reads a response body of at most `max_bytes`.

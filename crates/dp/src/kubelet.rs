@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use bytes::Bytes;
 use clap::Args;
 use higuma_model::spec::TransparentProxying;
 use higuma_serve::axum::Router;
@@ -14,8 +13,6 @@ use higuma_serve::axum::extract::{Path, State};
 use higuma_serve::axum::routing::get;
 use higuma_serve::{HttpServer, Metrics, Readiness, diagnostics, listen};
 use http::{HeaderName, HeaderValue, StatusCode};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -23,7 +20,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use crate::{ControlPlane, ProxyDocument};
+use crate::{ControlPlane, ProxyDocument, call};
 
 /// The kubelet has a few requests per container in flight.
 const MAX_CONNECTIONS: usize = 64;
@@ -32,7 +29,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(8);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Concurrent requests to the zone that callers of `/drained` can cause.
 const MAX_DRAINS: usize = 16;
-const MAX_GRPC_RESPONSE_BYTES: usize = 1024;
 /// `HealthCheckResponse { status: SERVING }` in a gRPC frame.
 const SERVING: [u8; 7] = [0, 0, 0, 0, 2, 8, 1];
 
@@ -200,19 +196,8 @@ async fn connect(address: SocketAddr) -> Result<TcpStream> {
 async fn check_grpc(address: SocketAddr, service: &str) -> Result<()> {
     // `HealthCheckRequest` is encoded like a string wrapper.
     let message = service.to_owned().encode_to_vec();
-    let frame = [&[0][..], &u32::try_from(message.len())?.to_be_bytes(), &message].concat();
-    let request = http::Request::post(format!("http://{address}/grpc.health.v1.Health/Check"));
-    let request = request.header("content-type", "application/grpc").header("te", "trailers");
-    let request = request.body(Full::new(Bytes::from(frame)))?;
-    let stream = TokioIo::new(connect(address).await?);
-    let (mut sender, connection) =
-        hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await?;
-    let call = async move {
-        let body =
-            Limited::new(sender.send_request(request).await?.into_body(), MAX_GRPC_RESPONSE_BYTES);
-        let body = body.collect().await.map_err(anyhow::Error::from_boxed)?.to_bytes();
-        ensure!(*body == SERVING, "the service is not SERVING");
-        Ok(())
-    };
-    tokio::join!(call, connection).0
+    let path = "/grpc.health.v1.Health/Check";
+    let response = call::post_http2(connect(address).await?, path, (call::GRPC, message)).await?;
+    ensure!(**response.body() == SERVING, "the service is not SERVING");
+    Ok(())
 }

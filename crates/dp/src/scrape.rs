@@ -83,9 +83,13 @@ pub(crate) async fn bind(preferred: Option<u16>) -> std::io::Result<(TcpListener
 
 pub(crate) fn router(admin: AdminAddress, is_transparent: bool) -> Result<Router, CallError> {
     let client = call::client(None, SCRAPE_TIMEOUT)?;
-    let exporter = otlp::Exporter::new()?;
-    let scraper = Arc::new(Scraper { envoy: Admin::new(&admin)?, admin, client, is_transparent, exporter });
-    Ok(Router::new().route("/metrics", get(handle)).route("/export", get(export)).with_state(scraper))
+    let exporter = otlp::Exporter::new();
+    let scraper =
+        Arc::new(Scraper { envoy: Admin::new(&admin)?, admin, client, is_transparent, exporter });
+    Ok(Router::new()
+        .route("/metrics", get(handle))
+        .route("/export", get(export))
+        .with_state(scraper))
 }
 
 type Failure = (StatusCode, String);
@@ -96,14 +100,19 @@ fn parse(headers: &HeaderMap) -> Result<ScrapeConfig, Failure> {
     Ok(config.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?.unwrap_or_default())
 }
 
-async fn handle(State(scraper): State<Arc<Scraper>>, headers: HeaderMap) -> Result<Response, Failure> {
-    Ok(([(header::CONTENT_TYPE, TEXT_FORMAT)], collect(&scraper, &parse(&headers)?).await?).into_response())
+async fn handle(
+    State(scraper): State<Arc<Scraper>>,
+    headers: HeaderMap,
+) -> Result<Response, Failure> {
+    Ok(([(header::CONTENT_TYPE, TEXT_FORMAT)], collect(&scraper, &parse(&headers)?).await?)
+        .into_response())
 }
 
 /// Exports once. Envoy's health checks request this at the configured interval.
 async fn export(State(scraper): State<Arc<Scraper>>, headers: HeaderMap) -> Result<(), Failure> {
     let mut config = parse(&headers)?;
-    let to = config.export.take().ok_or_else(|| (StatusCode::BAD_REQUEST, "no collector".to_owned()))?;
+    let to =
+        config.export.take().ok_or_else(|| (StatusCode::BAD_REQUEST, "no collector".to_owned()))?;
     let labels = std::mem::take(&mut config.labels);
     let exported = scraper.exporter.export(&to, collect(&scraper, &config).await?, &labels).await;
     exported.map_err(|error| (StatusCode::BAD_GATEWAY, format!("{error:#}")))
@@ -147,21 +156,31 @@ async fn collect(scraper: &Arc<Scraper>, config: &ScrapeConfig) -> Result<Body, 
 }
 
 /// Streams Envoy's metrics, which take megabytes with many services, and adds the applications'.
-fn merge(envoy: reqwest::Response, selection: Arc<select::Selection>, applications: Families) -> Body {
+fn merge(
+    envoy: reqwest::Response,
+    selection: Arc<select::Selection>,
+    applications: Families,
+) -> Body {
     let start = Some((envoy, applications, Bytes::new(), Vec::new()));
-    Body::from_stream(futures::stream::try_unfold(start, move |state| { let selection = selection.clone(); async move {
-        let Some((mut envoy, mut applications, unread, mut lines)) = state else { return Ok(None) };
-        let chunk = if unread.is_empty() { envoy.chunk().await? } else { Some(unread) };
-        let Some(mut chunk) = chunk else {
-            let last = applications.interleave(&selection.apply(&String::from_utf8_lossy(&lines)));
-            return Ok(Some((last + &applications.text(), None)));
-        };
-        lines.extend_from_slice(&chunk.split_to(chunk.len().min(CHUNK_BYTES)));
-        let end = lines.iter().rposition(|byte| *byte == b'\n').map_or(0, |i| i + 1);
-        let partial = lines.split_off(end);
-        let text = applications.interleave(&selection.apply(&String::from_utf8_lossy(&lines)));
-        reqwest::Result::Ok(Some((text, Some((envoy, applications, chunk, partial)))))
-    }}))
+    Body::from_stream(futures::stream::try_unfold(start, move |state| {
+        let selection = selection.clone();
+        async move {
+            let Some((mut envoy, mut applications, unread, mut lines)) = state else {
+                return Ok(None);
+            };
+            let chunk = if unread.is_empty() { envoy.chunk().await? } else { Some(unread) };
+            let Some(mut chunk) = chunk else {
+                let last =
+                    applications.interleave(&selection.apply(&String::from_utf8_lossy(&lines)));
+                return Ok(Some((last + &applications.text(), None)));
+            };
+            lines.extend_from_slice(&chunk.split_to(chunk.len().min(CHUNK_BYTES)));
+            let end = lines.iter().rposition(|byte| *byte == b'\n').map_or(0, |i| i + 1);
+            let partial = lines.split_off(end);
+            let text = applications.interleave(&selection.apply(&String::from_utf8_lossy(&lines)));
+            reqwest::Result::Ok(Some((text, Some((envoy, applications, chunk, partial)))))
+        }
+    }))
 }
 
 /// A failed application scrape.

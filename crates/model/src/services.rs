@@ -25,6 +25,10 @@ impl KindSpec for HostnameGenerator {
     const KIND: Kind = Kind::HostnameGenerator;
 }
 
+impl KindSpec for higuma_policy::kinds::OpenTelemetryBackend {
+    const KIND: Kind = Kind::MeshOpenTelemetryBackend;
+}
+
 impl KindSpec for VirtualOutbound {
     const KIND: Kind = Kind::VirtualOutbound;
 }

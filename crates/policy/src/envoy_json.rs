@@ -10,8 +10,9 @@ use serde_json::Value;
 const DESCRIPTORS: &[u8] = include_bytes!("envoy.descriptors");
 
 fn find(name: &str) -> Option<MessageDescriptor> {
-    static POOL: LazyLock<DescriptorPool> =
-        LazyLock::new(|| DescriptorPool::decode(DESCRIPTORS).expect("invariant: a test checks the descriptors"));
+    static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
+        DescriptorPool::decode(DESCRIPTORS).expect("invariant: a test checks the descriptors")
+    });
     POOL.get_message_by_name(name.rsplit('/').next()?)
 }
 
@@ -24,7 +25,8 @@ fn descriptor(name: &str) -> Result<MessageDescriptor, String> {
 /// # Errors
 /// Fails if the message or one within it is unknown or malformed.
 pub fn decode(name: &str, bytes: &[u8]) -> Result<Value, String> {
-    let message = DynamicMessage::decode(descriptor(name)?, bytes).map_err(|error| error.to_string())?;
+    let message =
+        DynamicMessage::decode(descriptor(name)?, bytes).map_err(|error| error.to_string())?;
     serde_json::to_value(message).map_err(|error| error.to_string())
 }
 
@@ -33,7 +35,8 @@ pub fn decode(name: &str, bytes: &[u8]) -> Result<Value, String> {
 /// # Errors
 /// Fails if a field is unknown or has the wrong type.
 pub fn encode(name: &str, json: &Value) -> Result<Vec<u8>, String> {
-    let message = DynamicMessage::deserialize(descriptor(name)?, json).map_err(|error| error.to_string())?;
+    let message =
+        DynamicMessage::deserialize(descriptor(name)?, json).map_err(|error| error.to_string())?;
     Ok(message.encode_to_vec())
 }
 
@@ -45,11 +48,15 @@ pub fn merge(name: &str, base: &mut Value, patch: &Value) {
         (Value::Object(base), Value::Object(patch)) if base.get("@type") == patch.get("@type") => {
             let message = find(patch.get("@type").and_then(Value::as_str).unwrap_or(name));
             for (key, value) in patch {
-                let field = message.as_ref().and_then(|message| message.get_field_by_json_name(key));
+                let field =
+                    message.as_ref().and_then(|message| message.get_field_by_json_name(key));
                 if let Some(oneof) = field.as_ref().and_then(|field| field.containing_oneof()) {
-                    base.retain(|name, _| name == key || oneof.fields().all(|it| it.json_name() != name));
+                    base.retain(|name, _| {
+                        name == key || oneof.fields().all(|it| it.json_name() != name)
+                    });
                 }
-                let inner = field.and_then(|field| Some(field.kind().as_message()?.full_name().to_owned()));
+                let inner =
+                    field.and_then(|field| Some(field.kind().as_message()?.full_name().to_owned()));
                 merge(&inner.unwrap_or_default(), base.entry(key).or_insert(Value::Null), value);
             }
         }
@@ -66,37 +73,59 @@ mod tests {
     use super::*;
 
     fn files(dir: &Path) -> Vec<PathBuf> {
-        let mut entries: Vec<_> = dir.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
+        let mut entries: Vec<_> =
+            dir.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
         entries.sort();
-        entries.into_iter().flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+        entries
+            .into_iter()
+            .flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] })
+            .collect()
     }
 
     #[test]
     fn generated_files_are_current() {
-        let metadata = cargo_metadata::MetadataCommand::new().other_options(["--filter-platform=host-tuple".to_owned()]).exec().unwrap();
-        let package = metadata.packages.iter().find(|package| *package.name == "envoy-types").unwrap();
+        let metadata = cargo_metadata::MetadataCommand::new()
+            .other_options(["--filter-platform=host-tuple".to_owned()])
+            .exec()
+            .unwrap();
+        let package =
+            metadata.packages.iter().find(|package| *package.name == "envoy-types").unwrap();
         let root = package.manifest_path.with_file_name("proto").into_std_path_buf();
-        let mut includes: Vec<_> = root.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
+        let mut includes: Vec<_> =
+            root.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
         includes.sort();
-        let api = ["config", "extensions"].map(|dir| files(&root.join("data-plane-api/envoy").join(dir)));
+        let api =
+            ["config", "extensions"].map(|dir| files(&root.join("data-plane-api/envoy").join(dir)));
         let api = api.into_iter().flatten().filter(|path| path.parent().unwrap().ends_with("v3"));
-        let mut api: Vec<_> = api.filter(|path| path.extension().is_some_and(|it| it == "proto")).collect();
-        api.extend(["xds/xds/type/v3/typed_struct.proto", "xds/udpa/type/v1/typed_struct.proto"].map(|it| root.join(it)));
+        let mut api: Vec<_> =
+            api.filter(|path| path.extension().is_some_and(|it| it == "proto")).collect();
+        api.extend(
+            ["xds/xds/type/v3/typed_struct.proto", "xds/udpa/type/v1/typed_struct.proto"]
+                .map(|it| root.join(it)),
+        );
         let mut compiler = protox::Compiler::new(includes).unwrap();
         compiler.include_imports(true).include_source_info(false).open_files(api).unwrap();
         // Encoding the set through its generated type drops the validation options.
         let expected = compiler.file_descriptor_set().encode_to_vec();
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            return std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/src/envoy.descriptors"), expected).unwrap();
+            return std::fs::write(
+                concat!(env!("CARGO_MANIFEST_DIR"), "/src/envoy.descriptors"),
+                expected,
+            )
+            .unwrap();
         }
         assert!(expected == DESCRIPTORS, "run `make generate`");
     }
 
     #[test]
     fn merges_like_protobuf_except_for_durations() {
-        let mut base = json!({"connectTimeout": "0.500s", "type": "EDS", "filters": [{"name": "a"}]});
+        let mut base =
+            json!({"connectTimeout": "0.500s", "type": "EDS", "filters": [{"name": "a"}]});
         let patch = json!({"connectTimeout": "2s", "clusterType": {"name": "c"}, "filters": [{"name": "b"}]});
         merge("envoy.config.cluster.v3.Cluster", &mut base, &patch);
-        assert_eq!(base, json!({"connectTimeout": "2s", "clusterType": {"name": "c"}, "filters": [{"name": "a"}, {"name": "b"}]}));
+        assert_eq!(
+            base,
+            json!({"connectTimeout": "2s", "clusterType": {"name": "c"}, "filters": [{"name": "a"}, {"name": "b"}]})
+        );
     }
 }

@@ -222,7 +222,9 @@ impl Policy {
             Shape::TargetRef { .. } | Shape::Proxy { .. } => {
                 self.reaches(proxy) && self.top.selects(proxy, self.namespace())
             }
-            Shape::Legacy { conf: Some(_) } | Shape::LegacyProxy { .. } => self.source_rank(proxy).is_some(),
+            Shape::Legacy { conf: Some(_) } | Shape::LegacyProxy { .. } => {
+                self.source_rank(proxy).is_some()
+            }
             Shape::Legacy { conf: None } | Shape::LegacyInbound { .. } => {
                 proxy.inbounds.iter().any(|inbound| self.inbound_rank(inbound).is_some())
             }
@@ -243,8 +245,12 @@ impl Policy {
     /// Returns the services that a selected proxy must offer, if the policy names them all.
     pub fn selected_services(&self) -> Option<Vec<&str>> {
         match self.kind.shape {
-            Shape::Legacy { conf: Some(_) } | Shape::LegacyProxy { .. } => service_names(&self.sources),
-            Shape::Legacy { conf: None } | Shape::LegacyInbound { .. } => service_names(&self.destinations),
+            Shape::Legacy { conf: Some(_) } | Shape::LegacyProxy { .. } => {
+                service_names(&self.sources)
+            }
+            Shape::Legacy { conf: None } | Shape::LegacyInbound { .. } => {
+                service_names(&self.destinations)
+            }
             Shape::TargetRef { .. } | Shape::Proxy { .. } => None,
         }
     }
@@ -253,7 +259,8 @@ impl Policy {
     /// configures anything else as well. Each is one of a service's [`Destination::names`], or
     /// [`ANY_SERVICE`].
     pub fn outbound_services(&self) -> Option<Vec<&str>> {
-        (!self.has_inbound() && self.whole.is_empty()).then(|| self.destination_names().unwrap_or_else(|| vec![ANY_SERVICE]))
+        (!self.has_inbound() && self.whole.is_empty())
+            .then(|| self.destination_names().unwrap_or_else(|| vec![ANY_SERVICE]))
     }
 
     /// Returns the service names of the `to` items, or `None` unless each names a service.

@@ -10,8 +10,8 @@ use higuma_policy::{ANY_SERVICE, Destination};
 use crate::cache::Shared;
 use crate::config::{ResourceType, ResourceUpdate};
 use crate::envoy;
-use crate::plan::{self, BoundOutbound, ClusterPlan, HostnamePlan, ProxyPlan, WholeProxy};
 use crate::patch::Patched;
+use crate::plan::{self, BoundOutbound, ClusterPlan, HostnamePlan, ProxyPlan, WholeProxy};
 use crate::proxy::{Problem, Proxy, ProxyKind};
 use crate::world::{Endpoints, ServiceKey, SniRoute, World, lookup_key};
 
@@ -104,7 +104,9 @@ impl World {
         state: &mut PlanState,
         services: &BTreeSet<ServiceKey>,
     ) -> Option<Vec<ResourceUpdate>> {
-        if state.has_direct_access || state.whole.as_ref().is_some_and(|it| !it.settings.patches.is_empty()) {
+        if state.has_direct_access
+            || state.whole.as_ref().is_some_and(|it| !it.settings.patches.is_empty())
+        {
             return None;
         }
         let is_changed = |name: &Arc<str>| {

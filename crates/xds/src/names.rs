@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use higuma_model::fnv1a;
 use higuma_model::spec::{Protocol, Tags};
-use higuma_policy::plan::{Collector, CollectorProtocol};
 use higuma_policy::Destination;
+use higuma_policy::plan::{Collector, CollectorProtocol};
 use higuma_policy::services::{ServiceId, ServiceKind, ServicePort};
 use sha2::{Digest, Sha256};
 

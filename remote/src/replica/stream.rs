@@ -23,7 +23,8 @@ use crate::replica::connected::{ConnectedProxy, ConnectionGuard, RegisterError};
 use crate::replica::credential::Credential;
 use crate::replica::fanout::{Interest, Mailbox, Work, interest};
 use crate::replica::handshake::{
-    ACCESS_LOGS_KEY, BIND_OUTBOUNDS_KEY, METRICS_KEY, NODE_ADDRESS_KEY, SYSTEM_ROOTS_KEY, admit, metadata_str, parse_node,
+    ACCESS_LOGS_KEY, BIND_OUTBOUNDS_KEY, METRICS_KEY, NODE_ADDRESS_KEY, SYSTEM_ROOTS_KEY, admit,
+    metadata_str, parse_node,
 };
 use crate::replica::limits::Requests;
 use crate::replica::pods;
@@ -135,7 +136,9 @@ impl ProxyStream {
                 bind_outbounds,
                 metrics,
                 forwards_logs,
-                system_roots: metadata_str(node, SYSTEM_ROOTS_KEY).filter(|it| it.len() <= MAX_LOG_PATH_BYTES).map(Into::into),
+                system_roots: metadata_str(node, SYSTEM_ROOTS_KEY)
+                    .filter(|it| it.len() <= MAX_LOG_PATH_BYTES)
+                    .map(Into::into),
                 node_address: metadata_str(node, NODE_ADDRESS_KEY).and_then(|it| it.parse().ok()),
                 ..Proxy::new(key, zone.name.clone())
             },

@@ -40,7 +40,9 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
         metadata.insert("version".to_owned(), json!(request.version).to_string().into());
         metadata.insert("higuma.access-logs".to_owned(), json!("true"));
         metadata.extend(system_roots().map(|path| ("higuma.system-roots".to_owned(), json!(path))));
-        metadata.extend(std::env::var("HOST_IP").ok().map(|ip| ("higuma.node-address".to_owned(), json!(ip))));
+        metadata.extend(
+            std::env::var("HOST_IP").ok().map(|ip| ("higuma.node-address".to_owned(), json!(ip))),
+        );
         metadata.extend(request.metrics.map(|addr| ("higuma.metrics".to_owned(), json!(addr))));
     }
     let Some(services) = config.pointer_mut("/dynamicResources/adsConfig/grpcServices") else {
@@ -71,9 +73,14 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
 /// Returns the file with the CAs that this host trusts. Envoy rejects a cluster whose file has none.
 fn system_roots() -> Option<String> {
     const MAX_BYTES: u64 = 8 << 20;
-    let known = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem", "/etc/ssl/cert.pem"];
+    let known = [
+        "/etc/ssl/certs/ca-certificates.crt",
+        "/etc/pki/tls/certs/ca-bundle.crt",
+        "/etc/ssl/ca-bundle.pem",
+        "/etc/ssl/cert.pem",
+    ];
     std::env::var("SSL_CERT_FILE").into_iter().chain(known.map(str::to_owned)).find(|path| {
-        higuma_files::read_text(path.as_ref(), MAX_BYTES).is_ok_and(|pem| pem.contains("BEGIN CERTIFICATE"))
+        higuma_files::read_text(path.as_ref(), MAX_BYTES)
+            .is_ok_and(|pem| pem.contains("BEGIN CERTIFICATE"))
     })
 }
-

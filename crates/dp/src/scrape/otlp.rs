@@ -13,14 +13,15 @@ use higuma_serve::axum::body::{Body, to_bytes};
 use prost::Message;
 use regex::Regex;
 use serde::Deserialize;
+use tokio::net::TcpStream;
 
-use crate::call::{self, CallError};
+use crate::call;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_TEXT_BYTES: usize = 64 << 20;
 /// Collectors accept 4 MiB per request.
 const MAX_REQUEST_BYTES: usize = 2 << 20;
-const METHOD: &str = "opentelemetry.proto.collector.metrics.v1.MetricsService/Export";
+const METHOD: &str = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export";
 const CUMULATIVE: i32 = 2;
 
 #[derive(Clone, Debug, Deserialize)]
@@ -134,18 +135,25 @@ fn sample(line: &str) -> Option<(&str, Vec<Attribute>, f64)> {
         Regex::new(r#"(\w+)\s*=\s*"((?:[^"\\]|\\.)*)""#).expect("invariant: the regex is valid")
     });
     let name = line.split(['{', ' ', '\t']).next().filter(|_| !line.starts_with('#'))?;
-    let (labels, value) = line[name.len()..].rsplit_once('}').unwrap_or_else(|| ("", &line[name.len()..]));
+    let (labels, value) =
+        line[name.len()..].rsplit_once('}').unwrap_or_else(|| ("", &line[name.len()..]));
     let unescape = |text: &str| {
-        Vec::from_iter(text.split(r"\\").map(|part| part.replace(r"\n", "\n").replace("\\\"", "\""))).join(r"\")
+        Vec::from_iter(
+            text.split(r"\\").map(|part| part.replace(r"\n", "\n").replace("\\\"", "\"")),
+        )
+        .join(r"\")
     };
-    let labels = LABEL.captures_iter(labels).map(|label| attribute(&label[1], &unescape(&label[2])));
+    let labels =
+        LABEL.captures_iter(labels).map(|label| attribute(&label[1], &unescape(&label[2])));
     Some((name, labels.collect(), value.split_whitespace().next()?.parse().ok()?))
 }
 
 /// Adds a sample of a histogram. Its buckets are adjacent and ascending, and count all lower ones too.
 fn add_to_histogram(points: &mut Vec<Buckets>, suffix: &str, mut point: Number) {
-    let bound = point.attributes.iter().position(|it| it.key == "le").map(|at| point.attributes.remove(at));
-    let (Number { start, time, attributes, .. }, value) = (point.clone(), point.value.unwrap_or_default());
+    let bound =
+        point.attributes.iter().position(|it| it.key == "le").map(|at| point.attributes.remove(at));
+    let (Number { start, time, attributes, .. }, value) =
+        (point.clone(), point.value.unwrap_or_default());
     if points.last().is_none_or(|last| last.attributes != attributes) {
         points.push(Buckets { start, time, attributes, ..Buckets::default() });
     }
@@ -165,9 +173,11 @@ fn add_to_histogram(points: &mut Vec<Buckets>, suffix: &str, mut point: Number) 
 fn convert(text: &str, start: u64, time: u64) -> Vec<Metric> {
     let (mut metrics, mut family) = (Vec::<Metric>::new(), ("", ""));
     for line in text.lines() {
-        family = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')).unwrap_or(family);
+        family =
+            line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')).unwrap_or(family);
         let Some((name, attributes, value)) = sample(line) else { continue };
-        let (suffix, kind) = name.strip_prefix(family.0).map_or(("", ""), |suffix| (suffix, family.1));
+        let (suffix, kind) =
+            name.strip_prefix(family.0).map_or(("", ""), |suffix| (suffix, family.1));
         let name = if kind == "histogram" { family.0 } else { name };
         if metrics.last().is_none_or(|last| last.name != name) {
             metrics.push(Metric { name: name.to_owned(), ..Metric::default() });
@@ -177,10 +187,15 @@ fn convert(text: &str, start: u64, time: u64) -> Vec<Metric> {
         match kind {
             "histogram" => {
                 let new = || Histogram { points: Vec::new(), temporality: CUMULATIVE };
-                add_to_histogram(&mut metric.histogram.get_or_insert_with(new).points, suffix, point);
+                add_to_histogram(
+                    &mut metric.histogram.get_or_insert_with(new).points,
+                    suffix,
+                    point,
+                );
             }
             "counter" => {
-                let new = || Numbers { points: Vec::new(), temporality: CUMULATIVE, is_monotonic: true };
+                let new =
+                    || Numbers { points: Vec::new(), temporality: CUMULATIVE, is_monotonic: true };
                 metric.sum.get_or_insert_with(new).points.push(point);
             }
             _ => metric.gauge.get_or_insert_default().points.push(point),
@@ -190,29 +205,34 @@ fn convert(text: &str, start: u64, time: u64) -> Vec<Metric> {
 }
 
 fn now() -> u64 {
-    u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos()).unwrap_or(u64::MAX)
+    u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos())
+        .unwrap_or(u64::MAX)
 }
 
 pub(super) struct Exporter {
-    client: reqwest::Client,
     /// In Unix nanoseconds.
     started: u64,
     is_failing: AtomicBool,
 }
 
 impl Exporter {
-    pub(super) fn new() -> Result<Self, CallError> {
-        let client = call::builder(TIMEOUT).http2_prior_knowledge().build()?;
-        Ok(Self { client, started: now(), is_failing: AtomicBool::new(false) })
+    pub(super) fn new() -> Self {
+        Self { started: now(), is_failing: AtomicBool::new(false) }
     }
 
     /// Sends metrics, with `labels` as the attributes of their resource. Logs the start of an outage.
-    pub(super) async fn export(&self, to: &Export, text: Body, labels: &BTreeMap<String, String>) -> Result<()> {
+    pub(super) async fn export(
+        &self,
+        to: &Export,
+        text: Body,
+        labels: &BTreeMap<String, String>,
+    ) -> Result<()> {
         let result = async {
             ensure!(to.address.ip().is_loopback(), "the address is not Envoy's");
             let text = to_bytes(text, MAX_TEXT_BYTES).await?;
             let service = labels.get("service").map(|name| attribute("service.name", name));
-            let attributes = labels.iter().map(|(key, value)| attribute(key, value)).chain(service).collect();
+            let attributes =
+                labels.iter().map(|(key, value)| attribute(key, value)).chain(service).collect();
             let resource = Some(Resource { attributes });
             let mut rest = convert(&String::from_utf8_lossy(&text), self.started, now());
             while !rest.is_empty() {
@@ -221,31 +241,48 @@ impl Exporter {
                     bytes += metric.encoded_len();
                     bytes <= MAX_REQUEST_BYTES
                 });
-                let scopes = vec![Scope { metrics: rest.drain(..fitting.count().max(1)).collect() }];
-                self.send(to, &Request { resources: vec![ResourceMetrics { resource: resource.clone(), scopes }] }).await?;
+                let scopes =
+                    vec![Scope { metrics: rest.drain(..fitting.count().max(1)).collect() }];
+                send(
+                    to,
+                    &Request {
+                        resources: vec![ResourceMetrics { resource: resource.clone(), scopes }],
+                    },
+                )
+                .await?;
             }
             Ok(())
         }
         .await;
-        if let (false, Err(error)) = (self.is_failing.swap(result.is_err(), Ordering::Relaxed), &result) {
-            tracing::warn!(error = format!("{error:#}"), "failed to export metrics; retrying at each interval");
+        if let (false, Err(error)) =
+            (self.is_failing.swap(result.is_err(), Ordering::Relaxed), &result)
+        {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "failed to export metrics; retrying at each interval"
+            );
         }
         result
     }
+}
 
-    async fn send(&self, Export { address, grpc }: &Export, request: &Request) -> Result<()> {
-        let message = request.encode_to_vec();
-        let (path, content_type, body) = match grpc {
-            true => (METHOD, "application/grpc", [&[0][..], &u32::try_from(message.len())?.to_be_bytes(), &message].concat()),
-            false => ("", "application/x-protobuf", message),
-        };
-        let request = self.client.post(format!("http://{address}/{path}")).header("content-type", content_type);
-        let response = request.header("te", "trailers").body(body).send().await?.error_for_status()?;
-        // A failed call has its status in the headers.
-        let status = response.headers().get("grpc-status");
-        ensure!(status.is_none_or(|status| status == "0"), "gRPC status {status:?}");
-        Ok(())
-    }
+async fn send(Export { address, grpc }: &Export, request: &Request) -> Result<()> {
+    let (path, content_type) =
+        if *grpc { (METHOD, call::GRPC) } else { ("/", "application/x-protobuf") };
+    let post = async {
+        call::post_http2(
+            TcpStream::connect(address).await?,
+            path,
+            (content_type, request.encode_to_vec()),
+        )
+        .await
+    };
+    let response = tokio::time::timeout(TIMEOUT, post).await??;
+    ensure!(response.status().is_success(), "status {}", response.status());
+    // A failed call has its status in the headers.
+    let status = response.headers().get("grpc-status");
+    ensure!(status.is_none_or(|status| status == "0"), "gRPC status {status:?}");
+    Ok(())
 }
 
 #[cfg(test)]
@@ -256,10 +293,15 @@ mod tests {
     fn converts_each_type() {
         let text = "# TYPE a counter\na{x=\"q\\\"}\"} 2\n# TYPE h histogram\nh_bucket{le=\"1\"} 2\nh_bucket{le=\"+Inf\"} 5\n\
             h_sum{} 9\nh_count{} 5\nplain 7 1700000000\n";
-        let [counter, histogram, gauge] = &convert(text, 1, 2)[..] else { panic!("expected three metrics") };
+        let [counter, histogram, gauge] = &convert(text, 1, 2)[..] else {
+            panic!("expected three metrics")
+        };
         assert_eq!(counter.sum.as_ref().unwrap().points[0].attributes, [attribute("x", "q\"}")]);
         let point = &histogram.histogram.as_ref().unwrap().points[0];
-        assert_eq!((&point.counts[..], &point.bounds[..], point.count, point.sum), (&[2, 3][..], &[1.0][..], 5, Some(9.0)));
+        assert_eq!(
+            (&point.counts[..], &point.bounds[..], point.count, point.sum),
+            (&[2, 3][..], &[1.0][..], 5, Some(9.0))
+        );
         assert_eq!(gauge.gauge.as_ref().unwrap().points[0].value, Some(7.0));
     }
 }

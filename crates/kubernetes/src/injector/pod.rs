@@ -328,7 +328,11 @@ impl Injection<'_> {
         ];
         let mut container = self.container(SIDECAR, "dp run --no-health-checks", pod, &own);
         let field = |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
-        let mut env = vec![field("POD_NAME", "metadata.name"), field("POD_IP", "status.podIP"), field("HOST_IP", "status.hostIP")];
+        let mut env = vec![
+            field("POD_NAME", "metadata.name"),
+            field("POD_IP", "status.podIP"),
+            field("HOST_IP", "status.hostIP"),
+        ];
         env.extend(items(&container["env"]).iter().cloned());
         for (name, value) in variables(annotation(pod, ENV_VARS)).flatten() {
             env.retain(|known| known["name"] != name);

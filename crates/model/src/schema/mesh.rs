@@ -7,8 +7,7 @@ use super::{Field, Shape, TAGS, field, unsupported, unsupported_unless_blank};
 
 pub(super) const MESH: &[Field] = &[
     field(1, "mtls", Message(MTLS)).doc("Mutual TLS between the proxies of the mesh."),
-    field(2, "tracing", Message(TRACING))
-        .doc("The collectors that a TrafficTrace can use."),
+    field(2, "tracing", Message(TRACING)).doc("The collectors that a TrafficTrace can use."),
     field(3, "logging", Message(LOGGING))
         .doc("Access log backends, which TrafficLog policies refer to."),
     field(4, "metrics", Message(METRICS)).doc("The metrics that each proxy exposes."),

@@ -96,9 +96,14 @@ fn check_logging(mesh: &Mesh, report: &mut Report) {
 /// Validates the settings of the backends that a TrafficTrace can use.
 fn check_tracing(mesh: &Mesh, report: &mut Report) {
     let backends = mesh.tracing.iter().flat_map(|tracing| &tracing.backends).enumerate();
-    for (index, backend) in backends.filter(|(_, backend)| matches!(&*backend.r#type, "zipkin" | "datadog")) {
+    for (index, backend) in
+        backends.filter(|(_, backend)| matches!(&*backend.r#type, "zipkin" | "datadog"))
+    {
         if let Err(violation) = backend.to_plan() {
-            report.reject(path::join(&path::index("tracing.backends", index), &violation.field), violation.reason);
+            report.reject(
+                path::join(&path::index("tracing.backends", index), &violation.field),
+                violation.reason,
+            );
         }
     }
 }

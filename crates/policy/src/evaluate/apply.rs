@@ -93,7 +93,12 @@ pub(super) struct Evaluation<'a> {
 }
 
 impl<'a> Evaluation<'a> {
-    pub(super) fn new(cx: Context<'a>, protocol: Protocol, subject: String, report: &'a mut Report) -> Self {
+    pub(super) fn new(
+        cx: Context<'a>,
+        protocol: Protocol,
+        subject: String,
+        report: &'a mut Report,
+    ) -> Self {
         let (route, applied) = Default::default();
         Self { cx, protocol, route, subject, report, applied }
     }
@@ -112,7 +117,12 @@ impl<'a> Evaluation<'a> {
 
     /// Merges `layers` and applies the result. If that fails, the winning policy is skipped, but
     /// producers go first: they must not be able to displace the policies of their clients.
-    pub(super) fn apply(&mut self, mut layers: Vec<Layer<'a>>, target: &mut Target<'_>, place: Option<Place>) {
+    pub(super) fn apply(
+        &mut self,
+        mut layers: Vec<Layer<'a>>,
+        target: &mut Target<'_>,
+        place: Option<Place>,
+    ) {
         while let Some(&(winner, _)) = layers.last() {
             let (conf, origins) = merge::merge(&layers);
             let (cx, protocol, route, notes) = (self.cx, self.protocol, self.route, Vec::new());

@@ -32,7 +32,9 @@ fn merge_at<'a>(at: &str, layers: &[Layer<'a>], origins: &mut Origins<'a>) -> Va
         return merge_rules(layers, origins);
     }
     if at.rsplit('.').next().is_some_and(|name| name.starts_with("append")) && last.is_array() {
-        let all = layers.iter().flat_map(|&(policy, list)| items(list).iter().map(move |it| (policy, it)));
+        let all = layers
+            .iter()
+            .flat_map(|&(policy, list)| items(list).iter().map(move |it| (policy, it)));
         let all = all.enumerate().map(|(index, (policy, item))| {
             origins.insert(path::index(at, index), policy);
             item.clone()

@@ -25,10 +25,10 @@ use crate::plan::{ClusterSettings, Collector, InboundPlan, OutboundPlan, ProxySe
 use crate::policy::{Item, Order, Policy};
 use crate::services::{ServiceId, ServicePort, ServiceRef};
 use crate::target::{Labels, TargetKind, TargetRef};
-use layers::{by_client, has_rule, is_for_service, service_layers};
-use merge::Layer;
 pub(crate) use apply::{Apply, Target};
 use apply::{Evaluation, RouteContext};
+use layers::{by_client, has_rule, is_for_service, service_layers};
+use merge::Layer;
 
 /// The settings of a mesh that policies depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]

@@ -114,9 +114,10 @@ impl Shape {
             Self::Proxy { top: kinds, conf } => {
                 return schema::object([top(kinds), ("default", (conf.schema)())], &["default"]);
             }
-            Self::LegacyProxy { conf } => {
-                (vec![selectors("selectors", "The proxies, by their tags. Any entry may match.")], Some(conf))
-            }
+            Self::LegacyProxy { conf } => (
+                vec![selectors("selectors", "The proxies, by their tags. Any entry may match.")],
+                Some(conf),
+            ),
             Self::LegacyInbound { conf } => (Vec::new(), Some(conf)),
             Self::Legacy { conf } => (Vec::new(), conf),
         };
@@ -135,8 +136,13 @@ impl Shape {
                 return validate_sections(spec, [to, from, rules], root);
             }
             Self::Proxy { conf, .. } => {
-                part::<TargetRef>(&spec["targetRef"]).validate(Position::Top, &root.field("targetRef"));
-                return (conf.validate)(&spec["default"], Usage::Connection, &root.field("default"));
+                part::<TargetRef>(&spec["targetRef"])
+                    .validate(Position::Top, &root.field("targetRef"));
+                return (conf.validate)(
+                    &spec["default"],
+                    Usage::Connection,
+                    &root.field("default"),
+                );
             }
             Self::LegacyProxy { conf } => (&["selectors"], Some(conf)),
             Self::LegacyInbound { conf } => (&["sources", "destinations"], Some(conf)),

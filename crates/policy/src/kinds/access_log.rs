@@ -256,7 +256,8 @@ impl Backend {
 
 impl MeshAccessLog {
     fn to_plan(&self, cx: &mut Apply<'_>) -> Result<Vec<AccessLog>, String> {
-        let sinks: Vec<_> = self.backends.iter().filter_map(|backend| backend.to_sink(cx)).collect();
+        let sinks: Vec<_> =
+            self.backends.iter().filter_map(|backend| backend.to_sink(cx)).collect();
         let log = |mut sink| {
             if cx.is_set_by_producer("backends") && accesses_host(&mut sink) {
                 return Err("at its clients, a producer policy may only log to /dev/stdout, \

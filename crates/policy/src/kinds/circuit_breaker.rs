@@ -9,7 +9,9 @@ use super::{MESH_OR_SERVICES, PROXIES};
 use crate::duration::GoDuration;
 use crate::evaluate::Apply;
 use crate::kind::{Applied, Conf, PolicyType, Section, Shape, Usage};
-use crate::plan::{Client, ClusterSettings, ConnectionLimits, InboundPlan, OutlierDetection, RateDetector};
+use crate::plan::{
+    Client, ClusterSettings, ConnectionLimits, InboundPlan, OutlierDetection, RateDetector,
+};
 use crate::schema::formats::{Decimal, Percent};
 use crate::target::TargetKind;
 use crate::violation::Field;
@@ -123,9 +125,19 @@ pub(super) struct FailurePercentage {
 impl Conf for MeshCircuitBreaker {
     fn validate(&self, _: Usage, at: &Field<'_>) {
         let has_any = self.connection_limits.is_some() || self.outlier_detection.is_some();
-        at.ensure(has_any, "", "at least one of connectionLimits and outlierDetection must be defined");
-        let (at, Some(outliers)) = (at.field("outlierDetection"), &self.outlier_detection) else { return };
-        at.ensure(outliers.detectors.is_some() || outliers.disabled == Some(true), "detectors", "must be defined");
+        at.ensure(
+            has_any,
+            "",
+            "at least one of connectionLimits and outlierDetection must be defined",
+        );
+        let (at, Some(outliers)) = (at.field("outlierDetection"), &self.outlier_detection) else {
+            return;
+        };
+        at.ensure(
+            outliers.detectors.is_some() || outliers.disabled == Some(true),
+            "detectors",
+            "must be defined",
+        );
         let rate = outliers.detectors.as_ref().and_then(|all| all.success_rate.as_ref());
         let factor = rate.and_then(|rate| rate.standard_deviation_factor.as_ref());
         let name = "detectors.successRate.standardDeviationFactor";
@@ -151,7 +163,10 @@ impl Outliers {
             success_rate: detectors.success_rate.as_ref().map(|conf| RateDetector {
                 min_hosts: conf.minimum_hosts.unwrap_or(5),
                 min_requests: conf.request_volume.unwrap_or(100),
-                threshold: conf.standard_deviation_factor.as_ref().map_or(1900, Decimal::thousandths),
+                threshold: conf
+                    .standard_deviation_factor
+                    .as_ref()
+                    .map_or(1900, Decimal::thousandths),
             }),
             failure_percentage: detectors.failure_percentage.map(|conf| RateDetector {
                 min_hosts: conf.minimum_hosts.unwrap_or(5),
@@ -164,7 +179,8 @@ impl Outliers {
 
 impl PolicyType for MeshCircuitBreaker {
     const NAME: &'static str = "MeshCircuitBreaker";
-    const ABOUT: &'static str = "Limits concurrent connections and requests, and ejects instances that fail.";
+    const ABOUT: &'static str =
+        "Limits concurrent connections and requests, and ejects instances that fail.";
     const SHAPE: Shape = Shape::TargetRef {
         top: PROXIES,
         to: Some(Section::new::<Self>(MESH_OR_SERVICES)),
@@ -187,7 +203,8 @@ impl PolicyType for MeshCircuitBreaker {
         let Some(outliers) = &conf.outlier_detection else { return Ok(()) };
         cluster.outliers = outliers.to_plan();
         if cluster.outliers.is_some() {
-            let (panic, own) = (cluster.panic.get_or_insert_default(), &outliers.healthy_panic_threshold);
+            let (panic, own) =
+                (cluster.panic.get_or_insert_default(), &outliers.healthy_panic_threshold);
             panic.threshold = own.as_ref().map_or(panic.threshold, Percent::per_million);
         }
         Ok(())

@@ -107,7 +107,8 @@ impl CollectorRef {
             return Some(Collector { host, port, protocol, path: String::new() });
         };
         let mut all = cx.cx.mesh.collectors.iter();
-        let found = all.find(|(own, _)| labels.iter().all(|(key, value)| own.get(key) == Some(value)));
+        let found =
+            all.find(|(own, _)| labels.iter().all(|(key, value)| own.get(key) == Some(value)));
         if found.is_none() {
             let message = format!("no MeshOpenTelemetryBackend has the labels {labels:?}");
             cx.note("backends", Severity::Skipped, message);

@@ -73,10 +73,20 @@ fn kibibytes(text: &str) -> Option<u64> {
 
 impl<P> Faults<P> {
     pub(super) fn validate(&self, at: &Field<'_>) {
-        let has_any = self.abort.is_some() || self.delay.is_some() || self.response_bandwidth.is_some();
-        at.ensure(has_any, "", "at least one of abort, delay and responseBandwidth must be defined");
-        let is_valid = self.response_bandwidth.as_ref().is_none_or(|it| kibibytes(&it.limit).is_some());
-        at.ensure(is_valid, "responseBandwidth.limit", "must be a positive whole number with kbps, Mbps or Gbps");
+        let has_any =
+            self.abort.is_some() || self.delay.is_some() || self.response_bandwidth.is_some();
+        at.ensure(
+            has_any,
+            "",
+            "at least one of abort, delay and responseBandwidth must be defined",
+        );
+        let is_valid =
+            self.response_bandwidth.as_ref().is_none_or(|it| kibibytes(&it.limit).is_some());
+        at.ensure(
+            is_valid,
+            "responseBandwidth.limit",
+            "must be a positive whole number with kbps, Mbps or Gbps",
+        );
     }
 
     pub(super) fn to_plan(&self, per_million: impl Fn(&P) -> u32) -> Fault {
@@ -84,7 +94,8 @@ impl<P> Faults<P> {
         Fault {
             delay: self.delay.as_ref().map(|it| (it.value.0, per_million(&it.percentage))),
             abort: self.abort.as_ref().map(|it| (it.http_status, per_million(&it.percentage))),
-            bandwidth: bandwidth.and_then(|it| Some((kibibytes(&it.limit)?, per_million(&it.percentage)))),
+            bandwidth: bandwidth
+                .and_then(|it| Some((kibibytes(&it.limit)?, per_million(&it.percentage)))),
         }
     }
 }
@@ -95,7 +106,12 @@ impl Conf for MeshFaultInjection {
     }
 }
 
-pub(super) fn add_faults(faults: Vec<Fault>, client: &Client, cx: &mut Apply<'_>, plan: &mut InboundPlan) -> Applied {
+pub(super) fn add_faults(
+    faults: Vec<Fault>,
+    client: &Client,
+    cx: &mut Apply<'_>,
+    plan: &mut InboundPlan,
+) -> Applied {
     if !plan.protocol.is_http() {
         cx.note("", Severity::Overridden, "faults apply only to HTTP".to_owned());
     }
@@ -112,7 +128,8 @@ pub(super) fn add_faults(faults: Vec<Fault>, client: &Client, cx: &mut Apply<'_>
 
 impl PolicyType for MeshFaultInjection {
     const NAME: &'static str = "MeshFaultInjection";
-    const ABOUT: &'static str = "Delays or fails the HTTP requests to an inbound, to test its clients.";
+    const ABOUT: &'static str =
+        "Delays or fails the HTTP requests to an inbound, to test its clients.";
     const SHAPE: Shape = Shape::TargetRef {
         top: PROXIES,
         to: None,
@@ -124,8 +141,18 @@ impl PolicyType for MeshFaultInjection {
     type Outbound = Unused;
     type Inbound = Self;
 
-    fn inbound(conf: &Self, client: &Client, cx: &mut Apply<'_>, plan: &mut InboundPlan) -> Applied {
+    fn inbound(
+        conf: &Self,
+        client: &Client,
+        cx: &mut Apply<'_>,
+        plan: &mut InboundPlan,
+    ) -> Applied {
         let Some(faults) = &conf.http else { return Ok(()) };
-        add_faults(faults.iter().map(|it| it.to_plan(Percent::per_million)).collect(), client, cx, plan)
+        add_faults(
+            faults.iter().map(|it| it.to_plan(Percent::per_million)).collect(),
+            client,
+            cx,
+            plan,
+        )
     }
 }

@@ -32,7 +32,8 @@ pub(super) struct Headers {
 impl Headers {
     pub(super) fn validate(&self, at: &Field<'_>) {
         for (at, header) in at.each("set", &self.set).chain(at.each("add", &self.add)) {
-            formats::mutable_header(&header.name).unwrap_or_else(|reason| at.field("name").reject(reason));
+            formats::mutable_header(&header.name)
+                .unwrap_or_else(|reason| at.field("name").reject(reason));
         }
     }
 

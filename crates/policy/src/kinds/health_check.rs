@@ -115,14 +115,23 @@ impl Conf for MeshHealthCheck {
     fn validate(&self, _: Usage, at: &Field<'_>) {
         let has_any = self.http.is_some() || self.tcp.is_some() || self.grpc.is_some();
         at.ensure(has_any, "", "at least one of http, tcp and grpc must be defined");
-        self.http.iter().for_each(|it| it.request_headers_to_add.validate(&at.field("http.requestHeadersToAdd")));
+        self.http.iter().for_each(|it| {
+            it.request_headers_to_add.validate(&at.field("http.requestHeadersToAdd"))
+        });
     }
 }
 
 impl Schedule {
     /// Adds the check. `threshold` is in parts per million, and a circuit breaker's takes precedence.
-    pub(super) fn apply(&self, probe: HealthProbe, threshold: Option<u32>, cluster: &mut ClusterSettings) {
-        let seconds = |time: Option<GoDuration>, default| time.map_or(Duration::from_secs(default), |time| time.0);
+    pub(super) fn apply(
+        &self,
+        probe: HealthProbe,
+        threshold: Option<u32>,
+        cluster: &mut ClusterSettings,
+    ) {
+        let seconds = |time: Option<GoDuration>, default| {
+            time.map_or(Duration::from_secs(default), |time| time.0)
+        };
         cluster.health_check = Some(Arc::new(HealthCheck {
             probe,
             interval: seconds(self.interval, 60),
@@ -151,7 +160,12 @@ impl MeshHealthCheck {
                 self.http.as_ref().map(|http| HealthProbe::Http {
                     path: http.path.clone().unwrap_or_else(|| "/".to_owned()),
                     headers: http.request_headers_to_add.to_plan(),
-                    statuses: http.expected_statuses.iter().flatten().map(|status| status.0).collect(),
+                    statuses: http
+                        .expected_statuses
+                        .iter()
+                        .flatten()
+                        .map(|status| status.0)
+                        .collect(),
                 })
             }
             Protocol::Grpc if self.grpc.as_ref()?.disabled != Some(true) => {
@@ -160,9 +174,11 @@ impl MeshHealthCheck {
                     authority: grpc.authority.clone().unwrap_or_default(),
                 })
             }
-            _ => self.tcp.as_ref().filter(|tcp| tcp.disabled != Some(true)).map(|tcp| HealthProbe::Tcp {
-                send: tcp.send.clone().unwrap_or_default().into(),
-                receive: tcp.receive.iter().flatten().map(|text| text.clone().into()).collect(),
+            _ => self.tcp.as_ref().filter(|tcp| tcp.disabled != Some(true)).map(|tcp| {
+                HealthProbe::Tcp {
+                    send: tcp.send.clone().unwrap_or_default().into(),
+                    receive: tcp.receive.iter().flatten().map(|text| text.clone().into()).collect(),
+                }
             }),
         }
     }
@@ -170,9 +186,13 @@ impl MeshHealthCheck {
     /// Returns whether the check writes to a file of its proxy's host or reads its environment.
     fn accesses_host(&self, cx: &Apply<'_>) -> bool {
         let headers = self.http.iter().flat_map(|http| http.request_headers_to_add.to_plan());
-        let is_producers = ["set", "add"].iter().any(|it| cx.is_set_by_producer(&format!("http.requestHeadersToAdd.{it}")));
-        cx.is_set_by_producer("eventLogPath") && self.schedule.event_log_path.as_ref().is_some_and(|it| it != "/dev/stdout")
-            || is_producers && headers.into_iter().any(|header| log_format::reads_environment(&header.value))
+        let is_producers = ["set", "add"]
+            .iter()
+            .any(|it| cx.is_set_by_producer(&format!("http.requestHeadersToAdd.{it}")));
+        cx.is_set_by_producer("eventLogPath")
+            && self.schedule.event_log_path.as_ref().is_some_and(|it| it != "/dev/stdout")
+            || is_producers
+                && headers.into_iter().any(|header| log_format::reads_environment(&header.value))
     }
 }
 
@@ -180,25 +200,40 @@ impl PolicyType for MeshHealthCheck {
     const NAME: &'static str = "MeshHealthCheck";
     const ABOUT: &'static str = "Makes each client check every instance of a service, and avoid those that \
         fail. The checks need the client's permission.";
-    const SHAPE: Shape =
-        Shape::TargetRef { top: PROXIES, to: Some(Section::new::<Self>(MESH_OR_SERVICES)), from: None, rules: None };
+    const SHAPE: Shape = Shape::TargetRef {
+        top: PROXIES,
+        to: Some(Section::new::<Self>(MESH_OR_SERVICES)),
+        from: None,
+        rules: None,
+    };
 
     type Outbound = Self;
     type Inbound = Unused;
 
     fn outbound(conf: &Self, cx: &mut Apply<'_>, plan: &mut OutboundPlan) -> Applied {
         if let Some(protocol) = plan.protocol.filter(|protocol| conf.probe(*protocol).is_none()) {
-            cx.note("", Severity::Overridden, format!("no check is enabled for the protocol {protocol:?}"));
+            cx.note(
+                "",
+                Severity::Overridden,
+                format!("no check is enabled for the protocol {protocol:?}"),
+            );
         }
         Self::cluster(conf, cx, &mut { ClusterSettings::OUTBOUND })
     }
 
     fn cluster(conf: &Self, cx: &mut Apply<'_>, cluster: &mut ClusterSettings) -> Applied {
         if conf.accesses_host(cx) {
-            return Err("a producer policy may only log to /dev/stdout, and may not use %ENVIRONMENT%".to_owned());
+            return Err(
+                "a producer policy may only log to /dev/stdout, and may not use %ENVIRONMENT%"
+                    .to_owned(),
+            );
         }
         if let Some(probe) = conf.probe(cx.protocol) {
-            conf.schedule.apply(probe, conf.healthy_panic_threshold.as_ref().map(Percent::per_million), cluster);
+            conf.schedule.apply(
+                probe,
+                conf.healthy_panic_threshold.as_ref().map(Percent::per_million),
+                cluster,
+            );
         }
         Ok(())
     }

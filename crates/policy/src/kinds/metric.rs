@@ -168,22 +168,36 @@ struct OpenTelemetry {
 
 impl Conf for MeshMetric {
     fn validate(&self, _: Usage, at: &Field<'_>) {
-        let (Profiles { include, exclude, .. }, profiles) = (&self.sidecar.profiles, at.field("sidecar.profiles"));
-        for (at, selector) in profiles.each("include", include.iter().flatten()).chain(profiles.each("exclude", exclude.iter().flatten())) {
-            regex::check(&selector.pattern()).unwrap_or_else(|reason| at.field("match").reject(reason));
+        let (Profiles { include, exclude, .. }, profiles) =
+            (&self.sidecar.profiles, at.field("sidecar.profiles"));
+        for (at, selector) in profiles
+            .each("include", include.iter().flatten())
+            .chain(profiles.each("exclude", exclude.iter().flatten()))
+        {
+            regex::check(&selector.pattern())
+                .unwrap_or_else(|reason| at.field("match").reject(reason));
         }
         for (at, application) in at.each("applications", self.applications.iter().flatten()) {
-            let is_ip = application.address.as_ref().is_none_or(|it| it.parse::<std::net::IpAddr>().is_ok());
+            let is_ip = application
+                .address
+                .as_ref()
+                .is_none_or(|it| it.parse::<std::net::IpAddr>().is_ok());
             at.ensure(is_ip, "address", "must be an IP address");
         }
-        for (at, Backend { r#type, prometheus, open_telemetry }) in at.each("backends", self.backends.iter().flatten()) {
+        for (at, Backend { r#type, prometheus, open_telemetry }) in
+            at.each("backends", self.backends.iter().flatten())
+        {
             at.union(&[
                 ("prometheus", *r#type == BackendType::Prometheus, prometheus.is_some()),
                 ("openTelemetry", *r#type == BackendType::OpenTelemetry, open_telemetry.is_some()),
             ]);
             let (at, Some(conf)) = (at.field("openTelemetry"), open_telemetry) else { continue };
             conf.collector.validate(&at);
-            at.ensure(conf.refresh_interval.is_none_or(|it| it.0.as_secs() > 0), "refreshInterval", "must be at least 1s");
+            at.ensure(
+                conf.refresh_interval.is_none_or(|it| it.0.as_secs() > 0),
+                "refreshInterval",
+                "must be at least 1s",
+            );
         }
         self.scrape().err().into_iter().for_each(|reason| at.reject(reason));
     }
@@ -209,7 +223,9 @@ impl MeshMetric {
             None | Some(ProfileName::Basic) => BASIC,
             Some(ProfileName::All) => "",
         };
-        let patterns = |all: &Option<Vec<Selector>>| all.iter().flatten().map(Selector::pattern).collect::<Value>();
+        let patterns = |all: &Option<Vec<Selector>>| {
+            all.iter().flatten().map(Selector::pattern).collect::<Value>()
+        };
         let applications = self.applications.iter().flatten().map(|Application { name, address, port, path }| {
             let (name, path) = (name.clone().unwrap_or_else(|| port.to_string()), path.as_deref());
             json!({"name": name, "address": address, "port": port, "path": path.unwrap_or(DEFAULT_PATH)})
@@ -220,7 +236,9 @@ impl MeshMetric {
             "names": {"profile": profile, "include": patterns(include), "exclude": patterns(exclude)},
         });
         let is_small = scrape.to_string().len() <= MAX_SCRAPE_BYTES + BASIC.len();
-        is_small.then_some(scrape).ok_or_else(|| format!("sidecar and applications exceed {MAX_SCRAPE_BYTES} bytes"))
+        is_small
+            .then_some(scrape)
+            .ok_or_else(|| format!("sidecar and applications exceed {MAX_SCRAPE_BYTES} bytes"))
     }
 }
 
@@ -237,7 +255,9 @@ impl PolicyType for MeshMetric {
         let mut metrics = MetricsSettings { scrape: conf.scrape()?, ..MetricsSettings::default() };
         let mut clients = Vec::new();
         for backend in conf.backends.iter().flatten().rev() {
-            if let Some(conf) = backend.prometheus.as_ref().filter(|it| !clients.contains(&&it.client_id)) {
+            if let Some(conf) =
+                backend.prometheus.as_ref().filter(|it| !clients.contains(&&it.client_id))
+            {
                 clients.push(&conf.client_id);
                 metrics.endpoints.push(PrometheusEndpoint {
                     port: conf.port.unwrap_or(DEFAULT_PORT),
@@ -246,7 +266,10 @@ impl PolicyType for MeshMetric {
                 });
             }
             metrics.exports.extend(backend.open_telemetry.as_ref().and_then(|conf| {
-                Some((conf.collector.resolve(cx)?, conf.refresh_interval.map_or(DEFAULT_INTERVAL, |it| it.0)))
+                Some((
+                    conf.collector.resolve(cx)?,
+                    conf.refresh_interval.map_or(DEFAULT_INTERVAL, |it| it.0),
+                ))
             }));
         }
         settings.metrics = Some(metrics);

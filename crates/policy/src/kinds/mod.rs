@@ -23,9 +23,9 @@ mod timeout;
 mod tls;
 mod trace;
 
+pub use collector::OpenTelemetryBackend;
 pub use legacy::log::{Logging, LoggingBackend};
 pub use legacy::trace::{MeshTracing, TracingBackend};
-pub use collector::OpenTelemetryBackend;
 
 use crate::kind::PolicyKind;
 use crate::services::SpecType;
@@ -34,15 +34,18 @@ use crate::target::TargetKind::{
     MeshService, MeshServiceSubset, MeshSubset,
 };
 
-pub const CIRCUIT_BREAKER: PolicyKind = PolicyKind::new::<legacy::circuit_breaker::CircuitBreaker>();
+pub const CIRCUIT_BREAKER: PolicyKind =
+    PolicyKind::new::<legacy::circuit_breaker::CircuitBreaker>();
 pub const FAULT_INJECTION: PolicyKind = PolicyKind::new::<legacy::fault::FaultInjection>();
 pub const HEALTH_CHECK: PolicyKind = PolicyKind::new::<legacy::health_check::LegacyHealthCheck>();
 pub const MESH_ACCESS_LOG: PolicyKind = PolicyKind::new::<access_log::MeshAccessLog>();
-pub const MESH_CIRCUIT_BREAKER: PolicyKind = PolicyKind::new::<circuit_breaker::MeshCircuitBreaker>();
+pub const MESH_CIRCUIT_BREAKER: PolicyKind =
+    PolicyKind::new::<circuit_breaker::MeshCircuitBreaker>();
 pub const MESH_FAULT_INJECTION: PolicyKind = PolicyKind::new::<fault::MeshFaultInjection>();
 pub const MESH_HEALTH_CHECK: PolicyKind = PolicyKind::new::<health_check::MeshHealthCheck>();
 pub const MESH_HTTP_ROUTE: PolicyKind = PolicyKind::new::<http_route::MeshHttpRoute>();
-pub const MESH_LOAD_BALANCING_STRATEGY: PolicyKind = PolicyKind::new::<load_balancing::MeshLoadBalancingStrategy>();
+pub const MESH_LOAD_BALANCING_STRATEGY: PolicyKind =
+    PolicyKind::new::<load_balancing::MeshLoadBalancingStrategy>();
 pub const MESH_METRIC: PolicyKind = PolicyKind::new::<metric::MeshMetric>();
 pub const MESH_PASSTHROUGH: PolicyKind = PolicyKind::new::<passthrough::MeshPassthrough>();
 pub const MESH_PROXY_PATCH: PolicyKind = PolicyKind::new::<patch::MeshProxyPatch>();
@@ -52,17 +55,20 @@ pub const MESH_TCP_ROUTE: PolicyKind = PolicyKind::new::<tcp_route::MeshTcpRoute
 pub const MESH_TIMEOUT: PolicyKind = PolicyKind::new::<timeout::MeshTimeout>();
 pub const MESH_TLS: PolicyKind = PolicyKind::new::<tls::MeshTls>();
 pub const MESH_TRACE: PolicyKind = PolicyKind::new::<trace::MeshTrace>();
-pub const MESH_TRAFFIC_PERMISSION: PolicyKind = PolicyKind::new::<permission::MeshTrafficPermission>();
+pub const MESH_TRAFFIC_PERMISSION: PolicyKind =
+    PolicyKind::new::<permission::MeshTrafficPermission>();
 pub const PROXY_TEMPLATE: PolicyKind = PolicyKind::new::<legacy::template::ProxyTemplate>();
 pub const RATE_LIMIT: PolicyKind = PolicyKind::new::<legacy::rate_limit::RateLimit>();
 pub const RETRY: PolicyKind = PolicyKind::new::<legacy::retry::LegacyRetry>();
 pub const TIMEOUT: PolicyKind = PolicyKind::new::<legacy::timeout::LegacyTimeout>();
 pub const TRAFFIC_LOG: PolicyKind = PolicyKind::new::<legacy::log::TrafficLog>();
-pub const TRAFFIC_PERMISSION: PolicyKind = PolicyKind::new::<legacy::permission::TrafficPermission>();
+pub const TRAFFIC_PERMISSION: PolicyKind =
+    PolicyKind::new::<legacy::permission::TrafficPermission>();
 pub const TRAFFIC_ROUTE: PolicyKind = PolicyKind::new::<legacy::route::TrafficRoute>();
 pub const TRAFFIC_TRACE: PolicyKind = PolicyKind::new::<legacy::trace::TrafficTrace>();
 
-pub const OPEN_TELEMETRY_BACKEND: SpecType = SpecType::new::<OpenTelemetryBackend>("MeshOpenTelemetryBackend");
+pub const OPEN_TELEMETRY_BACKEND: SpecType =
+    SpecType::new::<OpenTelemetryBackend>("MeshOpenTelemetryBackend");
 
 /// Envoy's access log operators that take no argument, separated by whitespace.
 pub const LOG_OPERATORS: &str = crate::schema::log_format::OPERATORS;
@@ -73,7 +79,8 @@ const PROXIES: &[TargetKind] =
 const PROXIES_OR_ROUTE: &[TargetKind] =
     &[Mesh, Dataplane, MeshSubset, MeshService, MeshServiceSubset, MeshGateway, MeshHTTPRoute];
 const SERVICES: &[TargetKind] = &[MeshService, MeshExternalService, MeshMultiZoneService];
-const MESH_OR_SERVICES: &[TargetKind] = &[Mesh, MeshService, MeshExternalService, MeshMultiZoneService];
+const MESH_OR_SERVICES: &[TargetKind] =
+    &[Mesh, MeshService, MeshExternalService, MeshMultiZoneService];
 const ANY_DESTINATION: &[TargetKind] =
     &[Mesh, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute];
 

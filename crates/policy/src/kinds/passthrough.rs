@@ -60,9 +60,15 @@ impl Match {
     fn to_plan(&self) -> Result<PassthroughMatch, (&'static str, &'static str)> {
         let Self { value, port, protocol, .. } = self;
         let host = match self.r#type {
-            MatchType::Ip => Host::Network(value.parse::<IpAddr>().map_err(|_| ("value", "must be an IP address"))?.into()),
-            MatchType::Cidr => Host::Network(value.parse().map_err(|_| ("value", "must be a network such as 10.0.0.0/8"))?),
-            MatchType::Domain if !formats::is_hostname(value.strip_prefix("*.").unwrap_or(value)) => {
+            MatchType::Ip => Host::Network(
+                value.parse::<IpAddr>().map_err(|_| ("value", "must be an IP address"))?.into(),
+            ),
+            MatchType::Cidr => Host::Network(
+                value.parse().map_err(|_| ("value", "must be a network such as 10.0.0.0/8"))?,
+            ),
+            MatchType::Domain
+                if !formats::is_hostname(value.strip_prefix("*.").unwrap_or(value)) =>
+            {
                 return Err(("value", "must be a DNS name, which may start with *."));
             }
             MatchType::Domain if !protocol.is_http() && *protocol != PassthroughProtocol::Tls => {
@@ -81,12 +87,22 @@ impl Conf for MeshPassthrough {
     fn validate(&self, _: Usage, at: &Field<'_>) {
         let mut earlier = Vec::<PassthroughMatch>::new();
         for (at, entry) in at.each("appendMatch", &self.append_match) {
-            let Ok(own) = entry.to_plan().map_err(|(name, reason)| at.field(name).reject(reason)) else { continue };
+            let Ok(own) = entry.to_plan().map_err(|(name, reason)| at.field(name).reject(reason))
+            else {
+                continue;
+            };
             at.ensure(!earlier.contains(&own), "", "is already in the list");
             let conflicts = |other: &PassthroughMatch| {
-                other.port == own.port && other.protocol != own.protocol && other.protocol.is_http() && own.protocol.is_http()
+                other.port == own.port
+                    && other.protocol != own.protocol
+                    && other.protocol.is_http()
+                    && own.protocol.is_http()
             };
-            at.ensure(!earlier.iter().any(conflicts), "protocol", "differs from another HTTP protocol on this port");
+            at.ensure(
+                !earlier.iter().any(conflicts),
+                "protocol",
+                "differs from another HTTP protocol on this port",
+            );
             earlier.push(own);
         }
     }
@@ -96,7 +112,8 @@ impl PolicyType for MeshPassthrough {
     const NAME: &'static str = "MeshPassthrough";
     const ABOUT: &'static str = "Decides which destinations outside the mesh a transparent proxy lets through. \
         It replaces the Mesh's `networking.outbound.passthrough`.";
-    const SHAPE: Shape = Shape::Proxy { top: &[Mesh, Dataplane, MeshSubset], conf: Section::new::<Self>(&[]) };
+    const SHAPE: Shape =
+        Shape::Proxy { top: &[Mesh, Dataplane, MeshSubset], conf: Section::new::<Self>(&[]) };
 
     type Outbound = Self;
     type Inbound = Unused;
@@ -105,7 +122,9 @@ impl PolicyType for MeshPassthrough {
         settings.passthrough = Some(match conf.passthrough_mode {
             Some(Mode::All) => Passthrough::All,
             Some(Mode::None) => Passthrough::Only(Vec::new()),
-            None | Some(Mode::Matched) => Passthrough::Only(conf.append_match.iter().filter_map(|it| it.to_plan().ok()).collect()),
+            None | Some(Mode::Matched) => Passthrough::Only(
+                conf.append_match.iter().filter_map(|it| it.to_plan().ok()).collect(),
+            ),
         });
         Ok(())
     }

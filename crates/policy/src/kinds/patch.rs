@@ -91,26 +91,63 @@ impl<O: Copy + Into<Operation>> Change<O> {
         let (operation, conditions) = (self.operation.into(), &self.r#match);
         let is_filter = matches!(target, PatchTarget::NetworkFilter | PatchTarget::HttpFilter);
         let is_edit = matches!(operation, Operation::Remove | Operation::Patch);
-        let needs_name = is_filter && matches!(operation, Operation::AddBefore | Operation::AddAfter | Operation::Patch);
+        let needs_name = is_filter
+            && matches!(operation, Operation::AddBefore | Operation::AddAfter | Operation::Patch);
         let (has_value, has_patches) = (self.value.is_some(), !self.json_patches.is_empty());
         let is_new = operation == Operation::Add && target != PatchTarget::VirtualHost;
         let rules = [
-            (is_edit || is_filter != (operation == Operation::Add), "operation", "has a position for filters, and only for them"),
-            (!needs_name || !conditions.name.is_empty(), "match.name", "must be defined for this operation"),
-            (!is_new || conditions.name.is_empty() && conditions.origin.is_empty(), "match", "must not be set for this operation"),
-            (!has_patches || operation == Operation::Patch, "jsonPatches", "are only for a patch"),
-            (!has_value || operation != Operation::Remove, "value", "must not be set for this operation"),
-            (has_value != has_patches || operation == Operation::Remove, "", "must have exactly one of value and jsonPatches"),
-            (target == PatchTarget::Listener || conditions.tags.is_empty(), "match.tags", "are only for a listener"),
-            (is_filter || conditions.listener_tags.is_empty(), "match.listenerTags", "are only for a filter"),
-            (is_filter || conditions.listener_name.is_empty(), "match.listenerName", "is only for a filter"),
             (
-                target == PatchTarget::VirtualHost || conditions.route_configuration_name.is_empty(),
+                is_edit || is_filter != (operation == Operation::Add),
+                "operation",
+                "has a position for filters, and only for them",
+            ),
+            (
+                !needs_name || !conditions.name.is_empty(),
+                "match.name",
+                "must be defined for this operation",
+            ),
+            (
+                !is_new || conditions.name.is_empty() && conditions.origin.is_empty(),
+                "match",
+                "must not be set for this operation",
+            ),
+            (!has_patches || operation == Operation::Patch, "jsonPatches", "are only for a patch"),
+            (
+                !has_value || operation != Operation::Remove,
+                "value",
+                "must not be set for this operation",
+            ),
+            (
+                has_value != has_patches || operation == Operation::Remove,
+                "",
+                "must have exactly one of value and jsonPatches",
+            ),
+            (
+                target == PatchTarget::Listener || conditions.tags.is_empty(),
+                "match.tags",
+                "are only for a listener",
+            ),
+            (
+                is_filter || conditions.listener_tags.is_empty(),
+                "match.listenerTags",
+                "are only for a filter",
+            ),
+            (
+                is_filter || conditions.listener_name.is_empty(),
+                "match.listenerName",
+                "is only for a filter",
+            ),
+            (
+                target == PatchTarget::VirtualHost
+                    || conditions.route_configuration_name.is_empty(),
                 "match.routeConfigurationName",
                 "is only for a virtual host",
             ),
         ];
-        rules.into_iter().find(|(holds, ..)| !holds).map_or(Ok(()), |(_, name, reason)| Err((name, reason)))
+        rules
+            .into_iter()
+            .find(|(holds, ..)| !holds)
+            .map_or(Ok(()), |(_, name, reason)| Err((name, reason)))
     }
 
     fn parse(&self, target: PatchTarget) -> Result<PatchChange, Invalid> {
@@ -119,11 +156,14 @@ impl<O: Copy + Into<Operation>> Change<O> {
             let value = parse_yaml(text).and_then(|value| canonical(target.message(), &value));
             return value.map(PatchChange::Value).map_err(|reason| ("value".to_owned(), reason));
         }
-        let operations = self.json_patches.iter().enumerate().map(|(index, JsonPatch { op, path, value, from })| {
-            let mut operation = json!({"op": op, "path": path, "from": from});
-            value.iter().for_each(|value| operation["value"] = value.clone());
-            serde_json::from_value(operation).map_err(|error| (path::index("jsonPatches", index), error.to_string()))
-        });
+        let operations = self.json_patches.iter().enumerate().map(
+            |(index, JsonPatch { op, path, value, from })| {
+                let mut operation = json!({"op": op, "path": path, "from": from});
+                value.iter().for_each(|value| operation["value"] = value.clone());
+                serde_json::from_value(operation)
+                    .map_err(|error| (path::index("jsonPatches", index), error.to_string()))
+            },
+        );
         Ok(PatchChange::Json(json_patch::Patch(operations.collect::<Result<_, _>>()?)))
     }
 }
@@ -137,7 +177,8 @@ pub(super) fn parse_yaml(text: &str) -> Result<Value, String> {
 /// Checks an Envoy message, and returns it with the field names that resources are decoded with. A
 /// field that is set to its default is dropped, as in protobuf.
 pub(super) fn canonical(message: &str, value: &Value) -> Result<Value, String> {
-    let bytes = envoy_json::encode(message, value).map_err(|reason| format!("is not a valid {message}: {reason:.200}"))?;
+    let bytes = envoy_json::encode(message, value)
+        .map_err(|reason| format!("is not a valid {message}: {reason:.200}"))?;
     envoy_json::decode(message, &bytes)
 }
 
@@ -150,9 +191,14 @@ impl<O: Copy + Into<Operation>> Modification<O> {
             ("httpFilter", PatchTarget::HttpFilter, &self.http_filter),
             ("virtualHost", PatchTarget::VirtualHost, &self.virtual_host),
         ];
-        let mut set = all.into_iter().filter_map(|(name, target, change)| Some((name, target, change.as_ref()?)));
-        let reason = "must have exactly one of cluster, listener, networkFilter, httpFilter and virtualHost";
-        set.next().filter(|_| set.next().is_none()).ok_or_else(|| (String::new(), reason.to_owned()))
+        let mut set = all
+            .into_iter()
+            .filter_map(|(name, target, change)| Some((name, target, change.as_ref()?)));
+        let reason =
+            "must have exactly one of cluster, listener, networkFilter, httpFilter and virtualHost";
+        set.next()
+            .filter(|_| set.next().is_none())
+            .ok_or_else(|| (String::new(), reason.to_owned()))
     }
 
     pub(super) fn validate(&self, at: &Field<'_>) {
@@ -166,7 +212,8 @@ impl<O: Copy + Into<Operation>> Modification<O> {
     pub(super) fn to_plan(&self, field: &str, cx: &Apply<'_>) -> Result<Patch, String> {
         let describe = |(name, reason): Invalid| format!("{name} {reason}");
         let (_, target, change) = self.only().map_err(describe)?;
-        let Match { origin, name, tags, listener_name, listener_tags, route_configuration_name } = &change.r#match;
+        let Match { origin, name, tags, listener_name, listener_tags, route_configuration_name } =
+            &change.r#match;
         Ok(Patch {
             policy: cx.set_by(field).clone(),
             target,
@@ -182,7 +229,8 @@ impl<O: Copy + Into<Operation>> Modification<O> {
 
 impl Conf for MeshProxyPatch {
     fn validate(&self, _: Usage, at: &Field<'_>) {
-        at.each("appendModifications", &self.append_modifications).for_each(|(at, it)| it.validate(&at));
+        at.each("appendModifications", &self.append_modifications)
+            .for_each(|(at, it)| it.validate(&at));
     }
 }
 
@@ -197,7 +245,8 @@ impl PolicyType for MeshProxyPatch {
 
     fn proxy(conf: &Self, cx: &mut Apply<'_>, settings: &mut ProxySettings) -> Applied {
         let all = conf.append_modifications.iter().enumerate();
-        let patches = all.map(|(index, it)| it.to_plan(&path::index("appendModifications", index), cx));
+        let patches =
+            all.map(|(index, it)| it.to_plan(&path::index("appendModifications", index), cx));
         settings.patches = patches.collect::<Result<_, _>>()?;
         Ok(())
     }

@@ -89,31 +89,46 @@ pub(super) fn validate_interval(interval: GoDuration, at: &Field<'_>) {
 /// Envoy rejects the statuses that its enum lacks.
 pub(super) fn validate_status(status: Option<u16>, at: &Field<'_>) {
     let is_known = |status| matches!(status, 400..=417 | 421..=424 | 426 | 428 | 429 | 431 | 500..=508 | 510 | 511);
-    at.ensure(status.is_none_or(is_known), "status", "must be a registered HTTP error status, such as 429");
+    at.ensure(
+        status.is_none_or(is_known),
+        "status",
+        "must be a registered HTTP error status, such as 429",
+    );
 }
 
 impl Conf for MeshRateLimit {
     fn validate(&self, usage: Usage, at: &Field<'_>) {
         if let Some(Http { request_rate, on_rate_limit, .. }) = &self.local.http {
-            request_rate.iter().for_each(|it| validate_interval(it.interval, &at.field("local.http.requestRate")));
+            request_rate
+                .iter()
+                .for_each(|it| validate_interval(it.interval, &at.field("local.http.requestRate")));
             validate_status(on_rate_limit.status, &at.field("local.http.onRateLimit"));
             on_rate_limit.headers.validate(&at.field("local.http.onRateLimit.headers"));
         }
         if let Some(Tcp { connection_rate, .. }) = &self.local.tcp {
             at.ensure(usage != Usage::Client, "local.tcp", "cannot be set in a rule with matches");
-            connection_rate.iter().for_each(|it| validate_interval(it.interval, &at.field("local.tcp.connectionRate")));
+            connection_rate.iter().for_each(|it| {
+                validate_interval(it.interval, &at.field("local.tcp.connectionRate"))
+            });
         }
     }
 }
 
 /// Adds the limit of a client at `position`.
-pub(super) fn add_limit(plan: &mut InboundPlan, position: usize, entry: (Client, Option<RequestLimit>)) -> Applied {
+pub(super) fn add_limit(
+    plan: &mut InboundPlan,
+    position: usize,
+    entry: (Client, Option<RequestLimit>),
+) -> Applied {
     let mut responses = Vec::new();
-    for limit in plan.request_limits.iter().chain([&entry]).filter_map(|(_, limit)| limit.as_ref()) {
+    for limit in plan.request_limits.iter().chain([&entry]).filter_map(|(_, limit)| limit.as_ref())
+    {
         responses.extend(Some(&limit.response).filter(|response| !responses.contains(response)));
     }
     if responses.len() > MAX_LIMIT_RESPONSES {
-        return Err(format!("an inbound can have at most {MAX_LIMIT_RESPONSES} different onRateLimit responses"));
+        return Err(format!(
+            "an inbound can have at most {MAX_LIMIT_RESPONSES} different onRateLimit responses"
+        ));
     }
     plan.request_limits.insert(position, entry);
     Ok(())
@@ -121,7 +136,8 @@ pub(super) fn add_limit(plan: &mut InboundPlan, position: usize, entry: (Client,
 
 impl PolicyType for MeshRateLimit {
     const NAME: &'static str = "MeshRateLimit";
-    const ABOUT: &'static str = "Limits the rate of HTTP requests and TCP connections to each inbound.";
+    const ABOUT: &'static str =
+        "Limits the rate of HTTP requests and TCP connections to each inbound.";
     const SHAPE: Shape = Shape::TargetRef {
         top: PROXIES,
         to: None,

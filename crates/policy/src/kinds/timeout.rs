@@ -119,7 +119,12 @@ impl PolicyType for MeshTimeout {
         Ok(())
     }
 
-    fn inbound(conf: &Self, client: &Client, cx: &mut Apply<'_>, plan: &mut InboundPlan) -> Applied {
+    fn inbound(
+        conf: &Self,
+        client: &Client,
+        cx: &mut Apply<'_>,
+        plan: &mut InboundPlan,
+    ) -> Applied {
         if *client == Client::Any {
             conf.connection(&mut plan.connection);
             Self::cluster(conf, cx, &mut plan.cluster)?;

@@ -51,8 +51,12 @@ impl Versions {
         let (min, max) = (self.min.unwrap_or_default(), self.max.unwrap_or_default());
         let lowest = if min == TlsVersion::Auto { TlsVersion::V1_2 } else { min };
         match max {
-            TlsVersion::Auto if min == TlsVersion::V1_3 => Ok(TlsParams { min, max: min, ciphers: Vec::new() }),
-            TlsVersion::V1_0 | TlsVersion::V1_1 | TlsVersion::V1_2 if max < lowest => Err("max must not be lower than min"),
+            TlsVersion::Auto if min == TlsVersion::V1_3 => {
+                Ok(TlsParams { min, max: min, ciphers: Vec::new() })
+            }
+            TlsVersion::V1_0 | TlsVersion::V1_1 | TlsVersion::V1_2 if max < lowest => {
+                Err("max must not be lower than min")
+            }
             _ => Ok(TlsParams { min, max, ciphers: Vec::new() }),
         }
     }
@@ -67,7 +71,8 @@ impl Conf for MeshTls {
 
 impl PolicyType for MeshTls {
     const NAME: &'static str = "MeshTLS";
-    const ABOUT: &'static str = "Sets whether inbounds accept plaintext, and the TLS versions and ciphers of a mesh.";
+    const ABOUT: &'static str =
+        "Sets whether inbounds accept plaintext, and the TLS versions and ciphers of a mesh.";
     const SHAPE: Shape = Shape::TargetRef {
         top: &[Mesh, Dataplane, MeshSubset],
         to: None,
@@ -81,10 +86,17 @@ impl PolicyType for MeshTls {
 
     fn validate_spec(spec: &Value, root: &Field<'_>) {
         let is_mesh = part::<TargetRef>(&spec["targetRef"]).kind == Mesh;
-        for (at, item) in ["from", "rules"].into_iter().flat_map(|name| root.each(name, items(&spec[name]))) {
+        for (at, item) in
+            ["from", "rules"].into_iter().flat_map(|name| root.each(name, items(&spec[name])))
+        {
             for name in ["tlsVersion", "tlsCiphers"] {
-                let reason = "requires the top-level targetRef Mesh, because clients and servers must agree";
-                at.field("default").ensure(is_mesh || item["default"].get(name).is_none(), name, reason);
+                let reason =
+                    "requires the top-level targetRef Mesh, because clients and servers must agree";
+                at.field("default").ensure(
+                    is_mesh || item["default"].get(name).is_none(),
+                    name,
+                    reason,
+                );
             }
         }
     }
@@ -95,11 +107,17 @@ impl PolicyType for MeshTls {
     }
 
     fn proxy(conf: &Self, _: &mut Apply<'_>, settings: &mut ProxySettings) -> Applied {
-        let ciphers: Vec<_> = conf.tls_ciphers.iter().flatten().map(|cipher| cipher.0.clone()).collect();
+        let ciphers: Vec<_> =
+            conf.tls_ciphers.iter().flatten().map(|cipher| cipher.0.clone()).collect();
         let params = TlsParams { ciphers, ..conf.tls_version.unwrap_or_default().to_plan()? };
-        let has_ecdsa = params.ciphers.is_empty() || params.ciphers.iter().any(|name| name.contains("ECDSA"));
-        if params.max != TlsVersion::V1_3 && !has_ecdsa || matches!(params.max, TlsVersion::V1_0 | TlsVersion::V1_1) {
-            return Err("proxies could not connect: allow TLS13, or TLS12 with an ECDSA cipher".to_owned());
+        let has_ecdsa =
+            params.ciphers.is_empty() || params.ciphers.iter().any(|name| name.contains("ECDSA"));
+        if params.max != TlsVersion::V1_3 && !has_ecdsa
+            || matches!(params.max, TlsVersion::V1_0 | TlsVersion::V1_1)
+        {
+            return Err(
+                "proxies could not connect: allow TLS13, or TLS12 with an ECDSA cipher".to_owned()
+            );
         }
         settings.tls = (params != TlsParams::default()).then(|| Arc::new(params));
         Ok(())

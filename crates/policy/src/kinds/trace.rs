@@ -116,18 +116,28 @@ struct HeaderTag {
 
 impl Conf for MeshTrace {
     fn validate(&self, _: Usage, at: &Field<'_>) {
-        for (at, Backend { r#type, zipkin, datadog, open_telemetry }) in at.each("backends", &self.backends) {
+        for (at, Backend { r#type, zipkin, datadog, open_telemetry }) in
+            at.each("backends", &self.backends)
+        {
             at.union(&[
                 ("zipkin", *r#type == BackendType::Zipkin, zipkin.is_some()),
                 ("datadog", *r#type == BackendType::Datadog, datadog.is_some()),
                 ("openTelemetry", *r#type == BackendType::OpenTelemetry, open_telemetry.is_some()),
             ]);
             let agent = datadog.as_ref().and_then(|conf| collector(&conf.url));
-            at.ensure(agent.is_none_or(|it| it.path.is_empty()), "datadog.url", "must not have a path");
+            at.ensure(
+                agent.is_none_or(|it| it.path.is_empty()),
+                "datadog.url",
+                "must not have a path",
+            );
             open_telemetry.iter().for_each(|conf| conf.validate(&at.field("openTelemetry")));
         }
         for (at, tag) in at.each("tags", self.tags.iter().flatten()) {
-            at.ensure(tag.literal.is_some() != tag.header.is_some(), "", "must have exactly one of literal and header");
+            at.ensure(
+                tag.literal.is_some() != tag.header.is_some(),
+                "",
+                "must have exactly one of literal and header",
+            );
         }
     }
 }
@@ -164,16 +174,26 @@ impl PolicyType for MeshTrace {
             Backend { datadog: Some(Datadog { url, split_service }), .. } => {
                 Some((collector(url)?, Tracer::Datadog { splits_service: *split_service }))
             }
-            Backend { open_telemetry, .. } => Some((open_telemetry.as_ref()?.resolve(cx)?, Tracer::OpenTelemetry)),
+            Backend { open_telemetry, .. } => {
+                Some((open_telemetry.as_ref()?.resolve(cx)?, Tracer::OpenTelemetry))
+            }
         });
         let Sampling { overall, client, random } = &conf.sampling;
-        let sampling = [overall, client, random].map(|it| it.as_ref().map_or(ALL_REQUESTS, Percent::per_million));
+        let sampling = [overall, client, random]
+            .map(|it| it.as_ref().map_or(ALL_REQUESTS, Percent::per_million));
         let tags = conf.tags.iter().flatten().map(|Tag { name, literal, header }| SpanTag {
             name: name.clone(),
             header: header.as_ref().map(|header| header.name.clone()),
-            value: header.as_ref().map(|header| &header.default).or(literal.as_ref()).cloned().unwrap_or_default(),
+            value: header
+                .as_ref()
+                .map(|header| &header.default)
+                .or(literal.as_ref())
+                .cloned()
+                .unwrap_or_default(),
         });
-        settings.tracing = backend.map(|(collector, tracer)| Arc::new(Tracing { collector, tracer, sampling, tags: tags.collect() }));
+        settings.tracing = backend.map(|(collector, tracer)| {
+            Arc::new(Tracing { collector, tracer, sampling, tags: tags.collect() })
+        });
         Ok(())
     }
 }

@@ -41,7 +41,13 @@ impl ClusterSettings {
             connect,
             idle,
             max_duration: Limit::Never,
-            limits: ConnectionLimits { connections: None, pools: None, pending: None, retries: None, requests: None },
+            limits: ConnectionLimits {
+                connections: None,
+                pools: None,
+                pending: None,
+                retries: None,
+                requests: None,
+            },
             outliers: None,
             health_check: None,
             panic: None,
@@ -150,9 +156,19 @@ pub struct HealthCheck {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum HealthProbe {
     /// Without `statuses`, only 200 is healthy.
-    Http { path: String, headers: Vec<HeaderUpdate>, statuses: Vec<u16> },
-    Tcp { send: Vec<u8>, receive: Vec<Vec<u8>> },
-    Grpc { service: String, authority: String },
+    Http {
+        path: String,
+        headers: Vec<HeaderUpdate>,
+        statuses: Vec<u16>,
+    },
+    Tcp {
+        send: Vec<u8>,
+        receive: Vec<Vec<u8>>,
+    },
+    Grpc {
+        service: String,
+        authority: String,
+    },
 }
 
 /// The algorithm that selects an instance.
@@ -161,8 +177,15 @@ pub enum LoadBalancer {
     #[default]
     RoundRobin,
     /// The least busy of some random instances. `bias` is in thousandths.
-    LeastRequest { choices: u32, bias: Option<u32> },
-    RingHash { is_murmur: bool, min_size: u64, max_size: u64 },
+    LeastRequest {
+        choices: u32,
+        bias: Option<u32>,
+    },
+    RingHash {
+        is_murmur: bool,
+        min_size: u64,
+        max_size: u64,
+    },
     Random,
     /// With the size of the table.
     Maglev(Option<u64>),
@@ -180,7 +203,11 @@ pub struct HashPolicy {
 pub enum HashSource {
     Header(String),
     /// With a `ttl`, the proxy sets a missing cookie.
-    Cookie { name: String, ttl: Option<Duration>, path: String },
+    Cookie {
+        name: String,
+        ttl: Option<Duration>,
+        path: String,
+    },
     SourceIp,
     QueryParameter(String),
     FilterState(String),
@@ -219,9 +246,12 @@ impl Locality {
             return Some(0);
         }
         let has = |zones: &[String], zone: &str| zones.iter().any(|listed| listed == zone);
-        let rules = self.failover.iter().filter(|rule| rule.from.is_empty() || has(&rule.from, own));
+        let rules =
+            self.failover.iter().filter(|rule| rule.from.is_empty() || has(&rule.from, own));
         let mut rules = rules.take_while(|rule| !rule.is_last).zip(1..);
-        let matches = |rule: &Failover| rule.only.as_ref().is_none_or(|only| has(only, zone)) && !has(&rule.except, zone);
+        let matches = |rule: &Failover| {
+            rule.only.as_ref().is_none_or(|only| has(only, zone)) && !has(&rule.except, zone)
+        };
         rules.find(|(rule, _)| matches(rule)).map(|(_, priority)| priority)
     }
 }

@@ -17,7 +17,11 @@ pub enum LogSink {
     File(String, LogFormat),
     /// The `HOST:PORT` of a collector, to which the agent forwards lines.
     Tcp(String, LogFormat),
-    OpenTelemetry { collector: Collector, body: LogValue, attributes: Vec<(String, LogValue)> },
+    OpenTelemetry {
+        collector: Collector,
+        body: LogValue,
+        attributes: Vec<(String, LogValue)>,
+    },
 }
 
 /// The format of a line.

@@ -13,22 +13,24 @@ use std::time::Duration;
 
 pub use access::{Access, Caller, Client, ClientSet, Decision};
 pub use cluster::{
-    ClusterSettings, ConnectionLimits, Failover, HashPolicy, HashSource, HealthCheck, HealthProbe, LoadBalancer,
-    Locality, OutlierDetection, Panic, RateDetector,
+    ClusterSettings, ConnectionLimits, Failover, HashPolicy, HashSource, HealthCheck, HealthProbe,
+    LoadBalancer, Locality, OutlierDetection, Panic, RateDetector,
 };
 pub use limits::{ClientFault, Fault, MAX_FAULTS, MAX_LIMIT_RESPONSES, Rate, RequestLimit};
-pub use proxy::{
-    Collector, CollectorProtocol, Host, MetricsSettings, Operation, Passthrough, PassthroughMatch, PassthroughProtocol, Patch, PatchChange, PatchTarget,
-    PrometheusEndpoint, ProxySettings, SpanTag, TlsParams, TlsVersion, Tracer, Tracing,
-};
 pub use log::{AccessLog, LogFilter, LogFormat, LogSink, LogSource, LogValue};
+pub use proxy::{
+    Collector, CollectorProtocol, Host, MetricsSettings, Operation, Passthrough, PassthroughMatch,
+    PassthroughProtocol, Patch, PatchChange, PatchTarget, PrometheusEndpoint, ProxySettings,
+    SpanTag, TlsParams, TlsVersion, Tracer, Tracing,
+};
 pub use retry::{
     HostSelection, RETRY_POLICY_HEADER, RateLimitedBackOff, ResetFormat, Retry, RetryRule,
     UNDELIVERED_HEADER,
 };
 pub use route::{
     Action, Backend, Forward, HeaderChanges, HeaderMatch, HeaderUpdate, HostRewrite, Mirror,
-    PathMatch, PathRewrite, Redirect, RegexReplace, RequestMatch, RoutePlan, RuleId, TAGS_HEADER, ValueMatch,
+    PathMatch, PathRewrite, Redirect, RegexReplace, RequestMatch, RoutePlan, RuleId, TAGS_HEADER,
+    ValueMatch,
 };
 
 use crate::GoDuration;

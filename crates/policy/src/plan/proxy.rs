@@ -71,9 +71,15 @@ pub struct Tracing {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Tracer {
-    Zipkin { is_proto: bool, has_long_ids: bool, shares_spans: bool },
+    Zipkin {
+        is_proto: bool,
+        has_long_ids: bool,
+        shares_spans: bool,
+    },
     /// With `splits_service`, each direction and destination is a service of its own.
-    Datadog { splits_service: bool },
+    Datadog {
+        splits_service: bool,
+    },
     OpenTelemetry,
 }
 
@@ -153,7 +159,9 @@ pub struct TlsParams {
 }
 
 /// A version of TLS.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, JsonSchema,
+)]
 pub enum TlsVersion {
     #[default]
     #[serde(rename = "TLSAuto")]
@@ -199,7 +207,9 @@ impl PatchTarget {
             Self::Cluster => "envoy.config.cluster.v3.Cluster",
             Self::Listener => "envoy.config.listener.v3.Listener",
             Self::NetworkFilter => "envoy.config.listener.v3.Filter",
-            Self::HttpFilter => "envoy.extensions.filters.network.http_connection_manager.v3.HttpFilter",
+            Self::HttpFilter => {
+                "envoy.extensions.filters.network.http_connection_manager.v3.HttpFilter"
+            }
             Self::VirtualHost => "envoy.config.route.v3.VirtualHost",
         }
     }

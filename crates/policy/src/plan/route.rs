@@ -173,10 +173,17 @@ impl HeaderMatch {
     pub fn all_for(client: &Client, mtls: bool) -> Vec<Self> {
         let tags = client.tags().into_iter().map(|(key, value)| {
             let key = regex_syntax::escape(key);
-            let value = if value == "*" { "[^;&]*".to_owned() } else { regex_syntax::escape(value) };
+            let value =
+                if value == "*" { "[^;&]*".to_owned() } else { regex_syntax::escape(value) };
             match mtls {
-                true => Self::new(CERTIFICATE_HEADER, ValueMatch::Regex(format!(".*;URI=kuma://{key}/{value}(;.*)?"))),
-                false => Self::new(TAGS_HEADER, ValueMatch::Regex(format!(".*&{key}=([^&]*,)?{value}[,&].*"))),
+                true => Self::new(
+                    CERTIFICATE_HEADER,
+                    ValueMatch::Regex(format!(".*;URI=kuma://{key}/{value}(;.*)?")),
+                ),
+                false => Self::new(
+                    TAGS_HEADER,
+                    ValueMatch::Regex(format!(".*&{key}=([^&]*,)?{value}[,&].*")),
+                ),
             }
         });
         tags.chain(Self::client(client)).collect()

@@ -29,7 +29,8 @@ pub(super) struct Items {
 impl Items {
     pub(super) fn parse(kind: &PolicyKind, spec: &Value) -> Self {
         let only = |conf, clients| vec![Item { conf, clients, ..Item::default() }];
-        let conf = spec.get("conf").or_else(|| spec.get("default")).cloned().unwrap_or_else(|| json!({}));
+        let conf =
+            spec.get("conf").or_else(|| spec.get("default")).cloned().unwrap_or_else(|| json!({}));
         let mut parsed = Self::default();
         match kind.shape {
             Shape::TargetRef { to, .. } => {
@@ -40,14 +41,18 @@ impl Items {
                     parsed.whole = parsed.inbound.clone();
                 }
             }
-            Shape::Proxy { .. } | Shape::LegacyProxy { .. } => parsed.whole = only(conf, Vec::new()),
+            Shape::Proxy { .. } | Shape::LegacyProxy { .. } => {
+                parsed.whole = only(conf, Vec::new())
+            }
             Shape::LegacyInbound { .. } => {
                 let sources: Vec<TagSelector> = part(&spec["sources"]);
-                parsed.inbound = only(conf, sources.into_iter().map(|it| Client::Tagged(it.tags)).collect());
+                parsed.inbound =
+                    only(conf, sources.into_iter().map(|it| Client::Tagged(it.tags)).collect());
             }
             Shape::Legacy { conf: Some(_) } => parsed.to = only(conf, Vec::new()),
             Shape::Legacy { conf: None } => {
-                parsed.inbound = only(json!({"sources": items(&spec["sources"])}), vec![Client::Any]);
+                parsed.inbound =
+                    only(json!({"sources": items(&spec["sources"])}), vec![Client::Any]);
             }
         }
         parsed

@@ -56,14 +56,22 @@ pub(super) fn check(schema: &Value, text: &str, source: SpecSource) -> Result<St
             "may contain only letters, digits and . - _ : /",
         ),
         "url" => ensure(url(text).is_some(), "must be an http or https URL without a query"),
-        "host" => ensure(is_hostname(text) || text.parse::<IpAddr>().is_ok(), "must be a DNS name or an IP address"),
+        "host" => ensure(
+            is_hostname(text) || text.parse::<IpAddr>().is_ok(),
+            "must be a DNS name or an IP address",
+        ),
         "request-target" => ensure(
             text.starts_with('/') && is_path_text(&text.replace('?', "")),
             "must be an absolute URL path, such as /health",
         ),
-        "token" => ensure(is_header_name(text.trim_start_matches(':')), "must be a header or cookie name"),
+        "token" => {
+            ensure(is_header_name(text.trim_start_matches(':')), "must be a header or cookie name")
+        }
         "authority" => ensure(host_port(text, Some(1)).is_some(), "must be HOST or HOST:PORT"),
-        "base64" => ensure(base64(text).is_some_and(|bytes| !bytes.is_empty()), "must be base64, and not empty"),
+        "base64" => ensure(
+            base64(text).is_some_and(|bytes| !bytes.is_empty()),
+            "must be base64, and not empty",
+        ),
         "spiffe-id" => spiffe_id(text, source),
         _ => Ok(()),
     };
@@ -164,7 +172,8 @@ pub(crate) fn host_port(text: &str, default: Option<u16>) -> Option<(&str, u16)>
 
 /// Parses a URL into whether it is https, its host, its port and its path, which may be empty.
 pub(crate) fn url(text: &str) -> Option<(bool, &str, u16, &str)> {
-    let (scheme, rest) = text.split_once("://").filter(|(scheme, _)| matches!(*scheme, "http" | "https"))?;
+    let (scheme, rest) =
+        text.split_once("://").filter(|(scheme, _)| matches!(*scheme, "http" | "https"))?;
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let (host, port) = host_port(authority, Some(if scheme == "https" { 443 } else { 80 }))?;
     is_path_text(path).then_some((scheme == "https", host, port, path))
@@ -201,7 +210,10 @@ pub(super) fn decimal(value: &Value) -> Result<Value, String> {
 /// Checks a floating-point field of a legacy kind against the schema's `maximum`.
 pub(super) fn number(schema: &Value, value: &Value) -> Result<Value, String> {
     let max = schema["maximum"].as_f64().unwrap_or(1e6);
-    let number = value.as_f64().or_else(|| value.as_str()?.parse().ok()).filter(|it| (0.0..=max).contains(it));
+    let number = value
+        .as_f64()
+        .or_else(|| value.as_str()?.parse().ok())
+        .filter(|it| (0.0..=max).contains(it));
     let canonical = |it: f64| if it.fract() == 0.0 { Value::from(it as u64) } else { it.into() };
     number.map(canonical).ok_or_else(|| format!("must be a number from 0 to {max}"))
 }

@@ -16,8 +16,8 @@ use higuma_policy::plan::{
 use prost::Message as _;
 
 use super::failures::{all_of, any_of, cel, filter};
-use super::tracing::{grpc_service, http_service};
 use super::message::{field, header_matcher, pack, text_format, text_value};
+use super::tracing::{grpc_service, http_service};
 use crate::names;
 
 /// The pipe from which the agent (`dp`) forwards lines to TCP collectors. Each line is a JSON object
@@ -125,11 +125,15 @@ fn json_object(entries: &[(String, LogValue)]) -> Vec<u8> {
     entries.collect()
 }
 
-fn open_telemetry(collector: &Collector, body: &LogValue, attributes: &[(String, LogValue)]) -> Any {
+fn open_telemetry(
+    collector: &Collector,
+    body: &LogValue,
+    attributes: &[(String, LogValue)],
+) -> Any {
     #[expect(deprecated, reason = "older supported Envoys lack the replacement")]
     pack(OpenTelemetryAccessLogConfig {
         http_service: http_service(collector, "logs"),
- common_config: grpc_service(collector).map(|service| CommonGrpcAccessLogConfig {
+        common_config: grpc_service(collector).map(|service| CommonGrpcAccessLogConfig {
             log_name: "MeshAccessLog".to_owned(),
             grpc_service: Some(service),
             transport_api_version: core::ApiVersion::V3.into(),

@@ -105,7 +105,8 @@ fn set_balancer(cluster: &mut pb::Cluster, balancer: LoadBalancer) {
         LoadBalancer::RoundRobin => (LbPolicy::RoundRobin, None),
         LoadBalancer::Random => (LbPolicy::Random, None),
         LoadBalancer::Maglev(size) => {
-            let config = size.map(|value| MaglevLbConfig { table_size: Some(UInt64Value { value }) });
+            let config =
+                size.map(|value| MaglevLbConfig { table_size: Some(UInt64Value { value }) });
             (LbPolicy::Maglev, config.map(LbConfig::MaglevLbConfig))
         }
         LoadBalancer::LeastRequest { choices, bias } => {
@@ -113,8 +114,11 @@ fn set_balancer(cluster: &mut pb::Cluster, balancer: LoadBalancer) {
                 default_value: f64::from(bias) / 1000.0,
                 runtime_key: "higuma.active_request_bias".to_owned(),
             });
-            let config =
-                LeastRequestLbConfig { choice_count: uint32(choices), active_request_bias, ..Default::default() };
+            let config = LeastRequestLbConfig {
+                choice_count: uint32(choices),
+                active_request_bias,
+                ..Default::default()
+            };
             (LbPolicy::LeastRequest, Some(LbConfig::LeastRequestLbConfig(config)))
         }
         LoadBalancer::RingHash { is_murmur, min_size, max_size } => {

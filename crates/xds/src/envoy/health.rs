@@ -19,8 +19,6 @@ pub(super) fn configure(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
         cluster.health_checks = vec![health_check(check, plan)];
         // An instance that leaves must get no more traffic, although it still passes its checks.
         cluster.ignore_health_on_host_removal = true;
-        // A slow check must not hold back the proxy's other updates.
-        cluster.wait_for_warm_on_init = boolean(false).filter(|_| !plan.probes_peers);
     }
 }
 
@@ -44,7 +42,8 @@ fn panic(Panic { threshold, fails }: Panic) -> pb::cluster::CommonLbConfig {
     let config = ZoneAwareLbConfig { fail_traffic_on_panic: true, ..Default::default() };
     pb::cluster::CommonLbConfig {
         healthy_panic_threshold: percent(threshold),
-        locality_config_specifier: fails.then_some(LocalityConfigSpecifier::ZoneAwareLbConfig(config)),
+        locality_config_specifier: fails
+            .then_some(LocalityConfigSpecifier::ZoneAwareLbConfig(config)),
         ..Default::default()
     }
 }
@@ -103,32 +102,45 @@ fn health_check(plan: &HealthCheck, cluster: &ClusterPlan) -> core::HealthCheck 
 
 fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
     // The default is the cluster's name, which is not always a valid host.
-    let host = cluster.stat_name.replace(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c), "_");
+    let host =
+        cluster.stat_name.replace(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c), "_");
     let payload = |bytes: &Vec<u8>| {
-        (!bytes.is_empty()).then(|| check::Payload { payload: Some(check::payload::Payload::Binary(bytes.clone())) })
+        (!bytes.is_empty()).then(|| check::Payload {
+            payload: Some(check::payload::Payload::Binary(bytes.clone())),
+        })
     };
     match probe {
         HealthProbe::Http { path, headers: updates, statuses } => {
             let is_http2 = cluster.http.is_some_and(|pool| pool.is_http2);
-            let range = |status: &u16| Int64Range { start: (*status).into(), end: i64::from(*status) + 1 };
+            let range =
+                |status: &u16| Int64Range { start: (*status).into(), end: i64::from(*status) + 1 };
             HealthChecker::HttpHealthCheck(check::HttpHealthCheck {
                 host,
                 path: path.clone(),
                 request_headers_to_add: headers(updates),
                 expected_statuses: statuses.iter().map(range).collect(),
-                codec_client_type: if is_http2 { CodecClientType::Http2 } else { CodecClientType::Http1 }.into(),
+                codec_client_type: if is_http2 {
+                    CodecClientType::Http2
+                } else {
+                    CodecClientType::Http1
+                }
+                .into(),
                 ..Default::default()
             })
         }
-        HealthProbe::Tcp { send, receive } => HealthChecker::TcpHealthCheck(check::TcpHealthCheck {
-            send: payload(send),
-            receive: receive.iter().filter_map(payload).collect(),
-            ..Default::default()
-        }),
-        HealthProbe::Grpc { service, authority } => HealthChecker::GrpcHealthCheck(check::GrpcHealthCheck {
-            service_name: service.clone(),
-            authority: if authority.is_empty() { host } else { authority.clone() },
-            ..Default::default()
-        }),
+        HealthProbe::Tcp { send, receive } => {
+            HealthChecker::TcpHealthCheck(check::TcpHealthCheck {
+                send: payload(send),
+                receive: receive.iter().filter_map(payload).collect(),
+                ..Default::default()
+            })
+        }
+        HealthProbe::Grpc { service, authority } => {
+            HealthChecker::GrpcHealthCheck(check::GrpcHealthCheck {
+                service_name: service.clone(),
+                authority: if authority.is_empty() { host } else { authority.clone() },
+                ..Default::default()
+            })
+        }
     }
 }

@@ -41,7 +41,8 @@ pub(super) fn manager(plan: &HttpPlan, direction: Direction, mtls: bool) -> Filt
         Direction::Outbound => manager.access_log = vec![failures::http_outbound()],
     }
     manager.access_log.extend(plan.logs.iter().map(access_log::http));
-    manager.tracing = plan.tracing.as_ref().map(|(tracing, service)| tracing::config(tracing, service));
+    manager.tracing =
+        plan.tracing.as_ref().map(|(tracing, service)| tracing::config(tracing, service));
     if mtls {
         manager.common_http_protocol_options.get_or_insert_default().max_connection_duration =
             seconds(MAX_MTLS_CONNECTION_SECS);
@@ -65,8 +66,12 @@ pub(super) fn probes(route: &str) -> Filter {
 
 /// Builds a connection manager with fixed routes, for requests that leave the mesh.
 pub(super) fn fixed(routes: RouteConfiguration) -> Filter {
-    let route_specifier = Some(hcm::http_connection_manager::RouteSpecifier::RouteConfig(routes.clone()));
-    network_filter(hcm::HttpConnectionManager { route_specifier, ..base("", &routes.name, "unknown") })
+    let route_specifier =
+        Some(hcm::http_connection_manager::RouteSpecifier::RouteConfig(routes.clone()));
+    network_filter(hcm::HttpConnectionManager {
+        route_specifier,
+        ..base("", &routes.name, "unknown")
+    })
 }
 
 /// Marks the local reply that an inbound sends when it cannot connect to the application.

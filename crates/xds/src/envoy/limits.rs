@@ -6,15 +6,23 @@ use std::time::Duration;
 use envoy_types::pb::envoy::config::core::v3::RuntimeFractionalPercent;
 use envoy_types::pb::envoy::config::listener::v3::Filter;
 use envoy_types::pb::envoy::config::route::v3::{RateLimit, rate_limit};
-use envoy_types::pb::envoy::extensions::common::ratelimit::v3::{LocalRateLimitDescriptor, rate_limit_descriptor};
-use envoy_types::pb::envoy::extensions::filters::common::fault::v3::{FaultDelay, FaultRateLimit, fault_delay, fault_rate_limit};
-use envoy_types::pb::envoy::extensions::filters::http::fault::v3::{FaultAbort, HttpFault, fault_abort};
+use envoy_types::pb::envoy::extensions::common::ratelimit::v3::{
+    LocalRateLimitDescriptor, rate_limit_descriptor,
+};
+use envoy_types::pb::envoy::extensions::filters::common::fault::v3::{
+    FaultDelay, FaultRateLimit, fault_delay, fault_rate_limit,
+};
+use envoy_types::pb::envoy::extensions::filters::http::fault::v3::{
+    FaultAbort, HttpFault, fault_abort,
+};
 use envoy_types::pb::envoy::extensions::filters::http::local_ratelimit::v3::LocalRateLimit;
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpFilter;
 use envoy_types::pb::envoy::extensions::filters::network::local_ratelimit::v3 as network;
 use envoy_types::pb::envoy::r#type::v3::{HttpStatus, TokenBucket};
 use envoy_types::pb::google::protobuf::Any;
-use higuma_policy::plan::{Client, Fault, HeaderMatch, MAX_FAULTS, MAX_LIMIT_RESPONSES, Rate, RequestLimit};
+use higuma_policy::plan::{
+    Client, Fault, HeaderMatch, MAX_FAULTS, MAX_LIMIT_RESPONSES, Rate, RequestLimit,
+};
 
 use super::filter;
 use super::http::http_filter;
@@ -34,30 +42,48 @@ fn name(filter: &str, index: usize) -> String {
 
 /// Returns the filters of an inbound's connection manager.
 pub(super) fn filters() -> impl Iterator<Item = HttpFilter> {
-    let limit = || pack(LocalRateLimit { stat_prefix: STAT_PREFIX.to_owned(), ..Default::default() });
-    let limits = (0..MAX_LIMIT_RESPONSES).map(move |index| http_filter(&name(LIMIT, index), limit()));
-    let faults = (0..MAX_FAULTS).map(|index| http_filter(&name(FAULT, index), pack(HttpFault::default())));
+    let limit =
+        || pack(LocalRateLimit { stat_prefix: STAT_PREFIX.to_owned(), ..Default::default() });
+    let limits =
+        (0..MAX_LIMIT_RESPONSES).map(move |index| http_filter(&name(LIMIT, index), limit()));
+    let faults =
+        (0..MAX_FAULTS).map(|index| http_filter(&name(FAULT, index), pack(HttpFault::default())));
     limits.chain(faults).map(|filter| HttpFilter { disabled: true, ..filter })
 }
 
 fn bucket(Rate { count, interval }: Rate) -> Option<TokenBucket> {
-    Some(TokenBucket { max_tokens: count, tokens_per_fill: uint32(count), fill_interval: duration(interval) })
+    Some(TokenBucket {
+        max_tokens: count,
+        tokens_per_fill: uint32(count),
+        fill_interval: duration(interval),
+    })
 }
 
 pub(super) fn connections(rate: Rate) -> Filter {
-    let config = network::LocalRateLimit { stat_prefix: "tcp_rate_limit".to_owned(), token_bucket: bucket(rate), ..Default::default() };
+    let config = network::LocalRateLimit {
+        stat_prefix: "tcp_rate_limit".to_owned(),
+        token_bucket: bucket(rate),
+        ..Default::default()
+    };
     filter::inline("envoy.filters.network.local_ratelimit", pack(config))
 }
 
 /// Returns a virtual host's configuration of each filter. A route's would give it buckets of its own.
-pub(super) fn requests(limits: &[(Client, Option<RequestLimit>)], mtls: bool) -> Vec<(String, Any)> {
+pub(super) fn requests(
+    limits: &[(Client, Option<RequestLimit>)],
+    mtls: bool,
+) -> Vec<(String, Any)> {
     let (mut configs, mut earlier) = (Vec::new(), Vec::new());
     for (client, limit) in limits {
         let conditions = HeaderMatch::all_for(client, mtls);
         if let Some(RequestLimit { rate, response }) = limit {
-            let index = configs.iter().position(|(known, _)| *known == response).unwrap_or(configs.len());
+            let index =
+                configs.iter().position(|(known, _)| *known == response).unwrap_or(configs.len());
             if index == configs.len() {
-                let always = Some(RuntimeFractionalPercent { default_value: per_million(1_000_000), ..Default::default() });
+                let always = Some(RuntimeFractionalPercent {
+                    default_value: per_million(1_000_000),
+                    ..Default::default()
+                });
                 let config = LocalRateLimit {
                     stat_prefix: STAT_PREFIX.to_owned(),
                     status: Some(HttpStatus { code: response.0.into() }),
@@ -76,30 +102,46 @@ pub(super) fn requests(limits: &[(Client, Option<RequestLimit>)], mtls: bool) ->
         }
         earlier.push(conditions);
     }
-    configs.into_iter().enumerate().map(|(index, (_, config))| (name(LIMIT, index), pack(config))).collect()
+    configs
+        .into_iter()
+        .enumerate()
+        .map(|(index, (_, config))| (name(LIMIT, index), pack(config)))
+        .collect()
 }
 
 /// Adds a bucket for the requests that meet `own`, and none of the `earlier` conditions.
-fn add_client(config: &mut LocalRateLimit, rate: Rate, own: &[HeaderMatch], earlier: &[Vec<HeaderMatch>]) {
+fn add_client(
+    config: &mut LocalRateLimit,
+    rate: Rate,
+    own: &[HeaderMatch],
+    earlier: &[Vec<HeaderMatch>],
+) {
     use rate_limit::action::{ActionSpecifier, HeaderValueMatch};
     let (key, value) = ("client".to_owned(), earlier.len().to_string());
     let all = earlier.iter().map(|conditions| (&conditions[..], false)).chain([(own, true)]);
-    let actions = all.filter(|(conditions, _)| !conditions.is_empty()).map(|(conditions, is_expected)| rate_limit::Action {
-        action_specifier: Some(ActionSpecifier::HeaderValueMatch(HeaderValueMatch {
-            descriptor_key: key.clone(),
-            descriptor_value: value.clone(),
-            expect_match: boolean(is_expected),
-            headers: conditions.iter().map(header_matcher).collect(),
-            ..Default::default()
-        })),
-    });
+    let actions =
+        all.filter(|(conditions, _)| !conditions.is_empty()).map(|(conditions, is_expected)| {
+            rate_limit::Action {
+                action_specifier: Some(ActionSpecifier::HeaderValueMatch(HeaderValueMatch {
+                    descriptor_key: key.clone(),
+                    descriptor_value: value.clone(),
+                    expect_match: boolean(is_expected),
+                    headers: conditions.iter().map(header_matcher).collect(),
+                    ..Default::default()
+                })),
+            }
+        });
     let actions: Vec<_> = actions.collect();
     if actions.is_empty() {
         config.token_bucket = bucket(rate);
         return;
     }
     let entries = vec![rate_limit_descriptor::Entry { key, value }; actions.len()];
-    config.descriptors.push(LocalRateLimitDescriptor { entries, token_bucket: bucket(rate), ..Default::default() });
+    config.descriptors.push(LocalRateLimitDescriptor {
+        entries,
+        token_bucket: bucket(rate),
+        ..Default::default()
+    });
     config.rate_limits.push(RateLimit { actions, ..Default::default() });
 }
 
@@ -118,9 +160,15 @@ pub(super) fn faults(faults: &[(Vec<HeaderMatch>, Fault)]) -> Vec<(String, Any)>
         }),
         response_rate_limit: fault.bandwidth.map(|(limit_kbps, share)| FaultRateLimit {
             percentage: per_million(share),
-            limit_type: Some(fault_rate_limit::LimitType::FixedLimit(fault_rate_limit::FixedLimit { limit_kbps })),
+            limit_type: Some(fault_rate_limit::LimitType::FixedLimit(
+                fault_rate_limit::FixedLimit { limit_kbps },
+            )),
         }),
         ..Default::default()
     };
-    faults.iter().enumerate().map(|(index, fault)| (name(FAULT, index), pack(config(fault)))).collect()
+    faults
+        .iter()
+        .enumerate()
+        .map(|(index, fault)| (name(FAULT, index), pack(config(fault))))
+        .collect()
 }

@@ -13,7 +13,9 @@ use higuma_policy::plan::{CONNECT_ATTEMPTS, Limit};
 use super::chains::{self, History};
 use super::message::{address, pack, seconds};
 use super::permitted::Permitted;
-use super::{access_log, failures, filter, http, limits, matcher, passthrough, protocol, rbac, route, tls};
+use super::{
+    access_log, failures, filter, http, limits, matcher, passthrough, protocol, rbac, route, tls,
+};
 use crate::config::{Encoded, NamedResource, References, ResourceType};
 use crate::names;
 use crate::plan::{Direction, Handler, ListenerPlan};
@@ -41,7 +43,8 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
         }
         Handler::Http(conf) => {
             let listener = listener(plan, |mtls| vec![http::manager(conf, plan.direction, mtls)]);
-            let tracing = conf.tracing.iter().map(|(tracing, _)| names::collector(&tracing.collector).into());
+            let tracing =
+                conf.tracing.iter().map(|(tracing, _)| names::collector(&tracing.collector).into());
             let refs = References::clusters(access_log::clusters(&conf.logs).chain(tracing));
             let refs = References { routes: vec![conf.route.clone()], ..refs };
             chains::encode(listener, &History::http(&conf.connection, permitted()), refs)
@@ -69,7 +72,8 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             Encoded::new(listener, refs)
         }
         Handler::Redirected(unmatched) => {
-            let clusters = unmatched.allowed.iter().map(|(_, cluster)| cluster).chain(&unmatched.others);
+            let clusters =
+                unmatched.allowed.iter().map(|(_, cluster)| cluster).chain(&unmatched.others);
             let listener = passthrough::listener(listener(plan, |_| Vec::new()), plan, unmatched);
             Encoded::new(listener, References::clusters(clusters.cloned()))
         }
@@ -88,8 +92,12 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
 /// Builds a listener for mTLS, plaintext or both. `filters` receives whether the chain uses mTLS.
 fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> pb::Listener {
     let chain = |mtls| {
- let limit = plan.connection_limit.map(limits::connections);
- pb::FilterChain { filters: limit.into_iter().chain(filters(mtls)).collect(), ..Default::default() } };
+        let limit = plan.connection_limit.map(limits::connections);
+        pb::FilterChain {
+            filters: limit.into_iter().chain(filters(mtls)).collect(),
+            ..Default::default()
+        }
+    };
     let mtls = plan.mtls.as_ref().map(|authorization| pb::FilterChain {
         transport_socket: Some(tls::downstream(&authorization.mesh, plan.tls.as_deref())),
         ..chain(true)

@@ -80,7 +80,12 @@ pub(super) fn is(input: Any, pattern: MatchPattern) -> Predicate {
 
 pub(super) fn predicate(input: Any, matcher: single_predicate::Matcher) -> Predicate {
     let input = Some(TypedExtensionConfig { name: "input".to_owned(), typed_config: Some(input) });
-    Predicate { match_type: Some(MatchType::SinglePredicate(SinglePredicate { input, matcher: Some(matcher) })) }
+    Predicate {
+        match_type: Some(MatchType::SinglePredicate(SinglePredicate {
+            input,
+            matcher: Some(matcher),
+        })),
+    }
 }
 
 pub(super) fn select(chain: String) -> OnMatch {

@@ -163,7 +163,9 @@ pub(super) fn field(number: u32, content: &[u8]) -> Vec<u8> {
 
 /// Encodes the entries of a map field in order. The generated maps have no deterministic order.
 pub(super) fn map_field(number: u32, entries: &[(String, Any)]) -> Vec<u8> {
-    let entry = |(key, value): &(String, Any)| [field(1, key.as_bytes()), field(2, &value.encode_to_vec())].concat();
+    let entry = |(key, value): &(String, Any)| {
+        [field(1, key.as_bytes()), field(2, &value.encode_to_vec())].concat()
+    };
     entries.iter().flat_map(|it| field(number, &entry(it))).collect()
 }
 

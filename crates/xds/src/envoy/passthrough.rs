@@ -13,7 +13,9 @@ use envoy_types::pb::envoy::extensions::matching::input_matchers::ip::v3::Ip;
 use envoy_types::pb::envoy::r#type::v3::Int32Range;
 use envoy_types::pb::xds::core::v3::TypedExtensionConfig;
 use envoy_types::pb::xds::r#type::matcher::v3::Matcher;
-use envoy_types::pb::xds::r#type::matcher::v3::matcher::matcher_list::predicate::{MatchType, PredicateList, single_predicate};
+use envoy_types::pb::xds::r#type::matcher::v3::matcher::matcher_list::predicate::{
+    MatchType, PredicateList, single_predicate,
+};
 use envoy_types::pb::xds::r#type::matcher::v3::matcher::matcher_list::{FieldMatcher, Predicate};
 use envoy_types::pb::xds::r#type::matcher::v3::string_matcher::MatchPattern;
 use higuma_model::vip;
@@ -35,20 +37,30 @@ type Allowed = (PassthroughMatch, Arc<str>);
 
 /// Completes a listener. It never passes a VIP through. Chains are selected by a matcher, so that a
 /// change of one destination keeps the connections to others.
-pub(super) fn listener(mut listener: pb::Listener, plan: &ListenerPlan, unmatched: &Unmatched) -> pb::Listener {
+pub(super) fn listener(
+    mut listener: pb::Listener,
+    plan: &ListenerPlan,
+    unmatched: &Unmatched,
+) -> pb::Listener {
     let mut chains = vec![tcp_chain(&unmatched.others)];
     let mut matchers = Vec::new();
     let mut add = |mut conditions: Vec<Predicate>, chain: pb::FilterChain| {
         let predicate = match conditions.len() {
             1 => conditions.pop(),
-            _ => Some(Predicate { match_type: Some(MatchType::AndMatcher(PredicateList { predicate: conditions })) }),
+            _ => Some(Predicate {
+                match_type: Some(MatchType::AndMatcher(PredicateList { predicate: conditions })),
+            }),
         };
         matchers.push(FieldMatcher { predicate, on_match: Some(select(chain.name.clone())) });
-        chains.extend(Some(chain).filter(|chain| chains.iter().all(|known| known.name != chain.name)));
+        chains.extend(
+            Some(chain).filter(|chain| chains.iter().all(|known| known.name != chain.name)),
+        );
     };
     let is_ipv4 = plan.address.0.is_ipv4();
-    let vips = (plan.direction == Direction::Outbound && is_ipv4).then(|| cidr(vip::RANGE.0.into(), vip::RANGE.1));
-    let host = |ip: &IpAddr| (ip.is_ipv4() == is_ipv4).then(|| cidr(*ip, if is_ipv4 { 32 } else { 128 }));
+    let vips = (plan.direction == Direction::Outbound && is_ipv4)
+        .then(|| cidr(vip::RANGE.0.into(), vip::RANGE.1));
+    let host =
+        |ip: &IpAddr| (ip.is_ipv4() == is_ipv4).then(|| cidr(*ip, if is_ipv4 { 32 } else { 128 }));
     let closed: Vec<_> = vips.into_iter().chain(unmatched.closed.iter().filter_map(host)).collect();
     if !closed.is_empty() {
         add(vec![is_within(closed)], tcp_chain(&Err(Refusal::NotReachable)));
@@ -65,7 +77,8 @@ pub(super) fn listener(mut listener: pb::Listener, plan: &ListenerPlan, unmatche
     }
     let on_no_match = Some(Box::new(select(chains[0].name.clone())));
     let matcher_type = (!matchers.is_empty()).then(|| first_of(matchers));
-    (listener.filter_chains, listener.filter_chain_matcher) = (chains, Some(Matcher { matcher_type, on_no_match }));
+    (listener.filter_chains, listener.filter_chain_matcher) =
+        (chains, Some(Matcher { matcher_type, on_no_match }));
     listener.use_original_dst = boolean(true);
     add_inspectors(&mut listener, &unmatched.allowed);
     listener
@@ -73,25 +86,38 @@ pub(super) fn listener(mut listener: pb::Listener, plan: &ListenerPlan, unmatche
 
 fn is_within(cidr_ranges: Vec<CidrRange>) -> Predicate {
     let typed_config = Some(pack(Ip { cidr_ranges, stat_prefix: "passthrough".to_owned() }));
-    let matcher = TypedExtensionConfig { name: "envoy.matching.matchers.ip".to_owned(), typed_config };
+    let matcher =
+        TypedExtensionConfig { name: "envoy.matching.matchers.ip".to_owned(), typed_config };
     predicate(pack(input::DestinationIpInput {}), single_predicate::Matcher::CustomMatch(matcher))
 }
 
 fn conditions(PassthroughMatch { host, port, protocol }: &PassthroughMatch) -> Vec<Predicate> {
-    let port = port.map(|port| is(pack(input::DestinationPortInput {}), MatchPattern::Exact(port.to_string())));
-    let transport = |name: &str| is(pack(input::TransportProtocolInput {}), MatchPattern::Exact(name.to_owned()));
+    let port = port.map(|port| {
+        is(pack(input::DestinationPortInput {}), MatchPattern::Exact(port.to_string()))
+    });
+    let transport = |name: &str| {
+        is(pack(input::TransportProtocolInput {}), MatchPattern::Exact(name.to_owned()))
+    };
     let protocol = match protocol {
         PassthroughProtocol::Tcp | PassthroughProtocol::Mysql => Vec::new(),
         PassthroughProtocol::Tls => vec![transport("tls")],
-        _ => vec![transport("raw_buffer"), is(pack(input::ApplicationProtocolInput {}), MatchPattern::Prefix("'h".to_owned()))],
+        _ => vec![
+            transport("raw_buffer"),
+            is(pack(input::ApplicationProtocolInput {}), MatchPattern::Prefix("'h".to_owned())),
+        ],
     };
     let host = match host {
-        Host::Network(network) => Some(is_within(vec![cidr(network.network(), network.prefix_len())])),
+        Host::Network(network) => {
+            Some(is_within(vec![cidr(network.network(), network.prefix_len())]))
+        }
         Host::Name(_) if protocol.len() > 1 => None,
-        Host::Name(name) => Some(is(pack(input::ServerNameInput {}), match name.strip_prefix('*') {
-            Some(suffix) => MatchPattern::Suffix(suffix.to_owned()),
-            None => MatchPattern::Exact(name.clone()),
-        })),
+        Host::Name(name) => Some(is(
+            pack(input::ServerNameInput {}),
+            match name.strip_prefix('*') {
+                Some(suffix) => MatchPattern::Suffix(suffix.to_owned()),
+                None => MatchPattern::Exact(name.clone()),
+            },
+        )),
     };
     port.into_iter().chain(host).chain(protocol).collect()
 }
@@ -102,7 +128,11 @@ fn tcp_chain(to: &Result<Arc<str>, Refusal>) -> pb::FilterChain {
     let mut proxy = filter::proxy(&cluster, &[(cluster.clone(), 1)], Limit::Never, 1);
     proxy.access_log.extend(to.as_ref().err().copied().map(failures::refused));
     let name = to.as_ref().map_or_else(|refusal| format!("{refusal:?}"), ToString::to_string);
-    pb::FilterChain { name, filters: vec![filter::inline(names::TCP_PROXY_FILTER, pack(proxy))], ..Default::default() }
+    pb::FilterChain {
+        name,
+        filters: vec![filter::inline(names::TCP_PROXY_FILTER, pack(proxy))],
+        ..Default::default()
+    }
 }
 
 /// Builds the chain for all HTTP names of a port, or for those without one.
@@ -111,14 +141,23 @@ fn http_chain(port: Option<u16>, allowed: &[Allowed]) -> pb::FilterChain {
         let path_specifier = Some(route::route_match::PathSpecifier::Prefix("/".to_owned()));
         let r#match = Some(route::RouteMatch { path_specifier, ..Default::default() });
         let routes = vec![route::Route { r#match, action: Some(action), ..Default::default() }];
-        route::VirtualHost { name: name.to_owned(), domains: vec![name.to_owned()], routes, ..Default::default() }
+        route::VirtualHost {
+            name: name.to_owned(),
+            domains: vec![name.to_owned()],
+            routes,
+            ..Default::default()
+        }
     };
     let mut seen = BTreeSet::new();
     let hosts = allowed.iter().filter_map(|(entry, cluster)| {
         let Host::Name(name) = &entry.host else { return None };
-        let is_here = entry.protocol.is_http() && (entry.port.is_none() || entry.port == port) && seen.insert(name);
-        let cluster_specifier = Some(route::route_action::ClusterSpecifier::Cluster(cluster.to_string()));
-        let action = route::RouteAction { cluster_specifier, timeout: seconds(0), ..Default::default() };
+        let is_here = entry.protocol.is_http()
+            && (entry.port.is_none() || entry.port == port)
+            && seen.insert(name);
+        let cluster_specifier =
+            Some(route::route_action::ClusterSpecifier::Cluster(cluster.to_string()));
+        let action =
+            route::RouteAction { cluster_specifier, timeout: seconds(0), ..Default::default() };
         is_here.then(|| host(name, route::route::Action::Route(action)))
     });
     let body = Some(inline_text("no MeshPassthrough allows this host\n".to_owned()));
@@ -126,7 +165,9 @@ fn http_chain(port: Option<u16>, allowed: &[Allowed]) -> pb::FilterChain {
     let name = format!("meshpassthrough:http:{}", port.unwrap_or_default());
     let routes = route::RouteConfiguration {
         name: name.clone(),
-        virtual_hosts: hosts.chain([host("*", route::route::Action::DirectResponse(denied))]).collect(),
+        virtual_hosts: hosts
+            .chain([host("*", route::route::Action::DirectResponse(denied))])
+            .collect(),
         ignore_port_in_host_matching: true,
         validate_clusters: boolean(false),
         ..Default::default()
@@ -139,12 +180,20 @@ fn add_inspectors(listener: &mut pb::Listener, allowed: &[Allowed]) {
     use pb::listener_filter_chain_match_predicate::{MatchSet, Rule};
     let rule = |rule| pb::ListenerFilterChainMatchPredicate { rule: Some(rule) };
     let any_of = |ports: Vec<u16>| {
-        let port = |port: u16| rule(Rule::DestinationPortRange(Int32Range { start: port.into(), end: i32::from(port) + 1 }));
+        let port = |port: u16| {
+            rule(Rule::DestinationPortRange(Int32Range {
+                start: port.into(),
+                end: i32::from(port) + 1,
+            }))
+        };
         // A set needs two rules, and no connection has port 0.
         rule(Rule::OrMatch(MatchSet { rules: ports.into_iter().chain([0]).map(port).collect() }))
     };
-    let is_opaque = |entry: &&PassthroughMatch| matches!(entry.protocol, PassthroughProtocol::Tcp | PassthroughProtocol::Mysql);
-    let (opaque, inspected): (Vec<_>, Vec<_>) = allowed.iter().map(|(entry, _)| entry).partition(is_opaque);
+    let is_opaque = |entry: &&PassthroughMatch| {
+        matches!(entry.protocol, PassthroughProtocol::Tcp | PassthroughProtocol::Mysql)
+    };
+    let (opaque, inspected): (Vec<_>, Vec<_>) =
+        allowed.iter().map(|(entry, _)| entry).partition(is_opaque);
     let ports: Vec<_> = inspected.iter().filter_map(|entry| entry.port).collect();
     let filter_disabled = Some(match ports.len() {
         _ if inspected.is_empty() => return,
@@ -159,7 +208,8 @@ fn add_inspectors(listener: &mut pb::Listener, allowed: &[Allowed]) {
         config_type: Some(pb::listener_filter::ConfigType::TypedConfig(pack(HttpInspector {}))),
         filter_disabled: filter_disabled.clone(),
     };
-    listener.listener_filters = vec![pb::ListenerFilter { filter_disabled, ..tls_inspector() }, http];
+    listener.listener_filters =
+        vec![pb::ListenerFilter { filter_disabled, ..tls_inspector() }, http];
     listener.listener_filters_timeout = seconds(INSPECTION_TIMEOUT_SECS);
     listener.continue_on_listener_filters_timeout = true;
 }

@@ -9,15 +9,16 @@ use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::{Rbac, RbacPerR
 use envoy_types::pb::envoy::r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher};
 use envoy_types::pb::google::protobuf::UInt64Value;
 use higuma_policy::plan::{
-    Action, Backend, Forward, HashPolicy, HashSource, HostRewrite, Limit, Mirror, PathMatch, PathRewrite,
-    RETRY_POLICY_HEADER, Redirect, RegexReplace, RequestMatch, RequestTimeouts, RetryRule,
-    RoutePlan,
+    Action, Backend, Forward, HashPolicy, HashSource, HostRewrite, Limit, Mirror, PathMatch,
+    PathRewrite, RETRY_POLICY_HEADER, Redirect, RegexReplace, RequestMatch, RequestTimeouts,
+    RetryRule, RoutePlan,
 };
 use prost::Message as _;
 
 use super::http::RBAC_FILTER;
 use super::message::{
-    duration, field, headers, map_field, header, header_matcher, inline_text, pack, string_matcher, uint32, unless_default,
+    duration, field, header, header_matcher, headers, inline_text, map_field, pack, string_matcher,
+    uint32, unless_default,
 };
 use super::rbac::{self, RbacRules};
 use super::{limits, retries};
@@ -46,12 +47,18 @@ pub(super) fn encode(plan: &RouteTable) -> NamedResource {
     let destinations = plan.routes.iter().flat_map(RoutePlan::destinations);
     let clusters = destinations.map(|destination| Arc::from(names::backend(Some(destination))));
     let version = digest(&configuration.value);
-    (plan.name.clone(), Encoded::with_version(configuration, version, References::clusters(clusters)))
+    (
+        plan.name.clone(),
+        Encoded::with_version(configuration, version, References::clusters(clusters)),
+    )
 }
 
 /// Encodes the virtual host field by field, because it and its routes may configure several filters.
 fn virtual_host(plan: &RouteTable) -> Vec<u8> {
-    let all = plan.routes.iter().flat_map(|plan| routes(plan).into_iter().map(move |route| (route, plan)));
+    let all = plan
+        .routes
+        .iter()
+        .flat_map(|plan| routes(plan).into_iter().map(move |route| (route, plan)));
     let (mut routes, plans): (Vec<_>, Vec<_>) = all.unzip();
     let host = pb::VirtualHost {
         name: plan.host.to_string(),
@@ -65,7 +72,11 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
         filters.push((RBAC_FILTER.to_owned(), pack(RbacPerRoute { rbac })));
     }
     let routes = routes.iter().zip(plans).flat_map(|(route, plan)| {
-        field(ROUTES, &[route.encode_to_vec(), map_field(ROUTE_FILTERS, &limits::faults(&plan.faults))].concat())
+        field(
+            ROUTES,
+            &[route.encode_to_vec(), map_field(ROUTE_FILTERS, &limits::faults(&plan.faults))]
+                .concat(),
+        )
     });
     [host.encode_to_vec(), routes.collect(), map_field(HOST_FILTERS, &filters)].concat()
 }
@@ -140,7 +151,9 @@ fn route_match(RequestMatch { path, headers, query }: &RequestMatch) -> pb::Rout
 fn action(plan: &RoutePlan) -> pb::route::Action {
     match &plan.action {
         Action::Forward(conf) => pb::route::Action::Route(pb::RouteAction {
- hash_policy: plan.hashes.iter().map(hash).collect(), ..forward(conf, &plan.timeouts) }),
+            hash_policy: plan.hashes.iter().map(hash).collect(),
+            ..forward(conf, &plan.timeouts)
+        }),
         Action::Redirect(conf) => pb::route::Action::Redirect(redirect(conf)),
         Action::Respond(status, body) => {
             pb::route::Action::DirectResponse(pb::DirectResponseAction {
@@ -188,12 +201,21 @@ fn forward(plan: &Forward, timeouts: &RequestTimeouts) -> pb::RouteAction {
 fn hash(HashPolicy { source, is_terminal }: &HashPolicy) -> pb::route_action::HashPolicy {
     use pb::route_action::hash_policy::{self as hash, PolicySpecifier};
     let specifier = match source.clone() {
-        HashSource::Header(header_name) => PolicySpecifier::Header(hash::Header { header_name, regex_rewrite: None }),
-        HashSource::Cookie { name, ttl, path } => {
-            PolicySpecifier::Cookie(hash::Cookie { name, ttl: ttl.and_then(duration), path, attributes: Vec::new() })
+        HashSource::Header(header_name) => {
+            PolicySpecifier::Header(hash::Header { header_name, regex_rewrite: None })
         }
-        HashSource::SourceIp => PolicySpecifier::ConnectionProperties(hash::ConnectionProperties { source_ip: true }),
-        HashSource::QueryParameter(name) => PolicySpecifier::QueryParameter(hash::QueryParameter { name }),
+        HashSource::Cookie { name, ttl, path } => PolicySpecifier::Cookie(hash::Cookie {
+            name,
+            ttl: ttl.and_then(duration),
+            path,
+            attributes: Vec::new(),
+        }),
+        HashSource::SourceIp => {
+            PolicySpecifier::ConnectionProperties(hash::ConnectionProperties { source_ip: true })
+        }
+        HashSource::QueryParameter(name) => {
+            PolicySpecifier::QueryParameter(hash::QueryParameter { name })
+        }
         HashSource::FilterState(key) => PolicySpecifier::FilterState(hash::FilterState { key }),
     };
     pb::route_action::HashPolicy { policy_specifier: Some(specifier), terminal: *is_terminal }

@@ -29,7 +29,9 @@ pub(super) fn downstream(mesh: &str, params: Option<&TlsParams>) -> core::Transp
 
 /// Builds the client context, which verifies the server's service identity. Ingresses route by
 /// `sni`, and sidecars ignore it.
-pub(super) fn upstream(UpstreamTls { mesh, services, sni, params }: &UpstreamTls) -> core::TransportSocket {
+pub(super) fn upstream(
+    UpstreamTls { mesh, services, sni, params }: &UpstreamTls,
+) -> core::TransportSocket {
     let peers = services.iter().map(|tag| exact(names::spiffe_id(mesh, tag)));
     let mut common = common(mesh, peers, params.as_deref());
     common.alpn_protocols = vec![CLIENT_ALPN.to_owned()];
@@ -57,17 +59,28 @@ pub(super) fn external(host: &str, roots_file: &str) -> core::TransportSocket {
     };
     let common = pb::CommonTlsContext {
         tls_params: Some(parameters(&TlsParams { max: TlsVersion::V1_3, ..TlsParams::default() })),
-        validation_context_type: Some(pb::common_tls_context::ValidationContextType::ValidationContext(validation)),
+        validation_context_type: Some(
+            pb::common_tls_context::ValidationContextType::ValidationContext(validation),
+        ),
         ..Default::default()
     };
     let sni = if is_ip { String::new() } else { host.to_owned() };
-    socket(pack(pb::UpstreamTlsContext { common_tls_context: Some(common), sni, ..Default::default() }))
+    socket(pack(pb::UpstreamTlsContext {
+        common_tls_context: Some(common),
+        sni,
+        ..Default::default()
+    }))
 }
 
 fn parameters(TlsParams { min, max, ciphers }: &TlsParams) -> pb::TlsParameters {
     // The variants have the order of Envoy's enum.
     let [tls_minimum_protocol_version, tls_maximum_protocol_version] = [*min as i32, *max as i32];
-    pb::TlsParameters { tls_minimum_protocol_version, tls_maximum_protocol_version, cipher_suites: ciphers.clone(), ..Default::default() }
+    pb::TlsParameters {
+        tls_minimum_protocol_version,
+        tls_maximum_protocol_version,
+        cipher_suites: ciphers.clone(),
+        ..Default::default()
+    }
 }
 
 /// Builds the secrets that a mesh's TLS contexts refer to.
@@ -95,7 +108,11 @@ pub(super) fn secrets(mesh: &str, identity: &Identity) -> Resources {
     Resources::from([leaf, roots])
 }
 
-fn common(mesh: &str, peers: impl IntoIterator<Item = StringMatcher>, params: Option<&TlsParams>) -> pb::CommonTlsContext {
+fn common(
+    mesh: &str,
+    peers: impl IntoIterator<Item = StringMatcher>,
+    params: Option<&TlsParams>,
+) -> pb::CommonTlsContext {
     use pb::common_tls_context::{CombinedCertificateValidationContext, ValidationContextType};
     let sds_config = |name: String| pb::SdsSecretConfig { name, sds_config: Some(ads()) };
     let uri = |peer| pb::SubjectAltNameMatcher {

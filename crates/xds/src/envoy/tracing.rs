@@ -23,15 +23,20 @@ pub(super) fn config(plan: &Tracing, service: &str) -> hcm::Tracing {
     }
 }
 
-fn provider(Tracing { collector, tracer, .. }: &Tracing, service_name: String) -> pb::tracing::Http {
+fn provider(
+    Tracing { collector, tracer, .. }: &Tracing,
+    service_name: String,
+) -> pb::tracing::Http {
     use pb::zipkin_config::CollectorEndpointVersion::{HttpJson, HttpProto};
-    let (collector_cluster, collector_hostname) = (names::collector(collector), collector.authority());
+    let (collector_cluster, collector_hostname) =
+        (names::collector(collector), collector.authority());
     let (name, config) = match *tracer {
         Tracer::Zipkin { is_proto, has_long_ids, shares_spans } => {
             let config = pb::ZipkinConfig {
                 collector_cluster,
                 collector_hostname,
-                collector_endpoint: if collector.path.is_empty() { "/" } else { &collector.path }.to_owned(),
+                collector_endpoint: if collector.path.is_empty() { "/" } else { &collector.path }
+                    .to_owned(),
                 collector_endpoint_version: if is_proto { HttpProto } else { HttpJson }.into(),
                 trace_id_128bit: has_long_ids,
                 shared_span_context: boolean(shares_spans),
@@ -39,12 +44,27 @@ fn provider(Tracing { collector, tracer, .. }: &Tracing, service_name: String) -
             };
             ("zipkin", pack(config))
         }
-        Tracer::Datadog { .. } => {
-            ("datadog", pack(pb::DatadogConfig { collector_cluster, collector_hostname, service_name, remote_config: None }))
-        }
+        Tracer::Datadog { .. } => (
+            "datadog",
+            pack(pb::DatadogConfig {
+                collector_cluster,
+                collector_hostname,
+                service_name,
+                remote_config: None,
+            }),
+        ),
         Tracer::OpenTelemetry => {
-            let (grpc_service, http_service) = (grpc_service(collector), http_service(collector, "traces"));
-            ("opentelemetry", pack(pb::OpenTelemetryConfig { grpc_service, http_service, service_name, ..Default::default() }))
+            let (grpc_service, http_service) =
+                (grpc_service(collector), http_service(collector, "traces"));
+            (
+                "opentelemetry",
+                pack(pb::OpenTelemetryConfig {
+                    grpc_service,
+                    http_service,
+                    service_name,
+                    ..Default::default()
+                }),
+            )
         }
     };
     let config_type = Some(pb::tracing::http::ConfigType::TypedConfig(config));
@@ -53,7 +73,10 @@ fn provider(Tracing { collector, tracer, .. }: &Tracing, service_name: String) -
 
 fn tag(SpanTag { name, header, value }: &SpanTag) -> CustomTag {
     let source = match header.clone() {
-        Some(name) => custom_tag::Type::RequestHeader(custom_tag::Header { name, default_value: value.clone() }),
+        Some(name) => custom_tag::Type::RequestHeader(custom_tag::Header {
+            name,
+            default_value: value.clone(),
+        }),
         None => custom_tag::Type::Literal(custom_tag::Literal { value: value.clone() }),
     };
     CustomTag { tag: name.clone(), r#type: Some(source) }
@@ -63,8 +86,15 @@ fn tag(SpanTag { name, header, value }: &SpanTag) -> CustomTag {
 pub(super) fn grpc_service(collector: &Collector) -> Option<core::GrpcService> {
     use core::grpc_service::{EnvoyGrpc, TargetSpecifier};
     // The default authority is the cluster's name, which is not a valid one.
-    let target = EnvoyGrpc { cluster_name: names::collector(collector), authority: collector.authority(), ..Default::default() };
-    let service = core::GrpcService { target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)), ..Default::default() };
+    let target = EnvoyGrpc {
+        cluster_name: names::collector(collector),
+        authority: collector.authority(),
+        ..Default::default()
+    };
+    let service = core::GrpcService {
+        target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
+        ..Default::default()
+    };
     (collector.protocol == CollectorProtocol::Grpc).then_some(service)
 }
 
@@ -73,7 +103,10 @@ pub(super) fn http_service(collector: &Collector, signal: &str) -> Option<core::
     let http_uri = Some(core::HttpUri {
         uri: collector.url(signal),
         timeout: seconds(EXPORT_TIMEOUT_SECS),
-        http_upstream_type: Some(core::http_uri::HttpUpstreamType::Cluster(names::collector(collector))),
+        http_upstream_type: Some(core::http_uri::HttpUpstreamType::Cluster(names::collector(
+            collector,
+        ))),
     });
-    (collector.protocol != CollectorProtocol::Grpc).then(|| core::HttpService { http_uri, ..Default::default() })
+    (collector.protocol != CollectorProtocol::Grpc)
+        .then(|| core::HttpService { http_uri, ..Default::default() })
 }

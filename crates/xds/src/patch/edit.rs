@@ -7,7 +7,9 @@ use serde_json::Value;
 /// Returns the changed resource, or `None` to remove it.
 pub(super) fn apply(patch: &Patch, mut resource: Value) -> Result<Option<Value>, String> {
     match patch.target {
-        PatchTarget::Cluster | PatchTarget::Listener if patch.operation == Operation::Remove => return Ok(None),
+        PatchTarget::Cluster | PatchTarget::Listener if patch.operation == Operation::Remove => {
+            return Ok(None);
+        }
         PatchTarget::Cluster | PatchTarget::Listener => {
             let name = resource["name"].clone();
             change(patch, &mut resource)?;
@@ -17,11 +19,15 @@ pub(super) fn apply(patch: &Patch, mut resource: Value) -> Result<Option<Value>,
         }
         PatchTarget::VirtualHost => edit_list(patch, resource.get_mut("virtualHosts"))?,
         PatchTarget::NetworkFilter => {
-            each(resource.get_mut("filterChains")).try_for_each(|chain| edit_list(patch, chain.get_mut("filters")))?;
+            each(resource.get_mut("filterChains"))
+                .try_for_each(|chain| edit_list(patch, chain.get_mut("filters")))?;
         }
         PatchTarget::HttpFilter => {
-            let filters = each(resource.get_mut("filterChains")).flat_map(|chain| each(chain.get_mut("filters")));
-            filters.map(|filter| filter.pointer_mut("/typedConfig/httpFilters")).try_for_each(|list| edit_list(patch, list))?;
+            let filters = each(resource.get_mut("filterChains"))
+                .flat_map(|chain| each(chain.get_mut("filters")));
+            filters
+                .map(|filter| filter.pointer_mut("/typedConfig/httpFilters"))
+                .try_for_each(|list| edit_list(patch, list))?;
         }
     }
     Ok(Some(resource))
@@ -35,7 +41,12 @@ fn edit_list(patch: &Patch, list: Option<&mut Value>) -> Result<(), String> {
     let Some(list) = list.and_then(Value::as_array_mut) else { return Ok(()) };
     let matches = |item: &Value| patch.name.is_empty() || item["name"] == patch.name;
     let position = match patch.operation {
-        Operation::Patch => return list.iter_mut().filter(|item| matches(item)).try_for_each(|item| change(patch, item)),
+        Operation::Patch => {
+            return list
+                .iter_mut()
+                .filter(|item| matches(item))
+                .try_for_each(|item| change(patch, item));
+        }
         Operation::Remove => {
             list.retain(|item| !matches(item));
             None
@@ -58,7 +69,8 @@ fn change(patch: &Patch, item: &mut Value) -> Result<(), String> {
             Ok(())
         }
         PatchChange::Json(operations) => {
-            let is_filter = matches!(patch.target, PatchTarget::NetworkFilter | PatchTarget::HttpFilter);
+            let is_filter =
+                matches!(patch.target, PatchTarget::NetworkFilter | PatchTarget::HttpFilter);
             let target = if is_filter { &mut item["typedConfig"] } else { item };
             json_patch::patch(target, operations).map_err(|error| error.to_string())
         }

@@ -54,13 +54,21 @@ impl PatchCache {
         Self { ids: ids.collect(), outcomes: Mutex::default() }
     }
 
-    fn get_or_apply(&self, original: &Arc<Encoded>, patches: &[Patch], selected: Vec<usize>) -> Arc<Outcome> {
+    fn get_or_apply(
+        &self,
+        original: &Arc<Encoded>,
+        patches: &[Patch],
+        selected: Vec<usize>,
+    ) -> Arc<Outcome> {
         let key = (original.version().to_owned(), selected);
         let lock = || self.outcomes.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = lock().get(&key).and_then(Weak::upgrade) {
             return known;
         }
-        let outcome = Arc::new(run(original, key.1.iter().map(|index| (&self.ids[*index], &patches[*index]))));
+        let outcome = Arc::new(run(
+            original,
+            key.1.iter().map(|index| (&self.ids[*index], &patches[*index])),
+        ));
         let mut outcomes = lock();
         if outcomes.len().is_power_of_two() {
             outcomes.retain(|_, outcome| outcome.strong_count() > 0);
@@ -72,19 +80,32 @@ impl PatchCache {
 
 /// Applies patches to one resource. Its version is derived from theirs, because the encoding of a patched
 /// resource is not deterministic.
-fn run<'a>(original: &Arc<Encoded>, patches: impl Iterator<Item = (&'a PatchId, &'a Patch)>) -> Outcome {
-    let mut outcome = Outcome { resource: Some(original.clone()), applied: Vec::new(), failed: Vec::new() };
+fn run<'a>(
+    original: &Arc<Encoded>,
+    patches: impl Iterator<Item = (&'a PatchId, &'a Patch)>,
+) -> Outcome {
+    let mut outcome =
+        Outcome { resource: Some(original.clone()), applied: Vec::new(), failed: Vec::new() };
     for (id, patch) in patches {
         let Some(current) = &outcome.resource else { break };
         let Any { type_url, value } = current.any();
-        let edited = envoy_json::decode(&type_url, &value).and_then(|before| match edit::apply(patch, before.clone())? {
-            Some(after) if after == before => Ok(Some(current.clone())),
-            Some(after) => {
-                let value = envoy_json::encode(&type_url, &after)?;
-                let version = chains::with_hash(current.version(), &digest(format!("{}{id}", current.version()).as_bytes()));
-                Ok(Some(Encoded::with_version(Any { type_url: type_url.clone(), value }, version, current.refs().clone())))
+        let edited = envoy_json::decode(&type_url, &value).and_then(|before| {
+            match edit::apply(patch, before.clone())? {
+                Some(after) if after == before => Ok(Some(current.clone())),
+                Some(after) => {
+                    let value = envoy_json::encode(&type_url, &after)?;
+                    let version = chains::with_hash(
+                        current.version(),
+                        &digest(format!("{}{id}", current.version()).as_bytes()),
+                    );
+                    Ok(Some(Encoded::with_version(
+                        Any { type_url: type_url.clone(), value },
+                        version,
+                        current.refs().clone(),
+                    )))
+                }
+                None => Ok(None),
             }
-            None => Ok(None),
         });
         match edited {
             Ok(resource) if resource == outcome.resource => {}
@@ -120,26 +141,38 @@ fn listener_origin(listener: &ListenerPlan) -> &'static str {
 
 fn subjects(plan: &ProxyPlan) -> HashMap<(ResourceType, Arc<str>), Subject<'_>> {
     let mut all = HashMap::new();
-    let tags: HashMap<_, _> = plan.listener_tags.iter().map(|(address, tags)| (*address, tags)).collect();
+    let tags: HashMap<_, _> =
+        plan.listener_tags.iter().map(|(address, tags)| (*address, tags)).collect();
     for listener in &plan.listeners {
         let (origin, tags) = (listener_origin(listener), tags.get(&listener.address).copied());
-        all.insert((ResourceType::Listener, listener.name().into()), Subject { origin, tags, aliases: Vec::new() });
+        all.insert(
+            (ResourceType::Listener, listener.name().into()),
+            Subject { origin, tags, aliases: Vec::new() },
+        );
         if let Handler::Http(http) = &listener.handler {
             let aliases = vec![format!("{origin}:{}", http.default_host)];
-            all.insert((ResourceType::Route, http.route.clone()), Subject { origin, tags, aliases });
+            all.insert(
+                (ResourceType::Route, http.route.clone()),
+                Subject { origin, tags, aliases },
+            );
         }
     }
     for cluster in &plan.clusters {
         let (origin, aliases) = match cluster.discovery {
             Discovery::Eds => ("outbound", Vec::new()),
-            Discovery::OriginalDestination if cluster.name.starts_with("direct_access") => ("direct-access", Vec::new()),
+            Discovery::OriginalDestination if cluster.name.starts_with("direct_access") => {
+                ("direct-access", Vec::new())
+            }
             Discovery::OriginalDestination => ("transparent", Vec::new()),
             Discovery::Static((_, port)) if cluster.stat_name.starts_with("localhost_") => {
                 ("inbound", vec![format!("localhost:{port}"), cluster.stat_name.clone()])
             }
             Discovery::Static(_) | Discovery::Dns(..) => ("", Vec::new()),
         };
-        all.insert((ResourceType::Cluster, cluster.name.clone()), Subject { origin, aliases, tags: None });
+        all.insert(
+            (ResourceType::Cluster, cluster.name.clone()),
+            Subject { origin, aliases, tags: None },
+        );
     }
     all
 }
@@ -148,7 +181,9 @@ fn resource_type(patch: &Patch) -> ResourceType {
     match patch.target {
         PatchTarget::Cluster => ResourceType::Cluster,
         PatchTarget::VirtualHost => ResourceType::Route,
-        PatchTarget::Listener | PatchTarget::NetworkFilter | PatchTarget::HttpFilter => ResourceType::Listener,
+        PatchTarget::Listener | PatchTarget::NetworkFilter | PatchTarget::HttpFilter => {
+            ResourceType::Listener
+        }
     }
 }
 
@@ -169,16 +204,29 @@ impl Subject<'_> {
 
 /// Returns the cluster or listener that a patch adds.
 fn added(id: &PatchId, patch: &Patch) -> Option<(Arc<str>, Arc<Encoded>)> {
-    let (PatchChange::Value(json), Operation::Add, true) = (&patch.change, patch.operation, is_whole(patch)) else { return None };
-    let any = Any { type_url: resource_type(patch).url(), value: envoy_json::encode(patch.target.message(), json).ok()? };
-    Some((json["name"].as_str()?.into(), Encoded::with_version(any, id.to_string(), References::default())))
+    let (PatchChange::Value(json), Operation::Add, true) =
+        (&patch.change, patch.operation, is_whole(patch))
+    else {
+        return None;
+    };
+    let any = Any {
+        type_url: resource_type(patch).url(),
+        value: envoy_json::encode(patch.target.message(), json).ok()?,
+    };
+    Some((
+        json["name"].as_str()?.into(),
+        Encoded::with_version(any, id.to_string(), References::default()),
+    ))
 }
 
 /// Applies a sidecar's patches to its configuration, and reports those that are left out.
 pub(crate) fn apply(proxy: &Proxy, plan: &mut ProxyPlan, config: &mut Config) -> Vec<Patched> {
-    let Some(whole) = plan.whole.clone().filter(|whole| !whole.settings.patches.is_empty()) else { return Vec::new() };
+    let Some(whole) = plan.whole.clone().filter(|whole| !whole.settings.patches.is_empty()) else {
+        return Vec::new();
+    };
     let (patches, cache, mut patched) = (&whole.settings.patches, &whole.patches, Vec::new());
-    let active: Vec<_> = (0..patches.len()).filter(|index| proxy.patches.allows(&cache.ids[*index])).collect();
+    let active: Vec<_> =
+        (0..patches.len()).filter(|index| proxy.patches.allows(&cache.ids[*index])).collect();
     // An added resource is subject only to the later patches.
     let mut since = HashMap::new();
     for &index in &active {
@@ -186,7 +234,11 @@ pub(crate) fn apply(proxy: &Proxy, plan: &mut ProxyPlan, config: &mut Config) ->
         let (kind, applied) = (resource_type(&patches[index]), vec![cache.ids[index].clone()]);
         config.resources_mut(kind).insert(name.clone(), resource.clone());
         since.insert((kind, name.clone()), index);
-        patched.push(Patched { kind, name, outcome: Arc::new(Outcome { resource: Some(resource), applied, failed: Vec::new() }) });
+        patched.push(Patched {
+            kind,
+            name,
+            outcome: Arc::new(Outcome { resource: Some(resource), applied, failed: Vec::new() }),
+        });
     }
     let (subjects, none) = (subjects(plan), Subject::default());
     for kind in [ResourceType::Cluster, ResourceType::Listener, ResourceType::Route] {
@@ -194,7 +246,9 @@ pub(crate) fn apply(proxy: &Proxy, plan: &mut ProxyPlan, config: &mut Config) ->
             let key = (kind, name.clone());
             let (subject, first) = (subjects.get(&key).unwrap_or(&none), since.get(&key));
             let selected = active.iter().filter(|index| {
-                Some(*index) > first && resource_type(&patches[**index]) == kind && subject.is_selected(name, &patches[**index])
+                Some(*index) > first
+                    && resource_type(&patches[**index]) == kind
+                    && subject.is_selected(name, &patches[**index])
             });
             let selected: Vec<_> = selected.copied().collect();
             if selected.is_empty() || resource.refs().is_placeholder {
@@ -205,13 +259,20 @@ pub(crate) fn apply(proxy: &Proxy, plan: &mut ProxyPlan, config: &mut Config) ->
             outcome.resource.clone().map(|new| *resource = new).is_some()
         });
     }
-    let failed: HashMap<_, _> = patched.iter().flat_map(|it| &it.outcome.failed).map(|(id, reason)| (id, reason)).collect();
+    let failed: HashMap<_, _> =
+        patched.iter().flat_map(|it| &it.outcome.failed).map(|(id, reason)| (id, reason)).collect();
     for (id, patch) in cache.ids.iter().zip(patches) {
-        let rejected = proxy.patches.rejection(id).map(|error| format!("Envoy rejected it: {error}"));
-        let Some(reason) = rejected.or_else(|| failed.get(id).map(ToString::to_string)) else { continue };
+        let rejected =
+            proxy.patches.rejection(id).map(|error| format!("Envoy rejected it: {error}"));
+        let Some(reason) = rejected.or_else(|| failed.get(id).map(ToString::to_string)) else {
+            continue;
+        };
         let kind: Kind = patch.policy.kind.parse().expect("invariant: every policy has a Kind");
         let message = format!("a change of a {:?} is left out: {reason:.500}", patch.target);
-        plan.report(Problem::new(&Key::new(kind, proxy.key.mesh(), &patch.policy.stored_name), message));
+        plan.report(Problem::new(
+            &Key::new(kind, proxy.key.mesh(), &patch.policy.stored_name),
+            message,
+        ));
     }
     patched
 }

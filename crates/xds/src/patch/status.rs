@@ -39,15 +39,20 @@ impl PatchStatus {
         }
         let nacks = session.nacks();
         for nack in &nacks {
-            let resources = state.patched.iter().filter(|it| (it.kind, &it.name) == (nack.kind, &nack.name));
+            let resources =
+                state.patched.iter().filter(|it| (it.kind, &it.name) == (nack.kind, &nack.name));
             let all: Vec<_> = resources.flat_map(|it| &it.outcome.applied).collect();
             if all.is_empty() || !all.iter().all(|id| self.allows(id)) {
                 continue;
             }
-            let new: Vec<_> = all.iter().copied().filter(|id| !self.accepted.contains(*id)).collect();
+            let new: Vec<_> =
+                all.iter().copied().filter(|id| !self.accepted.contains(*id)).collect();
             match if new.is_empty() { &all[..] } else { &new[..] } {
                 [only] if self.rejected.len() < MAX_REJECTED => {
-                    self.rejected.insert(PatchId::clone(only), nack.error.chars().take(MAX_ERROR_CHARS).collect());
+                    self.rejected.insert(
+                        PatchId::clone(only),
+                        nack.error.chars().take(MAX_ERROR_CHARS).collect(),
+                    );
                 }
                 [_] => *self = Self::default(),
                 several => self.waiting.extend(several.iter().rev().copied().cloned()),

@@ -7,8 +7,9 @@ use std::time::Duration;
 use higuma_model::spec::Dataplane;
 use higuma_policy::Protocol;
 use higuma_policy::plan::{
-    ClusterSettings, Collector, CollectorProtocol, ConnectionLimits, HealthCheck, HealthProbe, Host, Limit, LoadBalancer,
-    Locality, OutlierDetection, Panic, PassthroughMatch, PassthroughProtocol, TlsParams,
+    ClusterSettings, Collector, CollectorProtocol, ConnectionLimits, HealthCheck, HealthProbe,
+    Host, Limit, LoadBalancer, Locality, OutlierDetection, Panic, PassthroughMatch,
+    PassthroughProtocol, TlsParams,
 };
 
 use super::Address;
@@ -82,13 +83,19 @@ pub(crate) struct UpstreamTls {
 
 impl Discovery {
     fn of(host: &str, port: u16) -> Self {
-        host.parse().map_or_else(|_| Self::Dns(host.to_owned(), port), |ip| Self::Static((ip, port)))
+        host.parse()
+            .map_or_else(|_| Self::Dns(host.to_owned(), port), |ip| Self::Static((ip, port)))
     }
 }
 
 impl HttpPool {
     fn new(is_http2: bool, settings: &ClusterSettings) -> Self {
-        Self { is_http2, idle: settings.idle, max_duration: settings.max_duration, max_requests: None }
+        Self {
+            is_http2,
+            idle: settings.idle,
+            max_duration: settings.max_duration,
+            max_requests: None,
+        }
     }
 }
 
@@ -116,19 +123,30 @@ impl ClusterPlan {
     /// Returns the cluster with which an ingress passes TLS through to instances.
     pub(super) fn passthrough(name: &Arc<str>, stat_name: &str) -> Self {
         let cluster = Self::new(name, Discovery::Eds, &ClusterSettings::OUTBOUND);
-        Self { stat_name: names::stat(stat_name), connect_timeout: INGRESS_CONNECT_TIMEOUT, ..cluster }
+        Self {
+            stat_name: names::stat(stat_name),
+            connect_timeout: INGRESS_CONNECT_TIMEOUT,
+            ..cluster
+        }
     }
 
     /// Returns a cluster that connects to the original destination of a redirected connection.
     pub(super) fn original_destination(name: &Arc<str>) -> Self {
-        Self::new(name, Discovery::OriginalDestination, &ClusterSettings::new(PASSTHROUGH_CONNECT_TIMEOUT, Limit::Never))
+        Self::new(
+            name,
+            Discovery::OriginalDestination,
+            &ClusterSettings::new(PASSTHROUGH_CONNECT_TIMEOUT, Limit::Never),
+        )
     }
 
     /// Returns the cluster for an allowed destination outside the mesh. The proxy resolves an exact name
     /// itself, so that a client cannot claim that name for another address.
     pub(super) fn outside(PassthroughMatch { host, port, protocol }: &PassthroughMatch) -> Self {
         let is_http2 = protocol.is_http().then_some(*protocol != PassthroughProtocol::Http);
-        let name = format!("meshpassthrough:{}", is_http2.map_or("tcp", |it| if it { "http2" } else { "http" }));
+        let name = format!(
+            "meshpassthrough:{}",
+            is_http2.map_or("tcp", |it| if it { "http2" } else { "http" })
+        );
         let mut cluster = match (host, port) {
             (Host::Name(host), Some(port)) if !host.starts_with('*') => {
                 let cluster = Self::original_destination(&format!("{name}:{host}:{port}").into());
@@ -136,7 +154,8 @@ impl ClusterPlan {
             }
             _ => Self::original_destination(&name.into()),
         };
-        let settings = ClusterSettings::new(cluster.connect_timeout, ClusterSettings::OUTBOUND.idle);
+        let settings =
+            ClusterSettings::new(cluster.connect_timeout, ClusterSettings::OUTBOUND.idle);
         cluster.http = is_http2.map(|is_http2| HttpPool::new(is_http2, &settings));
         cluster
     }
@@ -149,7 +168,11 @@ impl ClusterPlan {
     }
 
     /// Returns the cluster of a local application. Its name in statistics matches Kuma's.
-    pub(super) fn application(address: Address, protocol: Protocol, settings: &ClusterSettings) -> Self {
+    pub(super) fn application(
+        address: Address,
+        protocol: Protocol,
+        settings: &ClusterSettings,
+    ) -> Self {
         let name = names::application(address.0, address.1, protocol).into();
         Self {
             stat_name: format!("localhost_{}", address.1),
@@ -160,14 +183,21 @@ impl ClusterPlan {
 
     /// Returns the cluster of a collector of traces, logs or metrics.
     pub(super) fn collector(collector: &Collector) -> Self {
-        let settings = ClusterSettings::new(ClusterSettings::OUTBOUND.connect, ClusterSettings::OUTBOUND.idle);
+        let settings =
+            ClusterSettings::new(ClusterSettings::OUTBOUND.connect, ClusterSettings::OUTBOUND.idle);
         let http = Some(HttpPool::new(collector.protocol == CollectorProtocol::Grpc, &settings));
-        let (name, discovery) = (names::collector(collector).into(), Discovery::of(&collector.host, collector.port));
+        let (name, discovery) =
+            (names::collector(collector).into(), Discovery::of(&collector.host, collector.port));
         Self { http, ..Self::new(&name, discovery, &settings) }
     }
 
     /// Returns a cluster that gets no traffic, but sends `probe` to a local server at each interval.
-    pub(super) fn timer(name: &Arc<str>, address: Address, probe: HealthProbe, interval: Duration) -> Self {
+    pub(super) fn timer(
+        name: &Arc<str>,
+        address: Address,
+        probe: HealthProbe,
+        interval: Duration,
+    ) -> Self {
         let check = HealthCheck {
             probe,
             interval,
@@ -183,14 +213,27 @@ impl ClusterPlan {
             logs_all_failures: false,
         };
         let settings = ClusterSettings::new(INGRESS_CONNECT_TIMEOUT, Limit::Never);
-        Self { health_check: Some(Arc::new(check)), ..Self::new(name, Discovery::Static(address), &settings) }
+        Self {
+            health_check: Some(Arc::new(check)),
+            ..Self::new(name, Discovery::Static(address), &settings)
+        }
     }
 
     /// Returns what decides the order of the cluster's endpoints for one client.
-    pub(crate) fn preference(&self, Dataplane { networking, .. }: &Dataplane) -> Option<Preference> {
+    pub(crate) fn preference(
+        &self,
+        Dataplane { networking, .. }: &Dataplane,
+    ) -> Option<Preference> {
         let locality = self.locality.clone()?;
-        let own = networking.inbound.iter().map(|it| &it.tags).chain(networking.gateway.iter().map(|it| &it.tags));
-        let values = locality.affinity.iter().map(|(key, _)| own.clone().find_map(|tags| tags.get(key)).cloned());
+        let own = networking
+            .inbound
+            .iter()
+            .map(|it| &it.tags)
+            .chain(networking.gateway.iter().map(|it| &it.tags));
+        let values = locality
+            .affinity
+            .iter()
+            .map(|(key, _)| own.clone().find_map(|tags| tags.get(key)).cloned());
         Some(Preference { values: values.collect(), locality })
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use higuma_model::spec::{Inbound, METRICS_SERVICE, Networking, TransparentProxying};
 use higuma_policy::plan::{
-    Access, TAGS_HEADER, Action, Backend, ClusterSettings, Forward, HeaderMatch, InboundPlan, RETRY_POLICY_HEADER,
-    RequestMatch, RoutePlan, UNDELIVERED_HEADER,
+    Access, Action, Backend, ClusterSettings, Forward, HeaderMatch, InboundPlan,
+    RETRY_POLICY_HEADER, RequestMatch, RoutePlan, TAGS_HEADER, UNDELIVERED_HEADER,
 };
 use higuma_policy::{Destination, Protocol, Report, Tags};
 
@@ -112,7 +112,9 @@ impl Sidecar<'_> {
         let cluster = self.application_cluster(inbound.application, &plan.cluster);
         let mtls = (inbound.uses_mtls && self.mesh.mtls.takes_tls).then(|| Authorization {
             mesh: self.mesh_name.clone(),
-            access: Arc::new(inbound.index.map_or_else(Access::allow_all, |_| std::mem::take(&mut plan.access))),
+            access: Arc::new(
+                inbound.index.map_or_else(Access::allow_all, |_| std::mem::take(&mut plan.access)),
+            ),
         });
         let name = Arc::<str>::from(names::listener(true, inbound.address));
         let (logs, connection) =
@@ -122,8 +124,8 @@ impl Sidecar<'_> {
                 name: name.clone(),
                 host: inbound.service.into(),
                 routes: routes(&inbound.route, &plan, mtls.is_some()),
- limits: std::mem::take(&mut plan.request_limits),
- add_to_requests: None,
+                limits: std::mem::take(&mut plan.request_limits),
+                add_to_requests: None,
                 authorization: mtls.clone(),
                 remove_from_requests: PROXY_REQUEST_HEADERS,
                 remove_from_responses: &[UNDELIVERED_HEADER],
@@ -131,7 +133,14 @@ impl Sidecar<'_> {
             let (stat_prefix, default_host) =
                 (cluster.stat_name.as_str().into(), inbound.service.into());
             let tracing = self.tracing(None).filter(|_| inbound.service != METRICS_SERVICE);
-            Handler::Http(HttpPlan { route: name, stat_prefix, default_host, connection, logs, tracing })
+            Handler::Http(HttpPlan {
+                route: name,
+                stat_prefix,
+                default_host,
+                connection,
+                logs,
+                tracing,
+            })
         } else {
             let filter = |filter: &str, stat_prefix: &Arc<str>, kind| {
                 let (name, stat_prefix) = (format!("{name}|{filter}").into(), stat_prefix.clone());
@@ -148,8 +157,10 @@ impl Sidecar<'_> {
             Handler::Tcp { rbac, proxy, ecds }
         };
         self.plan.clusters.push(Shared::new(cluster));
-        let is_permissive = plan.is_permissive.filter(|&open| open || self.mesh.has_completed_mtls());
-        let accepts_plaintext = mtls.is_none() || is_permissive.unwrap_or(self.mesh.mtls.takes_plain);
+        let is_permissive =
+            plan.is_permissive.filter(|&open| open || self.mesh.has_completed_mtls());
+        let accepts_plaintext =
+            mtls.is_none() || is_permissive.unwrap_or(self.mesh.mtls.takes_plain);
         ListenerPlan {
             tls: self.whole.settings.tls.clone().filter(|_| mtls.is_some()),
             connection_limit: plan.connection_limit,
@@ -163,14 +174,22 @@ impl Sidecar<'_> {
 /// Returns a copy of `template` for each group of clients that has its own timeouts or faults.
 fn routes(template: &RoutePlan, plan: &InboundPlan, mtls: bool) -> Vec<RoutePlan> {
     let (retries, mut routes) = (Arc::<[_]>::from(plan.retries.as_slice()), Vec::new());
-    let common = plan.faults.iter().map(|(client, fault)| (HeaderMatch::all_for(client, mtls), *fault));
-    let groups = plan.faults_by_client.iter().map(|(client, all)| (HeaderMatch::all_for(client, mtls), &all[..]));
+    let common =
+        plan.faults.iter().map(|(client, fault)| (HeaderMatch::all_for(client, mtls), *fault));
+    let groups = plan
+        .faults_by_client
+        .iter()
+        .map(|(client, all)| (HeaderMatch::all_for(client, mtls), &all[..]));
     for (conditions, faults) in groups.chain([(Vec::new(), &[][..])]) {
         for (client, timeouts) in &plan.timeouts {
             let mut route = template.clone();
-            route.matches.headers.extend(conditions.iter().cloned().chain(HeaderMatch::client(client)));
+            route
+                .matches
+                .headers
+                .extend(conditions.iter().cloned().chain(HeaderMatch::client(client)));
             (route.timeouts, route.retries) = (*timeouts, retries.clone());
-            route.faults = common.clone().chain(faults.iter().map(|fault| (Vec::new(), *fault))).collect();
+            route.faults =
+                common.clone().chain(faults.iter().map(|fault| (Vec::new(), *fault))).collect();
             routes.push(route);
         }
         if conditions.is_empty() {

@@ -14,10 +14,22 @@ impl Sidecar<'_> {
         let mut problems = Vec::new();
         for cluster in &mut self.plan.clusters {
             let Some(check) = &cluster.health_check else { continue };
-            let Some(path) = check.log_path.as_ref().filter(|it| self.proxy.unwritable_logs.contains(*it)) else { continue };
-            problems.push(Problem::new(&self.proxy.key, format!("health check log {path} is skipped, because Envoy cannot open it")));
-            let health_check = Some(Arc::new(HealthCheck { log_path: None, ..HealthCheck::clone(check) }));
-            *cluster = self.world.cache().clusters.intern(&ClusterPlan { health_check, ..ClusterPlan::clone(cluster) });
+            let Some(path) =
+                check.log_path.as_ref().filter(|it| self.proxy.unwritable_logs.contains(*it))
+            else {
+                continue;
+            };
+            problems.push(Problem::new(
+                &self.proxy.key,
+                format!("health check log {path} is skipped, because Envoy cannot open it"),
+            ));
+            let health_check =
+                Some(Arc::new(HealthCheck { log_path: None, ..HealthCheck::clone(check) }));
+            *cluster = self
+                .world
+                .cache()
+                .clusters
+                .intern(&ClusterPlan { health_check, ..ClusterPlan::clone(cluster) });
         }
         problems.into_iter().for_each(|problem| self.plan.report(problem));
     }

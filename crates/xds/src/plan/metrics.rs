@@ -7,11 +7,16 @@ use std::time::Duration;
 use higuma_model::spec::{
     ApplicationMetrics, METRICS_SERVICE, ProbeEndpoint, Prometheus, Protocol,
 };
-use higuma_policy::plan::{Action, Collector, CollectorProtocol, HealthProbe, HostRewrite, PrometheusEndpoint, HeaderUpdate, Limit, PathMatch, PathRewrite, RoutePlan};
+use higuma_policy::plan::{
+    Action, Collector, CollectorProtocol, HeaderUpdate, HealthProbe, HostRewrite, Limit, PathMatch,
+    PathRewrite, PrometheusEndpoint, RoutePlan,
+};
 use serde_json::{Value, json};
 
 use super::inbound::{Application, BoundInbound, route_to};
-use super::{Address, ClusterPlan, Direction, Handler, ListenerPlan, RouteTable, Sidecar, SkipReason};
+use super::{
+    Address, ClusterPlan, Direction, Handler, ListenerPlan, RouteTable, Sidecar, SkipReason,
+};
 use crate::cache::Shared;
 use crate::names;
 
@@ -39,27 +44,49 @@ impl Sidecar<'_> {
         if let Some(settings) = &whole.settings.metrics {
             let mut scrape = settings.scrape.clone();
             for application in scrape["applications"].as_array_mut().into_iter().flatten() {
-                application["address"] = application["address"].as_str().unwrap_or(own_address).into();
+                application["address"] =
+                    application["address"].as_str().unwrap_or(own_address).into();
             }
-            let (key, service) = (&self.proxy.key, self.dataplane.services().next().unwrap_or_default());
+            let (key, service) =
+                (&self.proxy.key, self.dataplane.services().next().unwrap_or_default());
             scrape["labels"] = json!({"mesh": key.mesh(), "zone": self.world.zone(), "service": service, "dataplane": key.name()});
-            settings.endpoints.iter().for_each(|endpoint| self.add_scrape_endpoint(None, endpoint, &scrape));
-            return settings.exports.iter().zip(0..).for_each(|(export, number)| self.add_export(number, export, scrape.clone()));
+            settings
+                .endpoints
+                .iter()
+                .for_each(|endpoint| self.add_scrape_endpoint(None, endpoint, &scrape));
+            return settings
+                .exports
+                .iter()
+                .zip(0..)
+                .for_each(|(export, number)| self.add_export(number, export, scrape.clone()));
         }
         match self.mesh.metrics(self.dataplane) {
             Some(conf) => {
-                let endpoint = PrometheusEndpoint { port: conf.port(), path: conf.path().to_owned(), uses_mtls: !conf.skips_mtls() };
-                self.add_scrape_endpoint(Some(index), &endpoint, &scrape_config(&conf, own_address));
+                let endpoint = PrometheusEndpoint {
+                    port: conf.port(),
+                    path: conf.path().to_owned(),
+                    uses_mtls: !conf.skips_mtls(),
+                };
+                self.add_scrape_endpoint(
+                    Some(index),
+                    &endpoint,
+                    &scrape_config(&conf, own_address),
+                );
             }
             None if self.dataplane.metrics.is_some() => {
-                self.report("metrics: ignored because the mesh has no enabled metrics backend".to_owned());
+                self.report(
+                    "metrics: ignored because the mesh has no enabled metrics backend".to_owned(),
+                );
             }
             None => {}
         }
     }
 
     /// Returns the agent's metrics server, and reserves the address of a listener that needs it.
-    fn bind_for_agent(&mut self, address: impl FnOnce(Address) -> Result<Address, SkipReason>) -> Result<(Address, Application), SkipReason> {
+    fn bind_for_agent(
+        &mut self,
+        address: impl FnOnce(Address) -> Result<Address, SkipReason>,
+    ) -> Result<(Address, Application), SkipReason> {
         let agent = self.proxy.metrics.ok_or(SkipReason::MetricsUnsupported)?;
         let agent = Application { address: (agent.ip(), agent.port()), protocol: Protocol::Http };
         let address = address(agent.address)?;
@@ -67,7 +94,12 @@ impl Sidecar<'_> {
     }
 
     /// Adds a listener that forwards scrapes to the agent.
-    fn add_scrape_endpoint(&mut self, index: Option<usize>, endpoint: &PrometheusEndpoint, scrape: &Value) {
+    fn add_scrape_endpoint(
+        &mut self,
+        index: Option<usize>,
+        endpoint: &PrometheusEndpoint,
+        scrape: &Value,
+    ) {
         let PrometheusEndpoint { port, ref path, uses_mtls } = *endpoint;
         if uses_mtls && index.is_none() && !self.mesh.mtls.takes_tls {
             return self.report(format!("metrics on port {port}: the mesh has no mTLS; skipped"));
@@ -80,7 +112,14 @@ impl Sidecar<'_> {
         let mut route = path_route(application, path, "/metrics");
         route.request_headers.update.push(scrape_header(scrape));
         let service = METRICS_SERVICE;
-        let mut listener = self.add_inbound(&BoundInbound { index, service, address, application, uses_mtls, route });
+        let mut listener = self.add_inbound(&BoundInbound {
+            index,
+            service,
+            address,
+            application,
+            uses_mtls,
+            route,
+        });
         listener.accepts_plaintext &= index.is_some() || !uses_mtls;
         self.plan.listeners.push(Shared::new(listener));
     }
@@ -88,7 +127,12 @@ impl Sidecar<'_> {
     /// Makes the agent export to a collector. A health check tells it when and what, so that the schedule
     /// is part of the cached configuration. It sends through a loopback listener, so that no other local
     /// process can make it reach a host outside the mesh.
-    fn add_export(&mut self, number: u8, (collector, interval): &(Collector, Duration), mut scrape: Value) {
+    fn add_export(
+        &mut self,
+        number: u8,
+        (collector, interval): &(Collector, Duration),
+        mut scrape: Value,
+    ) {
         let Some(collector) = self.add_collector(collector) else { return };
         let ip = Ipv4Addr::new(127, 0, 0, FIRST_EXPORT_HOST + number);
         let (address, agent) = match self.bind_for_agent(|(_, port)| Ok((ip.into(), port))) {
@@ -105,15 +149,29 @@ impl Sidecar<'_> {
         route.matches.path = PathMatch::Exact(if is_grpc { EXPORT_METHOD } else { "/" }.to_owned());
         self.add_plain_listener(address, "metrics", vec![route]);
         scrape["export"] = json!({"address": SocketAddr::from(address), "grpc": is_grpc});
-        let probe = HealthProbe::Http { path: "/export".to_owned(), headers: vec![scrape_header(&scrape)], statuses: Vec::new() };
+        let probe = HealthProbe::Http {
+            path: "/export".to_owned(),
+            headers: vec![scrape_header(&scrape)],
+            statuses: Vec::new(),
+        };
         let name = format!("metrics:export:{number}").into();
-        self.plan.clusters.push(Shared::new(ClusterPlan::timer(&name, agent.address, probe, *interval)));
+        self.plan.clusters.push(Shared::new(ClusterPlan::timer(
+            &name,
+            agent.address,
+            probe,
+            *interval,
+        )));
     }
 
     /// Adds a listener to which no policy applies.
     fn add_plain_listener(&mut self, address: Address, host: &str, routes: Vec<RoutePlan>) {
         let name = Arc::<str>::from(names::listener(true, address));
-        self.plan.routes.push(Shared::new(RouteTable { name: name.clone(), host: host.into(), routes, ..RouteTable::default() }));
+        self.plan.routes.push(Shared::new(RouteTable {
+            name: name.clone(),
+            host: host.into(),
+            routes,
+            ..RouteTable::default()
+        }));
         let listener = ListenerPlan::new(Direction::Inbound, address, Handler::Probes(name));
         self.plan.listeners.push(Shared::new(listener));
     }
@@ -132,7 +190,11 @@ impl Sidecar<'_> {
             route.timeouts.request = Limit::After(PROBE_TIMEOUT);
             Some(route)
         };
-        self.add_plain_listener(address, "probes", probes.endpoints.iter().filter_map(route).collect());
+        self.add_plain_listener(
+            address,
+            "probes",
+            probes.endpoints.iter().filter_map(route).collect(),
+        );
     }
 
     /// Combines the Dataplane's address with `port`.

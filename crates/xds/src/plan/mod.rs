@@ -27,11 +27,12 @@ use higuma_model::{Key, Kind};
 use higuma_policy::plan::Tracing;
 use higuma_policy::{Context, Note, Selector, Severity, Tags};
 
+pub(crate) use cluster::{ClusterPlan, Discovery, HttpPool, UpstreamTls};
 pub use inspect::{InboundInspection, Inspection, OutboundInspection};
 pub(crate) use outbound::{BoundOutbound, Outbound};
-pub(crate) use cluster::{ClusterPlan, Discovery, HttpPool, UpstreamTls};
 pub(crate) use resources::{
-    Address, Authorization, Direction, FilterKind, FilterPlan, Handler, HostnamePlan, HttpPlan, ListenerPlan, Refusal, RouteTable, Unmatched,
+    Address, Authorization, Direction, FilterKind, FilterPlan, Handler, HostnamePlan, HttpPlan,
+    ListenerPlan, Refusal, RouteTable, Unmatched,
 };
 pub(crate) use whole::WholeProxy;
 
@@ -222,8 +223,19 @@ impl<'a> Sidecar<'a> {
             (proxy.key.mesh().into(), HashSet::new(), ProxyPlan::default());
         let whole = WholeProxy::shared(world, mesh, target);
         let tags_header = mesh.policies.needs_tags_header().then(|| whole::tags_header(target));
-        let mut sidecar =
-            Self { proxy, world, mesh, mesh_name, dataplane, policies, whole, tags_header, tracing: None, bound_addresses, plan };
+        let mut sidecar = Self {
+            proxy,
+            world,
+            mesh,
+            mesh_name,
+            dataplane,
+            policies,
+            whole,
+            tags_header,
+            tracing: None,
+            bound_addresses,
+            plan,
+        };
         sidecar.plan.add_notes(proxy.key.mesh(), &sidecar.whole.notes);
         sidecar.tracing = sidecar.bind_tracing(target);
         sidecar

@@ -7,10 +7,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use higuma_model::spec::BackendRef;
-use higuma_policy::plan::{ClusterSettings, HeaderUpdate, OutboundPlan, TAGS_HEADER, TlsParams, UNDELIVERED_HEADER};
+use higuma_policy::plan::{
+    ClusterSettings, HeaderUpdate, OutboundPlan, TAGS_HEADER, TlsParams, UNDELIVERED_HEADER,
+};
 use higuma_policy::services::{ServicePort, ServiceRef};
 use higuma_policy::{
-    Context, Destination, MeshContext, Note, Protocol, Report, SERVICE_TAG, Selection, Services, Tags,
+    Context, Destination, MeshContext, Note, Protocol, Report, SERVICE_TAG, Selection, Services,
+    Tags,
 };
 
 use super::{
@@ -215,13 +218,16 @@ impl Sidecar<'_> {
             let subset = service.subset(&destination.tags);
             subset.problems.iter().for_each(|problem| self.plan.report(problem.clone()));
             self.plan.clusters.push(cluster.clone());
-            self.plan.endpoints.push(subset.endpoints_for(&service, cluster.preference(self.dataplane)));
+            self.plan
+                .endpoints
+                .push(subset.endpoints_for(&service, cluster.preference(self.dataplane)));
             self.plan.subsets.push(subset);
         }
         self.tag_listener(address, || {
- let mut tags = destination.tags.clone();
- tags.insert(SERVICE_TAG.to_owned(), destination.service.to_string());
- tags });
+            let mut tags = destination.tags.clone();
+            tags.insert(SERVICE_TAG.to_owned(), destination.service.to_string());
+            tags
+        });
         self.add_listener(address, outbound);
     }
 
@@ -308,14 +314,20 @@ impl Sidecar<'_> {
             let select = || self.policies.outbound(&to.service, recorder.record(&to.service));
             let settings =
                 backends.entry(to.service.clone()).or_insert_with(select).cluster(&to.service, cx);
-            let cluster = ClusterPlan { balancer: settings.balancer.unwrap_or(plan.balancer), ..self.cluster(to, &settings) };
+            let cluster = ClusterPlan {
+                balancer: settings.balancer.unwrap_or(plan.balancer),
+                ..self.cluster(to, &settings)
+            };
             clusters.push((to.clone(), self.world.cache().clusters.intern(&cluster)));
         }
         let route = self.world.cache().routes.intern(&RouteTable {
             name: format!("outbound:{}", names::backend(Some(destination))).into(),
             host: names::short(&destination.service),
             routes: std::mem::take(&mut plan.routes),
-            add_to_requests: self.tags_header.as_ref().map(|tags| HeaderUpdate::new(TAGS_HEADER, tags, false)),
+            add_to_requests: self
+                .tags_header
+                .as_ref()
+                .map(|tags| HeaderUpdate::new(TAGS_HEADER, tags, false)),
             remove_from_responses: &[UNDELIVERED_HEADER],
             ..RouteTable::default()
         });

@@ -3,7 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use higuma_policy::plan::{Access, AccessLog, Client, ConnectionSettings, HeaderUpdate, PassthroughMatch, Rate, RequestLimit, RoutePlan, TlsParams, Tracing};
+use higuma_policy::plan::{
+    Access, AccessLog, Client, ConnectionSettings, HeaderUpdate, PassthroughMatch, Rate,
+    RequestLimit, RoutePlan, TlsParams, Tracing,
+};
 
 use crate::cache::Shared;
 use crate::names;
@@ -170,4 +173,3 @@ pub(crate) enum FilterKind {
         logs: Vec<AccessLog>,
     },
 }
-

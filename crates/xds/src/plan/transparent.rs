@@ -53,7 +53,9 @@ impl Sidecar<'_> {
     fn add_redirect_listener(&mut self, redirect: Redirect, address: Address) {
         let whole = self.whole.clone();
         let (allows_passthrough, matches) = match &whole.settings.passthrough {
-            None => (self.mesh.spec.as_ref().is_some_and(|mesh| mesh.allows_passthrough()), &[][..]),
+            None => {
+                (self.mesh.spec.as_ref().is_some_and(|mesh| mesh.allows_passthrough()), &[][..])
+            }
             Some(Passthrough::All) => (true, &[][..]),
             Some(Passthrough::Only(matches)) => (false, &matches[..]),
         };
@@ -81,7 +83,8 @@ impl Sidecar<'_> {
             allowed.push((entry.clone(), cluster.name.clone()));
             self.plan.clusters.push(cluster);
         }
-        let is_open = direction == Direction::Outbound && (passthrough.is_ok() || !allowed.is_empty());
+        let is_open =
+            direction == Direction::Outbound && (passthrough.is_ok() || !allowed.is_empty());
         let closed = if is_open { self.mesh.cluster_ips.clone() } else { Arc::default() };
         let handler = Handler::Redirected(Unmatched { closed, allowed, others: passthrough });
         let listener = ListenerPlan::new(direction, address, handler);
@@ -136,7 +139,12 @@ impl Sidecar<'_> {
         to.extend(service.facts.identities.iter().cloned());
         to.extend(to.is_empty().then(|| service.name.clone()));
         let params = self.whole.settings.tls.clone();
-        let tls = self.mesh.mtls.sends_tls.then_some(UpstreamTls { mesh, services: to, sni: None, params });
+        let tls = self.mesh.mtls.sends_tls.then_some(UpstreamTls {
+            mesh,
+            services: to,
+            sni: None,
+            params,
+        });
         let selection = self.policies.outbound(&service.name, self.mesh);
         let ClusterSettings { connect, .. } = selection.cluster(&service.name, self.context());
         let cluster = ClusterPlan {

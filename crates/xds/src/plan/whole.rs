@@ -5,7 +5,9 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use higuma_model::spec::ZONE_TAG;
-use higuma_policy::plan::{Collector, CollectorProtocol, PatchTarget, ProxySettings, SpanTag, Tracer, Tracing};
+use higuma_policy::plan::{
+    Collector, CollectorProtocol, PatchTarget, ProxySettings, SpanTag, Tracer, Tracing,
+};
 use higuma_policy::{Context, MeshContext, Note, Proxy, Report, Selection, Tags};
 
 use super::{Address, ClusterPlan, Sidecar};
@@ -31,8 +33,14 @@ impl WholeProxy {
         let inputs = (mesh.policies.for_proxy(proxy), mesh.context.clone());
         let evaluate = || {
             let mut report = Report::default();
-            let settings = inputs.0.proxy(Context { mesh: &mesh.context, services: mesh }, &mut report);
-            Self { patches: PatchCache::new(&settings.patches), settings, notes: report.notes, inputs: inputs.clone() }
+            let settings =
+                inputs.0.proxy(Context { mesh: &mesh.context, services: mesh }, &mut report);
+            Self {
+                patches: PatchCache::new(&settings.patches),
+                settings,
+                notes: report.notes,
+                inputs: inputs.clone(),
+            }
         };
         world.cache().whole.get_or_insert_with(&inputs.0, |known| known.inputs == inputs, evaluate)
     }
@@ -46,7 +54,10 @@ pub(super) fn tags_header(proxy: &Proxy<'_>) -> Arc<str> {
         tags.entry(key).or_default().insert(value);
     }
     let mut header = String::new();
-    for tag in tags.into_iter().map(|(key, values)| format!("&{key}={}&", Vec::from_iter(values).join(","))) {
+    for tag in tags
+        .into_iter()
+        .map(|(key, values)| format!("&{key}={}&", Vec::from_iter(values).join(",")))
+    {
         header.extend(Some(tag).filter(|tag| header.len() + tag.len() <= MAX_TAGS_HEADER_BYTES));
     }
     header.into()
@@ -71,7 +82,8 @@ impl Sidecar<'_> {
     pub(super) fn add_collector(&mut self, collector: &Collector) -> Option<Collector> {
         let mut collector = collector.clone();
         if collector.host.is_empty() {
-            collector.host = self.proxy.node_address.unwrap_or_else(|| Ipv4Addr::LOCALHOST.into()).to_string();
+            collector.host =
+                self.proxy.node_address.unwrap_or_else(|| Ipv4Addr::LOCALHOST.into()).to_string();
         }
         let mut cluster = ClusterPlan::collector(&collector);
         if collector.protocol == CollectorProtocol::Https {
@@ -93,10 +105,19 @@ impl Sidecar<'_> {
         let mut tracing = Tracing::clone(self.whole.settings.tracing.as_ref()?);
         tracing.collector = self.add_collector(&tracing.collector)?;
         // The proxy's name would keep the replicas of a service from sharing their listeners.
-        let workload = proxy.labels.get(WORKLOAD_LABEL).map_or_else(|| self.service(), String::as_str);
-        for (name, value) in [("kuma.mesh", &*self.mesh_name), ("kuma.zone", proxy.zone), ("kuma.workload", workload)] {
+        let workload =
+            proxy.labels.get(WORKLOAD_LABEL).map_or_else(|| self.service(), String::as_str);
+        for (name, value) in [
+            ("kuma.mesh", &*self.mesh_name),
+            ("kuma.zone", proxy.zone),
+            ("kuma.workload", workload),
+        ] {
             if tracing.tags.iter().all(|tag| tag.name != name) {
-                tracing.tags.push(SpanTag { name: name.to_owned(), header: None, value: value.to_owned() });
+                tracing.tags.push(SpanTag {
+                    name: name.to_owned(),
+                    header: None,
+                    value: value.to_owned(),
+                });
             }
         }
         Some(Arc::new(tracing))

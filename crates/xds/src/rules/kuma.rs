@@ -71,7 +71,8 @@ impl KindRules<'_> {
         let is_empty =
             [&to, &to_resources, &by_tags, &by_identity].iter().all(|rules| rules.is_empty());
         let whole = self.applied(&inspection.whole).find(|_| is_empty);
-        let whole = whole.map(|it| json!({"conf": it.conf, "origin": self.origins(it).collect::<Value>()}));
+        let whole =
+            whole.map(|it| json!({"conf": it.conf, "origin": self.origins(it).collect::<Value>()}));
         (!is_empty || whole.is_some() || !warnings.is_empty()).then(|| {
             let mut rule = json!({"type": self.kind, "toRules": to, "toResourceRules": to_resources,
                 "fromRules": by_tags, "inboundRules": by_identity, "warnings": warnings});

@@ -108,7 +108,8 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
         kind if kind.info().policy.is_some() => {
             let policies =
                 [meshes.0, meshes.1].map(|mesh| mesh.and_then(|mesh| mesh.policies.get(key)));
-            let tags = [meshes.0, meshes.1].map(|mesh| mesh.is_some_and(|it| it.policies.needs_tags_header()));
+            let tags = [meshes.0, meshes.1]
+                .map(|mesh| mesh.is_some_and(|it| it.policies.needs_tags_header()));
             if before.problems_for(key) != after.problems_for(key) || tags[0] != tags[1] {
                 affected.meshes.insert(mesh);
             } else if policies[0] != policies[1] {

@@ -44,7 +44,7 @@ pub(crate) use catalog::lookup_key;
 pub(crate) use mesh::MeshWorld;
 pub(crate) use service::{MeshSettings, Service, ServiceFacts};
 pub(crate) use sni_routes::{Fallback, SniRoute};
-pub(crate) use subset::{Preference, Endpoint, Endpoints, Subset};
+pub(crate) use subset::{Endpoint, Endpoints, Preference, Subset};
 
 use crate::plan::PlanCache;
 use crate::proxy::Problem;

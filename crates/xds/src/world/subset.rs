@@ -56,7 +56,13 @@ pub(crate) struct Endpoints {
 
 impl Endpoints {
     pub(super) fn new(name: Arc<str>, localities: Localities) -> Self {
-        Self { name, localities, labels: BTreeMap::new(), failover_threshold: None, encoded: OnceLock::new() }
+        Self {
+            name,
+            localities,
+            labels: BTreeMap::new(),
+            failover_threshold: None,
+            encoded: OnceLock::new(),
+        }
     }
 }
 
@@ -99,11 +105,22 @@ impl Subset {
         let endpoints =
             Endpoints { labels: labels(service, tags), ..Endpoints::new(name, localities) };
         let (service, tags, mesh) = (service.name.clone(), tags.clone(), settings.mesh.clone());
-        Self { service, tags, mesh, endpoints: Arc::new(endpoints), problems, by_preference: Mutex::default() }
+        Self {
+            service,
+            tags,
+            mesh,
+            endpoints: Arc::new(endpoints),
+            problems,
+            by_preference: Mutex::default(),
+        }
     }
 
     /// Returns the endpoints in the order that a client prefers. `service` must be the subset's.
-    pub(crate) fn endpoints_for(&self, service: &Service, preference: Option<Preference>) -> Arc<Endpoints> {
+    pub(crate) fn endpoints_for(
+        &self,
+        service: &Service,
+        preference: Option<Preference>,
+    ) -> Arc<Endpoints> {
         let Some(preference) = preference else { return self.endpoints.clone() };
         let mut cache = self.by_preference.lock().unwrap_or_else(PoisonError::into_inner);
         if cache.len() >= MAX_PREFERENCES {
@@ -137,7 +154,8 @@ impl Preference {
         let mut sizes = BTreeMap::<_, u32>::new();
         groups.iter().for_each(|group| *sizes.entry(*group).or_default() += 1);
         let share = |group: &Option<usize>| {
-            f64::from(group.map_or(1, |index| self.locality.affinity[index].1)) / f64::from(sizes[group])
+            f64::from(group.map_or(1, |index| self.locality.affinity[index].1))
+                / f64::from(sizes[group])
         };
         let largest = sizes.keys().map(share).fold(0.0, f64::max);
         for (endpoint, group) in endpoints.iter_mut().zip(&groups).filter(|_| sizes.len() > 1) {
@@ -280,7 +298,9 @@ fn endpoints(
     let scale = ingress_count.fold(1, least_common_multiple);
     let scale = if scale > MAX_SCALE { 1 } else { scale };
     let mut localities = local_endpoints(service, &local, scale);
-    if let Some((preference, endpoints)) = preference.zip(localities.get_mut(&(PRIMARY, service.settings.zone.clone()))) {
+    if let Some((preference, endpoints)) =
+        preference.zip(localities.get_mut(&(PRIMARY, service.settings.zone.clone())))
+    {
         preference.weigh(&local, endpoints);
     }
     for (name, zone) in zones {

@@ -7,7 +7,9 @@ use crate::duration::GoDuration;
 use crate::evaluate::Apply;
 use crate::kind::{Applied, Conf, PolicyType, Section, Shape, Usage};
 use crate::kinds::Unused;
-use crate::kinds::circuit_breaker::{self as new, Consecutive, FailurePercentage, Limits, MeshCircuitBreaker};
+use crate::kinds::circuit_breaker::{
+    self as new, Consecutive, FailurePercentage, Limits, MeshCircuitBreaker,
+};
 use crate::plan::ClusterSettings;
 use crate::violation::Field;
 
@@ -97,7 +99,8 @@ impl PolicyType for CircuitBreaker {
                 failure_percentage: detectors.failure,
             }),
         });
-        let converted = MeshCircuitBreaker { connection_limits: conf.thresholds, outlier_detection };
+        let converted =
+            MeshCircuitBreaker { connection_limits: conf.thresholds, outlier_detection };
         MeshCircuitBreaker::cluster(&converted, cx, cluster)
     }
 }

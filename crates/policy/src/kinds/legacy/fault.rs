@@ -36,7 +36,17 @@ impl PolicyType for FaultInjection {
     type Outbound = Unused;
     type Inbound = Self;
 
-    fn inbound(conf: &Self, client: &Client, cx: &mut Apply<'_>, plan: &mut InboundPlan) -> Applied {
-        add_faults(vec![conf.0.to_plan(|percent| formats::per_million(percent.0))], client, cx, plan)
+    fn inbound(
+        conf: &Self,
+        client: &Client,
+        cx: &mut Apply<'_>,
+        plan: &mut InboundPlan,
+    ) -> Applied {
+        add_faults(
+            vec![conf.0.to_plan(|percent| formats::per_million(percent.0))],
+            client,
+            cx,
+            plan,
+        )
     }
 }

@@ -92,7 +92,9 @@ impl PolicyType for LegacyHealthCheck {
 
     fn cluster(conf: &Self, _: &mut Apply<'_>, cluster: &mut ClusterSettings) -> Applied {
         let decode = |Bytes(text): &Bytes| formats::base64(text).unwrap_or_default();
-        let header = |HeaderOption { header, append }: &HeaderOption| HeaderUpdate::new(&header.key, &header.value, *append != Some(false));
+        let header = |HeaderOption { header, append }: &HeaderOption| {
+            HeaderUpdate::new(&header.key, &header.value, *append != Some(false))
+        };
         let probe = match &conf.http {
             Some(http) => HealthProbe::Http {
                 path: http.path.clone(),

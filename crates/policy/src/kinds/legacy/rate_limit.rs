@@ -76,9 +76,11 @@ impl PolicyType for RateLimit {
 
     fn inbound(conf: &Self, client: &Client, _: &mut Apply<'_>, plan: &mut InboundPlan) -> Applied {
         let Some(Http { requests, interval, on_rate_limit }) = &conf.http else { return Ok(()) };
-        let headers = on_rate_limit.headers.iter().map(|it| HeaderUpdate::new(&it.key, &it.value, it.append));
+        let headers =
+            on_rate_limit.headers.iter().map(|it| HeaderUpdate::new(&it.key, &it.value, it.append));
         let response = (on_rate_limit.status.unwrap_or(TOO_MANY_REQUESTS), headers.collect());
-        let limit = RequestLimit { rate: Rate { count: *requests, interval: interval.0 }, response };
+        let limit =
+            RequestLimit { rate: Rate { count: *requests, interval: interval.0 }, response };
         let rank = |client: &Client| {
             let tags = client.tags();
             (tags.len(), tags.iter().filter(|(_, value)| *value != "*").count())

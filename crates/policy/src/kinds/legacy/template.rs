@@ -59,7 +59,11 @@ impl From<LegacyOperation> for Operation {
 
 impl Conf for ProxyTemplate {
     fn validate(&self, _: Usage, at: &Field<'_>) {
-        at.ensure(!self.imports.is_empty(), "imports", "must list default-proxy; an empty configuration is not supported");
+        at.ensure(
+            !self.imports.is_empty(),
+            "imports",
+            "must list default-proxy; an empty configuration is not supported",
+        );
         at.each("modifications", &self.modifications).for_each(|(at, it)| it.validate(&at));
     }
 }
@@ -75,7 +79,8 @@ impl PolicyType for ProxyTemplate {
     type Inbound = Unused;
 
     fn proxy(conf: &Self, cx: &mut Apply<'_>, settings: &mut ProxySettings) -> Applied {
-        settings.patches = conf.modifications.iter().map(|it| it.to_plan("", cx)).collect::<Result<_, _>>()?;
+        settings.patches =
+            conf.modifications.iter().map(|it| it.to_plan("", cx)).collect::<Result<_, _>>()?;
         Ok(())
     }
 }

@@ -44,12 +44,21 @@ impl TracingBackend {
         let percent = percent.filter(|percent| (0.0..=100.0).contains(percent));
         let percent = percent.ok_or_else(|| Violation::new("sampling", "must be from 0 to 100"))?;
         let (collector, tracer) = if self.r#type == "zipkin" {
-            let conf = Zipkin::deserialize(&self.conf).map_err(|error| Violation::new("conf", error.to_string()))?;
-            conf.to_plan().ok_or_else(|| Violation::new("conf.url", "must be an http or https URL without a query"))?
+            let conf = Zipkin::deserialize(&self.conf)
+                .map_err(|error| Violation::new("conf", error.to_string()))?;
+            conf.to_plan().ok_or_else(|| {
+                Violation::new("conf.url", "must be an http or https URL without a query")
+            })?
         } else {
-            let (host, port) = (self.conf["address"].as_str().unwrap_or_default(), &self.conf["port"]);
-            let url = if host.contains(':') { format!("http://[{host}]:{port}") } else { format!("http://{host}:{port}") };
-            let agent = collector(&url).ok_or_else(|| Violation::new("conf", "must have an address and a port"))?;
+            let (host, port) =
+                (self.conf["address"].as_str().unwrap_or_default(), &self.conf["port"]);
+            let url = if host.contains(':') {
+                format!("http://[{host}]:{port}")
+            } else {
+                format!("http://{host}:{port}")
+            };
+            let agent = collector(&url)
+                .ok_or_else(|| Violation::new("conf", "must have an address and a port"))?;
             (agent, Tracer::Datadog { splits_service: self.conf["splitService"] == true })
         };
         let sampling = [formats::per_million(percent), ALL_REQUESTS, ALL_REQUESTS];
@@ -87,7 +96,8 @@ impl PolicyType for TrafficTrace {
             true => "set conf.backend, or tracing.defaultBackend in the Mesh".to_owned(),
             false => format!("the Mesh has no tracing backend {name:?}"),
         })?;
-        let tracing = backend.to_plan().map_err(|error| format!("tracing backend {name:?}: {error}"))?;
+        let tracing =
+            backend.to_plan().map_err(|error| format!("tracing backend {name:?}: {error}"))?;
         settings.tracing = Some(Arc::new(tracing));
         Ok(())
     }

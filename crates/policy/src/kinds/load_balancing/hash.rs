@@ -76,7 +76,11 @@ impl Hash {
             ("header", self.r#type == HashType::Header, self.header.is_some()),
             ("cookie", self.r#type == HashType::Cookie, self.cookie.is_some()),
             ("connection", self.r#type == HashType::Connection, self.connection.is_some()),
-            ("queryParameter", self.r#type == HashType::QueryParameter, self.query_parameter.is_some()),
+            (
+                "queryParameter",
+                self.r#type == HashType::QueryParameter,
+                self.query_parameter.is_some(),
+            ),
             ("filterState", self.r#type == HashType::FilterState, self.filter_state.is_some()),
         ]);
     }
@@ -86,11 +90,21 @@ impl Hash {
             HashType::Header => HashSource::Header(self.header.as_ref()?.name.clone()),
             HashType::Cookie => {
                 let Cookie { name, ttl, path } = self.cookie.as_ref()?;
-                HashSource::Cookie { name: name.clone(), ttl: ttl.map(|ttl| ttl.0), path: path.clone().unwrap_or_default() }
+                HashSource::Cookie {
+                    name: name.clone(),
+                    ttl: ttl.map(|ttl| ttl.0),
+                    path: path.clone().unwrap_or_default(),
+                }
             }
-            HashType::Connection => self.connection.as_ref()?.source_ip.then_some(HashSource::SourceIp)?,
-            HashType::QueryParameter => HashSource::QueryParameter(self.query_parameter.as_ref()?.name.clone()),
-            HashType::FilterState => HashSource::FilterState(self.filter_state.as_ref()?.key.clone()),
+            HashType::Connection => {
+                self.connection.as_ref()?.source_ip.then_some(HashSource::SourceIp)?
+            }
+            HashType::QueryParameter => {
+                HashSource::QueryParameter(self.query_parameter.as_ref()?.name.clone())
+            }
+            HashType::FilterState => {
+                HashSource::FilterState(self.filter_state.as_ref()?.key.clone())
+            }
         };
         Some(HashPolicy { source, is_terminal: self.terminal })
     }

@@ -109,7 +109,8 @@ impl LocalityAwareness {
     }
 
     fn threshold(&self) -> u32 {
-        let threshold = self.cross_zone.as_ref().and_then(|zones| zones.failover_threshold.as_ref());
+        let threshold =
+            self.cross_zone.as_ref().and_then(|zones| zones.failover_threshold.as_ref());
         threshold.map_or(DEFAULT_THRESHOLD, |threshold| threshold.percentage.per_million())
     }
 
@@ -117,16 +118,26 @@ impl LocalityAwareness {
         let weights = self.tags().iter().filter(|tag| tag.weight.is_some()).count();
         let reason = "must have a weight for all tags or for none";
         at.ensure(weights == 0 || weights == self.tags().len(), "localZone.affinityTags", reason);
-        at.ensure(self.threshold() > 0, "crossZone.failoverThreshold.percentage", "must be greater than zero");
+        at.ensure(
+            self.threshold() > 0,
+            "crossZone.failoverThreshold.percentage",
+            "must be greater than zero",
+        );
         for (at, Rule { to, .. }) in at.field("crossZone").each("failover", self.rules()) {
-            at.union(&[("to.zones", matches!(to.r#type, ToType::Only | ToType::AnyExcept), !to.zones.is_empty())]);
+            at.union(&[(
+                "to.zones",
+                matches!(to.r#type, ToType::Only | ToType::AnyExcept),
+                !to.zones.is_empty(),
+            )]);
         }
     }
 
     pub(super) fn to_plan(&self) -> Locality {
-        let defaults = std::iter::successors(Some(9), |weight: &u32| Some(weight.saturating_mul(10)));
+        let defaults =
+            std::iter::successors(Some(9), |weight: &u32| Some(weight.saturating_mul(10)));
         let tags = self.tags().iter().rev().zip(defaults);
-        let mut affinity: Vec<_> = tags.map(|(tag, default)| (tag.key.clone(), tag.weight.unwrap_or(default))).collect();
+        let mut affinity: Vec<_> =
+            tags.map(|(tag, default)| (tag.key.clone(), tag.weight.unwrap_or(default))).collect();
         affinity.reverse();
         let rules = self.rules().iter().map(|Rule { from, to }| Failover {
             from: from.as_ref().map(|from| names(&from.zones)).unwrap_or_default(),
@@ -136,6 +147,11 @@ impl LocalityAwareness {
         });
         let has_rules = self.local_zone.is_some() || self.cross_zone.is_some();
         let failover = if has_rules { rules.collect() } else { vec![Failover::default()] };
-        Locality { is_disabled: self.disabled == Some(true) && !has_rules, affinity, failover, threshold: self.threshold() }
+        Locality {
+            is_disabled: self.disabled == Some(true) && !has_rules,
+            affinity,
+            failover,
+            threshold: self.threshold(),
+        }
     }
 }

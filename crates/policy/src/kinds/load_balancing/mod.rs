@@ -124,7 +124,8 @@ impl Balancer {
             },
             Algorithm::RingHash => {
                 let max_size = self.ring_hash.max_ring_size.unwrap_or(MAX_RING_SIZE);
-                let min_size = self.ring_hash.min_ring_size.unwrap_or_else(|| MIN_RING_SIZE.min(max_size));
+                let min_size =
+                    self.ring_hash.min_ring_size.unwrap_or_else(|| MIN_RING_SIZE.min(max_size));
                 if min_size > max_size {
                     return Err("ringHash.minRingSize must not exceed maxRingSize");
                 }
@@ -144,26 +145,40 @@ impl Balancer {
 impl Conf for MeshLoadBalancingStrategy {
     fn validate(&self, usage: Usage, at: &Field<'_>) {
         self.locality_awareness.validate(&at.field("localityAwareness"));
-        at.each("hashPolicies", self.hash_policies.iter().flatten()).for_each(|(at, hash)| hash.validate(&at));
+        at.each("hashPolicies", self.hash_policies.iter().flatten())
+            .for_each(|(at, hash)| hash.validate(&at));
         let reason = "cannot be set for a route, because it applies to whole services";
-        at.ensure(usage != Usage::Route || self.locality_awareness.is_empty(), "localityAwareness", reason);
+        at.ensure(
+            usage != Usage::Route || self.locality_awareness.is_empty(),
+            "localityAwareness",
+            reason,
+        );
         let (at, Some(balancer)) = (at.field("loadBalancer"), &self.load_balancer) else { return };
         at.ensure(usage != Usage::Route, "", reason);
         balancer.to_plan().err().into_iter().for_each(|reason| at.reject(reason));
-        let nested = [("ringHash", &balancer.ring_hash.hash_policies), ("maglev", &balancer.maglev.hash_policies)];
+        let nested = [
+            ("ringHash", &balancer.ring_hash.hash_policies),
+            ("maglev", &balancer.maglev.hash_policies),
+        ];
         for (at, hashes) in nested.map(|(name, hashes)| (at.field(name), hashes)) {
             let reason = "cannot be combined with the top-level hashPolicies";
             at.ensure(hashes.is_none() || self.hash_policies.is_none(), "hashPolicies", reason);
-            at.each("hashPolicies", hashes.iter().flatten()).for_each(|(at, hash)| hash.validate(&at));
+            at.each("hashPolicies", hashes.iter().flatten())
+                .for_each(|(at, hash)| hash.validate(&at));
         }
     }
 }
 
 impl PolicyType for MeshLoadBalancingStrategy {
     const NAME: &'static str = "MeshLoadBalancingStrategy";
-    const ABOUT: &'static str = "Sets the load balancing algorithm, session affinity, and the order of zones for failover.";
-    const SHAPE: Shape =
-        Shape::TargetRef { top: PROXIES_OR_ROUTE, to: Some(Section::new::<Self>(ANY_DESTINATION)), from: None, rules: None };
+    const ABOUT: &'static str =
+        "Sets the load balancing algorithm, session affinity, and the order of zones for failover.";
+    const SHAPE: Shape = Shape::TargetRef {
+        top: PROXIES_OR_ROUTE,
+        to: Some(Section::new::<Self>(ANY_DESTINATION)),
+        from: None,
+        rules: None,
+    };
 
     type Outbound = Self;
     type Inbound = Unused;
@@ -178,7 +193,14 @@ impl PolicyType for MeshLoadBalancingStrategy {
             Algorithm::Maglev => balancer.maglev.hash_policies.as_ref(),
             _ => None,
         });
-        route.hashes = conf.hash_policies.as_ref().or(nested).into_iter().flatten().filter_map(Hash::to_plan).collect();
+        route.hashes = conf
+            .hash_policies
+            .as_ref()
+            .or(nested)
+            .into_iter()
+            .flatten()
+            .filter_map(Hash::to_plan)
+            .collect();
         Ok(())
     }
 
@@ -186,7 +208,9 @@ impl PolicyType for MeshLoadBalancingStrategy {
         let locality = conf.locality_awareness.to_plan();
         cluster.balancer = match conf.load_balancer.as_ref().map(Balancer::to_plan).transpose()? {
             // Envoy's random choice ignores the weights that express affinity.
-            Some(LoadBalancer::Random) if !locality.affinity.is_empty() => Some(LoadBalancer::RoundRobin),
+            Some(LoadBalancer::Random) if !locality.affinity.is_empty() => {
+                Some(LoadBalancer::RoundRobin)
+            }
             balancer => balancer,
         };
         cluster.locality = Some(Arc::new(locality));
