@@ -72,3 +72,11 @@ ingress:
     annotations: {}
   resources:
     requests: {cpu: 50m, memory: 64Mi}
+
+# A mesh uses it once it sets routing.zoneEgress.
+egress:
+  enabled: false
+  replicas: 2
+  drainSeconds: 30
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}

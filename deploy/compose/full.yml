@@ -52,6 +52,25 @@ services:
       into-west: {ipv4_address: "${HIGUMA_NET:-172.30}.22.12"}
   billing-dp: {environment: *west}
 
+  # A mesh uses these once it sets routing.zoneEgress.
+  egress-east:
+    extends: {file: docker-compose.yml, service: ingress-east}
+    labels: {higuma.role: egress}
+    command: egress run --egress-file /lab/egress.yaml --zone-token-file egress-east.token
+      --dataplane-var name=egress-east,address=${HIGUMA_NET:-172.30}.11.18
+    networks: !override
+      zone-east: {ipv4_address: "${HIGUMA_NET:-172.30}.11.18"}
+      into-west: {ipv4_address: "${HIGUMA_NET:-172.30}.22.18"}
+  egress-west:
+    extends: {file: docker-compose.yml, service: ingress-west}
+    labels: {higuma.role: egress}
+    command: egress run --egress-file /lab/egress.yaml --zone-token-file egress-west.token
+      --dataplane-var name=egress-west,address=${HIGUMA_NET:-172.30}.12.18
+    environment: *west
+    networks: !override
+      zone-west: {ipv4_address: "${HIGUMA_NET:-172.30}.12.18"}
+      into-east: {ipv4_address: "${HIGUMA_NET:-172.30}.21.18"}
+
   # Service `backend`, with one version in each zone.
   backend-v1:
     <<: *east-app

@@ -19,3 +19,5 @@ scrape_configs:
   dns_sd_configs:
   - {type: A, port: 5680, names: [ingress-west-2, backend-v1, backend-v2, gateway, partner-web, partner-billing]}
   relabel_configs: *labels
+- job_name: services
+  dns_sd_configs: [{type: A, port: 5670, names: [web, billing, backend-v1, backend-v2, gateway]}]

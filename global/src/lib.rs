@@ -7,6 +7,7 @@ mod kds;
 mod kubernetes;
 mod mutant;
 mod run;
+mod secrets;
 #[cfg(feature = "simulation")]
 pub mod simulated;
 mod zone_cas;

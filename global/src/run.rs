@@ -133,6 +133,7 @@ pub(crate) fn spawn_zone_tasks(
     tasks.spawn("zone insights", insights);
     tasks.spawn("zone leases", zones::run_leases(zone_registry.clone(), tasks.token()));
     tasks.spawn("zone CAs", zone_cas::run(zone_registry.clone(), tasks.token()));
+    tasks.spawn("Secrets", crate::secrets::run(store.clone(), tasks.token()));
     let routes = higuma_kds::server(store.watch(), Arc::new(zone_registry.clone()), tasks.token());
     (zone_registry, routes)
 }

@@ -1,5 +1,7 @@
 //! The zone ingress: an Envoy that routes connections from other zones to local services by SNI.
-//! This crate checks the advertised address and delegates everything else to `dp`.
+//! This crate also starts the zone [`egress`], and delegates everything but their flags to `dp`.
+
+pub mod egress;
 
 use std::path::PathBuf;
 

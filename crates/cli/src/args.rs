@@ -121,6 +121,11 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: IngressCommand,
     },
+    /// Run a zone egress proxy
+    Egress {
+        #[command(subcommand)]
+        command: EgressCommand,
+    },
     /// Run the sidecar injector on Kubernetes
     Injector {
         #[command(subcommand)]
@@ -184,6 +189,16 @@ Examples:
 pub(crate) enum IngressCommand {
     /// Run a zone ingress proxy
     Run(Box<higuma_ingress::RunArgs>),
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_long_help = "\
+Examples:
+  higuma egress run --egress-file egress.yaml --cp east.internal:5678 \\
+    --tls-ca ca.pem --zone-token-file egress.token")]
+pub(crate) enum EgressCommand {
+    /// Run a zone egress proxy
+    Run(Box<higuma_ingress::egress::RunArgs>),
 }
 
 #[derive(Debug, Subcommand)]

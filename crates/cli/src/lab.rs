@@ -104,7 +104,10 @@ pub(crate) async fn lab(LabArgs { dir, command }: &LabArgs) -> Result<()> {
         LabCommand::Up { base, globals_only: true, .. } => {
             up(dir, *base, Topology::new().globals(3)).await
         }
-        LabCommand::Up { base, replicas, .. } => up(dir, *base, Topology::demo(*replicas)).await,
+        LabCommand::Up { base, replicas, .. } => {
+            up(dir, *base, Topology::demo(*replicas).egress("east").spare().egress("west").spare())
+                .await
+        }
         LabCommand::Down { keep_data } => down(open(dir)?, *keep_data).await,
         LabCommand::Status => {
             let has_local = Lab::open(dir)?.is_some();

@@ -64,7 +64,9 @@ fn start(arguments: Arguments) -> Result<(), Failure> {
     }
     let mut builder = match arguments.command {
         // An agent runs beside every workload; its memory must not grow with the number of cores.
-        Command::Dp { .. } | Command::Ingress { .. } => Builder::new_current_thread(),
+        Command::Dp { .. } | Command::Ingress { .. } | Command::Egress { .. } => {
+            Builder::new_current_thread()
+        }
         _ => Builder::new_multi_thread(),
     };
     let runtime = builder

@@ -4,8 +4,8 @@ use higuma_dp::redirect;
 use higuma_kubernetes::injector;
 
 use crate::args::{
-    Command, DpCommand, GlobalCommand, IngressCommand, InjectorCommand, InstallCommand,
-    RemoteCommand, UninstallCommand, ZoneCommand,
+    Command, DpCommand, EgressCommand, GlobalCommand, IngressCommand, InjectorCommand,
+    InstallCommand, RemoteCommand, UninstallCommand, ZoneCommand,
 };
 use crate::failure::Failure;
 use crate::{commands, demo_app, dev, generate, lab, output};
@@ -59,6 +59,9 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
             Ok(higuma_dp::run(*args).await?)
         }
         Command::Dp { command: DpCommand::ExecEnvoy(args) } => exec_envoy(&args),
+        Command::Egress { command: EgressCommand::Run(args) } => {
+            Ok(higuma_ingress::egress::run(*args).await?)
+        }
         Command::Ingress { command: IngressCommand::Run(args) } => {
             Ok(higuma_ingress::run(*args).await?)
         }
@@ -95,6 +98,7 @@ pub(crate) fn is_daemon(command: &Command) -> bool {
             | Command::Remote { .. }
             | Command::Dp { .. }
             | Command::Ingress { .. }
+            | Command::Egress { .. }
             | Command::Injector { .. }
             | Command::Dev(_)
             | Command::DemoApp(_)

@@ -24,7 +24,7 @@ pub(crate) use select::{SelectError, Selection, select};
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Request {
-    /// Empty for a ZoneIngress.
+    /// See [`ProxyDocument::scope`].
     pub mesh: String,
     pub name: String,
     /// Random ID that distinguishes this process from others with the same proxy name.
@@ -35,6 +35,8 @@ pub struct Request {
     /// The document, for a ZoneIngress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone_ingress: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone_egress: Option<Value>,
     pub admin_address: String,
     pub admin_port: u16,
     /// The replica addresses that this proxy uses, as `HOST:PORT`.
@@ -63,7 +65,7 @@ pub struct DpVersion {
 }
 
 impl Request {
-    /// Creates the request for a Dataplane or ZoneIngress document.
+    /// Creates the request for a document.
     pub fn new(
         document: &ProxyDocument,
         instance: String,
@@ -75,11 +77,12 @@ impl Request {
         let admin = admin.unwrap_or_else(|| ([127, 0, 0, 1], 0).into());
         let value = |kind| (document.kind == kind).then(|| document.value.clone());
         Self {
-            mesh: document.mesh.clone(),
+            mesh: document.scope(),
             name: document.name.clone(),
             instance,
             dataplane: value(Kind::Dataplane),
             zone_ingress: value(Kind::ZoneIngress),
+            zone_egress: value(Kind::ZoneEgress),
             admin_address: admin.ip().to_string(),
             admin_port: admin.port(),
             control_planes: control_plane.configured().to_vec(),

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use higuma_model::spec::Dataplane;
-use higuma_model::{Document, Kind, MAX_RESOURCE_BYTES, Spec, Violation, check};
+use higuma_model::{Document, Key, Kind, MAX_RESOURCE_BYTES, Spec, Violation, check};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -114,7 +114,12 @@ impl ProxyDocument {
         Ok(Self { kind, mesh: document.mesh, name: document.name, value })
     }
 
-    /// Returns the Dataplane spec, or `None` for a ZoneIngress.
+    /// Returns the [scope](Key::proxy_scope) by which requests to the zone identify the proxy.
+    pub fn scope(&self) -> String {
+        Key::new(self.kind, &self.mesh, &self.name).proxy_scope().to_owned()
+    }
+
+    /// Returns the Dataplane spec, or `None` for an ingress or egress.
     pub(crate) fn dataplane(&self) -> Option<Dataplane> {
         self.spec().filter(|_| self.kind == Kind::Dataplane)
     }

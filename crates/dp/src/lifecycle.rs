@@ -317,7 +317,7 @@ impl Proxy {
     async fn leave(&self, mut envoy: Envoy) -> anyhow::Result<()> {
         self.set_not_ready("leaving the mesh");
         let leave = LeaveRequest {
-            mesh: &self.document.mesh,
+            mesh: &self.document.scope(),
             name: &self.document.name,
             instance: &self.instance,
         };

@@ -9,7 +9,6 @@ use std::os::unix::net::{self, UnixDatagram, UnixListener};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use higuma_model::Kind;
 use higuma_model::spec::ZoneIngress;
 use tokio::net::TcpSocket;
 use tokio::time::{Instant, sleep};
@@ -46,7 +45,8 @@ pub(crate) fn listeners(document: &ProxyDocument) -> Vec<Listener> {
         let ip = address.parse::<IpAddr>().ok()?;
         Some(Listener { address: SocketAddr::new(ip, port), field })
     };
-    if document.kind == Kind::ZoneIngress {
+    if document.kind.is_zone_proxy() {
+        // An egress has a subset of these fields.
         let ingress = document.spec::<ZoneIngress>().unwrap_or_default().networking;
         let field = "networking.port".to_owned();
         return listener(field, &ingress.address, ingress.port).into_iter().collect();
@@ -267,6 +267,8 @@ pub(crate) fn bind_error(address: SocketAddr) -> Option<ErrorKind> {
 
 #[cfg(test)]
 mod tests {
+    use higuma_model::Kind;
+
     use higuma_testkit::free_addr;
     use serde_json::json;
 

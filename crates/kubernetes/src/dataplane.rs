@@ -1,8 +1,10 @@
-//! The Dataplane or ZoneIngress of a pod. Nothing in it comes from the pod's agent.
+//! The Dataplane, ZoneIngress or ZoneEgress of a pod. Nothing in it comes from the pod's agent.
 
 use std::collections::BTreeSet;
 
-use higuma_model::spec::{Inbound, PROTOCOL_TAG, SERVICE_TAG, Tags, TransparentProxying};
+use higuma_model::spec::{
+    Inbound, PROTOCOL_TAG, SERVICE_TAG, Tags, TransparentProxying, VERIFIED_ACCOUNT_LABEL,
+};
 use higuma_model::{DEFAULT_MESH, Document, Key, Kind, Labels, Resource, Snapshot, labels, render};
 use serde_json::{Value, json};
 
@@ -12,7 +14,7 @@ use crate::objects::{ALLOWED_SERVICES, PROTOCOLS, Pod, SERVICE_NAME, Service, Se
 use crate::placement::Placement;
 use crate::token::PodIdentity;
 
-/// The label of the pods that a zone watches, set to `sidecar` or `ingress`.
+/// The label of the pods that a zone watches, set to `sidecar`, `ingress` or `egress`.
 pub(crate) const PROXY_LABEL: &str = "higuma.io/proxy";
 /// The label that binds a stored proxy to one pod. A later pod may have the same name.
 pub const POD_UID_LABEL: &str = "higuma.io/pod-uid";
@@ -28,6 +30,9 @@ pub(crate) const IP_FAMILY_MODE: &str = "kuma.io/transparent-proxying-ip-family-
 /// The name of the zone ingresses' Service and service account.
 const INGRESS: &str = "higuma-ingress";
 const INGRESS_PORT: u16 = 10_001;
+/// The name of the zone egresses' service account.
+const EGRESS: &str = "higuma-egress";
+const EGRESS_PORT: u16 = 10_002;
 /// Maximum number of a pod's labels that become tags, leaving room for the computed ones.
 const MAX_LABEL_TAGS: usize = 48;
 /// The Kubernetes limit for a label value.
@@ -74,9 +79,11 @@ pub(crate) fn is_reserved(label: &str) -> bool {
 impl PodIdentity {
     /// Returns whether the pod may run the proxy `key`. Any pod may join any mesh.
     pub fn may_run(&self, key: &Key, placement: &Placement) -> bool {
-        let is_ingress = self.namespace == placement.namespace && self.service_account == INGRESS;
+        let account = if key.kind() == Kind::ZoneEgress { EGRESS } else { INGRESS };
+        let is_zone_proxy =
+            self.namespace == placement.namespace && self.service_account == account;
         key.name() == format!("{}.{}", self.name, self.namespace)
-            && (key.kind() == Kind::Dataplane || is_ingress)
+            && (key.kind() == Kind::Dataplane || is_zone_proxy)
     }
 }
 
@@ -103,6 +110,7 @@ impl Cluster {
         let mut builder = Builder { cluster: self, identity, pod, problems: Vec::new() };
         let mut networking = match key.kind() {
             Kind::Dataplane => builder.sidecar(),
+            Kind::ZoneEgress => json!({"port": EGRESS_PORT}),
             _ => builder.ingress().map_err(PodError::Pending)?,
         };
         networking["address"] = address.to_string().into();
@@ -159,9 +167,10 @@ impl Cluster {
 }
 
 /// Returns the keys that a pod's proxy could have.
-fn keys(name: &str, pod: &Pod) -> [Key; 2] {
+fn keys(name: &str, pod: &Pod) -> [Key; 3] {
     let mesh = pod.labels.get(labels::MESH).map_or(DEFAULT_MESH, String::as_str);
-    [Key::new(Kind::Dataplane, mesh, name), Key::new(Kind::ZoneIngress, "", name)]
+    [(Kind::Dataplane, mesh), (Kind::ZoneIngress, ""), (Kind::ZoneEgress, "")]
+        .map(|(kind, mesh)| Key::new(kind, mesh, name))
 }
 
 fn stored_proxy(identity: &PodIdentity, stored: Option<&Resource>) -> Result<PodProxy, PodError> {
@@ -209,6 +218,7 @@ impl Builder<'_> {
             (POD_UID_LABEL, uid),
             ("k8s.kuma.io/service-account", service_account),
             ("kuma.io/workload", service_account),
+            (VERIFIED_ACCOUNT_LABEL, service_account),
         ];
         let computed = computed.into_iter().filter(|(_, value)| value.len() <= MAX_LABEL_BYTES);
         all.extend(computed.map(|(key, value)| (key.to_owned(), value.clone())));

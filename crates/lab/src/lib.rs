@@ -31,6 +31,7 @@
 //! |---|---|---|
 //! | `global-1`, `global-2`, … | `global` | base + 0.1, 0.2, … |
 //! | `remote-east`, `remote-east-2`, … | `remote` | base + Z.1, Z.3, Z.4, … |
+//! | `egress-east`, `egress-east-2`, … | `egress` | base + Z.8, then the next free one |
 //! | `ingress-east`, `ingress-east-2`, … | `ingress` | base + Z.2, then the next free one |
 //! | workloads | `app`, `proxy` | base + Z.10, Z.11, … |
 //!

@@ -30,6 +30,8 @@ pub mod port {
     pub const ADMIN: u16 = 9901;
     /// A zone ingress's listener.
     pub const INGRESS: u16 = 10001;
+    /// A zone egress's listener.
+    pub const EGRESS: u16 = 10002;
     /// The first of a workload's consecutive outbound listeners (local).
     pub const OUTBOUND: u16 = 10001;
 }
@@ -45,6 +47,8 @@ pub enum Role {
     App,
     /// A zone ingress agent and its Envoy.
     Ingress,
+    /// A zone egress agent and its Envoy.
+    Egress,
     /// A workload's agent and its Envoy.
     Proxy,
 }
@@ -57,6 +61,7 @@ impl Role {
             Self::Remote => "remote",
             Self::App => "app",
             Self::Ingress => "ingress",
+            Self::Egress => "egress",
             Self::Proxy => "proxy",
         }
     }
@@ -117,6 +122,7 @@ pub(crate) fn plan(topology: &Topology, backend: &dyn Backend) -> Vec<Process> {
                 processes.push(planner.control_plane(join_id.is_some()));
             }
             NodeKind::Ingress => processes.push(planner.ingress()),
+            NodeKind::Egress => processes.push(planner.egress()),
             NodeKind::Workload(workload) => {
                 processes.extend(workload.has_app.then(|| planner.app(workload)));
                 processes.push(planner.proxy(workload));
@@ -217,6 +223,14 @@ impl Planner<'_> {
         self.agent(Role::Ingress, format!("{document:#}"), token)
     }
 
+    fn egress(&self) -> Process {
+        let networking = json!({"address": self.address, "port": port::EGRESS});
+        let document =
+            json!({"type": "ZoneEgress", "name": self.node.name, "networking": networking});
+        let token = format!("zone-token --scope egress --zone {}", self.zone());
+        self.agent(Role::Egress, format!("{document:#}"), token)
+    }
+
     fn proxy(&self, workload: &Workload) -> Process {
         let Workload { name, mesh, service, .. } = workload;
         let token = format!("dataplane-token --mesh {mesh} --name {name}");
@@ -258,6 +272,7 @@ impl Planner<'_> {
         let node = self.node.clone();
         let (name, document_flag, token_flag) = match role {
             Role::Ingress => (node.name.clone(), "--ingress-file", "--zone-token-file"),
+            Role::Egress => (node.name.clone(), "--egress-file", "--zone-token-file"),
             _ => (format!("{}-dp", node.name), "--dataplane-file", "--dataplane-token-file"),
         };
         let path = |extension| format!("proxies/{}.{extension}", node.name);

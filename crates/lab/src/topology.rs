@@ -68,6 +68,8 @@ pub enum NodeKind {
     },
     /// A zone ingress.
     Ingress,
+    /// A zone egress.
+    Egress,
     /// An application and its proxy.
     Workload(Workload),
 }
@@ -145,6 +147,12 @@ impl Topology {
         self.node(numbered("ingress", zone, count as u64 + 1), Some(zone), NodeKind::Ingress, 2)
     }
 
+    /// Adds one zone egress.
+    pub fn egress(self, zone: &str) -> Self {
+        let count = self.in_zone(Some(zone)).filter(|n| n.kind == NodeKind::Egress).count();
+        self.node(numbered("egress", zone, count as u64 + 1), Some(zone), NodeKind::Egress, 8)
+    }
+
     /// Adds a workload.
     pub fn workload(self, zone: &str, workload: Workload) -> Self {
         self.node(workload.name.clone(), Some(zone), NodeKind::Workload(workload), 10)
@@ -193,7 +201,7 @@ impl Topology {
     }
 
     pub(crate) fn validate(&self) -> Result<()> {
-        let mut names = BTreeSet::from(["global", "remote", "ingress", "app", "proxy"]);
+        let mut names = BTreeSet::from(["global", "remote", "ingress", "egress", "app", "proxy"]);
         names.extend(self.nodes.iter().filter_map(|node| node.zone.as_deref()));
         for Node { name, zone, subnet, host, .. } in &self.nodes {
             let valid = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');

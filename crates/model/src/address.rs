@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::spec::{Dataplane, ZoneIngress};
+use crate::spec::{Dataplane, ZoneEgress, ZoneIngress};
 use crate::violation::path;
 use crate::{Kind, Spec};
 
@@ -57,6 +57,10 @@ pub fn advertised_addresses(kind: Kind, spec: &Spec) -> Vec<(String, IpAddr)> {
             let Ok(ingress) = serde_json::from_str::<ZoneIngress>(json) else { return Vec::new() };
             let advertised = ingress.networking.advertised_address;
             fields.push(("networking.advertisedAddress".to_owned(), advertised));
+        }
+        Kind::ZoneEgress => {
+            let egress = serde_json::from_str::<ZoneEgress>(json).unwrap_or_default();
+            fields.push(("networking.address".to_owned(), egress.networking.address));
         }
         _ => {}
     }

@@ -146,7 +146,9 @@ fn take_kind(fields: &mut Map<String, Value>) -> Result<Kind, Violation> {
         None if fields.contains_key("apiVersion") => {
             // Proxies register these kinds themselves, so `higuma apply` would not help.
             let hint = match fields.get("kind").and_then(Value::as_str) {
-                Some("Dataplane" | "ZoneIngress") => "but the Universal format is required:",
+                Some("Dataplane" | "ZoneIngress" | "ZoneEgress") => {
+                    "but the Universal format is required:"
+                }
                 _ => "which `higuma apply` converts to the Universal format:",
             };
             let reason = format!(

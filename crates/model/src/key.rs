@@ -29,6 +29,21 @@ impl Key {
         Self::new(Kind::Mesh, "", name)
     }
 
+    /// Returns the key of the proxy with this [`proxy_scope`](Self::proxy_scope) and name.
+    pub fn proxy(scope: &str, name: &str) -> Self {
+        match scope {
+            "" => Self::new(Kind::ZoneIngress, "", name),
+            "ZoneEgress" => Self::new(Kind::ZoneEgress, "", name),
+            mesh => Self::new(Kind::Dataplane, mesh, name),
+        }
+    }
+
+    /// Returns what identifies a proxy besides its name: a Dataplane's mesh, nothing for an ingress, and
+    /// the kind for an egress. No mesh can have that name.
+    pub fn proxy_scope(&self) -> &str {
+        if self.kind == Kind::ZoneEgress { self.kind.name() } else { self.mesh() }
+    }
+
     pub fn kind(&self) -> Kind {
         self.kind
     }

@@ -5,11 +5,11 @@ mod parse;
 use std::fmt;
 
 use higuma_policy::services::{self, SpecType};
-use higuma_policy::{PolicyKind, kinds};
+use higuma_policy::{PolicyKind, identity, kinds};
 use serde::{Deserialize, Serialize};
 
 use crate::ClusterVersion;
-pub use parse::UnknownKind;
+pub use parse::{KUMA_KINDS, UnknownKind};
 
 /// The scope in which a kind's names are unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub struct KindInfo {
     pub since: ClusterVersion,
     /// The schema and behavior, if the kind is a policy.
     pub policy: Option<&'static PolicyKind>,
-    /// The schema, if the kind defines services or their host names.
+    /// The schema, if it is generated from types and the kind is not a policy.
     pub spec: Option<&'static SpecType>,
 }
 
@@ -117,7 +117,7 @@ const fn policy(kind: &'static PolicyKind, since: u32) -> KindInfo {
     KindInfo { wire, policy: Some(kind), since, syncs_to_global, ..OPERATOR_DEFAULTS }
 }
 
-/// Describes a kind that defines services or their host names.
+/// Describes a kind with a generated schema that is not a policy.
 const fn service(spec: &'static SpecType) -> KindInfo {
     let (wire, since) = (WireFormat::Json, ClusterVersion(11));
     KindInfo { wire, spec: Some(spec), since, ..OPERATOR_DEFAULTS }
@@ -292,6 +292,11 @@ kinds! {
         since: ClusterVersion(13),
         ..service(&kinds::OPEN_TELEMETRY_BACKEND)
     },
+    MeshExternalService: KindInfo { path: "meshexternalservices", since: ClusterVersion(13), ..service(&services::MESH_EXTERNAL_SERVICE) },
+    ExternalService: KindInfo { path: "external-services", since: ClusterVersion(13), ..service(&services::EXTERNAL_SERVICE) },
+    MeshIdentity: KindInfo { path: "meshidentities", since: ClusterVersion(13), ..service(&identity::MESH_IDENTITY) },
+    MeshTrust: KindInfo { path: "meshtrusts", since: ClusterVersion(13), ..service(&identity::MESH_TRUST) },
+    ZoneEgress: KindInfo { path: "zoneegresses", wire: WireFormat::Json, since: ClusterVersion(13), ..ZONE_DEFAULTS },
 }
 
 impl Kind {
@@ -305,7 +310,17 @@ impl Kind {
 
     /// Returns whether reads of the kind include a computed `status`.
     pub const fn has_status(self) -> bool {
-        matches!(self, Self::MeshService | Self::MeshMultiZoneService)
+        matches!(self, Self::MeshService | Self::MeshMultiZoneService | Self::MeshExternalService)
+    }
+
+    /// Returns whether the kind is that of a proxy that serves all meshes of a zone.
+    pub const fn is_zone_proxy(self) -> bool {
+        matches!(self, Self::ZoneIngress | Self::ZoneEgress)
+    }
+
+    /// Returns whether a proxy registers itself as this kind.
+    pub const fn is_proxy(self) -> bool {
+        self.is_zone_proxy() || matches!(self, Self::Dataplane)
     }
 
     pub fn from_path(path: &str) -> Option<Self> {

@@ -16,6 +16,7 @@ mod content;
 mod delta;
 mod document;
 mod evaluate;
+mod external;
 mod fair;
 pub mod hostname;
 mod json;
@@ -54,12 +55,13 @@ pub use delta::Delta;
 pub use document::{
     DEFAULT_MESH, Document, ExpectedKey, parse_rfc3339, render, render_secret, rfc3339,
 };
+pub use external::{SECRET_INPUTS, secret_updates};
 pub use fair::fair_order;
 use higuma_policy::violation;
 pub use higuma_policy::{SYSTEM_NAMESPACES, duration};
 pub use json::UniqueKeys;
 pub use key::Key;
-pub use kind::{Author, Kind, KindInfo, Scope, SyncScope, UnknownKind, WireFormat};
+pub use kind::{Author, KUMA_KINDS, Kind, KindInfo, Scope, SyncScope, UnknownKind, WireFormat};
 pub use names::{fnv1a, hashed_name, unhashed_name};
 pub use origin::{InvalidReason, MAX_REASON_BYTES, Origin};
 pub use policy_scope::{MAX_ZONE_POLICY_BYTES, zone_copy_key};

@@ -157,6 +157,13 @@ pub struct Resource {
     pub status: Option<Arc<str>>,
 }
 
+impl Spec {
+    /// Returns the spec, unless it is a secret.
+    pub fn json(&self) -> Option<&str> {
+        if let Self::Json(json) = self { Some(json) } else { None }
+    }
+}
+
 impl Resource {
     /// Decodes the spec as `T`.
     pub fn decode<T: KindSpec>(&self) -> Result<T, SpecDecodeError> {

@@ -1,10 +1,11 @@
-//! MeshServices and MeshMultiZoneServices as one zone sees them.
+//! The resources that define services, as one zone sees them.
 
 use std::sync::Arc;
 
 use higuma_policy::services::{
-    Availability, DataplaneSelector, HostnameGenerator, IdentityType, MeshService,
-    MultiZoneService, ServiceKind, ServiceMeta, ServicePort, VirtualOutbound,
+    Availability, DataplaneSelector, ExternalServers, HostnameGenerator, IdentityType,
+    MeshExternalService, MeshService, MultiZoneService, ServiceKind, ServiceMeta, ServicePort,
+    VirtualOutbound,
 };
 
 use crate::spec::Tags;
@@ -33,7 +34,7 @@ impl KindSpec for VirtualOutbound {
     const KIND: Kind = Kind::VirtualOutbound;
 }
 
-/// A parsed MeshService or MeshMultiZoneService.
+/// A parsed MeshService, MeshMultiZoneService or MeshExternalService.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ServiceResource {
     pub meta: Arc<ServiceMeta>,
@@ -48,13 +49,17 @@ pub enum Backing {
     Local(DataplaneSelector),
     /// The instances behind another zone's ingresses that have `tags` and one of the service tags in
     /// `identities`. There are none while the service is unavailable.
-    Remote { tags: Tags, identities: Vec<String> },
+    Remote {
+        tags: Tags,
+        identities: Vec<String>,
+    },
     /// The MeshServices with these labels.
     MultiZone(Tags),
+    External(Box<ExternalServers>),
 }
 
 impl Resource {
-    /// Parses a MeshService or MeshMultiZoneService for use in `zone`.
+    /// Parses a MeshService, MeshMultiZoneService or MeshExternalService for use in `zone`.
     ///
     /// # Errors
     /// Fails for other kinds, and if the spec is invalid in this version.
@@ -64,6 +69,13 @@ impl Resource {
             let spec: MultiZoneService = self.decode()?;
             let backing = Backing::MultiZone(spec.labels().clone());
             (ServiceKind::MeshMultiZoneService, spec.ports, backing)
+        } else if self.key.kind() == Kind::MeshExternalService {
+            let spec: MeshExternalService = self.decode()?;
+            (
+                ServiceKind::MeshExternalService,
+                vec![spec.port()],
+                Backing::External(spec.servers().into()),
+            )
         } else {
             let MeshService { selector, ports, mut identities, state } = self.decode()?;
             identities.retain(|identity| {

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use higuma_policy::services::{ServiceKind, VirtualOutbound};
+use higuma_policy::services::{ExternalService, ServiceKind, VirtualOutbound};
 
 use crate::names::fnv1a;
 use crate::resource::{Owner, Resource};
@@ -107,7 +107,9 @@ struct Providers {
 impl Services {
     pub fn from_snapshot(snapshot: &Snapshot) -> Self {
         let mut services = Self::default();
-        for resource in [Kind::Dataplane, Kind::ZoneIngress].map(|kind| snapshot.of_kind(kind)) {
+        for resource in [Kind::Dataplane, Kind::ZoneIngress, Kind::ExternalService]
+            .map(|kind| snapshot.of_kind(kind))
+        {
             for resource in resource {
                 services.replace(None, Some(resource));
             }
@@ -115,7 +117,7 @@ impl Services {
         services
     }
 
-    /// Applies a Dataplane or ZoneIngress change. Returns whether a service gained its first or
+    /// Applies a change of a resource. Returns whether a service gained its first or
     /// lost its last provider, locally or in any zone.
     pub fn replace(&mut self, before: Option<&Resource>, after: Option<&Resource>) -> bool {
         let mut changed = false;
@@ -123,7 +125,7 @@ impl Services {
             let Some(resource) = resource else { continue };
             for service in services(resource) {
                 let providers = self.0.entry(service.clone()).or_default();
-                let is_proxy = resource.key.kind() == Kind::Dataplane;
+                let is_proxy = resource.key.kind() != Kind::ZoneIngress;
                 let count = if is_proxy {
                     &mut providers.proxies
                 } else {
@@ -320,6 +322,7 @@ impl Usage {
 fn block(holder: &str) -> Option<u8> {
     Some(match ServiceKind::from_name(holder.split_once('/')?.0)? {
         ServiceKind::MeshService => 241,
+        ServiceKind::MeshExternalService => 242,
         ServiceKind::MeshMultiZoneService => 243,
     })
 }
@@ -348,12 +351,18 @@ pub fn key(hostname: &str) -> Key {
     Key::new(Kind::Vip, "", hostname)
 }
 
-/// Returns the (mesh, service) pairs that a Dataplane or ZoneIngress provides.
+/// Returns the (mesh, service) pairs that a resource provides.
 fn services(resource: &Resource) -> Vec<(String, String)> {
     if resource.key.kind() == Kind::Dataplane {
         let Ok(dataplane) = resource.decode::<Dataplane>() else { return Vec::new() };
         let mesh = resource.key.mesh().to_owned();
         return dataplane.services().map(|service| (mesh.clone(), service.to_owned())).collect();
+    }
+    if resource.key.kind() == Kind::ExternalService {
+        let external = resource.decode::<ExternalService>().into_iter();
+        return external
+            .map(|it| (resource.key.mesh().to_owned(), it.service().to_owned()))
+            .collect();
     }
     let Ok(ingress) = resource.decode::<ZoneIngress>() else { return Vec::new() };
     let available = ingress.available_services.into_iter();

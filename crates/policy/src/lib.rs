@@ -18,6 +18,7 @@ mod destination;
 pub mod duration;
 pub mod envoy_json;
 mod evaluate;
+pub mod identity;
 mod kind;
 pub mod kinds;
 mod metadata;

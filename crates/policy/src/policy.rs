@@ -235,6 +235,11 @@ impl Policy {
         self.reaches(proxy) && self.top.selects_inbound(proxy, inbound, self.namespace())
     }
 
+    /// Returns whether the policy selects MeshExternalServices. They belong to no namespace.
+    pub fn selects_external(&self) -> bool {
+        self.top.kind == TargetKind::MeshExternalService && self.role == PolicyRole::System
+    }
+
     /// Returns whether the policy selects proxies regardless of their names, labels and tags.
     pub fn is_mesh_wide(&self) -> bool {
         !self.kind.is_legacy()

@@ -38,17 +38,14 @@ pub(crate) enum TargetKind {
 impl TargetKind {
     /// Returns why Higuma rejects this kind wherever Kuma accepts it.
     fn unsupported(self) -> Option<&'static str> {
-        Some(match self {
-            Self::MeshGateway => "Run your own gateway, and select its Dataplane.",
-            Self::MeshExternalService => "Applications connect to external services directly.",
-            _ => return None,
-        })
+        (self == Self::MeshGateway).then_some("Run your own gateway, and select its Dataplane.")
     }
 
     pub(crate) fn service_kind(self) -> Option<ServiceKind> {
         match self {
             Self::MeshService => Some(ServiceKind::MeshService),
             Self::MeshMultiZoneService => Some(ServiceKind::MeshMultiZoneService),
+            Self::MeshExternalService => Some(ServiceKind::MeshExternalService),
             _ => None,
         }
     }

@@ -134,7 +134,7 @@ pub struct Notice {
     /// The zone that reported it.
     pub zone: String,
     pub mesh: String,
-    /// The name of a Dataplane, or of a ZoneIngress if `mesh` is empty.
+    /// The name of a proxy. `mesh` is then its [`Key::proxy_scope`].
     pub proxy: String,
     pub message: String,
     /// The proxy cannot connect with this credential.
@@ -264,8 +264,7 @@ pub(crate) async fn list(State(api): Shared, request: Request) -> ApiResponse {
     items.retain(|item| {
         caller.can_read(&match (&*item.mesh, &*item.proxy) {
             ("", "") => Key::new(Kind::Zone, "", &item.zone),
-            ("", proxy) => Key::new(Kind::ZoneIngress, "", proxy),
-            (mesh, proxy) => Key::new(Kind::Dataplane, mesh, proxy),
+            (scope, proxy) => Key::proxy(scope, proxy),
         })
     });
     let mut users = api.credentials.user_tokens(&snapshot);

@@ -69,6 +69,7 @@ fn field_names(kind: Kind) -> Option<[&'static str; 3]> {
         Kind::Zone => Some(["ZoneOverview", "zone", "zoneInsight"]),
         Kind::Dataplane => Some(["DataplaneOverview", "dataplane", "dataplaneInsight"]),
         Kind::ZoneIngress => Some(["ZoneIngressOverview", "zoneIngress", "zoneIngressInsight"]),
+        Kind::ZoneEgress => Some(["ZoneEgressOverview", "zoneEgress", "zoneEgressInsight"]),
         _ => None,
     }
 }
@@ -241,9 +242,9 @@ fn proxy_state(
     let is_local_zone = own_zone.as_ref() == Some(&zone);
     let zone_is_online = is_local_zone || holder.is_some();
     let online = match (proxy.key.kind(), insight) {
-        // An ingress has no insight: it is removed from the store after its stream closes.
-        (Kind::ZoneIngress, _) if is_local_zone => progress.is_some(),
-        (Kind::ZoneIngress, _) => zone_is_online,
+        // An ingress or egress has no insight: it is removed from the store after its stream closes.
+        (kind, _) if kind.is_zone_proxy() && is_local_zone => progress.is_some(),
+        (kind, _) if kind.is_zone_proxy() => zone_is_online,
         (_, Some(insight)) => insight.decode::<DataplaneInsight>().is_ok_and(|i| i.is_online()),
         (_, None) => false,
     };

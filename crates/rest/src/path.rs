@@ -59,6 +59,9 @@ pub(crate) fn read_only_reason(kind: Kind) -> Option<String> {
              --ingress-file …` in its zone"
                 .to_owned(),
         ),
+        Kind::ZoneEgress => {
+            Some("a ZoneEgress is registered and removed by its proxy: run `higuma egress run` in its zone".to_owned())
+        }
         kind if kind.info().author == Author::ControlPlane => {
             Some(format!("{kind} is managed by the control plane"))
         }

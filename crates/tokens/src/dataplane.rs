@@ -67,8 +67,8 @@ pub enum ClaimMismatch {
     PartlyTagged(String),
     #[error("the credential is for zone {0:?}, not {1:?}")]
     Zone(String, String),
-    #[error("the credential has scope {0:?}, which does not include ingress")]
-    Scope(Vec<String>),
+    #[error("the credential has scope {0:?}, which does not include {1}")]
+    Scope(Vec<String>, &'static str),
     #[error("the credential is for workload {0:?}, but the proxy's {WORKLOAD} label is {1:?}")]
     Workload(String, String),
     #[error(

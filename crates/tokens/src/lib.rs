@@ -30,4 +30,4 @@ pub use kind::{MAX_REVOKED, TokenKind};
 pub use trust::{OfflineKeys, TrustedKeys};
 pub use user::UserClaims;
 pub use validity::{Validity, parse_lifetime};
-pub use zone::{INGRESS_SCOPE, ZoneClaims};
+pub use zone::{EGRESS_SCOPE, INGRESS_SCOPE, ZoneClaims};

@@ -1,5 +1,6 @@
 //! Tokens for zone ingresses.
 
+use higuma_model::Kind;
 use serde::{Deserialize, Serialize};
 
 use crate::dataplane::ClaimMismatch;
@@ -8,6 +9,8 @@ use crate::validity::Validity;
 
 /// The only supported scope of a zone token. Kuma also has `egress`.
 pub const INGRESS_SCOPE: &str = "ingress";
+/// The scope of a zone token for egresses, which get certificates and the keys of external services.
+pub const EGRESS_SCOPE: &str = "egress";
 
 /// The claims of a zone token, with Kuma's names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,16 +33,17 @@ impl Claims for ZoneClaims {
 }
 
 impl ZoneClaims {
-    /// Checks that the token is valid for an ingress in `zone`.
+    /// Checks that the token is valid for a proxy of `kind` in `zone`.
     ///
     /// # Errors
     /// Fails if the zone or the scope does not match.
-    pub fn check_ingress(&self, zone: &str) -> Result<(), ClaimMismatch> {
+    pub fn check(&self, zone: &str, kind: Kind) -> Result<(), ClaimMismatch> {
+        let required = if kind == Kind::ZoneEgress { EGRESS_SCOPE } else { INGRESS_SCOPE };
         if !self.zone.is_empty() && self.zone != zone {
             return Err(ClaimMismatch::Zone(self.zone.clone(), zone.to_owned()));
         }
-        if !self.scope.iter().any(|scope| scope == INGRESS_SCOPE) {
-            return Err(ClaimMismatch::Scope(self.scope.clone()));
+        if !self.scope.iter().any(|scope| scope == required) {
+            return Err(ClaimMismatch::Scope(self.scope.clone(), required));
         }
         Ok(())
     }
@@ -56,7 +60,9 @@ mod tests {
         let allows = |zone: &str, scope: &[&str]| {
             let scope = scope.iter().map(|&name| name.to_owned()).collect();
             let validity = Validity::new(Timestamp(0), 60).unwrap();
-            ZoneClaims { zone: zone.to_owned(), scope, validity }.check_ingress("east").is_ok()
+            ZoneClaims { zone: zone.to_owned(), scope, validity }
+                .check("east", Kind::ZoneIngress)
+                .is_ok()
         };
         assert!(allows("east", &["ingress"]) && allows("", &["egress", "ingress"]));
         assert!(

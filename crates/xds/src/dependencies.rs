@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use higuma_model::Kind;
 use higuma_policy::{ANY_SERVICE, Destination};
 
 use crate::cache::Shared;
@@ -39,11 +38,9 @@ pub struct PlanState {
 
 impl Dependencies {
     pub(crate) fn new(proxy: &Proxy, plan: &ProxyPlan) -> Self {
-        let is_peer_problem = |problem: &Problem| {
-            let kind = problem.key.kind();
-            matches!(kind, Kind::Dataplane | Kind::ZoneIngress) && problem.key != proxy.key
-        };
-        let is_ingress = proxy.kind == ProxyKind::Ingress;
+        let is_peer_problem =
+            |problem: &Problem| problem.key.kind().is_proxy() && problem.key != proxy.key;
+        let is_ingress = proxy.kind != ProxyKind::Sidecar;
         let state = PlanState {
             outbounds: plan.outbounds.as_slice().into(),
             _ingress_clusters: plan.clusters.iter().filter(|_| is_ingress).cloned().collect(),
@@ -80,6 +77,9 @@ impl World {
             .service(service)
             .filter(|_| !state.needs_replan && !state.has_direct_access)?;
         let update = |endpoints: &Endpoints| (ResourceType::Endpoints, envoy::endpoints(endpoints));
+        if proxy.kind == ProxyKind::Egress {
+            return (!service.facts.is_remote).then(Vec::new);
+        }
         if proxy.kind == ProxyKind::Ingress {
             let encode =
                 |route: &Arc<SniRoute>| route.problems.is_empty().then(|| update(&route.endpoints));
@@ -92,7 +92,10 @@ impl World {
             let endpoints = subset.endpoints_for(service, cluster.preference(dataplane));
             subset.problems.is_empty().then(|| update(&endpoints))
         };
-        clusters.filter(|(to, _)| to.service == service.name).map(encode).collect()
+        clusters
+            .filter(|(to, it)| to.service == service.name && it.uses_eds())
+            .map(encode)
+            .collect()
     }
 
     /// Plans the outbounds that involve `services` again, after their policies changed. Returns their

@@ -113,7 +113,7 @@ pub(crate) fn visible<'a>(
     let (mut visible, owner) = (Snapshot::new(ClusterId(0)), Owner::zone(zone));
     for resource in resources {
         let is_visible = match resource.key.kind() {
-            Kind::MtlsProgress | Kind::Secret => false,
+            Kind::MtlsProgress => false,
             Kind::ZoneIngress | Kind::MeshService => true,
             _ if resource.is_zone_policy() && resource.owner != owner => {
                 // A zone stores only the copies that it was sent.

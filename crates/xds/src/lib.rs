@@ -23,6 +23,8 @@ mod session;
 mod status;
 mod world;
 
+use std::sync::Arc;
+
 pub use config::{Config, Encoded, ResourceType, ResourceUpdate, Resources};
 pub use dependencies::{Dependencies, PlanState};
 pub use disruption::disruptions;
@@ -50,13 +52,23 @@ pub struct ProxyConfig {
 
 /// Generates a proxy's configuration. Never fails: invalid policies are skipped and reported.
 pub fn configure(world: &World, proxy: &Proxy, identity: &Identity) -> ProxyConfig {
+    configure_with(world, proxy, |_| identity.clone())
+}
+
+/// Like [`configure`], but asks for the proxy's identity in each mesh where it needs one.
+pub fn configure_with(
+    world: &World,
+    proxy: &Proxy,
+    mut identity: impl FnMut(&Arc<str>) -> Identity,
+) -> ProxyConfig {
     let mut plan = plan::plan(world, proxy);
-    if plan.identity.is_some() && identity.is_empty() {
+    let identities: Vec<_> = plan.identities.iter().map(|it| (it.clone(), identity(it))).collect();
+    if identities.iter().any(|(_, identity)| identity.is_empty()) {
         let message = "mTLS is enabled but the proxy has no certificate yet: traffic is blocked \
             until one is issued";
         plan.problems.push(Problem::new(&proxy.key, message));
     }
-    let mut config = envoy::config(&plan, identity);
+    let mut config = envoy::config(&plan, &identities);
     let patched = patch::apply(proxy, &mut plan, &mut config);
     let mut dependencies = Dependencies::new(proxy, &plan);
     dependencies.state.patched = patched.into();

@@ -96,14 +96,23 @@ pub(crate) fn sni(mesh: &str, service: &str, tags: &Tags) -> String {
         Some(start) if start != text => format!("{start}x"),
         _ => text.to_owned(),
     });
-    let kind = if kind == ServiceKind::MeshService { "ms" } else { "mzms" };
+    let kind = abbreviations(kind)[0];
     format!("a{hash:016x}.{name}.{port}.{mesh}.{kind}")
+}
+
+/// Returns Kuma's names for a kind in SNIs and in statistics.
+fn abbreviations(kind: ServiceKind) -> [&'static str; 2] {
+    match kind {
+        ServiceKind::MeshService => ["ms", "msvc"],
+        ServiceKind::MeshMultiZoneService => ["mzms", "mzsvc"],
+        ServiceKind::MeshExternalService => ["mes", "extsvc"],
+    }
 }
 
 /// Returns the name of a port's cluster in statistics, `MESH_NAME_NAMESPACE_ZONE_KIND_PORT`.
 pub(crate) fn port_stat(mesh: &str, ServicePort { meta, spec, .. }: &ServicePort) -> String {
     let (name, namespace) = (meta.display_name(), meta.namespace().unwrap_or_default());
-    let kind = if meta.kind == ServiceKind::MeshService { "msvc" } else { "mzsvc" };
+    let kind = abbreviations(meta.kind)[1];
     let zone = meta.zone.as_deref().unwrap_or_default();
     stat(&format!("{mesh}_{name}_{namespace}_{zone}_{kind}_{}", spec.port))
 }

@@ -9,7 +9,7 @@ use higuma_model::{Key, Kind};
 
 use crate::patch::PatchStatus;
 
-/// A proxy: the key of its Dataplane or ZoneIngress, and the zone that serves it.
+/// A proxy: the key of its resource, and the zone that serves it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proxy {
     pub key: Key,
@@ -31,12 +31,12 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Describes the proxy of a Dataplane or ZoneIngress that uses no optional feature of its host.
+    /// Describes the proxy of a resource that uses no optional feature of its host.
     pub fn new(key: Key, zone: Arc<str>) -> Self {
-        let is_ingress = key.kind() == Kind::ZoneIngress;
+        let kind = ProxyKind::of(key.kind());
         Self {
             key,
-            kind: if is_ingress { ProxyKind::Ingress } else { ProxyKind::Sidecar },
+            kind,
             zone,
             bind_outbounds: false,
             metrics: None,
@@ -56,6 +56,19 @@ pub enum ProxyKind {
     Sidecar,
     /// The entry point for traffic from other zones.
     Ingress,
+    /// The exit point for traffic to other zones and to external services.
+    Egress,
+}
+
+impl ProxyKind {
+    /// Returns the role of a proxy that registers as `kind`.
+    pub fn of(kind: Kind) -> Self {
+        match kind {
+            Kind::ZoneIngress => Self::Ingress,
+            Kind::ZoneEgress => Self::Egress,
+            _ => Self::Sidecar,
+        }
+    }
 }
 
 /// A proxy's certificate chain, private key, trust roots, and the CRLs of the root and zone CAs,

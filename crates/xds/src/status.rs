@@ -34,6 +34,10 @@ pub fn statuses(state: &Snapshot, zone: Option<&str>, resources: &[Arc<Resource>
                 status["tls"] = json!({"status": tls});
             }
             Backing::Remote { .. } => {}
+            Backing::External(_) => {
+                let mut vips = status.as_object_mut()?.shift_remove("vips")?;
+                status["vip"] = vips.get_mut(0).map_or_else(|| json!({}), Value::take);
+            }
             Backing::MultiZone(labels) => {
                 let parts = mesh.catalog.parts(labels).map(|part| {
                     let meta = &part.meta;
@@ -49,7 +53,13 @@ pub fn statuses(state: &Snapshot, zone: Option<&str>, resources: &[Arc<Resource>
 }
 
 fn index(state: &Snapshot, zone: &str, mesh: &str) -> World {
-    let in_mesh = [Kind::Dataplane, Kind::MeshService, Kind::MeshMultiZoneService];
+    let in_mesh = [
+        Kind::Dataplane,
+        Kind::MeshService,
+        Kind::MeshMultiZoneService,
+        Kind::MeshExternalService,
+        Kind::MeshIdentity,
+    ];
     let in_mesh = in_mesh.into_iter().flat_map(|kind| state.in_mesh(kind, mesh));
     let shared = [Kind::HostnameGenerator, Kind::Vip].into_iter().flat_map(|k| state.of_kind(k));
     let resources = in_mesh.chain(shared).chain(state.get(&Key::mesh_resource(mesh)));

@@ -2,8 +2,8 @@
 {{- $namespace := toJson .Release.Namespace }}
 {{- $isGlobal := eq $cp.mode "global" }}
 {{- $isReplicated := or $isGlobal (eq (toJson $cp.replicas) "3") }}
-{{- if and $isGlobal (or $cp.kdsGlobalAddress .Values.ingress.enabled) }}
-{{- fail "controlPlane.kdsGlobalAddress and ingress.enabled are for zones: install the zone as a release of its own" }}
+{{- if and $isGlobal (or $cp.kdsGlobalAddress .Values.ingress.enabled .Values.egress.enabled) }}
+{{- fail "controlPlane.kdsGlobalAddress, ingress.enabled and egress.enabled are for zones: install the zone as a release of its own" }}
 {{- end }}
 {{- if ne (not $cp.kdsGlobalAddress) (not $cp.tls.join.cert) }}
 {{- fail "a zone needs both controlPlane.kdsGlobalAddress and controlPlane.tls.join: run `higuma generate zone-credentials` at the global control plane" }}

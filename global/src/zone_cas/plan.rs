@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use higuma_model::spec::Mesh;
+use higuma_model::spec::{Identities, Mesh};
 use higuma_model::{
     Audience, Key, Kind, Resource, Timestamp, ca_certificate_key, ca_private_key_key,
     ca_revocations_key, zone_ca_key,
@@ -58,7 +58,9 @@ impl Root {
     pub(super) fn is_listed(&self, input: &Input<'_>) -> bool {
         let mesh = input.get(&Key::mesh_resource(&self.mesh));
         let mtls = mesh.and_then(|mesh| mesh.decode::<Mesh>().ok()?.mtls);
+        let identities = input.with_prefix(&Key::new(Kind::MeshIdentity, &self.mesh, ""));
         mtls.is_some_and(|mtls| mtls.backends.iter().any(|listed| listed.name == self.backend))
+            || identities.iter().any(|(name, _)| Identities::backend(name) == self.backend)
     }
 }
 

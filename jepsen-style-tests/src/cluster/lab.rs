@@ -39,7 +39,7 @@ impl LabCluster {
             let role = match kind {
                 NodeKind::ControlPlane { .. } if zone.is_none() => Role::Global,
                 NodeKind::ControlPlane { .. } => Role::Remote,
-                NodeKind::Ingress => Role::Ingress,
+                NodeKind::Ingress | NodeKind::Egress => Role::Ingress,
                 NodeKind::Workload(_) => Role::Workload,
             };
             nodes.push(Node { address: lab.address(&name)?.into(), name, role, zone });

@@ -23,7 +23,7 @@ use crate::zone::Zone;
 /// certificate.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
 
-/// Delay before a step that stops accepting some traffic. It lets old connections drain and other
+/// Delay before a step that stops accepting some traffic, or uses a new identity. It lets old connections drain and other
 /// zones catch up.
 const DRAIN_DELAY: Duration = Duration::from_secs(11);
 
@@ -124,8 +124,10 @@ impl Rollouts {
     /// Returns whether the previous step was acknowledged long enough ago.
     fn can_advance(&self, mesh: &Arc<str>, view: &View, step: &MtlsProgress, now: Instant) -> bool {
         let Some(Step { confirmed_at, .. }) = self.0.get(mesh) else { return true };
-        let is_stricter =
-            view.world.mtls(mesh).is_some_and(|previous| step.is_stricter_than(previous));
+        let is_stricter = view
+            .world
+            .mtls(mesh)
+            .is_some_and(|it| step.is_stricter_than(it) || step.adds_identity_to(it));
         let delay = if is_stricter { DRAIN_DELAY } else { SETTLE_DELAY };
         confirmed_at.is_some_and(|confirmed_at| now - confirmed_at >= delay)
     }
@@ -133,10 +135,9 @@ impl Rollouts {
 
 /// Returns whether certificates can be issued for the step.
 fn can_sign(zone: &Zone, view: &View, mesh: &str, step: &MtlsProgress) -> bool {
-    let backend = &step.signed_by;
     // Without a stored step, proxies already use the Mesh's settings, with or without certificates.
     let is_first = view.snapshot.get(&MtlsProgress::key(mesh)).is_none();
-    backend.is_empty() || is_first || has_issuer(&view.snapshot, mesh, backend, &zone.name)
+    is_first || step.issuers().all(|backend| has_issuer(&view.snapshot, mesh, &backend, &zone.name))
 }
 
 async fn write(zone: &Zone, view: &View, mesh: &str, step: &MtlsProgress) -> bool {

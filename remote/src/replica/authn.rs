@@ -60,10 +60,14 @@ impl AuthnError {
         if matches!(self, Self::PodToken(_) | Self::OtherPod) {
             return self.to_string();
         }
-        if key.kind() == Kind::ZoneIngress {
+        if key.kind().is_zone_proxy() {
+            let (scope, command) = match key.kind() {
+                Kind::ZoneEgress => ("--scope egress ", "egress"),
+                _ => ("", "ingress"),
+            };
             return format!(
-                "{self}: run `higuma generate zone-token --valid-for 30d` against this \
-                 zone's control plane, and pass the token to `higuma ingress run` with \
+                "{self}: run `higuma generate zone-token {scope}--valid-for 30d` against this \
+                 zone's control plane, and pass the token to `higuma {command} run` with \
                  --zone-token-file"
             );
         }
@@ -148,8 +152,8 @@ enum Grant {
     /// Authentication is optional, and failed for this reason.
     Tolerated(AuthnError),
     Dataplane(VerifiedCredential, Box<DataplaneClaims>),
-    /// Any ingress of this zone.
-    Ingress(VerifiedCredential),
+    /// Any ingress, or any egress, of this zone.
+    ZoneProxy(VerifiedCredential),
     /// The proxy that the zone derives from this pod. It stays valid as long as the pod exists.
     Pod(Box<PodIdentity>),
 }
@@ -166,10 +170,10 @@ impl Grant {
         let snapshot = zone.store.snapshot();
         let (trust, now) = (zone.trust(&snapshot), now());
         let token = auth.token.as_deref().ok_or(AuthnError::NoToken);
-        if key.kind() == Kind::ZoneIngress {
+        if key.kind().is_zone_proxy() {
             let (claims, credential) = TokenKind::Zone.verify::<ZoneClaims>(token?, trust, now)?;
-            claims.check_ingress(&zone.name)?;
-            return Ok(Self::Ingress(credential));
+            claims.check(&zone.name, key.kind())?;
+            return Ok(Self::ZoneProxy(credential));
         }
         let kind = TokenKind::dataplane(key.mesh());
         let (claims, credential) = match (token, &auth.certificate) {
@@ -211,7 +215,7 @@ impl Principal {
     /// Returns the verified token or client certificate, if any.
     pub(crate) fn credential(&self) -> Option<&VerifiedCredential> {
         match &self.grant {
-            Grant::Dataplane(credential, _) | Grant::Ingress(credential) => Some(credential),
+            Grant::Dataplane(credential, _) | Grant::ZoneProxy(credential) => Some(credential),
             Grant::Unrestricted | Grant::Tolerated(_) | Grant::Pod(_) => None,
         }
     }
@@ -252,7 +256,7 @@ impl Principal {
             // Only a pod's proxy has this label, and the name includes the namespace.
             Grant::Pod(_) if labels.contains_key(POD_UID_LABEL) => Ok(()),
             Grant::Pod(_) => Err(ClaimMismatch::Type("pod".to_owned())),
-            Grant::Unrestricted | Grant::Tolerated(_) | Grant::Ingress(_) => Ok(()),
+            Grant::Unrestricted | Grant::Tolerated(_) | Grant::ZoneProxy(_) => Ok(()),
         }
     }
 
@@ -264,7 +268,15 @@ impl Principal {
                 claims.tags.contains_key(higuma_model::labels::NAMESPACE)
             }
             Grant::Unrestricted | Grant::Tolerated(_) => true,
-            Grant::Ingress(_) | Grant::Pod(_) => false,
+            Grant::ZoneProxy(_) | Grant::Pod(_) => false,
+        }
+    }
+
+    /// Returns whether the proxy's workload label is bound by its credential, or no credential is required.
+    pub(super) fn may_claim_workload(&self) -> bool {
+        match &self.grant {
+            Grant::Dataplane(_, claims) => !claims.workload.is_empty(),
+            _ => self.may_claim_namespace(),
         }
     }
 

@@ -25,7 +25,6 @@ use crate::replica::connected::{RegisterError, check_instance};
 use crate::replica::degraded;
 use crate::replica::handshake::{
     AdmissionError, BIND_OUTBOUNDS_KEY, DOCUMENT_KEY, INSTANCE_KEY, METRICS_KEY, check_admission,
-    proxy_key,
 };
 use crate::replica::health::{self, InboundHealth, check_report};
 use crate::replica::limits::{self, Caller};
@@ -76,6 +75,7 @@ async fn enforce_timeout(request: Request, next: Next) -> Response {
 struct BootstrapBody {
     instance: String,
     dataplane: Option<UniqueKeys>,
+    #[serde(alias = "zoneEgress")]
     zone_ingress: Option<UniqueKeys>,
     admin_address: IpAddr,
     admin_port: u16,
@@ -106,14 +106,10 @@ async fn serve_bootstrap(
     let caught_up = zone.catch_up().await;
     caught_up
         .map_err(|error| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Not ready", error))?;
-    let (kind, value) = match (request.dataplane, request.zone_ingress) {
-        (Some(UniqueKeys(value)), None) => (ProxyKind::Sidecar, value),
-        (None, Some(UniqueKeys(value))) => (ProxyKind::Ingress, value),
-        _ => {
-            return Err(ApiError::bad_request(
-                "exactly one of dataplane and zoneIngress is required",
-            ));
-        }
+    let Some(UniqueKeys(value)) = request.dataplane.xor(request.zone_ingress) else {
+        return Err(ApiError::bad_request(
+            "exactly one of dataplane, zoneIngress and zoneEgress is required",
+        ));
     };
     let text = value.to_string();
     let document =
@@ -139,7 +135,7 @@ async fn serve_bootstrap(
     metadata.extend(request.metrics.map(|address| (METRICS_KEY.to_owned(), address.to_string())));
     let service = first_service(&document);
     let response = bootstrap(&BootstrapRequest {
-        kind,
+        kind: ProxyKind::of(document.kind),
         mesh: document.mesh,
         name: document.name,
         service,
@@ -318,7 +314,7 @@ fn validated_key(mesh: &str, name: &str, instance: &str) -> Result<Key, ApiError
     if mesh.len().max(name.len()) > MAX_NAME_BYTES {
         return Err(ApiError::bad_request("mesh or proxy name is too long"));
     }
-    Ok(proxy_key(mesh, name))
+    Ok(Key::proxy(mesh, name))
 }
 
 /// Authenticates a caller that acts for a proxy. Its credential must cover what is stored under that name.

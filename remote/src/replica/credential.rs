@@ -4,10 +4,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use higuma_model::spec::{Mesh, MtlsProgress};
+use higuma_model::spec::{Dataplane, EGRESS_IDENTITY, Identities, Mesh, MeshTrust, MtlsProgress};
 use higuma_model::{
-    Key, Snapshot, Spec, Timestamp, ca_certificate_key, ca_private_key_key, ca_revocations_key,
-    zone_ca_key,
+    Key, Kind, Snapshot, Spec, Timestamp, ca_certificate_key, ca_private_key_key,
+    ca_revocations_key, zone_ca_key,
 };
 use higuma_serve::pki::{Authority, CLOCK_SKEW, CertInfo, CertParseError, PkiError, Subject};
 use higuma_xds::Identity;
@@ -39,6 +39,8 @@ pub(crate) struct Credential {
     /// The CA that signed the certificate.
     issuer: Issuer,
     uris: Arc<[String]>,
+    /// The configured lifetime, which a certificate may fall short of.
+    lifetime: Duration,
     /// The period from `notBefore` until renewal is due. Uses wall-clock time, as verifiers do.
     usable: Range<Timestamp>,
 }
@@ -97,32 +99,30 @@ impl Credential {
     /// has no mTLS. The names come only from `proxy`; `snapshot` supplies the CA.
     pub(crate) fn for_proxy(
         snapshot: &Snapshot,
-        zone: &str,
+        (zone, mesh_name): (&str, &str),
         proxy: &VerifiedProxy,
         previous: Option<&Self>,
         conditions: Conditions,
     ) -> Result<Option<Self>, IssueError> {
-        let mesh_name = proxy.key().mesh();
         let mesh = snapshot.get(&Key::mesh_resource(mesh_name));
         let mesh = mesh.and_then(|resource| resource.decode::<Mesh>().ok());
         let Some(mesh) = mesh else { return Ok(None) };
         let stored = snapshot.get(&MtlsProgress::key(mesh_name));
         let stored = stored.and_then(|stored| stored.decode::<MtlsProgress>().ok());
-        let mtls = stored.unwrap_or_else(|| MtlsProgress::target(&mesh));
+        let identities = snapshot.identities(mesh_name);
+        let mtls = stored.unwrap_or_else(|| MtlsProgress::target(&mesh, &identities));
         if mtls.signed_by.is_empty() {
             return Ok(None);
         }
-        let backend = &*mtls.signed_by;
+        let Profile { backend, uris, lifetime } =
+            Profile::new(snapshot, (zone, mesh_name), proxy, (&mesh, &mtls, &identities));
+        let backend = &*backend;
         let own_ca = secret(snapshot, &ca_certificate_key(mesh_name, backend), backend)?;
-        let bundle = |key: fn(&str, &str) -> Key| {
-            let all = mtls.trusts.iter().filter_map(|ca| bytes(snapshot, &key(mesh_name, ca)));
-            concat_pems(all.collect())
-        };
-        let (ca_pem, crl_pem) = (bundle(ca_certificate_key), bundle(ca_revocations_key));
+        let (ca_pem, crl_pem) = trust(snapshot, mesh_name, &mtls);
         let issuer = issuer(snapshot, mesh_name, backend, zone)?;
         if let Some(previous) = previous
             && previous.issuer == issuer
-            && previous.uris == *proxy.uris()
+            && (&previous.uris, previous.lifetime) == (&uris, lifetime)
             && previous.identity.ca_pem == ca_pem
             && previous.identity.crl_pem == crl_pem
             && !previous.is_due(conditions)
@@ -133,10 +133,7 @@ impl Credential {
             let (mesh, backend) = (mesh_name.to_owned(), backend.to_owned());
             IssueError::BadCa { mesh, backend, reason }
         };
-        let backends = mesh.mtls.iter().flat_map(|mtls| &mtls.backends);
-        let config = backends.into_iter().find(|config| config.name == backend);
-        let lifetime =
-            config.and_then(|config| config.certificate_lifetime()).unwrap_or(DEFAULT_LIFETIME);
+        let configured = lifetime;
         let lifetime = if conditions.degraded { lifetime.min(DEGRADED_LIFETIME) } else { lifetime };
         let Conditions { now, proxy_now, resumed, .. } = conditions;
         let skew = Duration::from_millis(proxy_now.0.abs_diff(now.0));
@@ -146,7 +143,7 @@ impl Credential {
             let retained = Box::new(Identity { ca_pem, crl_pem, ..current });
             return Err(IssueError::ClockSkew { retained });
         }
-        let issued = issue(&own_ca, &issuer, proxy, lifetime, now).map_err(ca_error)?;
+        let issued = issue(&own_ca, &issuer, &uris, lifetime, now).map_err(ca_error)?;
         let usable = usable_period(&issued.chain_pem, issued.lifetime).map_err(ca_error)?;
         let identity = Identity {
             cert_chain_pem: issued.chain_pem.into_bytes().into(),
@@ -154,8 +151,62 @@ impl Credential {
             ca_pem,
             crl_pem,
         };
-        Ok(Some(Self { identity, issuer, uris: proxy.uris().clone(), usable }))
+        Ok(Some(Self { identity, issuer, uris, lifetime: configured, usable }))
     }
+}
+
+/// What a proxy's certificate says, and which backend signs it.
+struct Profile {
+    backend: String,
+    uris: Arc<[String]>,
+    lifetime: Duration,
+}
+
+impl Profile {
+    fn new(
+        snapshot: &Snapshot,
+        (zone, mesh_name): (&str, &str),
+        proxy: &VerifiedProxy,
+        (mesh, mtls, identities): (&Mesh, &MtlsProgress, &Identities),
+    ) -> Self {
+        let mut backends = mesh.mtls.iter().flat_map(|mtls| &mtls.backends);
+        let lifetime =
+            backends.find(|it| it.name == mtls.signed_by).and_then(|it| it.certificate_lifetime());
+        let (backend, uris) = (mtls.signed_by.clone(), proxy.uris().clone());
+        let mut profile = Self { backend, uris, lifetime: lifetime.unwrap_or(DEFAULT_LIFETIME) };
+        if proxy.key().kind() == Kind::ZoneEgress {
+            profile.uris = [format!("spiffe://{mesh_name}/{EGRESS_IDENTITY}")].into();
+        }
+        // The caller has checked that the credential covers the stored Dataplane.
+        let stored = snapshot.get(proxy.key()).filter(|_| !identities.0.is_empty());
+        let Some((stored, Ok(dataplane))) = stored.map(|it| (it, it.decode::<Dataplane>())) else {
+            return profile;
+        };
+        let target = dataplane.to_proxy(proxy.key().name(), zone, &stored.labels, None);
+        if let Some((name, identity)) =
+            identities.select(&target, |it| mtls.identities.contains(it))
+        {
+            let id = identity.spiffe_id(mesh_name, &target).ok();
+            profile.uris = id.into_iter().chain(profile.uris.iter().cloned()).collect();
+            if mtls.trusts.contains(&Identities::backend(name)) && identity.has_ca() {
+                profile.backend = Identities::backend(name);
+                profile.lifetime = identity.lifetime().unwrap_or(DEFAULT_LIFETIME);
+            }
+        }
+        profile
+    }
+}
+
+/// Returns the CAs that a mesh's proxies trust, and their revocation lists.
+fn trust(snapshot: &Snapshot, mesh: &str, mtls: &MtlsProgress) -> (Arc<[u8]>, Arc<[u8]>) {
+    let own = |key: fn(&str, &str) -> Key| {
+        mtls.trusts.iter().filter_map(move |ca| bytes(snapshot, &key(mesh, ca)))
+    };
+    let others =
+        snapshot.in_mesh(Kind::MeshTrust, mesh).filter_map(|it| it.decode::<MeshTrust>().ok());
+    let cas =
+        own(ca_certificate_key).chain(others.map(|trust| trust.anchors().into_bytes().into()));
+    (concat_pems(cas.collect()), concat_pems(own(ca_revocations_key).collect()))
 }
 
 /// Returns the period until renewal, which is due when a fifth of the lifetime remains.
@@ -217,7 +268,7 @@ struct Issued {
 fn issue(
     ca_pem: &[u8],
     issuer: &Issuer,
-    proxy: &VerifiedProxy,
+    uris: &[String],
     lifetime: Duration,
     now: Timestamp,
 ) -> Result<Issued, CaError> {
@@ -242,7 +293,7 @@ fn issue(
         return Err(CaError::ZoneCaExpired);
     }
     let lifetime = lifetime.min(Duration::from_secs(remaining));
-    let subject = Subject { uris: proxy.uris().to_vec(), ..Subject::default() };
+    let subject = Subject { uris: uris.to_vec(), ..Subject::default() };
     let issued = authority.issue(&subject, lifetime)?;
     let chain_pem = issued.certificate_pem + &intermediate;
     Ok(Issued { chain_pem, key_pem: issued.key_pem, lifetime })
@@ -291,8 +342,9 @@ mod tests {
     }
 
     fn issued(state: &Snapshot, conditions: Conditions) -> CertInfo {
-        let issued =
-            Credential::for_proxy(state, "east", &web(), None, conditions).unwrap().unwrap();
+        let issued = Credential::for_proxy(state, ("east", "default"), &web(), None, conditions)
+            .unwrap()
+            .unwrap();
         CertInfo::from_pem(std::str::from_utf8(&issued.identity.cert_chain_pem).unwrap()).unwrap()
     }
 
@@ -310,7 +362,9 @@ mod tests {
     #[test]
     fn clock_jump_keeps_working_certificate() {
         let (current, rotated) = (state(Some(&authority())), state(Some(&authority())));
-        let get = |state, previous, at| Credential::for_proxy(state, "east", &web(), previous, at);
+        let get = |state, previous, at| {
+            Credential::for_proxy(state, ("east", "default"), &web(), previous, at)
+        };
         let first = get(&current, None, at(0, 0)).unwrap().unwrap();
         let same = get(&current, Some(&first), at(-24, 0)).unwrap().unwrap();
         assert_eq!(same.identity, first.identity);
@@ -337,14 +391,18 @@ mod tests {
     fn renews_on_age_or_ca_change() {
         let (ca, web) = (authority(), web());
         let now = at(0, 0);
-        let Err(missing) = Credential::for_proxy(&state(None), "east", &web, None, now) else {
+        let Err(missing) =
+            Credential::for_proxy(&state(None), ("east", "default"), &web, None, now)
+        else {
             panic!("issued a certificate without a CA")
         };
         assert!(missing.to_string().contains("is not available yet"), "{missing}");
 
         let with_ca = state(Some(&ca));
         let get = |previous, now| {
-            Credential::for_proxy(&with_ca, "east", &web, previous, now).unwrap().unwrap()
+            Credential::for_proxy(&with_ca, ("east", "default"), &web, previous, now)
+                .unwrap()
+                .unwrap()
         };
         let first = get(None, now);
         let der = CertificateDer::from_pem_slice(&first.identity.cert_chain_pem).unwrap();
@@ -357,8 +415,9 @@ mod tests {
             assert_eq!(get(Some(&first), then).identity != first.identity, is_due, "{hours} h");
         }
         let other = state(Some(&Authority::generate("default", 30 * DEFAULT_LIFETIME).unwrap()));
-        let renewed =
-            Credential::for_proxy(&other, "east", &web, Some(&first), now).unwrap().unwrap();
+        let renewed = Credential::for_proxy(&other, ("east", "default"), &web, Some(&first), now)
+            .unwrap()
+            .unwrap();
         assert_ne!(renewed.identity.ca_pem, first.identity.ca_pem);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use higuma_kds::inbox::CredentialNotice;
 use higuma_model::spec::{DataplaneInsight, Presence};
-use higuma_model::{Key, Kind, Snapshot, fair_order};
+use higuma_model::{Key, Snapshot, fair_order};
 use higuma_rest::expiry::{Credentials, Expiry};
 use higuma_serve::{Budget, Permit};
 use higuma_tokens::TokenError;
@@ -138,7 +138,7 @@ impl Expiries {
                 Some(problem) => expiry.message(problem),
                 None => expiry.warning(now)?,
             };
-            let (mesh, proxy) = (key.mesh().to_owned(), key.name().to_owned());
+            let (mesh, proxy) = (key.proxy_scope().to_owned(), key.name().to_owned());
             Some(CredentialNotice { mesh, proxy, message, rejected: rejection.is_some() })
         });
         let omitted = (all.len() > MAX_NOTICES).then(|| {
@@ -155,7 +155,7 @@ impl Expiries {
 
 /// Returns whether the store shows the proxy as connected to any replica.
 fn is_online(snapshot: &Snapshot, key: &Key) -> bool {
-    if key.kind() == Kind::ZoneIngress {
+    if key.kind().is_zone_proxy() {
         return snapshot.get(&Presence::key(key)).is_some();
     }
     let insight = snapshot.get(&insight_key(key));

@@ -289,7 +289,7 @@ fn take<K: Hash + Eq, T: Borrow<Key> + Hash + Eq>(
 /// Returns a proxy's interest. `names` is set if the proxy listens on the VIPs of host names.
 pub(crate) fn interest(key: &Key, names: bool, services: BTreeSet<ServiceKey>) -> Interest {
     match key.kind() {
-        Kind::ZoneIngress => Interest::Zone,
+        Kind::ZoneIngress | Kind::ZoneEgress => Interest::Zone,
         _ if names => Interest::Names,
         _ if services.iter().any(|(_, service)| **service == *ANY_SERVICE) => Interest::Names,
         _ => Interest::Services(services.into_iter().collect()),

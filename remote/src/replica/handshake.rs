@@ -2,9 +2,7 @@
 
 use envoy_types::pb::envoy::config::core::v3::Node;
 use envoy_types::pb::google::protobuf::value::Kind as ValueKind;
-use higuma_model::{
-    Admission, ApplyRejection, Document, Key, Kind, Rejection, RequestId, UniqueKeys,
-};
+use higuma_model::{Admission, ApplyRejection, Document, Rejection, RequestId, UniqueKeys};
 use tonic::Status;
 
 use crate::replica::connected::check_instance;
@@ -91,13 +89,4 @@ pub(crate) fn admit(zone: &Zone, document: &Document) -> Result<(), Status> {
         AdmissionError::Rejected(_) => Status::invalid_argument(error.to_string()),
         AdmissionError::Full(_) => Status::resource_exhausted(error.to_string()),
     })
-}
-
-/// Returns the key of a Dataplane, or of a ZoneIngress if `mesh` is empty.
-pub(crate) fn proxy_key(mesh: &str, name: &str) -> Key {
-    if mesh.is_empty() {
-        Key::new(Kind::ZoneIngress, "", name)
-    } else {
-        Key::new(Kind::Dataplane, mesh, name)
-    }
 }

@@ -124,7 +124,8 @@ async fn sweep(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
         let (snapshot, cluster) = (zone.store.snapshot(), watcher.cluster().borrow().clone());
-        let proxies = snapshot.of_kind(Kind::Dataplane).chain(snapshot.of_kind(Kind::ZoneIngress));
+        let proxies =
+            Kind::ALL.into_iter().filter(|it| it.is_proxy()).flat_map(|it| snapshot.of_kind(it));
         let own = proxies.filter(|proxy| proxy.owner == zone.role.owner());
         let gone = own.filter(|proxy| cluster.is_deleted(proxy) && is_offline(proxy, &snapshot));
         for proxy in gone.collect::<Vec<_>>() {

@@ -45,12 +45,12 @@ impl ProxyIndex {
             });
             self.received_digest = self.received_digest.wrapping_sub(old).wrapping_add(new);
             let proxy = match key.kind() {
-                Kind::Dataplane | Kind::ZoneIngress => key.clone(),
+                kind if kind.is_proxy() => key.clone(),
                 Kind::DataplaneInsight => Key::new(Kind::Dataplane, key.mesh(), key.name()),
                 _ => continue,
             };
             let has_connected =
-                proxy.kind() == Kind::ZoneIngress || after.get(&insight_key(&proxy)).is_some();
+                proxy.kind().is_zone_proxy() || after.get(&insight_key(&proxy)).is_some();
             if has_connected && after.get(&proxy).is_some_and(|resource| resource.owner == own) {
                 self.removed.retain(|removed| *removed != proxy);
                 self.registered.insert(proxy.clone(), fingerprint(&proxy));

@@ -14,7 +14,7 @@ use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
 use higuma_model::Rejection;
-use higuma_xds::{Dependencies, PlanState, Proxy, Session, configure, unwritable_log};
+use higuma_xds::{Dependencies, PlanState, Proxy, Session, unwritable_log};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
@@ -67,7 +67,8 @@ pub(crate) struct ProxyStream {
     plan: PlanState,
     /// Time of the oldest unacknowledged change.
     unacked_since: Option<Instant>,
-    credential: Option<Credential>,
+    /// By mesh. Only an egress has more than one.
+    credentials: Vec<(Arc<str>, Credential)>,
     credential_timer: Interval,
     verified: Arc<VerifiedProxy>,
     /// The authentication error, in a zone where authentication is optional.
@@ -148,7 +149,7 @@ impl ProxyStream {
             session: Session::new(),
             plan: PlanState::default(),
             unacked_since: None,
-            credential: None,
+            credentials: Vec::new(),
             credential_timer: credential_timer(),
             authn_error: verified.principal().failure().cloned(),
             verified,
@@ -293,14 +294,13 @@ impl ProxyStream {
         // A pod's identity changes with its Services and labels.
         self.verified = self.connection.verified().unwrap_or_else(|| self.verified.clone());
         self.zone.metrics.planned();
-        let (identity, issue_error) = self.identity(&view);
-        let configured = configure(&view.world, &self.proxy, &identity);
+        let (configured, issue_errors) = self.configure(&view);
         let problems = configured.problems.iter().map(ToString::to_string);
         let problems = problems.chain(self.verified.problems().iter().cloned());
         let authn_error = self.authn_error.as_ref().map(|error| error.with_hint(&self.proxy.key));
         self.skew = self.current_skew();
         let faults =
-            authn_error.into_iter().chain(self.skew.clone()).chain(issue_error).chain(problems);
+            authn_error.into_iter().chain(self.skew.clone()).chain(issue_errors).chain(problems);
         self.faults = faults.take(MAX_FAULTS).collect();
         self.update_interest(&view, configured.dependencies);
         self.out.extend(self.session.on_config(configured.config, view.world.versions()));

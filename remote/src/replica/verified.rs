@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use higuma_kubernetes::{PodError, PodProxy};
-use higuma_model::spec::Dataplane;
+use higuma_model::spec::{Dataplane, VERIFIED_WORKLOAD_LABEL};
 use higuma_model::{Document, Key, Kind, Role, Snapshot, Spec, Violation, check, labels};
 
 use crate::replica::authn::{AuthnError, Principal, RequestAuth};
@@ -62,6 +62,11 @@ impl VerifiedProxy {
         if let Some((label, namespace)) = namespace.filter(|_| principal.may_claim_namespace()) {
             document.labels.entry(label.clone()).or_insert_with(|| namespace.clone());
         }
+        let workload =
+            document.labels.get("kuma.io/workload").filter(|_| principal.may_claim_workload());
+        document
+            .labels
+            .extend(workload.cloned().map(|it| (VERIFIED_WORKLOAD_LABEL.to_owned(), it)));
         Ok(Arc::new(Self {
             principal,
             document: document.into(),

@@ -247,4 +247,6 @@ pub(crate) enum InspectTarget {
     Dataplanes,
     #[value(alias = "zoneingress")]
     Zoneingresses,
+    #[value(alias = "zoneegress")]
+    Zoneegresses,
 }

@@ -92,6 +92,9 @@ pub(crate) struct ZoneTokenArgs {
     /// Defaults to the zone of the control plane or, with --signing-key, to any zone.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) zone: String,
+    /// Proxies that may use the token
+    #[arg(long, value_delimiter = ',', default_value = "ingress", value_parser = ["ingress", "egress"])]
+    pub(crate) scope: Vec<String>,
     /// Token lifetime (30m, 24h, 30d)
     #[arg(long, value_name = "DURATION", value_parser = lifetime)]
     pub(crate) valid_for: Duration,

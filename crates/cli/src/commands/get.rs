@@ -242,7 +242,8 @@ fn row(kind: Kind, item: &Value, zones: bool, now: OffsetDateTime) -> Vec<String
 }
 
 fn has_zone_column(kind: Kind, items: &[Value]) -> bool {
-    matches!(kind, Kind::Dataplane | Kind::DataplaneInsight | Kind::ZoneIngress)
+    kind.is_proxy()
+        || kind == Kind::DataplaneInsight
         || items.iter().any(|item| label(item, labels::ZONE).is_some())
 }
 

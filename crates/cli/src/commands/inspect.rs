@@ -40,6 +40,7 @@ pub(crate) async fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     let kind = match args.target {
         InspectTarget::Zones => Kind::Zone,
         InspectTarget::Zoneingresses => Kind::ZoneIngress,
+        InspectTarget::Zoneegresses => Kind::ZoneEgress,
         InspectTarget::Dataplanes | InspectTarget::Cluster => Kind::Dataplane,
     };
     let request = Request::list(kind, args.scope.mesh.as_deref()).segment("_overview");

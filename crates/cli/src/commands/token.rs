@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use higuma_model::Timestamp;
 use higuma_model::spec::SERVICE_TAG;
-use higuma_tokens::{Claims, DataplaneClaims, INGRESS_SCOPE, Validity, ZoneClaims};
+use higuma_tokens::{Claims, DataplaneClaims, Validity, ZoneClaims};
 use reqwest::Method;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
@@ -73,7 +73,7 @@ pub(crate) async fn generate_dataplane_token(args: &DataplaneTokenArgs) -> Resul
 }
 
 pub(crate) async fn generate_zone_token(args: &ZoneTokenArgs) -> Result<(), Failure> {
-    let scope = vec![INGRESS_SCOPE.to_owned()];
+    let scope = args.scope.clone();
     if args.offline.signing_key.is_some() {
         let claims =
             ZoneClaims { zone: args.zone.clone(), scope, validity: validity(args.valid_for)? };

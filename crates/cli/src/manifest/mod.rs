@@ -16,7 +16,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
-use higuma_model::{Author, Document, Key, Kind, Scope, Violation, check};
+use higuma_model::{Author, Document, Key, Scope, Violation, check};
 use serde_json::Value;
 
 pub(crate) use fetch::{Input, inputs};
@@ -263,7 +263,7 @@ fn validate(
             }
         }
     }
-    let is_proxy = matches!(document.kind, Kind::Dataplane | Kind::ZoneIngress);
+    let is_proxy = document.kind.is_proxy();
     if validator == Validator::Local && document.kind.info().author == Author::ControlPlane {
         let reason = format!("{} is managed by the control plane", document.kind);
         errors.push(Violation::new("type", reason));

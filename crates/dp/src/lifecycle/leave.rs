@@ -14,7 +14,7 @@ pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The body of `POST /leave`.
 #[derive(Debug, Serialize)]
 pub(super) struct LeaveRequest<'a> {
-    /// Empty for a ZoneIngress.
+    /// See [`ProxyDocument::scope`](crate::ProxyDocument::scope).
     pub(super) mesh: &'a str,
     pub(super) name: &'a str,
     /// The ID from the bootstrap request, so that a successor with the same name is unaffected.

@@ -175,7 +175,7 @@ fn owner(
 fn enforce_zone(kind: Kind, json: &str, zone: &str) -> Result<Spec, String> {
     let mut fields: Value = serde_json::from_str(json).map_err(|error| error.to_string())?;
     match kind {
-        Kind::ZoneIngress => {
+        Kind::ZoneIngress | Kind::ZoneEgress => {
             fields["zone"] = zone.into();
             set_zone_tags(fields.pointer_mut("/availableServices"), zone);
         }

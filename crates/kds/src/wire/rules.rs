@@ -41,13 +41,13 @@ impl Direction {
         let (is_zone, version) = (matches!(self, Self::ToZone(_)), local.cluster_version());
         self.kinds().iter().copied().filter(move |kind| {
             let since = kind.info().since.max(ClusterVersion::ZONE_POLICIES);
-            is_zone || !kind.info().has_envelope() || version >= since
+            is_zone || !is_optional(*kind) || version >= since
         })
     }
 
-    /// Returns the kinds of this direction that are neither targetRef policies nor services.
+    /// Returns the kinds of this direction that every global control plane subscribes to.
     pub(crate) fn kinds_except_policies(&self) -> BTreeSet<Kind> {
-        self.kinds().iter().copied().filter(|kind| !kind.info().has_envelope()).collect()
+        self.kinds().iter().copied().filter(|kind| !is_optional(*kind)).collect()
     }
 
     pub fn zone(&self) -> &Arc<str> {
@@ -140,6 +140,11 @@ impl Direction {
         }
         hashed_name(key.mesh(), key.name(), &labels)
     }
+}
+
+/// Returns whether an older global control plane may not be able to store a zone's resources of a kind.
+fn is_optional(kind: Kind) -> bool {
+    kind.info().has_envelope() || kind == Kind::ZoneEgress
 }
 
 fn kinds(predicate: impl Fn(&KindInfo) -> bool) -> Vec<Kind> {

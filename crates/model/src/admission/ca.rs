@@ -2,12 +2,14 @@
 
 use std::fmt;
 
+use higuma_policy::identity::{Identities, MeshIdentity};
+use higuma_policy::services::Source;
 use sha2::{Digest as _, Sha256};
 
 use super::secret::{is_internal_secret, secret_bytes};
 use super::{Admission, Rejection};
 use crate::resource::{Audience, Labels, labels};
-use crate::spec::{CaBackend, CaParams, Mesh, Mtls};
+use crate::spec::{CaParams, Mesh, Mtls};
 use crate::transaction::{Check, Draft};
 use crate::violation::path;
 use crate::{Document, Key, Kind, ReservedSecret, Resource, SecretBytes, Spec, validate};
@@ -124,7 +126,22 @@ pub(super) fn is_derived_from(stored: &Resource, source: &[u8]) -> bool {
         || stored.labels.get(CONVERTED_FROM_LABEL) == Some(&fingerprint(source))
 }
 
-/// The checks and new CAs that a Mesh write requires.
+/// Stands for a Secret's name if the data is in the resource itself.
+const INLINE: &str = "inline";
+
+/// A CA that a Mesh or a MeshIdentity asks for.
+struct DesiredCa<'a> {
+    mesh: &'a str,
+    backend: String,
+    params: CaParams,
+    /// The certificate and key, unless the CA is generated.
+    provided: Option<[Source; 2]>,
+    /// The field paths of the CA, and of its certificate and key.
+    field: String,
+    parts: [String; 2],
+}
+
+/// The checks and new CAs that a write requires.
 #[derive(Default)]
 pub(super) struct CaRequirements {
     pub(super) checks: Vec<Check>,
@@ -149,53 +166,82 @@ impl Admission<'_> {
         }
         for (index, backend) in mtls.backends.iter().enumerate() {
             let field = path::index("mtls.backends", index);
-            let keys =
-                [ca_certificate_key(name, &backend.name), ca_private_key_key(name, &backend.name)];
-            if keys.iter().all(|key| self.snapshot.get(key).is_some()) {
-                let default = CaParams::default().to_string();
-                let source = self
-                    .snapshot
-                    .get(&keys[0])
-                    .and_then(|source| source.labels.get(CA_SOURCE_LABEL));
-                let (source, requested) = (source.unwrap_or(&default), describe_source(backend));
-                if *source != requested {
-                    let reason = format!(
-                        "cannot switch to a CA with {requested}: backend {} was created \
-                         with {source}. To rotate the CA, add a backend with a different \
-                         name",
-                        backend.name
-                    );
-                    return Err(Rejection::invalid(&path::field(&field, "conf"), reason));
-                }
-                self.check_secrets_unchanged(name, backend, &keys, &field)?;
-                requirements.checks.extend(keys.map(Check::Exists));
-            } else {
-                // Concurrent admissions must not create two CAs.
-                requirements.checks.extend(keys.iter().map(|key| self.unchanged_check(key)));
-                let source = match backend.provided_secrets() {
-                    // Validation has already rejected invalid parameters.
-                    None => CaSource::Builtin(backend.ca_params().unwrap_or_default()),
-                    Some((certificate, key)) => {
-                        let sources = [("cert", certificate), ("key", key)];
-                        let [certificate, key] = sources.map(|(part, secret)| {
-                            let key = Key::new(Kind::Secret, name, secret);
-                            requirements.checks.push(self.unchanged_check(&key));
-                            let field = path::field(&field, &format!("conf.{part}.secret"));
-                            self.read_ca_secret(&key, pending, &field)
-                                .map(|content| (secret.to_owned(), content))
-                        });
-                        CaSource::Provided { certificate: certificate?, key: key? }
-                    }
-                };
-                let (mesh, backend) = (name.to_owned(), backend.name.clone());
-                requirements.requests.push(CaRequest { mesh, backend, field, source });
-            }
+            let parts = ["cert", "key"].map(|part| path::field(&field, &format!("conf.{part}")));
+            // Validation has already rejected invalid parameters.
+            let (params, provided) = (backend.ca_params().unwrap_or_default(), backend.provided());
+            let ca = DesiredCa {
+                mesh: name,
+                backend: backend.name.clone(),
+                params,
+                provided,
+                field,
+                parts,
+            };
+            self.require_ca(ca, pending, &mut requirements)?;
         }
         Ok(requirements)
     }
-}
 
-impl Admission<'_> {
+    pub(super) fn check_identity_ca(
+        &self,
+        key: &Key,
+        identity: &MeshIdentity,
+        pending: &[&Document],
+    ) -> Result<CaRequirements, Rejection> {
+        let (mut requirements, field) =
+            (CaRequirements::default(), "spec.provider.bundled".to_owned());
+        if identity.has_ca() {
+            let parts = ["certificate", "privateKey"].map(|part| format!("{field}.ca.{part}"));
+            let (backend, params) = (Identities::backend(key.name()), CaParams::default());
+            let ca = DesiredCa {
+                mesh: key.mesh(),
+                backend,
+                params,
+                provided: identity.provided_ca(),
+                field,
+                parts,
+            };
+            self.require_ca(ca, pending, &mut requirements)?;
+        }
+        Ok(requirements)
+    }
+
+    /// Requests a CA, or checks that the stored one has the same source.
+    fn require_ca(
+        &self,
+        ca: DesiredCa<'_>,
+        pending: &[&Document],
+        requirements: &mut CaRequirements,
+    ) -> Result<(), Rejection> {
+        let keys = [ca_certificate_key, ca_private_key_key].map(|key| key(ca.mesh, &ca.backend));
+        if let [Some(certificate), Some(key)] = keys.each_ref().map(|key| self.snapshot.get(key)) {
+            self.check_same_source(&ca, [certificate, key])?;
+            requirements.checks.extend(keys.map(Check::Exists));
+            return Ok(());
+        }
+        // Concurrent admissions must not create two CAs.
+        requirements.checks.extend(keys.iter().map(|key| self.unchanged_check(key)));
+        let mut read = |source: &Source, field: &str| match source {
+            Source::Inline(pem) => Ok((INLINE.to_owned(), SecretBytes::plain(&pem.0))),
+            Source::Secret(name) => {
+                let key = Key::new(Kind::Secret, ca.mesh, name);
+                requirements.checks.push(self.unchanged_check(&key));
+                let field = path::field(field, "secret");
+                self.read_ca_secret(&key, pending, &field).map(|content| (name.clone(), content))
+            }
+        };
+        let source = match &ca.provided {
+            None => CaSource::Builtin(ca.params),
+            Some([certificate, key]) => CaSource::Provided {
+                certificate: read(certificate, &ca.parts[0])?,
+                key: read(key, &ca.parts[1])?,
+            },
+        };
+        let DesiredCa { mesh, backend, field, .. } = ca;
+        requirements.requests.push(CaRequest { mesh: mesh.to_owned(), backend, field, source });
+        Ok(())
+    }
+
     /// Returns the content of a provided CA's Secret after the `pending` documents are written.
     fn read_ca_secret(
         &self,
@@ -227,43 +273,42 @@ impl Admission<'_> {
         )
     }
 
-    /// Rejects a provided CA whose Secrets changed after it was imported. Ignores deleted Secrets.
-    fn check_secrets_unchanged(
+    /// Rejects a change of a stored CA's source, or of that source's content. Ignores deleted Secrets.
+    fn check_same_source(
         &self,
-        mesh: &str,
-        backend: &CaBackend,
-        stored: &[Key; 2],
-        field: &str,
+        ca: &DesiredCa<'_>,
+        stored: [&Resource; 2],
     ) -> Result<(), Rejection> {
-        let Some((certificate, key)) = backend.provided_secrets() else { return Ok(()) };
-        for ((part, secret), stored) in
-            [("cert", certificate), ("key", key)].into_iter().zip(stored)
-        {
-            let current = secret_bytes(self.snapshot, &Key::new(Kind::Secret, mesh, secret));
-            if current
-                .zip(self.snapshot.get(stored))
-                .is_some_and(|(current, stored)| !is_derived_from(stored, current))
-            {
+        let DesiredCa { mesh, backend, params, provided, field, parts } = ca;
+        let names =
+            provided.as_ref().map(|all| all.each_ref().map(|it| it.secret().unwrap_or(INLINE)));
+        let requested =
+            names.map_or_else(|| params.to_string(), |[chain, key]| describe_secrets(chain, key));
+        let default = CaParams::default().to_string();
+        let source = stored[0].labels.get(CA_SOURCE_LABEL).unwrap_or(&default);
+        if *source != requested {
+            let reason = format!(
+                "cannot switch to a CA with {requested}: backend {backend} was created with {source}. \
+                 To rotate the CA, add a backend with a different name"
+            );
+            return Err(Rejection::invalid(&path::field(field, "conf"), reason));
+        }
+        for ((source, part), stored) in provided.iter().flatten().zip(parts).zip(stored) {
+            let (name, current) = match source {
+                Source::Inline(pem) => (INLINE, Some(&pem.0)),
+                Source::Secret(name) => {
+                    (&**name, secret_bytes(self.snapshot, &Key::new(Kind::Secret, mesh, name)))
+                }
+            };
+            if current.is_some_and(|current| !is_derived_from(stored, current)) {
                 let reason = format!(
-                    "Secret {secret} has changed since CA {} was created from it; rename \
-                     the backend to use the new CA",
-                    backend.name
+                    "Secret {name} has changed since CA {backend} was created from it; rename the \
+                     backend to use the new CA"
                 );
-                return Err(Rejection::invalid(
-                    &path::field(field, &format!("conf.{part}")),
-                    reason,
-                ));
+                return Err(Rejection::invalid(part, reason));
             }
         }
         Ok(())
-    }
-}
-
-/// Describes the CA source that a backend specifies.
-fn describe_source(backend: &CaBackend) -> String {
-    match backend.provided_secrets() {
-        Some((certificate, key)) => describe_secrets(certificate, key),
-        None => backend.ca_params().unwrap_or_default().to_string(),
     }
 }
 

@@ -17,7 +17,7 @@ impl Admission<'_> {
     ) -> Result<AdmittedChange, Rejection> {
         self.role.check_writable(key.kind())?;
         // An operator may remove a proxy that is gone, whatever its platform.
-        if !matches!(key.kind(), Kind::Dataplane | Kind::ZoneIngress) {
+        if !key.kind().is_proxy() {
             self.check_not_imported(key)?;
         }
         self.delete_imported(key, precondition)
@@ -50,6 +50,10 @@ impl Admission<'_> {
             Kind::Dataplane => {
                 let insight = Key::new(Kind::DataplaneInsight, key.mesh(), key.name());
                 transaction.operations.extend([key.clone(), insight].map(Operation::Delete));
+            }
+            Kind::MeshIdentity => {
+                transaction.checks.extend(self.check_mtls_remains(key, None)?);
+                transaction.operations.push(Operation::Delete(key.clone()));
             }
             _ => transaction.operations.push(Operation::Delete(key.clone())),
         }

@@ -7,6 +7,7 @@
 mod batch;
 mod ca;
 mod delete;
+mod identity;
 mod policy;
 mod put;
 mod role;
@@ -26,6 +27,7 @@ pub use ca::{
     CaRequest, CaSource, ca_certificate_key, ca_private_key_key, ca_revocations_key, ca_secret,
     ca_spares_key, zone_ca_key, zone_ca_prefix,
 };
+pub(crate) use identity::provided_cas;
 pub use role::Role;
 pub use secret::is_internal_secret;
 pub use source::{CLUSTER_KEYS_PREFIX, cluster_keys};

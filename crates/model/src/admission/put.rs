@@ -12,10 +12,11 @@ use super::{
 };
 use crate::address::{advertise_error, advertised_addresses};
 use crate::document::Document;
+use crate::external::secret_audiences;
 use crate::kind::Scope;
 use crate::resource::{Audience, Labels, labels};
 use crate::schema::canonical_spec;
-use crate::spec::{Dataplane, Mesh, ZoneIngress};
+use crate::spec::{Dataplane, Mesh, ZoneEgress, ZoneIngress};
 use crate::transaction::{Check, Draft, Operation};
 use crate::violation::{Violations, path};
 use crate::{Key, Kind, KindSpec, Loopback, Resource, Spec, validate};
@@ -75,8 +76,8 @@ impl Admission<'_> {
         }
         let mut draft = self.role.draft_with(key.clone(), &document.labels, spec);
         if key.kind() == Kind::Secret {
-            // User Secrets are not synced. Zones receive CA certificates in separate Secrets.
-            draft.audience = Audience::None;
+            let needed = secret_audiences(self.snapshot, key.mesh()).remove(key.name());
+            draft.audience = needed.unwrap_or(Audience::None);
         }
         self.check_policy(&draft)?;
         let labels_use_stored = check_immutable_labels(&draft.labels, stored)?;
@@ -86,14 +87,17 @@ impl Admission<'_> {
         self.check_precondition(&key, precondition)?;
 
         let mut ca_requests = Vec::new();
-        if key.kind() == Kind::Mesh {
-            let mesh: Mesh = decode(&key, &draft.spec)?;
-            if mesh.enabled_backend().is_none() && !self.disable_mtls {
-                reject_mtls_removal(stored)?;
-                checks.push(self.unchanged_check(&key));
-            }
-            let requirements =
-                self.check_cas(key.name(), &mesh, stored.map(Arc::as_ref), pending)?;
+        if matches!(key.kind(), Kind::Mesh | Kind::MeshIdentity) {
+            checks.extend(self.check_mtls_remains(&key, Some(&draft.spec))?);
+            let requirements = match key.kind() {
+                Kind::Mesh => self.check_cas(
+                    key.name(),
+                    &decode(&key, &draft.spec)?,
+                    stored.map(Arc::as_ref),
+                    pending,
+                ),
+                _ => self.check_identity_ca(&key, &decode(&key, &draft.spec)?, pending),
+            }?;
             checks.extend(requirements.checks);
             ca_requests = requirements.requests;
         }
@@ -114,12 +118,12 @@ impl Admission<'_> {
         Ok(AdmittedChange { transaction: Some(transaction), created, warnings, ca_requests })
     }
 
-    /// Admits the Dataplane or ZoneIngress that a connecting proxy sends. The zone control plane
+    /// Admits the resource that a connecting proxy sends. The zone control plane
     /// writes it on the proxy's behalf.
     pub fn register(&self, document: Document) -> Result<AdmittedChange, Rejection> {
-        if !matches!(document.kind, Kind::Dataplane | Kind::ZoneIngress) {
+        if !document.kind.is_proxy() {
             let detail = format!(
-                "a proxy must register a Dataplane or ZoneIngress, not a {}",
+                "a proxy must register a Dataplane, ZoneIngress or ZoneEgress, not a {}",
                 document.kind
             );
             return Err(Rejection::ReadOnly { detail });
@@ -182,6 +186,10 @@ impl Admission<'_> {
                 self.role.set_ingress_fields(&mut ingress, stored);
                 Ok((encode(&ingress)?, true))
             }
+            Kind::ZoneEgress => {
+                let zone = self.role.zone().map(ToString::to_string).unwrap_or_default();
+                Ok((encode(&ZoneEgress { zone, ..decode(key, &spec)? })?, false))
+            }
             Kind::MeshService => {
                 let stored = stored.and_then(|stored| stored.decode().ok());
                 let MeshService { identities, state, .. } = stored.unwrap_or_default();
@@ -190,19 +198,6 @@ impl Admission<'_> {
             _ => Ok((spec, false)),
         }
     }
-}
-
-/// Rejects disabling mTLS without confirmation. An outdated or truncated manifest would otherwise
-/// turn off encryption by accident.
-fn reject_mtls_removal(stored: Option<&Arc<Resource>>) -> Result<(), Rejection> {
-    let stored = stored.and_then(|stored| stored.decode::<Mesh>().ok());
-    if stored.is_none_or(|stored| stored.enabled_backend().is_none()) {
-        return Ok(());
-    }
-    let reason = "this would turn off the mesh's mTLS, so traffic would be unencrypted and \
-         permissions would not be enforced. To confirm, use `higuma apply` or `higuma rollback` \
-         with --disable-mtls (REST: ?disable-mtls=true)";
-    Err(Rejection::invalid("mtls", reason))
 }
 
 fn decode<T: KindSpec>(key: &Key, spec: &Spec) -> Result<T, Rejection> {

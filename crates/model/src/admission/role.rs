@@ -204,6 +204,7 @@ fn zone_only_message(kind: Kind) -> String {
                 .to_owned();
         }
         Kind::Dataplane => "`higuma dp run --dataplane-file …`",
+        Kind::ZoneEgress => "`higuma egress run`",
         _ => "`higuma ingress run`",
     };
     format!(
@@ -221,6 +222,7 @@ fn proxy_type(kind: Kind, spec: &Spec) -> Option<&'static str> {
     let Spec::Json(json) = spec else { return None };
     match kind {
         Kind::ZoneIngress => Some("zoneingress"),
+        Kind::ZoneEgress => Some("zoneegress"),
         Kind::Dataplane => {
             let gateway = |spec: Dataplane| spec.networking.gateway.is_some();
             let gateway = serde_json::from_str(json).is_ok_and(gateway);

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use super::ca::{ca_certificate_key, ca_private_key_key, is_derived_from};
-use super::{Admission, Rejection};
-use crate::spec::Mesh;
+use super::{Admission, Rejection, provided_cas};
 use crate::{Key, Kind, ReservedSecret, SecretBytes, Snapshot, Spec};
 
 /// Returns whether a secret is internal to the control plane. Users can neither read nor write it.
@@ -35,20 +34,17 @@ impl Admission<'_> {
     /// Rejects reserved names and changes to the Secrets of a CA that is in use.
     pub(super) fn check_secret(&self, key: &Key, new: &SecretBytes) -> Result<(), Rejection> {
         check_not_reserved(key)?;
-        let mesh = self.snapshot.get(&Key::mesh_resource(key.mesh()));
-        let mesh = mesh.and_then(|mesh| mesh.decode::<Mesh>().ok()).and_then(|mesh| mesh.mtls);
-        for backend in mesh.iter().flat_map(|mtls| &mtls.backends) {
-            let Some((certificate, private_key)) = backend.provided_secrets() else { continue };
-            for (secret, ca_key) in [
-                (certificate, ca_certificate_key(key.mesh(), &backend.name)),
-                (private_key, ca_private_key_key(key.mesh(), &backend.name)),
+        for (backend, [certificate, private_key]) in provided_cas(self.snapshot, key.mesh()) {
+            for (source, ca_key) in [
+                (certificate, ca_certificate_key(key.mesh(), &backend)),
+                (private_key, ca_private_key_key(key.mesh(), &backend)),
             ] {
-                let in_use = self.snapshot.get(&ca_key).filter(|_| secret == key.name());
+                let in_use =
+                    self.snapshot.get(&ca_key).filter(|_| source.secret() == Some(key.name()));
                 if in_use.is_some_and(|in_use| !is_derived_from(in_use, &new.bytes)) {
                     let reason = format!(
-                        "cannot be changed while the CA {} of mesh {} uses it: create a new \
+                        "cannot be changed while the CA {backend} of mesh {} uses it: create a new \
                          Secret and add a backend that references it",
-                        backend.name,
                         key.mesh()
                     );
                     return Err(Rejection::invalid("data", reason));

@@ -17,23 +17,9 @@ pub enum UnknownKind {
 
 /// Returns a message suffix that suggests an alternative to an unsupported kind.
 fn alternative(name: &str) -> &'static str {
-    match name {
-        "MeshMetric" => "; configure metrics in the Mesh instead",
-        "MeshTLS" => "; set the mTLS mode in the Mesh instead",
-        "MeshIdentity" | "MeshTrust" => "; enable mTLS in the Mesh to issue identities",
-        "HealthCheck" | "MeshHealthCheck" => {
-            "; instances that fail their serviceProbe receive no traffic"
-        }
-        "CircuitBreaker" | "MeshCircuitBreaker" => {
-            "; unreachable instances are temporarily ejected by default"
-        }
-        "MeshGateway" | "MeshGatewayRoute" | "MeshGatewayInstance" => {
-            "; run your own gateway with a Dataplane that sets networking.gateway"
-        }
-        "ExternalService" | "MeshExternalService" | "MeshPassthrough" | "ZoneEgress" => {
-            "; applications connect to external services directly"
-        }
-        _ => "",
+    match name.starts_with("MeshGateway") {
+        true => "; run your own gateway with a Dataplane that sets networking.gateway",
+        false => "",
     }
 }
 
@@ -80,39 +66,17 @@ const KONG_KINDS: &[&str] = &[
 
 /// The remaining types of Kuma v2.13, including Kubernetes-only ones. They are reported as
 /// unsupported instead of unknown.
-const KUMA_KINDS: &[&str] = &[
-    "CircuitBreaker",
+pub const KUMA_KINDS: &[&str] = &[
     "Config",
     "ContainerPatch",
-    "ExternalService",
-    "FaultInjection",
-    "HealthCheck",
-    "MeshCircuitBreaker",
-    "MeshExternalService",
-    "MeshFaultInjection",
     "MeshGateway",
     "MeshGatewayConfig",
     "MeshGatewayInstance",
     "MeshGatewayRoute",
-    "MeshHealthCheck",
-    "MeshIdentity",
     "MeshInsight",
-    "MeshLoadBalancingStrategy",
-    "MeshMetric",
-    "MeshOpenTelemetryBackend",
-    "MeshPassthrough",
-    "MeshProxyPatch",
-    "MeshRateLimit",
-    "MeshTLS",
-    "MeshTrace",
-    "MeshTrust",
     "MeshZoneAddress",
-    "ProxyTemplate",
-    "RateLimit",
     "ServiceInsight",
-    "TrafficTrace",
     "Workload",
-    "ZoneEgress",
     "ZoneEgressInsight",
     "ZoneIngressInsight",
 ];

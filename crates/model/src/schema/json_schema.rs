@@ -85,6 +85,7 @@ fn summary(kind: Kind) -> &'static str {
         Kind::Secret => "Confidential data of a mesh, such as the key of a provided CA.",
         Kind::Zone => "The global control plane's settings for one zone.",
         Kind::ZoneIngress => "A proxy that receives traffic from other zones.",
+        Kind::ZoneEgress => "A proxy through which traffic leaves a zone.",
         Kind::Dataplane => {
             "A sidecar proxy, with the services that its application offers and calls."
         }

@@ -148,8 +148,11 @@ const OUTBOUND: &[Field] = &[field(1, "passthrough", Optional(&Bool)).doc(
 const ROUTING: &[Field] = &[
     field(1, "localityAwareLoadBalancing", Bool)
         .doc("Whether to prefer instances in the caller's zone."),
-    unsupported(2, "zoneEgress", Bool),
-    unsupported(3, "defaultForbidMeshExternalServiceAccess", Bool),
+    field(2, "zoneEgress", Bool).doc(
+        "Whether traffic to other zones and external services passes through a zone egress. Requires mTLS.",
+    ),
+    field(3, "defaultForbidMeshExternalServiceAccess", Bool)
+        .doc("Whether a MeshExternalService that no MeshTrafficPermission selects denies all callers."),
 ];
 
 const CONSTRAINTS: &[Field] = &[field(1, "dataplaneProxy", Message(PROXY_CONSTRAINTS))

@@ -249,6 +249,7 @@ fn schema_for(kind: Kind) -> &'static [Field] {
         Kind::Dataplane => proxies::DATAPLANE,
         Kind::DataplaneInsight => proxies::DATAPLANE_INSIGHT,
         Kind::ZoneIngress => proxies::ZONE_INGRESS,
+        Kind::ZoneEgress => proxies::ZONE_EGRESS,
         Kind::Vip => system::VIP,
         Kind::ClusterService => system::CLUSTER_SERVICE,
         Kind::MtlsProgress => system::MTLS_PROGRESS,

@@ -91,10 +91,11 @@ const OUTBOUND: &[Field] = &[
     field(4, "port", Port).doc("The local port to which the application connects. Required."),
     field(5, "tags", TAGS).doc("The tags of the destination, including kuma.io/service."),
     field(6, "backendRef", Message(BACKEND_REF))
-        .doc("A port of a MeshService or MeshMultiZoneService, instead of tags."),
+        .doc("A port of a resource that defines a service, instead of tags."),
 ];
 
-const BACKEND_KIND: Field = field(1, "kind", Text).doc("MeshService or MeshMultiZoneService.");
+const BACKEND_KIND: Field =
+    field(1, "kind", Text).doc("MeshService, MeshMultiZoneService or MeshExternalService.");
 const BACKEND_NAME: Field =
     field(2, "name", Text).doc("The name of the resource. A MeshService must be in this zone.");
 
@@ -133,7 +134,7 @@ const TRANSPARENT_PROXYING: &[Field] = &[
     field(6, "ip_family_mode", IP_FAMILY_MODE)
         .doc("The address families that the proxy accepts. Defaults to those of its host."),
     field(7, "reachable_backends", Message(REACHABLE_BACKENDS)).doc(
-        "The MeshServices and MeshMultiZoneServices that the application calls by name. Defaults \
+        "The resources of services that the application calls by name. Defaults \
          to none if reachableServices is set, and otherwise follows permissions in the same way.",
     ),
 ];
@@ -235,6 +236,18 @@ const INGRESS_NETWORKING: &[Field] = &[
     field(3, "port", Port).doc("The port on which the ingress listens. Required."),
     field(4, "advertisedPort", Port).doc("The port to which other zones connect."),
     field(5, "admin", Message(ENVOY_ADMIN)).doc("Envoy's admin interface."),
+];
+
+pub(super) const ZONE_EGRESS: &[Field] = &[
+    field(1, "zone", Text).doc("The zone of the egress, which its control plane sets."),
+    field(2, "networking", Message(EGRESS_NETWORKING)).doc("The address of the egress."),
+];
+
+const EGRESS_NETWORKING: &[Field] = &[
+    field(1, "address", Text)
+        .doc("The address on which the egress listens, and to which proxies connect. Required."),
+    field(2, "port", Port).doc("The port on which the egress listens. Required."),
+    field(3, "admin", Message(ENVOY_ADMIN)).doc("Envoy's admin interface."),
 ];
 
 const AVAILABLE_SERVICE: &[Field] = &[

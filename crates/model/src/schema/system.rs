@@ -31,6 +31,7 @@ pub(super) const MTLS_PROGRESS: &[Field] = &[
     field(3, "sendsTls", Bool),
     field(4, "signedBy", Text),
     field(5, "trusts", List(&Text)),
+    field(6, "identities", List(&Text)),
 ];
 
 /// Specific to Higuma.

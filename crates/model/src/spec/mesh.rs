@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use higuma_policy::kinds::{Logging, MeshTracing};
+use higuma_policy::services::Source;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -88,6 +89,11 @@ impl Mesh {
     pub fn allows_passthrough(&self) -> bool {
         let outbound = self.networking.as_ref().and_then(|networking| networking.outbound.as_ref());
         outbound.and_then(|outbound| outbound.passthrough).unwrap_or(true)
+    }
+
+    /// Returns whether traffic to other zones and to external services leaves through a zone egress.
+    pub fn uses_egress(&self) -> bool {
+        self.routing.as_ref().is_some_and(|routing| routing.zone_egress)
     }
 
     pub fn prefers_local_zone(&self) -> bool {
@@ -205,6 +211,12 @@ impl CaBackend {
         Some((&conf.cert.as_ref()?.secret, &conf.key.as_ref()?.secret))
     }
 
+    /// Like [`provided_secrets`](Self::provided_secrets), as sources.
+    pub fn provided(&self) -> Option<[Source; 2]> {
+        let names: [&str; 2] = self.provided_secrets()?.into();
+        Some(names.map(|name| Source::Secret(name.to_owned())))
+    }
+
     /// Returns the parameters of a builtin CA, or `None` if its expiration is malformed.
     pub fn ca_params(&self) -> Option<CaParams> {
         let Some(cert) = self.conf.as_ref().and_then(|conf| conf.ca_cert.as_ref()) else {
@@ -262,6 +274,10 @@ pub struct Rotation {
 #[serde(rename_all = "camelCase", default)]
 pub struct Routing {
     pub locality_aware_load_balancing: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub zone_egress: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub default_forbid_mesh_external_service_access: bool,
 }
 
 /// Constraints on the proxies that may join the mesh.

@@ -3,6 +3,7 @@
 
 mod cluster_service;
 mod dataplane;
+mod egress;
 mod ingress;
 mod insight;
 mod lenient;
@@ -21,6 +22,10 @@ pub use cluster_service::{ClusterService, ClusterServicePort};
 pub use dataplane::{
     Admin, Dataplane, Gateway, GatewayType, Health, Inbound, Networking, Outbound, ProbeEndpoint,
     ProbeSettings, Probes, ServiceProbe,
+};
+pub use egress::{EGRESS_IDENTITY, EgressNetworking, ZoneEgress};
+pub use higuma_policy::identity::{
+    Identities, MeshTrust, VERIFIED_ACCOUNT_LABEL, VERIFIED_WORKLOAD_LABEL,
 };
 pub use ingress::{AvailableService, IngressNetworking, ZoneIngress};
 pub use insight::{

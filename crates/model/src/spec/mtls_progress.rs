@@ -6,10 +6,11 @@
 
 use std::collections::BTreeSet;
 
+use higuma_policy::identity::{Identities, MeshIdentity, MeshTrust};
 use serde::{Deserialize, Serialize};
 
 use super::mesh::{Mesh, MtlsMode};
-use crate::{Key, Kind, KindSpec};
+use crate::{Key, Kind, KindSpec, Snapshot};
 
 /// One step of an mTLS rollout. The resource is local to a zone and named after its mesh.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,10 +28,37 @@ pub struct MtlsProgress {
     /// The CA backends that proxies trust.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub trusts: BTreeSet<String>,
+    /// The MeshIdentities that are in effect. Proxies trust their CAs.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub identities: BTreeSet<String>,
 }
 
 impl KindSpec for MtlsProgress {
     const KIND: Kind = Kind::MtlsProgress;
+}
+
+impl KindSpec for MeshIdentity {
+    const KIND: Kind = Kind::MeshIdentity;
+}
+
+impl KindSpec for MeshTrust {
+    const KIND: Kind = Kind::MeshTrust;
+}
+
+impl Snapshot {
+    /// Returns the MeshIdentities of a mesh.
+    pub fn identities(&self, mesh: &str) -> Identities {
+        let all = self.in_mesh(Kind::MeshIdentity, mesh);
+        Identities(
+            all.filter_map(|it| Some((it.name_at_owner().to_owned(), it.decode().ok()?))).collect(),
+        )
+    }
+
+    /// Returns the [final mTLS state](MtlsProgress::target) of a mesh, if it exists.
+    pub fn mtls_target(&self, mesh: &str) -> Option<MtlsProgress> {
+        let spec = self.get(&Key::mesh_resource(mesh))?.decode().ok()?;
+        Some(MtlsProgress::target(&spec, &self.identities(mesh)))
+    }
 }
 
 impl MtlsProgress {
@@ -38,19 +66,31 @@ impl MtlsProgress {
         Key::new(Kind::MtlsProgress, mesh, mesh)
     }
 
-    /// Returns the final state that a Mesh specifies.
-    pub fn target(mesh: &Mesh) -> Self {
-        let Some(backend) = mesh.enabled_backend() else {
+    /// Returns the final state that a Mesh and its identities specify.
+    pub fn target(mesh: &Mesh, identities: &Identities) -> Self {
+        let enabled = mesh.enabled_backend();
+        let own = enabled.map(|backend| backend.name.clone());
+        let Some(signed_by) = own.or_else(|| identities.default_backend()) else {
             return Self { takes_plain: true, ..Self::default() };
         };
-        let listed = mesh.mtls.iter().flat_map(|mtls| &mtls.backends);
+        let listed = mesh.mtls.iter().filter(|_| enabled.is_some()).flat_map(|mtls| &mtls.backends);
         Self {
-            takes_plain: backend.mode == MtlsMode::Permissive,
+            takes_plain: enabled.is_some_and(|backend| backend.mode == MtlsMode::Permissive),
             takes_tls: true,
             sends_tls: true,
-            signed_by: backend.name.clone(),
-            trusts: listed.map(|backend| backend.name.clone()).collect(),
+            signed_by,
+            trusts: listed.map(|it| it.name.clone()).chain(identities.backends()).collect(),
+            identities: identities.0.keys().cloned().collect(),
         }
+    }
+
+    /// Returns the mode of a mesh with mTLS.
+    pub fn mode(&self) -> Option<MtlsMode> {
+        self.takes_tls.then_some(if self.takes_plain {
+            MtlsMode::Permissive
+        } else {
+            MtlsMode::Strict
+        })
     }
 
     /// Returns the next step toward `target`, or `None` if the rollout is complete.
@@ -67,7 +107,27 @@ impl MtlsProgress {
                 target.signed_by.is_empty() || !self.trusts.contains(&target.signed_by);
             next.signed_by = if keep_issuer { self.signed_by.clone() } else { next.signed_by };
         }
+        if self.takes_tls && next.takes_tls {
+            next.identities.retain(|name| {
+                let backend = Identities::backend(name);
+                self.trusts.contains(&backend) || !target.trusts.contains(&backend)
+            });
+            // Proxies use the CA of a removed identity until they have applied this step.
+            let signing = self.identities.iter().map(|name| Identities::backend(name));
+            next.trusts.extend(signing.filter(|backend| self.trusts.contains(backend)));
+        }
         (next != *self).then_some(next)
+    }
+
+    /// Returns the CA backends that issue certificates.
+    pub fn issuers(&self) -> impl Iterator<Item = String> {
+        let identities = self.identities.iter().map(|name| Identities::backend(name));
+        identities.chain([self.signed_by.clone()]).filter(|backend| self.trusts.contains(backend))
+    }
+
+    /// Returns whether this step presents certificates of an identity that `previous` did not.
+    pub fn adds_identity_to(&self, previous: &Self) -> bool {
+        previous.takes_tls && !self.identities.is_subset(&previous.identities)
     }
 
     /// Returns whether this step rejects any traffic that `previous` accepted.
@@ -98,7 +158,7 @@ mod tests {
             .map(|name| serde_json::json!({"name": name, "type": "builtin", "mode": mode}));
         let backends: Vec<_> = backends.collect();
         let mesh = serde_json::json!({"mtls": {"enabledBackend": enabled, "backends": backends}});
-        MtlsProgress::target(&serde_json::from_value(mesh).unwrap())
+        MtlsProgress::target(&serde_json::from_value(mesh).unwrap(), &Identities::default())
     }
 
     #[test]

@@ -23,18 +23,14 @@ impl KindSpec for Presence {
 }
 
 impl Presence {
-    /// Returns the key of a proxy's Presence: `MESH.NAME` for a Dataplane and `.NAME` for a
-    /// ZoneIngress. Assumes that mesh names contain no dot.
+    /// Returns the key of a proxy's Presence, `SCOPE.NAME`. Assumes that mesh names contain no dot.
     pub fn key(proxy: &Key) -> Key {
-        Key::new(Kind::Presence, "", &format!("{}.{}", proxy.mesh(), proxy.name()))
+        Key::new(Kind::Presence, "", &format!("{}.{}", proxy.proxy_scope(), proxy.name()))
     }
 
     /// Returns the key of the proxy that a Presence belongs to.
     pub fn proxy(key: &Key) -> Option<Key> {
-        match key.name().split_once('.')? {
-            ("", name) => Some(Key::new(Kind::ZoneIngress, "", name)),
-            (mesh, name) => Some(Key::new(Kind::Dataplane, mesh, name)),
-        }
+        key.name().split_once('.').map(|(scope, name)| Key::proxy(scope, name))
     }
 }
 
@@ -48,6 +44,7 @@ mod tests {
             Key::new(Kind::Dataplane, "default", "web-1"),
             Key::new(Kind::Dataplane, "default", "web.1"),
             Key::new(Kind::ZoneIngress, "", "east.1"),
+            Key::new(Kind::ZoneEgress, "", "east.1"),
         ] {
             assert_eq!(Presence::proxy(&Presence::key(&proxy)), Some(proxy));
         }

@@ -227,7 +227,7 @@ fn check_outbound(outbound: &Outbound, at: &str, report: &mut Report) {
     }
     let at = path::field(at, "backendRef");
     check_backend(backend, &at, report);
-    if backend.port.is_none() {
+    if backend.port.is_none() && backend.kind != "MeshExternalService" {
         report.reject(path::field(&at, "port"), INVALID_PORT);
     }
 }
@@ -238,10 +238,7 @@ fn check_backend(backend: &BackendRef, at: &str, report: &mut Report) {
             report.reject(path::field(at, field), reason);
         }
     };
-    let reason = match &*backend.kind {
-        "MeshExternalService" => "MeshExternalService is not supported yet",
-        _ => "must be MeshService or MeshMultiZoneService",
-    };
+    let reason = "must be MeshService, MeshMultiZoneService or MeshExternalService";
     ensure(ServiceKind::from_name(&backend.kind).is_some(), "kind", reason);
     let (has_name, has_labels) = (!backend.name.is_empty(), !backend.labels.is_empty());
     ensure(has_name || has_labels, "name", "must be set, unless labels is");

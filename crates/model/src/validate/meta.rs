@@ -51,13 +51,13 @@ fn check_name(document: &Document, violations: &mut Violations) {
         violations.add("name", reason);
     } else if document.kind == Kind::Mesh && name.len() > MAX_MESH_NAME_BYTES {
         violations.add("name", format!("cannot be longer than {MAX_MESH_NAME_BYTES} characters"));
-    } else if document.kind.has_status() {
+    } else if document.kind.has_status() || document.kind == Kind::MeshIdentity {
         let namespace = document.labels.get(labels::NAMESPACE);
         let short = namespace.and_then(|suffix| name.strip_suffix(suffix)?.strip_suffix('.'));
         if short.unwrap_or(name).len() > MAX_LABEL_BYTES {
             let reason = format!(
                 "cannot be longer than {MAX_LABEL_BYTES} characters: it is part \
-                of host names"
+                of generated names"
             );
             violations.add("name", reason);
         }

@@ -121,6 +121,7 @@ fn check_kind(kind: Kind, spec: &Value, report: &mut Report) -> Result<(), serde
         Kind::Dataplane => dataplane::check(&decode::<Dataplane>(spec)?, spec, report),
         Kind::Zone => zone::check(&decode::<Zone>(spec)?, report),
         Kind::ZoneIngress => ingress::check(&decode::<ZoneIngress>(spec)?, report),
+        Kind::ZoneEgress => ingress::check_egress(&decode(spec)?, report),
         // The schema check is sufficient for kinds that only the control plane writes.
         _ => {}
     }
@@ -140,10 +141,9 @@ fn check_typed(kind: Kind, parsed: ParsedSpec, strict: bool, report: &mut Report
             report.warn(&field, &format!("is not a field of {kind} and was ignored"));
         }
     }
-    let generator = (kind == Kind::HostnameGenerator).then_some(&parsed.canonical);
-    if generator.is_some_and(|spec| spec["selector"].get("meshExternalService").is_some()) {
-        let reason = "selects nothing, because MeshExternalService is not supported yet";
-        report.warn("spec.selector.meshExternalService", reason);
+    let creation = "provider.bundled.meshTrustCreation";
+    if parsed.canonical["provider"]["bundled"]["meshTrustCreation"] == "Disabled" {
+        report.warn(&path::join(root, creation), "has no effect: proxies always trust this CA");
     }
     for violation in parsed.violations {
         report.reject(path::join(root, &violation.field), violation.reason);

@@ -180,7 +180,7 @@ impl Permissions {
                 }
             }
         }
-        let mtls = spec.enabled_backend().is_some();
+        let mtls = state.mtls_target(mesh)?.takes_tls;
         let metrics = spec.metrics.as_ref().and_then(|metrics| {
             let conf = metrics.enabled()?.conf.clone().unwrap_or_default();
             let tags = conf.tags();

@@ -3,7 +3,7 @@
 use higuma_policy::PolicyRole;
 use serde_json::Value;
 
-use crate::spec::{Mesh, MtlsMode, ZONE_TAG};
+use crate::spec::{MtlsMode, ZONE_TAG};
 use crate::{Key, Kind, Labels, Owner, Resource, Snapshot, Spec, hashed_name, labels};
 
 pub(super) const BOTH_FORMS: &str =
@@ -76,8 +76,7 @@ fn is_permission(policy: &Resource) -> bool {
 
 fn unenforced(state: &Snapshot, policy: &Resource) -> Option<String> {
     let name = is_permission(policy).then(|| policy.key.mesh())?;
-    let mesh: Mesh = state.get(&Key::mesh_resource(name))?.decode().ok()?;
-    match mesh.enabled_backend().map(|backend| backend.mode) {
+    match state.mtls_target(name)?.mode() {
         None => Some(format!(
             "is not enforced, because mesh {name} has no mTLS. Set mtls.enabledBackend in the Mesh"
         )),

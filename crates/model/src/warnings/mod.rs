@@ -18,7 +18,10 @@ const MAX_LINES: usize = 10;
 /// Returns the warnings for a change from `before` to `after` that puts the `written` resources.
 pub fn change_warnings(before: &Snapshot, after: &Snapshot, written: &[Key]) -> Vec<String> {
     let affects_access = |key: &&Key| {
-        matches!(key.kind(), Kind::Mesh | Kind::TrafficPermission | Kind::MeshTrafficPermission)
+        matches!(
+            key.kind(),
+            Kind::Mesh | Kind::MeshIdentity | Kind::TrafficPermission | Kind::MeshTrafficPermission
+        )
     };
     // Use the delta, because deletions also affect access.
     let changed = after.since(before);
@@ -120,10 +123,7 @@ fn services_mode_warning(before: &Snapshot, after: &Snapshot, mesh: &str) -> Opt
 
 /// Warns about disabling mTLS, or enabling it without going through PERMISSIVE mode.
 fn mtls_warning(before: &Snapshot, after: &Snapshot, mesh: &str) -> Option<String> {
-    let mode = |state: &Snapshot| {
-        let mesh: Mesh = state.get(&Key::mesh_resource(mesh))?.decode().ok()?;
-        Some(mesh.enabled_backend().map(|backend| backend.mode))
-    };
+    let mode = |state: &Snapshot| Some(state.mtls_target(mesh)?.mode());
     // A mesh without proxies has no traffic to break.
     after.in_mesh(Kind::Dataplane, mesh).next()?;
     match (mode(before)?, mode(after)?) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use higuma_policy::services::ExternalService;
 use serde_json::{Map, Value};
 
 use crate::kind::Author;
@@ -48,6 +49,8 @@ impl Inventory {
                 available.unwrap_or_default().into_iter().filter(|service| service.mesh == mesh);
             tag_sets.extend(available.map(|service| service.tags));
         }
+        let external = state.in_mesh(Kind::ExternalService, mesh);
+        tag_sets.extend(external.filter_map(|it| Some(it.decode::<ExternalService>().ok()?.tags)));
         let services = tag_sets.iter().filter_map(|tags| tags.get(SERVICE_TAG).cloned()).collect();
         let names = state.in_mesh(Kind::MeshService, mesh).map(|service| service.name_at_owner());
         let resources = names.flat_map(|name| [name, name.rsplit_once('.').map_or(name, |n| n.0)]);

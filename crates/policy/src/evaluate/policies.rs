@@ -6,6 +6,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::select::{Builder, Selection, Selector};
 use crate::policy::Policy;
+use crate::services::ServiceMeta;
 use crate::target::Proxy;
 
 /// Policies by the name of a service or route that they refer to.
@@ -109,6 +110,17 @@ impl<K: Ord + Clone> Policies<K> {
             }
         }
         selection.build()
+    }
+
+    /// Selects the permissions of a MeshExternalService in `zone`. Returns `None` if there are none.
+    pub fn for_external(&self, service: &ServiceMeta, zone: &str) -> Option<Selection> {
+        let mut selection = Builder::default();
+        for policy in self.inbound.values().filter(|policy| policy.selects_external()) {
+            if policy.reaches_zone(zone) && policy.top.selects_resource(service.named(), None) {
+                selection.add(policy);
+            }
+        }
+        Some(selection.build()).filter(|selection| !selection.0.is_empty())
     }
 
     pub fn len(&self) -> usize {

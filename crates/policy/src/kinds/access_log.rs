@@ -13,7 +13,7 @@ use crate::plan::{
     AccessLog, Client, InboundPlan, LogFilter, LogFormat, LogSink, LogValue, OutboundPlan,
     RoutePlan,
 };
-use crate::schema::{Unsupported, formats, log_format};
+use crate::schema::log_format;
 use crate::target::TargetKind;
 use crate::violation::Field;
 

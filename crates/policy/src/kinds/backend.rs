@@ -16,7 +16,7 @@ use crate::violation::Field;
 /// Why a producer policy cannot use a backend.
 pub(super) const FOREIGN: &str = "does not run in the namespace and zone of this producer policy";
 
-/// A port of a MeshService or MeshMultiZoneService, or else the instances with a service tag in all
+/// A port of a MeshService, MeshMultiZoneService or MeshExternalService, or else the instances with a service tag in all
 /// zones.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -55,8 +55,13 @@ fn kind_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
 }
 
 impl BackendRef {
+    /// Returns whether the resource has only one port, so that a reference needs none.
+    fn is_external(&self) -> bool {
+        self.kind == TargetKind::MeshExternalService
+    }
+
     fn to_service_ref(&self) -> Option<ServiceRef> {
-        let has_port = self.port.is_some() || !self.section_name.is_empty();
+        let has_port = self.port.is_some() || !self.section_name.is_empty() || self.is_external();
         Some(ServiceRef {
             name: self.name.clone(),
             namespace: self.namespace.clone(),
@@ -109,7 +114,7 @@ impl BackendRef {
         if is_subset {
             let reason = "must be MeshService to use labels, namespace, port or sectionName";
             at.ensure(!needs_port && !has_port && !has_section, "kind", reason);
-        } else {
+        } else if !self.is_external() {
             let reason = "must be set to refer to a resource, unless sectionName is";
             at.ensure(!needs_port || has_port || has_section, "port", reason);
         }

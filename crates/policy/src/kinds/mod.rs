@@ -20,7 +20,7 @@ mod rate_limit;
 mod retry;
 mod tcp_route;
 mod timeout;
-mod tls;
+pub(crate) mod tls;
 mod trace;
 
 pub use collector::OpenTelemetryBackend;

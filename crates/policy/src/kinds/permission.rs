@@ -9,7 +9,9 @@ use crate::client_match::ClientMatch;
 use crate::evaluate::Apply;
 use crate::kind::{Applied, Conf, PolicyType, Section, Shape, Usage};
 use crate::plan::{Client, Decision, InboundPlan};
-use crate::target::TargetKind::{Dataplane, Mesh, MeshService, MeshServiceSubset, MeshSubset};
+use crate::target::TargetKind::{
+    Dataplane, Mesh, MeshExternalService, MeshService, MeshServiceSubset, MeshSubset,
+};
 use crate::violation::Field;
 
 pub(super) struct MeshTrafficPermission;
@@ -82,7 +84,7 @@ impl PolicyType for MeshTrafficPermission {
     const ABOUT: &'static str =
         "Decides which clients may call an inbound. In a mesh with mTLS, all others are denied.";
     const SHAPE: Shape = Shape::TargetRef {
-        top: &[Mesh, Dataplane, MeshSubset, MeshService, MeshServiceSubset],
+        top: &[Mesh, Dataplane, MeshSubset, MeshService, MeshServiceSubset, MeshExternalService],
         to: None,
         from: Some(Section::new::<FromConf>(&[Mesh, MeshSubset, MeshService, MeshServiceSubset])),
         rules: Some(Section::new::<RuleConf>(&[])),

@@ -32,7 +32,7 @@ enum Mode {
 }
 
 #[derive(Debug, Clone, Copy, Default, Deserialize, JsonSchema)]
-pub(super) struct Versions {
+pub(crate) struct Versions {
     /// Defaults to TLS12.
     min: Option<TlsVersion>,
     /// Defaults to TLS12 for clients, unless min is higher, and to TLS13 for servers.
@@ -47,7 +47,7 @@ pub(super) struct Versions {
 struct Cipher(String);
 
 impl Versions {
-    pub(super) fn to_plan(self) -> Result<TlsParams, &'static str> {
+    pub(crate) fn to_plan(self) -> Result<TlsParams, &'static str> {
         let (min, max) = (self.min.unwrap_or_default(), self.max.unwrap_or_default());
         let lowest = if min == TlsVersion::Auto { TlsVersion::V1_2 } else { min };
         match max {

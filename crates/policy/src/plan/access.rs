@@ -55,6 +55,9 @@ pub struct ClientSet<'a> {
 /// The tags in a proxy's certificate. A key may have several values.
 pub type Caller = BTreeSet<(String, String)>;
 
+/// The key of a [`Caller`]'s ID from a MeshIdentity. No tag can have it.
+pub const SPIFFE_ID_KEY: &str = "spiffe://";
+
 fn has_tags(caller: &Caller, required: &Tags) -> bool {
     required.iter().all(|(key, value)| match value.as_str() {
         "*" if key == SERVICE_TAG => true,
@@ -95,14 +98,17 @@ impl Client {
     }
 
     fn matches(&self, mesh: &str, caller: &Caller) -> bool {
-        let services = caller.iter().filter(|(key, _)| key == SERVICE_TAG);
+        let mut ids = caller.iter().filter_map(|(key, value)| match key.as_str() {
+            SERVICE_TAG => Some(format!("spiffe://{mesh}/{value}")),
+            SPIFFE_ID_KEY => Some(value.clone()),
+            _ => None,
+        });
         match self {
             Self::Any => true,
             Self::Tagged(tags) => has_tags(caller, tags),
-            Self::Spiffe { id, is_prefix } => services.into_iter().any(|(_, service)| {
-                let caller_id = format!("spiffe://{mesh}/{service}");
-                caller_id == *id || *is_prefix && extends(&caller_id, id)
-            }),
+            Self::Spiffe { id, is_prefix } => {
+                ids.any(|own| own == *id || *is_prefix && extends(&own, id))
+            }
         }
     }
 }

@@ -11,7 +11,7 @@ mod route;
 
 use std::time::Duration;
 
-pub use access::{Access, Caller, Client, ClientSet, Decision};
+pub use access::{Access, Caller, Client, ClientSet, Decision, SPIFFE_ID_KEY};
 pub use cluster::{
     ClusterSettings, ConnectionLimits, Failover, HashPolicy, HashSource, HealthCheck, HealthProbe,
     LoadBalancer, Locality, OutlierDetection, Panic, RateDetector,

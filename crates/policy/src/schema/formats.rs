@@ -101,7 +101,7 @@ pub(super) fn port_or_name(value: &Value) -> Result<Value, String> {
     (is_port || is_name).then(|| value.clone()).ok_or_else(|| reason.to_owned())
 }
 
-fn spiffe_id(text: &str, source: SpecSource) -> Result<(), String> {
+pub(crate) fn spiffe_id(text: &str, source: SpecSource) -> Result<(), String> {
     let id = text.strip_prefix("spiffe://").unwrap_or_default();
     let is_valid_char = |c: u8| c.is_ascii_alphanumeric() || b"-._/:".contains(&c);
     if id.is_empty() || id.ends_with('/') || !id.bytes().all(is_valid_char) {

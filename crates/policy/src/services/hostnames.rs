@@ -27,7 +27,7 @@ fn checked(hostname: String) -> Result<String, String> {
     }
 }
 
-/// A template for the host names of MeshServices or MeshMultiZoneServices, in all meshes.
+/// A template for the host names of MeshServices, MeshMultiZoneServices or MeshExternalServices, in all meshes.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 pub struct HostnameGenerator {
     /// The services that get a name. Set exactly one field.
@@ -50,7 +50,7 @@ struct GeneratorSelector {
     /// Selects MeshMultiZoneServices.
     #[serde(rename = "meshMultiZoneService")]
     multi_zone: Option<LabelSelector>,
-    /// Selects MeshExternalServices. There are none yet.
+    /// Selects MeshExternalServices.
     #[serde(rename = "meshExternalService")]
     external: Option<LabelSelector>,
 }
@@ -91,6 +91,11 @@ impl HostnameGenerator {
                 json!({"meshMultiZoneService": {}}),
                 "{{ .DisplayName }}.mzsvc.mesh.local".to_owned(),
             ),
+            (
+                "synced-mesh-external-service",
+                json!({"meshExternalService": {}}),
+                "{{ .DisplayName }}.extsvc.mesh.local".to_owned(),
+            ),
         ];
         all.into_iter().map(|(name, selector, template)| {
             let selector = GeneratorSelector::deserialize(selector);
@@ -110,6 +115,7 @@ impl HostnameGenerator {
         let selector = match service.kind {
             ServiceKind::MeshService => &self.selector.services,
             ServiceKind::MeshMultiZoneService => &self.selector.multi_zone,
+            ServiceKind::MeshExternalService => &self.selector.external,
         };
         selector.as_ref().filter(|selector| service.has_labels(&selector.match_labels))?;
         let hostname = render(&self.template, |variable| match variable {

@@ -1,19 +1,27 @@
 //! The kinds that define services and their host names, and references to them.
 //!
 //! The rest of the engine knows a service only by a string: its `kuma.io/service` tag, or the
-//! [`ServiceId`] of one port of a MeshService or MeshMultiZoneService.
+//! [`ServiceId`] of one port of a MeshService, MeshMultiZoneService or MeshExternalService.
 
+mod external;
 mod hostnames;
 mod reference;
+mod source;
 mod spec;
-mod template;
+pub(crate) mod template;
 
 use std::cell::RefCell;
 
 use serde_json::Value;
 
+pub use external::{
+    ExternalEndpoint, ExternalServers, ExternalService, MeshExternalService, Origination,
+};
 pub use hostnames::{HostnameGenerator, VirtualOutbound};
 pub use reference::{ServiceId, ServiceKind, ServiceMeta, ServicePort, ServiceRef};
+pub(crate) use source::DataSource;
+pub use source::{Pem, Source};
+pub(crate) use spec::LabelSelector;
 pub use spec::{
     AppProtocol, Availability, DataplaneSelector, Identity, IdentityType, MAX_PORTS, MeshService,
     MultiZoneService, Port, TargetPort,
@@ -26,6 +34,10 @@ use crate::violation::{Field, Violations};
 pub const MESH_SERVICE: SpecType = SpecType::new::<MeshService>("MeshService");
 pub const MESH_MULTI_ZONE_SERVICE: SpecType =
     SpecType::new::<MultiZoneService>("MeshMultiZoneService");
+pub const MESH_EXTERNAL_SERVICE: SpecType =
+    SpecType::new::<MeshExternalService>("MeshExternalService");
+pub const EXTERNAL_SERVICE: SpecType =
+    SpecType { is_legacy: true, ..SpecType::new::<ExternalService>("ExternalService") };
 pub const HOSTNAME_GENERATOR: SpecType = SpecType::new::<HostnameGenerator>("HostnameGenerator");
 pub const VIRTUAL_OUTBOUND: SpecType =
     SpecType { is_legacy: true, ..SpecType::new::<VirtualOutbound>("VirtualOutbound") };

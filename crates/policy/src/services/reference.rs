@@ -15,6 +15,7 @@ use crate::target::{Labels, Named};
 pub enum ServiceKind {
     MeshService,
     MeshMultiZoneService,
+    MeshExternalService,
 }
 
 impl ServiceKind {
@@ -23,13 +24,14 @@ impl ServiceKind {
         match name {
             "MeshService" => Some(Self::MeshService),
             "MeshMultiZoneService" => Some(Self::MeshMultiZoneService),
+            "MeshExternalService" => Some(Self::MeshExternalService),
             _ => None,
         }
     }
 }
 
-/// The parts of a port's service name, `MeshService/NAME@ZONE:PORT` or
-/// `MeshMultiZoneService/NAME:PORT`. No tag can have this form.
+/// The parts of a port's service name, `MeshService/NAME@ZONE:PORT`, or
+/// `KIND/NAME:PORT` for other kinds. No tag can have this form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServiceId<'a> {
     pub kind: ServiceKind,
@@ -77,7 +79,7 @@ impl ServiceMeta {
         format!("{:?}/{}{zone}", self.kind, self.name)
     }
 
-    fn named(&self) -> Named<'_> {
+    pub(crate) fn named(&self) -> Named<'_> {
         Named { name: &self.name, labels: &self.labels }
     }
 

@@ -1,10 +1,10 @@
-//! The subset of Go's `text/template` that host names need: `{{ .Field }}` and `{{ label "key" }}`.
+//! The subset of Go's `text/template` that host names and SPIFFE IDs need: `{{ .Field }}` and `{{ label "key" }}`.
 
 use crate::violation::excerpt;
 
 /// A value that a template refers to.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Variable<'a> {
+pub(crate) enum Variable<'a> {
     Field(&'a str),
     Label(&'a str),
 }
@@ -13,7 +13,7 @@ pub(super) enum Variable<'a> {
 ///
 /// # Errors
 /// Fails if an action is malformed or has no value.
-pub(super) fn render<'a>(
+pub(crate) fn render<'a>(
     template: &str,
     value_of: impl Fn(Variable<'_>) -> Option<&'a str>,
 ) -> Result<String, String> {

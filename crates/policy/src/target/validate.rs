@@ -36,6 +36,7 @@ impl TargetRef {
             }
             TargetKind::MeshService
             | TargetKind::MeshMultiZoneService
+            | TargetKind::MeshExternalService
             | TargetKind::MeshHTTPRoute => {
                 let has_labels = self.labels.as_ref().is_some_and(|labels| !labels.is_empty());
                 at.ensure(has_name || has_labels, "name", "must be set, unless labels is");
@@ -81,7 +82,7 @@ pub(super) fn allows(kind: TargetKind, field: &str, is_top_level: bool) -> bool 
         "name" => has_sections || matches!(kind, MeshServiceSubset | MeshHTTPRoute),
         "namespace" | "labels" => has_sections || kind == MeshHTTPRoute,
         "tags" => matches!(kind, MeshSubset | MeshServiceSubset),
-        "sectionName" => has_sections,
+        "sectionName" => has_sections && kind != TargetKind::MeshExternalService,
         "proxyTypes" => matches!(kind, Mesh | MeshSubset) && is_top_level,
         _ => false,
     }

@@ -6,8 +6,8 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use higuma_model::Violation;
 use higuma_tokens::{
-    Claims, DataplaneClaims, INGRESS_SCOPE, MAX_TOKEN_BYTES, TokenKind, UserClaims, Validity,
-    ZoneClaims, parse_lifetime,
+    Claims, DataplaneClaims, EGRESS_SCOPE, INGRESS_SCOPE, MAX_TOKEN_BYTES, TokenKind, UserClaims,
+    Validity, ZoneClaims, parse_lifetime,
 };
 use http::header;
 use http::request::Parts;
@@ -124,8 +124,10 @@ pub(super) async fn zone_token(State(api): Shared, request: Request) -> Response
                 &format!("must be empty or {own_zone}, the zone of this control plane"),
             ));
         }
-        if scope != [INGRESS_SCOPE] {
-            let reason = "must be [ingress]: egresses are not supported";
+        if !(1..=2).contains(&scope.len())
+            || scope.iter().any(|it| it != INGRESS_SCOPE && it != EGRESS_SCOPE)
+        {
+            let reason = "must have ingress, egress or both";
             validator.0.push(violation("scope", reason));
         }
         let validity =

@@ -93,6 +93,7 @@ fn node_id(request: &BootstrapRequest) -> String {
 fn node_cluster(request: &BootstrapRequest) -> &str {
     match request.kind {
         ProxyKind::Ingress => "ingress",
+        ProxyKind::Egress => "egress",
         ProxyKind::Sidecar if request.service.is_empty() => "unknown",
         ProxyKind::Sidecar => &request.service,
     }
@@ -102,6 +103,7 @@ fn metadata(request: &BootstrapRequest) -> Map<String, Json> {
     let kind = match request.kind {
         ProxyKind::Sidecar => "dataplane",
         ProxyKind::Ingress => "ingress",
+        ProxyKind::Egress => "egress",
     };
     let proxy_type = [("dataplane.proxyType".to_owned(), json!(kind))];
     let custom = request.metadata.iter().map(|(key, value)| (key.clone(), json!(value)));

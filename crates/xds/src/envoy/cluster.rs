@@ -1,5 +1,6 @@
 //! Clusters and their endpoints.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_optio
 use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_options::{
     ExplicitHttpConfig, UpstreamProtocolOptions,
 };
-use envoy_types::pb::google::protobuf::{Any, ListValue, UInt64Value, Value, value};
+use envoy_types::pb::google::protobuf::{Any, ListValue, Struct, UInt64Value, Value, value};
 use higuma_policy::plan::{Limit, LoadBalancer};
 
 use super::message::{
@@ -19,7 +20,7 @@ use super::message::{
 };
 use super::{health, protocol, tls};
 use crate::config::{Encoded, NamedResource, References};
-use crate::plan::{ClusterPlan, Discovery, HttpPool};
+use crate::plan::{ClusterPlan, Discovery, HttpPool, Server};
 use crate::world::{Endpoint, Endpoints};
 
 /// Envoy's default.
@@ -30,7 +31,6 @@ const MAX_WEIGHT: u64 = 100_000;
 pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
     let keepalive =
         if plan.probes_peers { protocol::proxy_keepalive() } else { protocol::keepalive() };
-    let external = || plan.server_tls.as_ref().map(|(host, roots)| tls::external(host, roots));
     let mut cluster = pb::Cluster {
         name: plan.name.to_string(),
         alt_stat_name: if *plan.stat_name == *plan.name {
@@ -48,7 +48,7 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
             .iter()
             .map(|pool| http_options(pool, plan.probes_peers))
             .collect(),
-        transport_socket: plan.tls.as_ref().map(tls::upstream).or_else(external),
+        transport_socket: plan.tls.as_ref().map(tls::upstream),
         upstream_bind_config: plan.source.map(|ip| core::BindConfig {
             source_address: Some(core::SocketAddress {
                 address: ip.to_string(),
@@ -61,41 +61,70 @@ pub(super) fn encode(plan: &ClusterPlan) -> NamedResource {
     };
     health::configure(&mut cluster, plan);
     set_balancer(&mut cluster, plan.balancer);
-    set_discovery(&mut cluster, &plan.discovery);
+    set_discovery(&mut cluster, plan);
     (plan.name.clone(), Encoded::new(cluster, References::default()))
 }
 
-fn set_discovery(cluster: &mut pb::Cluster, discovery: &Discovery) {
+fn set_discovery(cluster: &mut pb::Cluster, plan: &ClusterPlan) {
     use pb::cluster::{ClusterDiscoveryType, DiscoveryType, DnsLookupFamily, EdsClusterConfig};
-    let (kind, host) = match discovery {
+    let (kind, hosts) = match &plan.discovery {
         Discovery::Eds => {
             cluster.eds_cluster_config =
                 Some(EdsClusterConfig { eds_config: Some(ads()), ..Default::default() });
             (DiscoveryType::Eds, None)
         }
         Discovery::Static((ip, port)) => {
-            (DiscoveryType::Static, Some(lb_endpoint(&ip.to_string(), *port)))
+            (DiscoveryType::Static, Some(vec![(0, lb_endpoint(&ip.to_string(), *port))]))
         }
         Discovery::OriginalDestination => {
             cluster.lb_policy = pb::cluster::LbPolicy::ClusterProvided.into();
             (DiscoveryType::OriginalDst, None)
         }
-        Discovery::Dns(host, port) => {
-            // A slow resolver must not delay the listeners.
-            cluster.wait_for_warm_on_init = boolean(false);
-            cluster.dns_lookup_family = DnsLookupFamily::V4Preferred.into();
-            (DiscoveryType::StrictDns, Some(lb_endpoint(host, *port)))
+        Discovery::Servers(servers) => {
+            let is_http2 = plan.http.is_some_and(|pool| pool.is_http2);
+            let hosts =
+                servers.iter().map(|it| (it.priority, server(cluster, it, is_http2))).collect();
+            if servers.iter().all(|server| server.host.parse::<IpAddr>().is_ok()) {
+                (DiscoveryType::Static, Some(hosts))
+            } else {
+                // A slow resolver must not delay the listeners.
+                cluster.wait_for_warm_on_init = boolean(false);
+                cluster.dns_lookup_family = DnsLookupFamily::V4Preferred.into();
+                (DiscoveryType::StrictDns, Some(hosts))
+            }
         }
     };
     cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(kind.into()));
-    cluster.load_assignment = host.map(|host| eds::ClusterLoadAssignment {
-        cluster_name: cluster.name.clone(),
-        endpoints: vec![eds::LocalityLbEndpoints {
-            lb_endpoints: vec![host],
+    cluster.load_assignment = hosts.map(|mut hosts: Vec<(u32, eds::LbEndpoint)>| {
+        hosts.sort_by_key(|(priority, _)| *priority);
+        let endpoints = hosts.chunk_by(|a, b| a.0 == b.0).map(|level| eds::LocalityLbEndpoints {
+            priority: level[0].0,
+            lb_endpoints: level.iter().map(|(_, host)| host.clone()).collect(),
             ..Default::default()
-        }],
-        ..Default::default()
+        });
+        eds::ClusterLoadAssignment {
+            cluster_name: cluster.name.clone(),
+            endpoints: endpoints.collect(),
+            ..Default::default()
+        }
     });
+}
+
+/// Returns the endpoint of a server, and adds its TLS settings to the cluster.
+fn server(cluster: &mut pb::Cluster, server: &Server, is_http2: bool) -> eds::LbEndpoint {
+    let mut endpoint = lb_endpoint(&server.host, server.port);
+    let Some(socket) = tls::external(server, is_http2) else { return endpoint };
+    let name = cluster.transport_socket_matches.len().to_string();
+    let label = Struct { fields: [("server".to_owned(), text_value(name.clone()))].into() };
+    let filter_metadata = [("envoy.transport_socket_match".to_owned(), label.clone())].into();
+    endpoint.metadata = Some(core::Metadata { filter_metadata, ..Default::default() });
+    let (r#match, transport_socket) = (Some(label), Some(socket));
+    cluster.transport_socket_matches.push(pb::cluster::TransportSocketMatch {
+        name,
+        r#match,
+        transport_socket,
+    });
+    endpoint
 }
 
 fn set_balancer(cluster: &mut pb::Cluster, balancer: LoadBalancer) {

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::config::{Encoded, NamedResource, References, ResourceType};
 use crate::names;
-use crate::plan::{Direction, Handler, ListenerPlan};
+use crate::plan::{Direction, EgressChain, Handler, ListenerPlan};
 use crate::world::Fallback;
 
 /// A client that sends nothing for this long is treated as plaintext. Proxies start the handshake
@@ -28,7 +28,9 @@ const TLS_INSPECTOR_TIMEOUT_SECS: i64 = 1;
 pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
     let permitted = || {
         let authorization = plan.mtls.as_ref()?;
-        Some(Permitted::from_rules(&authorization.mesh, &rbac::build_rules(authorization).rules))
+        // With other trust domains, the handshake does not establish that a caller is in the mesh.
+        let mesh = if authorization.trust_domains.is_empty() { &*authorization.mesh } else { "" };
+        Some(Permitted::from_rules(mesh, &rbac::build_rules(authorization).rules))
     };
     let encoded = match &plan.handler {
         Handler::Closed { route, filter } => {
@@ -81,10 +83,7 @@ pub(super) fn encode(plan: &ListenerPlan) -> NamedResource {
             let refs = References { routes: vec![route.clone()], ..References::default() };
             Encoded::new(listener(plan, |_| vec![http::probes(route)]), refs)
         }
-        Handler::Sni(clusters) => {
-            let refs = References::clusters(clusters.iter().map(|(name, _)| name.clone()));
-            Encoded::new(by_sni(plan, clusters), refs)
-        }
+        Handler::Sni(clusters, chains) => by_sni(plan, clusters, chains),
     };
     (plan.name().into(), encoded)
 }
@@ -99,7 +98,7 @@ fn listener(plan: &ListenerPlan, filters: impl Fn(bool) -> Vec<pb::Filter>) -> p
         }
     };
     let mtls = plan.mtls.as_ref().map(|authorization| pb::FilterChain {
-        transport_socket: Some(tls::downstream(&authorization.mesh, plan.tls.as_deref())),
+        transport_socket: Some(tls::downstream(authorization, plan.tls.as_deref())),
         ..chain(true)
     });
     let (direction, tcp_keepalive) = match plan.direction {
@@ -141,7 +140,12 @@ pub(super) fn tls_inspector() -> pb::ListenerFilter {
 
 /// Forwards TLS to the cluster that is named after its SNI. One chain serves all of them, whichever
 /// services exist. Each fallback has its own.
-fn by_sni(plan: &ListenerPlan, clusters: &[(Arc<str>, Option<Fallback>)]) -> pb::Listener {
+fn by_sni(
+    plan: &ListenerPlan,
+    clusters: &[(Arc<str>, Option<Fallback>)],
+    chains: &[EgressChain],
+) -> Arc<Encoded> {
+    let mut refs = References::clusters(clusters.iter().map(|(name, _)| name.clone()));
     let name = "ingress";
     let proxy = |cluster: Arc<str>| {
         let proxy = filter::proxy(name, &[(cluster, 1)], Limit::Never, CONNECT_ATTEMPTS);
@@ -157,6 +161,25 @@ fn by_sni(plan: &ListenerPlan, clusters: &[(Arc<str>, Option<Fallback>)]) -> pb:
         ..Default::default()
     }));
     listener.listener_filters = vec![tls_inspector()];
-    listener.filter_chain_matcher = Some(matcher::ingress(name, clusters));
-    listener
+    listener.filter_chains.extend(chains.iter().map(|chain| terminating(chain, &mut refs)));
+    listener.filter_chain_matcher = Some(matcher::egress(chains, matcher::ingress(name, clusters)));
+    Encoded::new(listener, refs)
+}
+
+/// Builds an egress's chain for an external service. A change of its TCP permissions replaces it.
+fn terminating(plan: &EgressChain, refs: &mut References) -> pb::FilterChain {
+    let mut filters = Vec::from_iter(plan.connection_limit.map(limits::connections));
+    if let Handler::Tcp { rbac, proxy, .. } = &plan.handler {
+        filters.extend(rbac.iter().chain([proxy]).map(|it| filter::in_listener(it, false, refs)));
+    } else if let Handler::Http(conf) = &plan.handler {
+        refs.routes.push(conf.route.clone());
+        filters.push(http::manager(conf, Direction::Inbound, true));
+    }
+    let transport_socket = Some(tls::downstream(&plan.mtls, plan.tls.as_deref()));
+    pb::FilterChain {
+        name: matcher::chain_name(plan),
+        filters,
+        transport_socket,
+        ..Default::default()
+    }
 }

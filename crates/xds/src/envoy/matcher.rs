@@ -21,6 +21,7 @@ use envoy_types::pb::xds::r#type::matcher::v3::{Matcher, RegexMatcher, StringMat
 
 use super::message::pack;
 use super::tls;
+use crate::plan::EgressChain;
 use crate::world::Fallback;
 
 /// With both chains, proxies are recognized by their ALPN. An application's own TLS counts as plaintext.
@@ -46,18 +47,43 @@ pub(super) fn ingress(chain: &str, clusters: &[(Arc<str>, Option<Fallback>)]) ->
             snis.iter().filter_map(|(sni, fallback)| Some((sni, fallback.as_ref()?))).collect();
         fallbacks.sort_by_key(|(_, fallback)| fallback.rank);
         let fallbacks = fallbacks.into_iter().map(|(sni, fallback)| {
-            let engine_type = Some(EngineType::GoogleRe2(GoogleRe2 {}));
-            let regex = RegexMatcher { regex: fallback.pattern.clone(), engine_type };
-            on_sni(MatchPattern::SafeRegex(regex), select(sni.to_string()))
+            on_sni(regex(fallback.pattern.clone()), select(sni.to_string()))
         });
         let matcher_type = Some(first_of(snis.iter().map(exact).chain(fallbacks)));
-        let nested = on_match::OnMatch::Matcher(Matcher { matcher_type, on_no_match: None }.into());
         let prefix = MatchPattern::Prefix(service_prefix(&snis[0].0).to_owned());
-        on_sni(prefix, OnMatch { on_match: Some(nested), keep_matching: false })
+        on_sni(prefix, nested(Matcher { matcher_type, on_no_match: None }))
     });
     let others = ["}", ".ms", ".mzms"]
         .map(|suffix| on_sni(MatchPattern::Suffix(suffix.to_owned()), select(chain.to_owned())));
     Matcher { matcher_type: Some(first_of(services.chain(others))), on_no_match: None }
+}
+
+/// Selects one of an egress's own chains, or else passes the connection to `others`.
+pub(super) fn egress(chains: &[EgressChain], others: Matcher) -> Matcher {
+    if chains.is_empty() {
+        return others;
+    }
+    let exact = chains.iter().map(|chain| (MatchPattern::Exact(chain.sni.to_string()), chain));
+    let similar = chains.iter().filter_map(|chain| Some((regex(chain.pattern.clone()?), chain)));
+    let all = exact
+        .chain(similar)
+        .map(|(pattern, chain)| when(pack(ServerNameInput {}), pattern, select(chain_name(chain))));
+    Matcher { matcher_type: Some(first_of(all)), on_no_match: Some(Box::new(nested(others))) }
+}
+
+pub(super) fn chain_name(chain: &EgressChain) -> String {
+    format!("external|{}", chain.sni)
+}
+
+fn regex(regex: String) -> MatchPattern {
+    MatchPattern::SafeRegex(RegexMatcher {
+        regex,
+        engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
+    })
+}
+
+fn nested(matcher: Matcher) -> OnMatch {
+    OnMatch { on_match: Some(on_match::OnMatch::Matcher(matcher.into())), keep_matching: false }
 }
 
 /// Returns the `service{` of an SNI.

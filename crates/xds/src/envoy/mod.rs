@@ -33,6 +33,8 @@ pub use bootstrap::{BootstrapRequest, bootstrap};
 
 pub(crate) use message::pack;
 
+use std::sync::Arc;
+
 use higuma_model::hostname::Hostname;
 
 use crate::cache::Shared;
@@ -42,11 +44,11 @@ use crate::proxy::Identity;
 use crate::world::Endpoints;
 
 /// Builds the Envoy configuration for `plan`.
-pub(crate) fn config(plan: &ProxyPlan, identity: &Identity) -> Config {
+pub(crate) fn config(plan: &ProxyPlan, identities: &[(Arc<str>, Identity)]) -> Config {
     // Without a certificate, Envoy waits for the secrets and never falls back to plaintext.
-    let mesh = plan.identity.as_ref().filter(|_| !identity.ca_pem.is_empty());
+    let identities = identities.iter().filter(|(_, identity)| !identity.ca_pem.is_empty());
     Config {
-        secrets: mesh.map(|mesh| tls::secrets(mesh, identity)).unwrap_or_default(),
+        secrets: identities.flat_map(|(mesh, identity)| tls::secrets(mesh, identity)).collect(),
         clusters: plan.clusters.iter().map(|plan| plan.encoded(cluster::encode)).collect(),
         endpoints: plan.endpoints.iter().map(|plan| endpoints(plan)).collect(),
         listeners: plan.listeners.iter().map(listener).collect(),

@@ -26,11 +26,21 @@ pub(super) struct RbacRules {
     pub(super) shadow: Option<pb::Rbac>,
 }
 
-pub(super) fn build_rules(Authorization { mesh, access }: &Authorization) -> RbacRules {
+pub(super) fn build_rules(
+    Authorization { mesh, access, trust_domains }: &Authorization,
+) -> RbacRules {
     let clients = |groups: Vec<ClientSet<'_>>| -> Vec<pb::Principal> {
         groups.into_iter().map(|clients| clients_principal(mesh, &clients)).collect()
     };
-    let (allowed, denied) = (clients(access.allowed()), clients(access.denied()));
+    // A caller from another trust domain is allowed only by its SPIFFE ID.
+    let allow = |set: ClientSet<'_>| match set.include {
+        Client::Any | Client::Tagged(_) if !trust_domains.is_empty() => {
+            both(authenticated(prefix(names::spiffe_id(mesh, ""))), clients_principal(mesh, &set))
+        }
+        _ => clients_principal(mesh, &set),
+    };
+    let allowed: Vec<_> = access.allowed().into_iter().map(allow).collect();
+    let denied = clients(access.denied());
     let name = access.legacy.as_ref().map_or(MESH_TRAFFIC_PERMISSION.name, |policy| &policy.name);
     let rules = match (allowed.is_empty(), denied.is_empty()) {
         (true, _) => deny_all(),

@@ -7,7 +7,7 @@ use envoy_types::pb::envoy::config::core::v3 as core;
 use envoy_types::pb::envoy::config::route::v3 as pb;
 use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::{Rbac, RbacPerRoute};
 use envoy_types::pb::envoy::r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher};
-use envoy_types::pb::google::protobuf::UInt64Value;
+use envoy_types::pb::google::protobuf::{BoolValue, UInt64Value};
 use higuma_policy::plan::{
     Action, Backend, Forward, HashPolicy, HashSource, HostRewrite, Limit, Mirror, PathMatch,
     PathRewrite, RETRY_POLICY_HEADER, Redirect, RegexReplace, RequestMatch, RequestTimeouts,
@@ -60,6 +60,13 @@ fn virtual_host(plan: &RouteTable) -> Vec<u8> {
         .iter()
         .flat_map(|plan| routes(plan).into_iter().map(move |route| (route, plan)));
     let (mut routes, plans): (Vec<_>, Vec<_>) = all.unzip();
+    for route in routes.iter_mut().filter(|_| plan.rewrites_host) {
+        if let Some(pb::route::Action::Route(action)) = &mut route.action {
+            let automatic =
+                pb::route_action::HostRewriteSpecifier::AutoHostRewrite(BoolValue { value: true });
+            action.host_rewrite_specifier.get_or_insert(automatic);
+        }
+    }
     let host = pb::VirtualHost {
         name: plan.host.to_string(),
         domains: vec!["*".to_owned()],

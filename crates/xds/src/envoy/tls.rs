@@ -1,5 +1,6 @@
 //! TLS contexts and SDS secrets for mTLS between proxies.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use envoy_types::pb::envoy::config::core::v3 as core;
@@ -10,7 +11,7 @@ use higuma_policy::plan::{TlsParams, TlsVersion};
 use super::message::{ads, boolean, exact, inline, pack, prefix};
 use crate::config::{Encoded, References, Resources};
 use crate::names;
-use crate::plan::UpstreamTls;
+use crate::plan::{Authorization, Server, UpstreamTls};
 use crate::proxy::Identity;
 
 /// The client ALPN, as in Kuma. A permissive inbound uses it to recognize mesh traffic.
@@ -18,10 +19,14 @@ pub(super) const CLIENT_ALPN: &str = "kuma";
 
 /// Builds the server context, which requires a mesh certificate. It sets no ALPN, because Envoy
 /// would select the codec from the negotiated protocol and parse HTTP/2 as HTTP/1.
-pub(super) fn downstream(mesh: &str, params: Option<&TlsParams>) -> core::TransportSocket {
-    let peers = prefix(names::spiffe_id(mesh, ""));
+pub(super) fn downstream(
+    Authorization { mesh, trust_domains, .. }: &Authorization,
+    params: Option<&TlsParams>,
+) -> core::TransportSocket {
+    let domains = [&**mesh].into_iter().chain(trust_domains.iter().map(String::as_str));
+    let peers = domains.map(|domain| prefix(names::spiffe_id(domain, "")));
     socket(pack(pb::DownstreamTlsContext {
-        common_tls_context: Some(common(mesh, [peers], params)),
+        common_tls_context: Some(common(mesh, peers, params)),
         require_client_certificate: boolean(true),
         ..Default::default()
     }))
@@ -42,34 +47,63 @@ pub(super) fn upstream(
     }))
 }
 
-/// Builds the client context for a server outside the mesh, which must have a certificate for `host`.
-pub(super) fn external(host: &str, roots_file: &str) -> core::TransportSocket {
-    use pb::subject_alt_name_matcher::SanType;
-    let is_ip = host.parse::<std::net::IpAddr>().is_ok();
-    let name = pb::SubjectAltNameMatcher {
-        san_type: if is_ip { SanType::IpAddress } else { SanType::Dns }.into(),
-        matcher: Some(exact(host.to_owned())),
+/// Builds the client context for a server outside the mesh, if it uses TLS.
+pub(super) fn external(server: &Server, is_http2: bool) -> Option<core::TransportSocket> {
+    use pb::common_tls_context::ValidationContextType::ValidationContext;
+    let (Server { host, roots, .. }, tls) = (server, server.tls.as_ref()?);
+    let specifier =
+        roots.as_ref().map(|file| core::data_source::Specifier::Filename(file.to_string()));
+    let file = || core::DataSource { specifier, ..Default::default() };
+    let own = [host].into_iter().chain(&tls.server_name).map(|name| (name.clone(), false));
+    let names = tls.names.clone().map(|names| if names.is_empty() { own.collect() } else { names });
+    let validation = tls.verifies_chain.then(|| pb::CertificateValidationContext {
+        trusted_ca: Some(tls.ca.as_ref().map_or_else(file, |ca| inline(&ca.0))),
+        match_typed_subject_alt_names: names
+            .into_iter()
+            .flatten()
+            .flat_map(name_matchers)
+            .collect(),
         ..Default::default()
-    };
-    let specifier = Some(core::data_source::Specifier::Filename(roots_file.to_owned()));
-    let validation = pb::CertificateValidationContext {
-        trusted_ca: Some(core::DataSource { specifier, ..Default::default() }),
-        match_typed_subject_alt_names: vec![name],
+    });
+    let certificate = tls.client.iter().map(|[chain, key]| pb::TlsCertificate {
+        certificate_chain: Some(inline(&chain.0)),
+        private_key: Some(inline(&key.0)),
         ..Default::default()
-    };
+    });
+    let max = if tls.params.max == TlsVersion::Auto { TlsVersion::V1_3 } else { tls.params.max };
     let common = pb::CommonTlsContext {
-        tls_params: Some(parameters(&TlsParams { max: TlsVersion::V1_3, ..TlsParams::default() })),
-        validation_context_type: Some(
-            pb::common_tls_context::ValidationContextType::ValidationContext(validation),
-        ),
+        tls_params: Some(parameters(&TlsParams { max, ..tls.params.clone() })),
+        tls_certificates: certificate.collect(),
+        validation_context_type: validation.map(ValidationContext),
+        alpn_protocols: is_http2.then(|| "h2".to_owned()).into_iter().collect(),
         ..Default::default()
     };
-    let sni = if is_ip { String::new() } else { host.to_owned() };
-    socket(pack(pb::UpstreamTlsContext {
+    let sni =
+        tls.server_name.as_ref().or_else(|| Some(host).filter(|it| it.parse::<IpAddr>().is_err()));
+    Some(socket(pack(pb::UpstreamTlsContext {
         common_tls_context: Some(common),
-        sni,
+        sni: sni.cloned().unwrap_or_default(),
+        allow_renegotiation: tls.allows_renegotiation,
         ..Default::default()
-    }))
+    })))
+}
+
+/// Matches a name, or its prefix, in each type of SAN that could have it.
+fn name_matchers(
+    (name, is_prefix): (String, bool),
+) -> impl Iterator<Item = pb::SubjectAltNameMatcher> {
+    use pb::subject_alt_name_matcher::SanType::{Dns, IpAddress, Uri};
+    let types = match name.parse::<IpAddr>() {
+        _ if is_prefix => &[Dns, IpAddress, Uri][..],
+        Ok(_) => &[IpAddress],
+        Err(_) => &[Dns, Uri],
+    };
+    let matcher = Some(if is_prefix { prefix(name) } else { exact(name) });
+    types.iter().map(move |san_type| pb::SubjectAltNameMatcher {
+        san_type: (*san_type).into(),
+        matcher: matcher.clone(),
+        ..Default::default()
+    })
 }
 
 fn parameters(TlsParams { min, max, ciphers }: &TlsParams) -> pb::TlsParameters {

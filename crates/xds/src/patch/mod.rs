@@ -167,7 +167,15 @@ fn subjects(plan: &ProxyPlan) -> HashMap<(ResourceType, Arc<str>), Subject<'_>> 
             Discovery::Static((_, port)) if cluster.stat_name.starts_with("localhost_") => {
                 ("inbound", vec![format!("localhost:{port}"), cluster.stat_name.clone()])
             }
-            Discovery::Static(_) | Discovery::Dns(..) => ("", Vec::new()),
+            Discovery::Servers(_)
+                if plan
+                    .outbounds
+                    .iter()
+                    .any(|it| it.outbound.clusters.iter().any(|(_, own)| own == cluster)) =>
+            {
+                ("outbound", Vec::new())
+            }
+            Discovery::Static(_) | Discovery::Servers(_) => ("", Vec::new()),
         };
         all.insert(
             (ResourceType::Cluster, cluster.name.clone()),

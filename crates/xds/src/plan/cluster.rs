@@ -12,7 +12,7 @@ use higuma_policy::plan::{
     PassthroughProtocol, TlsParams,
 };
 
-use super::Address;
+use super::{Address, Server};
 use crate::names;
 use crate::world::Preference;
 
@@ -38,8 +38,6 @@ pub(crate) struct ClusterPlan {
     /// `None` for a cluster that only carries TCP.
     pub(crate) http: Option<HttpPool>,
     pub(crate) tls: Option<UpstreamTls>,
-    /// For TLS to a server outside the mesh, its name and the file with the trusted CAs.
-    pub(crate) server_tls: Option<(String, Arc<str>)>,
     pub(crate) balancer: LoadBalancer,
     pub(crate) locality: Option<Arc<Locality>>,
     pub(crate) limits: ConnectionLimits,
@@ -56,7 +54,7 @@ pub(crate) enum Discovery {
     /// The endpoints with the cluster's name.
     Eds,
     Static(Address),
-    Dns(String, u16),
+    Servers(Vec<Server>),
     /// The address that a redirected connection was made to.
     OriginalDestination,
 }
@@ -81,15 +79,8 @@ pub(crate) struct UpstreamTls {
     pub(crate) params: Option<Arc<TlsParams>>,
 }
 
-impl Discovery {
-    fn of(host: &str, port: u16) -> Self {
-        host.parse()
-            .map_or_else(|_| Self::Dns(host.to_owned(), port), |ip| Self::Static((ip, port)))
-    }
-}
-
 impl HttpPool {
-    fn new(is_http2: bool, settings: &ClusterSettings) -> Self {
+    pub(super) fn new(is_http2: bool, settings: &ClusterSettings) -> Self {
         Self {
             is_http2,
             idle: settings.idle,
@@ -100,7 +91,11 @@ impl HttpPool {
 }
 
 impl ClusterPlan {
-    fn new(name: &Arc<str>, discovery: Discovery, settings: &ClusterSettings) -> Self {
+    pub(crate) fn uses_eds(&self) -> bool {
+        self.discovery == Discovery::Eds
+    }
+
+    pub(super) fn new(name: &Arc<str>, discovery: Discovery, settings: &ClusterSettings) -> Self {
         Self {
             name: name.clone(),
             stat_name: names::stat(name),
@@ -110,7 +105,6 @@ impl ClusterPlan {
             connect_timeout: settings.connect,
             http: None,
             tls: None,
-            server_tls: None,
             balancer: LoadBalancer::default(),
             locality: settings.locality.clone(),
             limits: settings.limits,
@@ -150,7 +144,9 @@ impl ClusterPlan {
         let mut cluster = match (host, port) {
             (Host::Name(host), Some(port)) if !host.starts_with('*') => {
                 let cluster = Self::original_destination(&format!("{name}:{host}:{port}").into());
-                Self { discovery: Discovery::Dns(host.clone(), *port), ..cluster }
+                let server =
+                    Server { host: host.clone(), port: *port, priority: 0, tls: None, roots: None };
+                Self { discovery: Discovery::Servers(vec![server]), ..cluster }
             }
             _ => Self::original_destination(&name.into()),
         };
@@ -182,12 +178,12 @@ impl ClusterPlan {
     }
 
     /// Returns the cluster of a collector of traces, logs or metrics.
-    pub(super) fn collector(collector: &Collector) -> Self {
+    pub(super) fn collector(collector: &Collector, server: Server) -> Self {
         let settings =
             ClusterSettings::new(ClusterSettings::OUTBOUND.connect, ClusterSettings::OUTBOUND.idle);
         let http = Some(HttpPool::new(collector.protocol == CollectorProtocol::Grpc, &settings));
         let (name, discovery) =
-            (names::collector(collector).into(), Discovery::of(&collector.host, collector.port));
+            (names::collector(collector).into(), Discovery::Servers(vec![server]));
         Self { http, ..Self::new(&name, discovery, &settings) }
     }
 

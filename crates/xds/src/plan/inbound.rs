@@ -110,11 +110,10 @@ impl Sidecar<'_> {
         let mut plan = selection.inbound(inbound.service, protocol, self.context(), &mut report);
         self.plan.add_notes(&self.mesh_name, &report.notes);
         let cluster = self.application_cluster(inbound.application, &plan.cluster);
-        let mtls = (inbound.uses_mtls && self.mesh.mtls.takes_tls).then(|| Authorization {
-            mesh: self.mesh_name.clone(),
-            access: Arc::new(
-                inbound.index.map_or_else(Access::allow_all, |_| std::mem::take(&mut plan.access)),
-            ),
+        let mtls = (inbound.uses_mtls && self.mesh.mtls.takes_tls).then(|| {
+            let access =
+                inbound.index.map_or_else(Access::allow_all, |_| std::mem::take(&mut plan.access));
+            Authorization::new(&self.mesh_name, self.mesh, Arc::new(access))
         });
         let name = Arc::<str>::from(names::listener(true, inbound.address));
         let (logs, connection) =
@@ -125,6 +124,7 @@ impl Sidecar<'_> {
                 host: inbound.service.into(),
                 routes: routes(&inbound.route, &plan, mtls.is_some()),
                 limits: std::mem::take(&mut plan.request_limits),
+                rewrites_host: false,
                 add_to_requests: None,
                 authorization: mtls.clone(),
                 remove_from_requests: PROXY_REQUEST_HEADERS,
@@ -172,7 +172,7 @@ impl Sidecar<'_> {
 }
 
 /// Returns a copy of `template` for each group of clients that has its own timeouts or faults.
-fn routes(template: &RoutePlan, plan: &InboundPlan, mtls: bool) -> Vec<RoutePlan> {
+pub(super) fn routes(template: &RoutePlan, plan: &InboundPlan, mtls: bool) -> Vec<RoutePlan> {
     let (retries, mut routes) = (Arc::<[_]>::from(plan.retries.as_slice()), Vec::new());
     let common =
         plan.faults.iter().map(|(client, fault)| (HeaderMatch::all_for(client, mtls), *fault));

@@ -34,7 +34,7 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
         plan.endpoints.push(route.endpoints.clone());
     }
     let clusters = routes.iter().map(|route| (route.sni.clone(), route.fallback.clone()));
-    let handler = Handler::Sni(clusters.collect());
+    let handler = Handler::Sni(clusters.collect(), Vec::new());
     plan.listeners.push(Shared::new(ListenerPlan::new(Direction::Inbound, address, handler)));
     ProxyPlan { has_conflict, ..plan }
 }

@@ -9,6 +9,8 @@
 //! and endpoints. Proxies for which the same policies select a destination share its plan.
 
 mod cluster;
+mod egress;
+mod external;
 mod inbound;
 mod ingress;
 mod inspect;
@@ -19,7 +21,7 @@ mod resources;
 mod transparent;
 mod whole;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use higuma_model::spec::Dataplane;
@@ -28,11 +30,12 @@ use higuma_policy::plan::Tracing;
 use higuma_policy::{Context, Note, Selector, Severity, Tags};
 
 pub(crate) use cluster::{ClusterPlan, Discovery, HttpPool, UpstreamTls};
+pub(crate) use external::{PRIVATE_HEADERS, Server};
 pub use inspect::{InboundInspection, Inspection, OutboundInspection};
 pub(crate) use outbound::{BoundOutbound, Outbound};
 pub(crate) use resources::{
-    Address, Authorization, Direction, FilterKind, FilterPlan, Handler, HostnamePlan, HttpPlan,
-    ListenerPlan, Refusal, RouteTable, Unmatched,
+    Address, Authorization, Direction, EgressChain, FilterKind, FilterPlan, Handler, HostnamePlan,
+    HttpPlan, ListenerPlan, Refusal, RouteTable, Unmatched,
 };
 pub(crate) use whole::WholeProxy;
 
@@ -51,9 +54,9 @@ pub(crate) struct ProxyPlan {
     pub(crate) endpoints: Vec<Arc<Endpoints>>,
     /// The host names that the agent resolves.
     pub(crate) hostnames: Vec<Shared<HostnamePlan>>,
-    /// The mesh whose certificate the proxy needs, if any. Envoy never requests an unused secret, so
+    /// The meshes whose certificates the proxy needs. Envoy never requests an unused secret, so
     /// a configuration with one would never be acknowledged.
-    pub(crate) identity: Option<Arc<str>>,
+    pub(crate) identities: BTreeSet<Arc<str>>,
     /// The parts that were skipped, with the reasons.
     pub(crate) problems: Vec<Problem>,
     /// The policies that others replace here.
@@ -114,6 +117,7 @@ pub(crate) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
             }
         }),
         ProxyKind::Ingress => ingress::plan(world, proxy),
+        ProxyKind::Egress => egress::plan(world, proxy),
     }
 }
 
@@ -185,6 +189,9 @@ fn sidecar(world: &World, proxy: &Proxy, add_implicit: impl FnOnce(&mut Sidecar<
     let mut sidecar =
         Sidecar::new(world, proxy, (mesh, dataplane), (&target, mesh.policies.selector(&target)));
     sidecar.plan.problems.splice(..0, problems);
+    let identity = mesh.spiffe_id(proxy.key.mesh(), &target);
+    identity.and_then(Result::err).into_iter().for_each(|message| sidecar.report(message));
+    sidecar.check_egress();
     let applications = sidecar.add_inbounds();
     sidecar.add_declared_outbounds();
     add_implicit(&mut sidecar);
@@ -259,10 +266,10 @@ impl<'a> Sidecar<'a> {
         let (mtls, plan) = (&self.mesh.mtls, &mut self.plan);
         let needs_identity = mtls.sends_tls && has_inbounds
             || plan.clusters.iter().any(|cluster| cluster.tls.is_some())
-            || mtls.sends_tls && !plan.outbounds.is_empty()
+            || mtls.sends_tls && plan.outbounds.iter().any(|it| !it.outbound.is_direct())
             || plan.listeners.iter().any(|listener| listener.mtls.is_some());
         plan.whole = Some(self.whole);
-        plan.identity = needs_identity.then_some(self.mesh_name);
+        plan.identities.extend(needs_identity.then_some(self.mesh_name));
         // Outbounds share the cluster of a destination, so one that chose an algorithm decides.
         plan.clusters.sort_by_key(|cluster| cluster.balancer != Default::default());
         self.plan

@@ -7,18 +7,17 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use higuma_model::spec::BackendRef;
-use higuma_policy::plan::{
-    ClusterSettings, HeaderUpdate, OutboundPlan, TAGS_HEADER, TlsParams, UNDELIVERED_HEADER,
-};
+use higuma_policy::plan::{HeaderUpdate, OutboundPlan, TAGS_HEADER, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::services::{ServicePort, ServiceRef};
 use higuma_policy::{
     Context, Destination, MeshContext, Note, Protocol, Report, SERVICE_TAG, Selection, Services,
     Tags,
 };
 
+use super::external::ExternalUse;
 use super::{
     Address, ClusterPlan, Direction, FilterKind, FilterPlan, Handler, HttpPlan, ListenerPlan,
-    RouteTable, Sidecar, SkipReason, UpstreamTls,
+    PRIVATE_HEADERS, RouteTable, Sidecar, SkipReason,
 };
 use crate::cache::Shared;
 use crate::names;
@@ -46,7 +45,8 @@ pub(crate) struct Outbound {
 struct Inputs {
     mesh: Arc<str>,
     context: Arc<MeshContext>,
-    sends_mtls: bool,
+    /// Whether it sends mTLS, and whether it uses an egress.
+    mode: (bool, bool),
     tls: Option<Arc<TlsParams>>,
     tags_header: Option<Arc<str>>,
     selection: Selection,
@@ -56,9 +56,15 @@ struct Inputs {
     services: Vec<(Arc<str>, Option<Arc<ServiceFacts>>)>,
     /// The references to resources, with the services that they resolved to.
     lookups: BTreeMap<ServiceRef, Option<Arc<str>>>,
+    external: ExternalUse,
 }
 
 impl Outbound {
+    /// Returns whether the sidecar connects to an external server itself.
+    pub(super) fn is_direct(&self) -> bool {
+        self.inputs.external.is_direct()
+    }
+
     /// Returns the services that the plan depends on.
     pub(crate) fn services(&self) -> impl Iterator<Item = &Arc<str>> {
         self.inputs.services.iter().map(|(service, _)| service)
@@ -210,14 +216,15 @@ impl Sidecar<'_> {
     pub(super) fn add_outbound(&mut self, address: Address, destination: &Destination) {
         let outbound = self.outbound(destination);
         self.plan.add_notes(&self.mesh_name, &outbound.notes);
-        for (destination, cluster) in &outbound.clusters {
+        outbound.inputs.external.problems.iter().for_each(|it| self.plan.report(it.clone()));
+        self.plan.clusters.extend(outbound.clusters.iter().map(|(_, cluster)| cluster.clone()));
+        for (destination, cluster) in outbound.clusters.iter().filter(|(_, it)| it.uses_eds()) {
             let name = &destination.service;
             // An unknown service has no endpoints, so requests fail fast.
             let empty = || Arc::new(self.world.empty_service(&self.mesh_name, name));
             let service = self.mesh.service(name).cloned().unwrap_or_else(empty);
             let subset = service.subset(&destination.tags);
             subset.problems.iter().for_each(|problem| self.plan.report(problem.clone()));
-            self.plan.clusters.push(cluster.clone());
             self.plan
                 .endpoints
                 .push(subset.endpoints_for(&service, cluster.preference(self.dataplane)));
@@ -293,11 +300,16 @@ impl Sidecar<'_> {
     }
 
     fn has_inputs(&self, inputs: &Inputs, selection: &Selection) -> bool {
-        let Inputs { mesh, context, sends_mtls, backends, services, lookups, .. } = inputs;
-        (mesh, context, *sends_mtls)
-            == (&self.mesh_name, &self.mesh.context, self.mesh.mtls.sends_tls)
+        let Inputs { mesh, context, mode, backends, services, lookups, .. } = inputs;
+        (mesh, context, *mode)
+            == (
+                &self.mesh_name,
+                &self.mesh.context,
+                (self.mesh.mtls.sends_tls, self.mesh.uses_egress()),
+            )
             && (&inputs.tls, &inputs.tags_header) == (&self.whole.settings.tls, &self.tags_header)
             && inputs.selection == *selection
+            && self.has_same_use(&inputs.external)
             && services.iter().all(|(service, facts)| self.mesh.facts(service) == facts.as_ref())
             && lookups.iter().all(|(reference, found)| self.mesh.resolve(reference) == *found)
             && backends.iter().all(|(to, known)| self.policies.outbound(to, self.mesh) == *known)
@@ -310,13 +322,14 @@ impl Sidecar<'_> {
             (Context { services: &recorder, ..self.context() }, Report::default());
         let mut plan = selection.outbound(destination, cx, &mut report);
         let (mut backends, mut clusters) = (BTreeMap::new(), Vec::new());
+        let mut external = ExternalUse::default();
         for to in plan.destinations().collect::<BTreeSet<_>>() {
             let select = || self.policies.outbound(&to.service, recorder.record(&to.service));
             let settings =
                 backends.entry(to.service.clone()).or_insert_with(select).cluster(&to.service, cx);
             let cluster = ClusterPlan {
                 balancer: settings.balancer.unwrap_or(plan.balancer),
-                ..self.cluster(to, &settings)
+                ..self.cluster(to, &settings, &mut external)
             };
             clusters.push((to.clone(), self.world.cache().clusters.intern(&cluster)));
         }
@@ -327,7 +340,10 @@ impl Sidecar<'_> {
             add_to_requests: self
                 .tags_header
                 .as_ref()
+                .filter(|_| !external.is_direct())
                 .map(|tags| HeaderUpdate::new(TAGS_HEADER, tags, false)),
+            rewrites_host: external.is_direct(),
+            remove_from_requests: if external.is_direct() { PRIVATE_HEADERS } else { &[] },
             remove_from_responses: &[UNDELIVERED_HEADER],
             ..RouteTable::default()
         });
@@ -337,7 +353,7 @@ impl Sidecar<'_> {
         let inputs = Inputs {
             mesh: self.mesh_name.clone(),
             context: self.mesh.context.clone(),
-            sends_mtls: self.mesh.mtls.sends_tls,
+            mode: (self.mesh.mtls.sends_tls, self.mesh.uses_egress()),
             tls: self.whole.settings.tls.clone(),
             tags_header: self.tags_header.clone(),
             selection: selection.clone(),
@@ -346,27 +362,8 @@ impl Sidecar<'_> {
                 .map(|name| (name.clone(), self.mesh.facts(&name).cloned()))
                 .collect(),
             lookups: recorder.lookups.take(),
+            external,
         };
         Outbound { plan, notes: report.notes, route, clusters, inputs }
-    }
-
-    fn cluster(&self, to: &Destination, settings: &ClusterSettings) -> ClusterPlan {
-        let facts = self.mesh.facts(&to.service);
-        let identities = facts.map(|facts| &facts.identities).filter(|all| !all.is_empty());
-        let sni = names::sni(&self.mesh_name, &to.service, &to.tags);
-        let is_remote = facts.is_some_and(|facts| facts.is_remote);
-        let mut cluster =
-            ClusterPlan::service(&names::backend(Some(to)).into(), settings, is_remote);
-        cluster.tls = self.mesh.mtls.sends_tls.then(|| UpstreamTls {
-            mesh: self.mesh_name.clone(),
-            services: identities
-                .map_or_else(|| vec![to.service.clone()], |all| Vec::from_iter(all.clone())),
-            params: self.whole.settings.tls.clone(),
-            sni: (sni.len() <= names::MAX_SNI_BYTES).then_some(sni),
-        });
-        if let Some(port) = facts.and_then(|facts| facts.port.as_ref()) {
-            cluster.stat_name = names::port_stat(&self.mesh_name, port);
-        }
-        cluster
     }
 }

@@ -1,5 +1,6 @@
 //! The plans of single xDS resources. Each is the whole input of its encoder, and its cache key.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use higuma_policy::plan::{
 
 use crate::cache::Shared;
 use crate::names;
-use crate::world::Fallback;
+use crate::world::{Fallback, MeshWorld};
 
 /// An IP address and a port.
 pub(crate) type Address = (IpAddr, u16);
@@ -64,6 +65,27 @@ impl ListenerPlan {
 pub(crate) struct Authorization {
     pub(crate) mesh: Arc<str>,
     pub(crate) access: Arc<Access>,
+    /// The trust domains of the mesh's MeshTrusts.
+    pub(crate) trust_domains: BTreeSet<String>,
+}
+
+impl Authorization {
+    pub(super) fn new(name: &Arc<str>, mesh: &MeshWorld, access: Arc<Access>) -> Self {
+        Self { mesh: name.clone(), access, trust_domains: mesh.trusts.values().cloned().collect() }
+    }
+}
+
+/// The filter chain in which an egress terminates mTLS for an external service.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct EgressChain {
+    pub(crate) sni: Arc<str>,
+    /// A regular expression for further SNIs that have no chain of their own.
+    pub(crate) pattern: Option<String>,
+    pub(crate) mtls: Authorization,
+    pub(crate) tls: Option<Arc<TlsParams>>,
+    pub(crate) connection_limit: Option<Rate>,
+    /// HTTP, or TCP without ECDS.
+    pub(crate) handler: Handler,
 }
 
 /// What a listener does with a connection.
@@ -91,8 +113,8 @@ pub(crate) enum Handler {
     /// Serves a platform's health probes with this route table.
     Probes(Arc<str>),
     /// Passes TLS through to the one of these clusters that is named after its SNI, or else to the
-    /// first whose fallback matches. Sorted by name.
-    Sni(Vec<(Arc<str>, Option<Fallback>)>),
+    /// first whose fallback matches. Sorted by name. An egress tries its own chains first.
+    Sni(Vec<(Arc<str>, Option<Fallback>)>, Vec<EgressChain>),
 }
 
 /// What happens to a redirected connection that no listener takes.
@@ -140,6 +162,8 @@ pub(crate) struct RouteTable {
     pub(crate) authorization: Option<Authorization>,
     /// The first entry that matches the client applies.
     pub(crate) limits: Vec<(Client, Option<RequestLimit>)>,
+    /// Whether a request to a server with a DNS name gets that as its host, unless its route sets one.
+    pub(crate) rewrites_host: bool,
     /// Headers that only proxies exchange.
     pub(crate) add_to_requests: Option<HeaderUpdate>,
     pub(crate) remove_from_requests: &'static [&'static str],

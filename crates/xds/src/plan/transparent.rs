@@ -3,7 +3,7 @@
 //! Envoy hands a redirected connection to the listener with its original destination. If there is
 //! none, the listener that accepted it passes it through or closes it.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use higuma_model::spec::{Redirect, TransparentProxying};
@@ -113,9 +113,15 @@ impl Sidecar<'_> {
         }
     }
 
-    /// Adds outbounds on the addresses that Kubernetes' DNS returns for a service.
+    /// Adds outbounds on the addresses that Kubernetes' DNS returns for a service, and on those of its
+    /// external servers.
     fn add_cluster_outbounds(&mut self, service: &Arc<str>) {
-        for address in self.world.cluster_addresses(service) {
+        let servers = self.mesh.service(service).into_iter().flat_map(|it| it.intercepted());
+        let servers =
+            servers.filter_map(|it| Some(SocketAddr::new(it.address.parse().ok()?, it.port)));
+        // Calls to loopback are never redirected.
+        let servers = servers.filter(|address| !address.ip().is_loopback()).map(Some);
+        for address in self.world.cluster_addresses(service).chain(servers) {
             let Some(address) = address.map(|address| (address.ip(), address.port())) else {
                 self.mesh.service(service).inspect(|service| self.add_direct_access(service));
                 self.plan.direct_access.push(service.clone());

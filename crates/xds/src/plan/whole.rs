@@ -10,7 +10,7 @@ use higuma_policy::plan::{
 };
 use higuma_policy::{Context, MeshContext, Note, Proxy, Report, Selection, Tags};
 
-use super::{Address, ClusterPlan, Sidecar};
+use super::{Address, ClusterPlan, Server, Sidecar};
 use crate::patch::PatchCache;
 use crate::proxy::Problem;
 use crate::world::{MeshWorld, World};
@@ -85,18 +85,12 @@ impl Sidecar<'_> {
             collector.host =
                 self.proxy.node_address.unwrap_or_else(|| Ipv4Addr::LOCALHOST.into()).to_string();
         }
-        let mut cluster = ClusterPlan::collector(&collector);
-        if collector.protocol == CollectorProtocol::Https {
-            let Some(roots) = self.proxy.system_roots.clone() else {
-                let message = format!(
-                    "collector {} is skipped, because the host has no CA certificates: install them or set SSL_CERT_FILE",
-                    collector.authority()
-                );
-                self.plan.report(Problem::new(&self.proxy.key, message));
-                return None;
-            };
-            cluster.server_tls = Some((collector.host.clone(), roots));
-        }
+        let tls = (collector.protocol == CollectorProtocol::Https).then(Arc::default);
+        let server = Server::new(&collector.host, collector.port, tls, self.proxy).map_err(|why| {
+            let message = format!("collector {} is skipped, because {why}", collector.authority());
+            self.plan.report(Problem::new(&self.proxy.key, message));
+        });
+        let cluster = ClusterPlan::collector(&collector, server.ok()?);
         self.plan.clusters.push(self.world.cache().clusters.intern(&cluster));
         Some(collector)
     }

@@ -28,7 +28,7 @@ pub fn rules(state: &Snapshot, dataplane: &Resource) -> Result<Value, Problem> {
     };
     let in_mesh = state.iter().filter(|resource| match resource.key.kind() {
         Kind::Mesh => resource.key.name() == mesh,
-        Kind::ZoneIngress | Kind::ZoneStatus => true,
+        Kind::ZoneIngress | Kind::ZoneEgress | Kind::ZoneStatus => true,
         _ => resource.key.mesh() == mesh,
     });
     let state = visible(state, zone, in_mesh);

@@ -30,7 +30,7 @@ pub struct Affected {
     /// Clients of these services, for which only the outbounds to them must be planned again.
     /// [`ANY_SERVICE`](higuma_policy::ANY_SERVICE) stands for all services of the mesh.
     pub outbounds: BTreeSet<ServiceKey>,
-    /// The zone's ingresses.
+    /// The zone's ingresses and egresses.
     pub ingresses: bool,
 }
 
@@ -76,7 +76,9 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
             affected.meshes.extend((before != after).then_some(mesh));
         }
         // The mesh's CA may have changed.
-        Kind::Secret | Kind::MeshOpenTelemetryBackend => drop(affected.meshes.insert(mesh)),
+        Kind::Secret | Kind::MeshIdentity | Kind::MeshTrust | Kind::MeshOpenTelemetryBackend => {
+            drop(affected.meshes.insert(mesh))
+        }
         Kind::Dataplane => {
             let lookup = |mesh: Option<&MeshWorld>| {
                 let mesh = mesh?;
@@ -103,6 +105,13 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
             {
                 affected.proxies.insert(key.clone());
             }
+        }
+        Kind::ZoneEgress => {
+            affected.proxies.insert(key.clone());
+            let is_first_or_last = before.egresses.is_empty() != after.egresses.is_empty();
+            let users =
+                after.meshes.iter().filter(|(_, mesh)| is_first_or_last && mesh.uses_egress());
+            affected.meshes.extend(users.map(|(name, _)| name.clone()));
         }
         Kind::Vip => add_vip(key.name(), before, after, affected),
         kind if kind.info().policy.is_some() => {
@@ -143,6 +152,7 @@ fn add_vip(name: &str, before: &World, after: &World, affected: &mut Affected) {
 /// Adds the proxies that a policy may configure.
 fn add_policy_targets(world: &World, name: &Arc<str>, policy: &Policy, affected: &mut Affected) {
     let Some(mesh) = world.mesh(name).filter(|_| policy.reaches_zone(&world.zone)) else { return };
+    affected.proxies.extend(world.egresses.iter().map(|egress| egress.key.clone()));
     // A route can bring another service into the scope of a transparent proxy.
     if policy.redirections().next().is_some() {
         affected.proxies.extend(mesh.scopes.keys().cloned());

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use higuma_model::spec::{AvailableService, SERVICE_TAG, Tags};
+use higuma_model::spec::{AvailableService, SERVICE_TAG, Tags, ZONE_TAG};
 use higuma_model::{MAX_AVAILABLE_SERVICES_BYTES, fair_order};
 use higuma_policy::services::ServiceId;
 
@@ -38,7 +38,9 @@ pub fn available_services(world: &World) -> AvailableServices {
     // Cross-zone traffic requires mTLS, so it must stop before proxies stop accepting mTLS.
     for (mesh, mesh_world) in world.meshes.iter().filter(|(_, mesh)| mesh.mtls.sends_tls) {
         for service in mesh_world.services().filter(|service| service.is_tag()) {
-            for (tags, count) in service.members.sets.iter().filter(|(_, count)| count.ready > 0) {
+            // An external service without a zone tag is called through each zone's own egress.
+            let own = service.members.sets.iter().filter(|(tags, _)| tags.contains_key(ZONE_TAG));
+            for (tags, count) in own.filter(|(_, count)| count.ready > 0) {
                 *sets.entry((mesh.clone(), tags.clone())).or_default() +=
                     count.ready - count.silent;
             }

@@ -36,6 +36,7 @@ enum Term {
     /// A service tag of its instances in another zone.
     Identity(String),
     MultiZone,
+    External,
 }
 
 fn terms(resource: &ServiceResource) -> Vec<Term> {
@@ -57,6 +58,7 @@ fn terms(resource: &ServiceResource) -> Vec<Term> {
             terms.extend(identities.iter().cloned().map(Term::Identity));
         }
         Backing::MultiZone(_) => terms.push(Term::MultiZone),
+        Backing::External(_) => terms.push(Term::External),
     }
     terms
 }
@@ -91,6 +93,11 @@ impl Catalog {
     /// Returns the service names of all ports.
     pub(super) fn services(&self) -> impl Iterator<Item = &Arc<str>> {
         self.ports.keys()
+    }
+
+    /// Returns the service names of the MeshExternalServices.
+    pub(super) fn external_services(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.find(Term::External).flat_map(|resource| &resource.ports).map(|port| &port.id)
     }
 
     /// Returns the service names of the ports of the resource with this ID.
@@ -249,7 +256,7 @@ impl MeshWorld {
         for (port, resource) in ports {
             let mut members = Members::default();
             match &resource.backing {
-                Backing::Local(_) => continue,
+                Backing::Local(_) | Backing::External(_) => continue,
                 Backing::Remote { tags, identities } => {
                     let all = identities.iter().filter_map(|tag| self.members.get(tag.as_str()));
                     let remotes = all.flat_map(|members| members.remotes.values());

@@ -48,6 +48,7 @@ pub fn undrained(global: &Snapshot, zone: &str) -> BTreeSet<UndrainedService> {
     shared.extend(ingresses.cloned());
     // Index the resources common to all zones once, then add only each zone's own.
     let mut base = World::new("", Loopback::Allowed, &Snapshot::new(global.cluster()));
+    base.bypasses_egresses = true;
     base.index(&Delta { upserts: shared, removed: Vec::new() });
     base.assume_resolved(global);
     let mut found = BTreeSet::new();

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use higuma_model::spec::Tags;
@@ -144,8 +144,16 @@ impl World {
                 |name: String| Host { name: name.into(), port: port.spec.port, tags: Tags::new() };
             hosts.extend(names.filter_map(|(_, name)| name.ok()).map(host));
         } else {
+            let named = service.intercepted().filter(|it| it.address.parse::<IpAddr>().is_err());
+            hosts.extend(named.map(|it| Host {
+                name: it.address.as_str().into(),
+                port: it.port,
+                tags: Tags::new(),
+            }));
             for outbound in mesh.virtual_outbounds.values() {
-                let found = service.all_tag_sets().filter_map(|tags| outbound.apply(tags));
+                let external = service.facts.externals.iter().map(|external| &external.tags);
+                let found =
+                    service.all_tag_sets().chain(external).filter_map(|tags| outbound.apply(tags));
                 hosts.extend(found.map(|(name, port, tags)| Host {
                     name: name.into(),
                     port,

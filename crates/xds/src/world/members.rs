@@ -21,6 +21,11 @@ impl MeshWorld {
             && self.services.is_empty()
             && self.catalog.is_empty()
             && self.virtual_outbounds.is_empty()
+            && self.collectors.is_empty()
+            && self.externals.is_empty()
+            && self.secrets.is_empty()
+            && self.stored_identities.is_empty()
+            && self.trusts.is_empty()
     }
 
     pub(super) fn update_members(&mut self, service: &Arc<str>, update: impl FnOnce(&mut Members)) {

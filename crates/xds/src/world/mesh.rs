@@ -4,10 +4,11 @@ use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Outbound, Prometheus, Tags};
+use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, Outbound, Prometheus, SERVICE_TAG, Tags};
 use higuma_model::{Key, Kind, Resource};
-use higuma_policy::plan::Collector;
-use higuma_policy::services::{ServicePort, ServiceRef, VirtualOutbound};
+use higuma_policy::identity::{Identities, MeshIdentity};
+use higuma_policy::plan::{Caller, Collector, SPIFFE_ID_KEY};
+use higuma_policy::services::{ExternalService, Pem, ServicePort, ServiceRef, VirtualOutbound};
 use higuma_policy::{BackendName, Labels, MeshContext, Policies, Protocol, Proxy, Services};
 use imbl::{OrdMap, OrdSet};
 
@@ -46,6 +47,14 @@ pub(crate) struct MeshWorld {
     pub(super) route_backends: OrdMap<Arc<str>, OrdMap<BackendName, usize>>,
     pub(crate) catalog: Catalog,
     pub(super) virtual_outbounds: OrdMap<Key, Arc<VirtualOutbound>>,
+    pub(super) externals: OrdMap<Key, Arc<ExternalService>>,
+    /// The Secrets that users wrote, by name.
+    pub(super) secrets: OrdMap<Arc<str>, Pem>,
+    /// The MeshIdentities, each with the name at its owner.
+    pub(super) stored_identities: OrdMap<Key, (String, MeshIdentity)>,
+    identities: Arc<Identities>,
+    /// The trust domain of each MeshTrust.
+    pub(crate) trusts: OrdMap<Key, String>,
     /// This zone's MeshServices that differ from what they should be, by name.
     pub(super) service_updates: OrdMap<Arc<str>, ServiceUpdate>,
     /// The scopes of the transparent proxies.
@@ -59,7 +68,8 @@ pub(crate) struct MeshWorld {
 impl MeshWorld {
     /// Recomputes the fields derived from the Mesh and its mTLS progress.
     pub(super) fn recompute(&mut self) {
-        let goal = || self.spec.as_ref().map(|mesh| Arc::new(MtlsProgress::target(mesh)));
+        self.identities = Arc::new(Identities(self.stored_identities.values().cloned().collect()));
+        let goal = || self.mtls_target().map(Arc::new);
         self.mtls = self.progress.clone().or_else(goal).unwrap_or_default();
         let logging = self.spec.as_ref().and_then(|mesh| mesh.logging.clone());
         let tracing = self.spec.as_ref().and_then(|mesh| mesh.tracing.clone());
@@ -72,9 +82,43 @@ impl MeshWorld {
         self.metrics_tags = metrics.map(|backend| Arc::new(tags(backend.conf.as_ref())));
     }
 
+    pub(super) fn mtls_target(&self) -> Option<MtlsProgress> {
+        Some(MtlsProgress::target(self.spec.as_ref()?, &self.identities))
+    }
+
+    /// Returns the names in a proxy's certificate.
+    pub(crate) fn caller(&self, zone: &str, key: &Key, dataplane: &Dataplane) -> Caller {
+        let (proxy, networking) = (self.proxy(zone, key, dataplane), &dataplane.networking);
+        let inbounds = networking.inbound.iter().map(|inbound| &inbound.tags);
+        let tags = inbounds.chain(networking.gateway.iter().map(|gateway| &gateway.tags)).flatten();
+        let mut caller: Caller = tags.map(|(key, value)| (key.clone(), value.clone())).collect();
+        if caller.is_empty() {
+            // The path of its SPIFFE ID.
+            caller.insert((SERVICE_TAG.to_owned(), format!("dataplane/{}", proxy.name)));
+        }
+        let id = self.spiffe_id(key.mesh(), &proxy).and_then(Result::ok);
+        caller.extend(id.map(|id| (SPIFFE_ID_KEY.to_owned(), id)));
+        caller
+    }
+
+    /// Returns the ID that a MeshIdentity gives a proxy, if one selects it.
+    pub(crate) fn spiffe_id(
+        &self,
+        mesh: &str,
+        proxy: &Proxy<'_>,
+    ) -> Option<Result<String, String>> {
+        let (name, identity) =
+            self.identities.select(proxy, |it| self.mtls.identities.contains(it))?;
+        Some(
+            identity
+                .spiffe_id(mesh, proxy)
+                .map_err(|why| format!("MeshIdentity {name} gives it no ID: spiffeID {why}")),
+        )
+    }
+
     /// Returns whether all proxies use mTLS, so that an inbound can require it.
     pub(crate) fn has_completed_mtls(&self) -> bool {
-        let target = self.spec.as_ref().map(|mesh| MtlsProgress::target(mesh));
+        let target = self.mtls_target();
         self.mtls.sends_tls
             && target.is_some_and(|it| it.sends_tls && it.takes_plain == self.mtls.takes_plain)
     }

@@ -14,6 +14,8 @@ mod available;
 mod catalog;
 mod cluster;
 mod drain;
+mod egress;
+mod external;
 mod generated;
 mod hostnames;
 mod members;
@@ -41,6 +43,7 @@ pub use generated::ServiceUpdate;
 pub use hostnames::HostClaim;
 
 pub(crate) use catalog::lookup_key;
+pub(crate) use external::External;
 pub(crate) use mesh::MeshWorld;
 pub(crate) use service::{MeshSettings, Service, ServiceFacts};
 pub(crate) use sni_routes::{Fallback, SniRoute};
@@ -49,7 +52,7 @@ pub(crate) use subset::{Endpoint, Endpoints, Preference, Subset};
 use crate::plan::PlanCache;
 use crate::proxy::Problem;
 use hostnames::Generators;
-use service::Members;
+use service::{Members, includes};
 
 /// The only cluster version at which a zone can have replicas that reject ECDS subscriptions: earlier
 /// zones have a single control plane.
@@ -79,6 +82,10 @@ pub struct World {
     ecds: bool,
     meshes: OrdMap<Arc<str>, MeshWorld>,
     ingresses: OrdMap<Key, Arc<Ingress>>,
+    /// This zone's egresses, by key.
+    egresses: Arc<[egress::Egress]>,
+    /// Whether to index endpoints as if no mesh used an egress, to see which zones they lead to.
+    bypasses_egresses: bool,
     /// The status of each zone that has one.
     zone_statuses: OrdMap<Arc<str>, ZoneStatus>,
     /// Service host names, with their VIPs and owners.
@@ -126,6 +133,8 @@ impl World {
             ecds: snapshot.cluster_version() != REPLICAS_WITHOUT_ECDS,
             meshes: OrdMap::new(),
             ingresses: OrdMap::new(),
+            egresses: Arc::default(),
+            bypasses_egresses: false,
             zone_statuses: OrdMap::new(),
             vips: OrdMap::new(),
             generators: Generators::new(),
@@ -179,7 +188,7 @@ impl World {
     /// current state.
     pub fn mtls_steps(&self) -> impl Iterator<Item = (&Arc<str>, MtlsProgress)> {
         self.meshes.iter().filter_map(|(name, mesh)| {
-            let goal = MtlsProgress::target(mesh.spec.as_ref()?);
+            let goal = mesh.mtls_target()?;
             let step = match &mesh.progress {
                 Some(progress) => progress.next(&goal)?,
                 None => goal,
@@ -271,6 +280,7 @@ impl World {
             mesh: name.clone(),
             zone: self.zone.clone(),
             mtls: mesh.mtls.sends_tls,
+            uses_egress: self.uses_egress(mesh),
             locality_aware: mesh.spec.as_ref().is_some_and(|spec| spec.prefers_local_zone()),
         }
     }

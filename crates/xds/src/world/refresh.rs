@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use higuma_model::spec::Vip;
-use higuma_model::{Backing, Key, Kind, Resource};
-use higuma_policy::services::{HostnameGenerator, ServiceId};
+use higuma_model::spec::{MeshTrust, Vip};
+use higuma_model::{Backing, Key, Kind, KindSpec, Resource, is_internal_secret, labels};
+use higuma_policy::kinds::OpenTelemetryBackend;
+use higuma_policy::services::{HostnameGenerator, Pem, ServiceId};
 use higuma_policy::{ANY_SERVICE, Policy};
+use imbl::OrdMap;
 
 use super::affected::{Affected, ServiceKey};
 use super::catalog::lookup_key;
+use super::external::add_egresses;
 use super::service::{Service, ServiceDiff};
 use super::update::{decode, ignored};
 use super::{MeshWorld, World};
@@ -23,6 +26,8 @@ pub(super) struct Stale {
     pub(super) services: BTreeSet<ServiceKey>,
     /// Meshes of which all services are stale.
     pub(super) meshes: BTreeSet<Arc<str>>,
+    /// Meshes of which the external services are stale.
+    externals: BTreeSet<Arc<str>>,
     /// The inbound policies that were added or removed, by mesh.
     pub(super) permissions: Vec<(Arc<str>, Arc<Policy>)>,
     /// Services, or resources with all their ports, whose host names or labels changed.
@@ -46,6 +51,7 @@ impl Stale {
     /// Marks the services whose instance tags a policy refers to.
     pub(super) fn mark_references(&mut self, mesh: &Arc<str>, policy: &Arc<Policy>) {
         self.permissions.extend(policy.has_inbound().then(|| (mesh.clone(), policy.clone())));
+        self.externals.extend(policy.has_inbound().then(|| mesh.clone()));
         let services = policy.subsets().iter().map(|subset| &subset.service);
         if !policy.omitted_hosts().is_empty()
             || services.clone().any(|service| **service == *ANY_SERVICE)
@@ -100,6 +106,67 @@ impl World {
         result
     }
 
+    /// Replaces or removes a resource that a mesh only keeps in a table.
+    pub(super) fn set_in_mesh(
+        &mut self,
+        key: &Key,
+        resource: Option<&Arc<Resource>>,
+        stale: &mut Stale,
+    ) -> Result<(), Problem> {
+        let name = Arc::<str>::from(key.mesh());
+        let mesh = self.meshes.entry(name.clone()).or_default();
+        match key.kind() {
+            Kind::Secret => {
+                let secret =
+                    resource.filter(|_| !is_internal_secret(key)).and_then(|it| it.secret());
+                let pem = secret.map(|secret| Pem(secret.bytes.clone()));
+                mesh.secrets = mesh.secrets.alter(|_| pem, key.name().into());
+                stale.externals.insert(name);
+                Ok(())
+            }
+            Kind::ExternalService => {
+                let service = |mesh: &MeshWorld| {
+                    Some((name.clone(), mesh.externals.get(key)?.service().into()))
+                };
+                stale.services.extend(service(mesh));
+                let result = set(&mut mesh.externals, key, resource, |_, spec| Arc::new(spec));
+                stale.services.extend(service(mesh));
+                result
+            }
+            Kind::MeshTrust => {
+                set(&mut mesh.trusts, key, resource, |_, spec: MeshTrust| spec.trust_domain)
+            }
+            Kind::MeshIdentity => {
+                stale.meshes.insert(name);
+                let named = |resource: &Resource, spec| (resource.name_at_owner().to_owned(), spec);
+                let result = set(&mut mesh.stored_identities, key, resource, named);
+                mesh.recompute();
+                result
+            }
+            Kind::VirtualOutbound => {
+                stale.meshes.insert(name);
+                set(&mut mesh.virtual_outbounds, key, resource, |_, spec| Arc::new(spec))
+            }
+            _ => {
+                let result = set(
+                    &mut mesh.collectors,
+                    key,
+                    resource,
+                    |resource, spec: OpenTelemetryBackend| {
+                        let mut labels = resource.labels.clone();
+                        labels.insert(
+                            labels::DISPLAY_NAME.to_owned(),
+                            resource.name_at_owner().to_owned(),
+                        );
+                        (resource.created.0, (labels, spec.to_plan()))
+                    },
+                );
+                mesh.recompute();
+                result
+            }
+        }
+    }
+
     /// Replaces or removes a HostnameGenerator.
     pub(super) fn set_generator(
         &mut self,
@@ -123,8 +190,14 @@ impl World {
         for (mesh, service) in std::mem::take(&mut stale.services) {
             by_mesh.entry(mesh).or_default().insert(service);
         }
+        for name in stale.meshes.union(&stale.externals) {
+            let services = self.meshes.get(name).into_iter().flat_map(MeshWorld::external_services);
+            by_mesh.entry(name.clone()).or_default().extend(services);
+        }
         for name in &stale.meshes {
-            let Some(mesh) = self.meshes.get(name) else { continue };
+            let Some(mesh) = self.meshes.get_mut(name) else { continue };
+            // The identities in effect may have changed.
+            mesh.scopes.clone().keys().for_each(|key| mesh.update_scope(&self.zone, key));
             let all = mesh.members.keys().chain(mesh.catalog.services());
             by_mesh.entry(name.clone()).or_default().extend(all.cloned());
         }
@@ -161,8 +234,9 @@ impl World {
         if diff == ServiceDiff::NONE {
             return;
         }
-        let [old, new] = [before.as_deref(), after.as_ref()]
-            .map(|service| service.map(|s| (&s.ports, &s.hosts, &s.facts.port)));
+        let [old, new] = [before.as_deref(), after.as_ref()].map(|service| {
+            service.map(|s| (&s.ports, &s.hosts, &s.facts.port, &s.facts.externals))
+        });
         stale.names.extend((old != new).then(|| key.clone()));
         self.replace_host_claims(before.as_deref(), after.as_ref());
         affected.add_service(key.clone(), diff);
@@ -176,12 +250,31 @@ impl World {
     /// Returns `None` for a service that has no members and is not a port of a resource.
     fn build(&self, (mesh_name, name): &ServiceKey, mesh: &MeshWorld) -> Option<Service> {
         let (settings, omitted) = (self.settings(mesh_name, mesh), mesh.omitted_hosts.clone());
-        let members = mesh.members.get(name).cloned();
+        let externals = mesh.externals_of((mesh_name, &self.zone), name);
+        let mut members = mesh.members.get(name).cloned().unwrap_or_default();
+        let egresses = settings.uses_egress.then(|| self.egresses.clone());
+        add_egresses(&mut members, &externals, &egresses.clone().unwrap_or_default(), &self.zone);
         let mut service = match mesh.catalog.port(name) {
-            Some(port) => Service::for_port(port, &settings, members.unwrap_or_default(), omitted),
-            None => Service::new(name, &settings, members?, mesh.route_subsets_for(name), omitted),
+            Some(port) => Service::for_port(port, &settings, members, omitted),
+            None if members.is_empty() && externals.is_empty() => return None,
+            None => Service::new(name, &settings, members, mesh.route_subsets_for(name), omitted),
         };
+        service.add_externals(externals);
+        service.egresses = egresses.filter(|_| service.facts.is_remote);
         service.hosts = self.hosts_of(mesh, &service);
         Some(service)
     }
+}
+
+/// Replaces or removes the entry of a resource.
+fn set<S: KindSpec, T: Clone>(
+    table: &mut OrdMap<Key, T>,
+    key: &Key,
+    resource: Option<&Arc<Resource>>,
+    convert: impl FnOnce(&Resource, S) -> T,
+) -> Result<(), Problem> {
+    table.remove(key);
+    let Some(resource) = resource else { return Ok(()) };
+    table.insert(key.clone(), convert(resource, decode(resource)?));
+    Ok(())
 }

@@ -55,22 +55,18 @@ pub(crate) struct Callers {
 
 impl Scope {
     /// Returns `None` unless the proxy is transparent.
-    pub(super) fn new(proxy: &Proxy<'_>, dataplane: &Dataplane) -> Option<Self> {
+    fn new(
+        proxy: &Proxy<'_>,
+        dataplane: &Dataplane,
+        caller: impl FnOnce() -> Caller,
+    ) -> Option<Self> {
         let settings = dataplane.networking.transparent()?;
         let services = Some(&settings.reachable_services).filter(|listed| !listed.is_empty());
         let services = services.map(|listed| listed.iter().cloned().collect());
         let backends = settings.reachable_backends.as_ref().map(|backends| {
             backends.refs.iter().filter_map(|backend| backend.to_service_ref(proxy)).collect()
         });
-        let networking = &dataplane.networking;
-        let inbounds = networking.inbound.iter().map(|inbound| &inbound.tags);
-        let tags = inbounds.chain(networking.gateway.iter().map(|gateway| &gateway.tags)).flatten();
-        let mut caller: Caller = tags.map(|(key, value)| (key.clone(), value.clone())).collect();
-        if caller.is_empty() {
-            // The path of its SPIFFE ID.
-            caller.insert((SERVICE_TAG.to_owned(), format!("dataplane/{}", proxy.name)));
-        }
-        Some(Self { caller, services, backends })
+        Some(Self { caller: caller(), services, backends })
     }
 }
 
@@ -87,6 +83,15 @@ impl Callers {
 }
 
 impl MeshWorld {
+    /// Computes the scope of a proxy, if it is transparent.
+    pub(super) fn update_scope(&mut self, zone: &str, key: &Key) {
+        let Some(dataplane) = self.dataplanes.get(key) else { return };
+        let scope = Scope::new(&self.proxy(zone, key, dataplane), dataplane, || {
+            self.caller(zone, key, dataplane)
+        });
+        self.scopes.extend(scope.map(|scope| (key.clone(), Arc::new(scope))));
+    }
+
     /// Returns whether every inbound enforces permissions on every caller.
     pub(crate) fn is_strict(&self) -> bool {
         self.mtls.takes_tls && !self.mtls.takes_plain
@@ -135,13 +140,13 @@ impl MeshWorld {
         names.filter_map(|name| self.route_backends.get(&*name)).flat_map(|all| all.keys())
     }
 
-    fn access(&self, service: &str, selection: &Selection) -> Access {
+    pub(super) fn access(&self, service: &str, selection: &Selection) -> Access {
         let cx = Context { mesh: &self.context, services: self };
         selection.inbound(service, Protocol::Tcp, cx, &mut Report::default()).access
     }
 
     /// Selects the inbound policies of an instance of which only the tags are known.
-    fn select_by_tags(&self, zone: &str, tags: &Tags) -> Selection {
+    pub(super) fn select_by_tags(&self, zone: &str, tags: &Tags) -> Selection {
         with_proxy(zone, tags, |proxy| self.policies.selector(proxy).inbound(0))
     }
 
@@ -172,6 +177,19 @@ impl MeshWorld {
             || members.sets.keys().map(|tags| &**tags).chain(remote).any(by_tags)
     }
 
+    /// Returns the one service that a matcher requires, or [`ANY_SERVICE`].
+    fn calling_service(&self, client: &Client) -> String {
+        let service = match client {
+            Client::Tagged(tags) => tags.get(SERVICE_TAG).map(String::as_str),
+            // The ID from a MeshIdentity says nothing about the service.
+            Client::Spiffe { id, is_prefix: false } if self.stored_identities.is_empty() => {
+                id.splitn(4, '/').nth(3)
+            }
+            Client::Any | Client::Spiffe { .. } => None,
+        };
+        service.unwrap_or(ANY_SERVICE).to_owned()
+    }
+
     fn compute_callers(&self, zone: &str, service: &str) -> Callers {
         let mut callers = Callers::default();
         if !self.is_strict() {
@@ -191,7 +209,7 @@ impl MeshWorld {
             if found.0 != self.select_by_tags("", &instance.tags) {
                 let access = self.access(service, &found.0);
                 let allowed = access.allowed().into_iter();
-                callers.published.extend(allowed.map(|set| calling_service(set.include)));
+                callers.published.extend(allowed.map(|set| self.calling_service(set.include)));
             }
             selections.push(found.0.clone());
             seen.push(found);
@@ -200,14 +218,16 @@ impl MeshWorld {
             selections.extend(remote.sets.iter().map(|(tags, _)| self.select_by_tags("", tags)));
             callers.remote.extend(remote.callers.iter().cloned());
         }
-        if members.is_empty() {
+        let externals = self.facts(service).map_or(&[][..], |facts| &facts.externals);
+        if members.is_empty() && externals.is_empty() {
             selections.push(self.select_by_tags(zone, &self.expected_tags(service)));
         }
         selections.dedup();
-        for access in selections.iter().map(|selection| self.access(service, selection)) {
+        let all = selections.iter().map(|selection| self.access(service, selection));
+        for access in all.chain(externals.iter().map(|external| Access::clone(&external.access))) {
             if !callers.access.contains(&access) {
                 let allowed = access.allowed().into_iter();
-                callers.candidates.extend(allowed.map(|set| calling_service(set.include)));
+                callers.candidates.extend(allowed.map(|set| self.calling_service(set.include)));
                 callers.access.push(access);
             }
         }
@@ -226,16 +246,6 @@ fn with_proxy<T>(zone: &str, tags: &Tags, select: impl FnOnce(&Proxy<'_>) -> T) 
         labels.filter_map(|key| Some((key.to_owned(), tags.get(key)?.clone()))).collect();
     let inbounds = vec![Inbound::without_port(tags)];
     select(&Proxy { name: "", zone, labels: &labels, is_gateway: false, inbounds })
-}
-
-/// Returns the one service that a matcher requires, or [`ANY_SERVICE`].
-fn calling_service(client: &Client) -> String {
-    let service = match client {
-        Client::Any | Client::Spiffe { is_prefix: true, .. } => None,
-        Client::Tagged(tags) => tags.get(SERVICE_TAG).map(String::as_str),
-        Client::Spiffe { id, .. } => id.splitn(4, '/').nth(3),
-    };
-    service.unwrap_or(ANY_SERVICE).to_owned()
 }
 
 impl World {

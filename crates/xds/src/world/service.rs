@@ -3,18 +3,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use higuma_model::Key;
 use higuma_model::spec::{PROTOCOL_TAG, Protocol, SERVICE_TAG, Tags, ZoneStatus};
 use higuma_policy::services::ServicePort;
-use higuma_policy::{Destination, NAMESPACE_LABEL, subset_tags};
+use higuma_policy::{Destination, NAMESPACE_LABEL};
 use imbl::OrdMap;
 
+use super::egress::Egress;
+use super::external::External;
 use super::hostnames::Host;
 use super::members;
 use super::sni_routes::{SniRoute, sni_routes};
-use super::subset::Subset;
+use super::subset::{Preference, Subset};
 
 /// Maximum number of own ports on which a service can be called by name. Each is a listener.
 pub(super) const MAX_PORTS: usize = 8;
@@ -25,6 +27,7 @@ pub(crate) struct MeshSettings {
     pub(crate) mesh: Arc<str>,
     pub(crate) zone: Arc<str>,
     pub(crate) mtls: bool,
+    pub(crate) uses_egress: bool,
     /// Whether other zones are used only for failover.
     pub(crate) locality_aware: bool,
 }
@@ -77,11 +80,16 @@ pub(crate) struct Service {
     pub(crate) omitted_hosts: OrdMap<Tags, usize>,
     /// Cached subsets: the whole service and those that routes select. Others are built on demand.
     subsets: BTreeMap<Tags, OnceLock<Arc<Subset>>>,
-    sni_routes: OnceLock<Arc<[Arc<SniRoute>]>>,
+    sni_routes: OnceLock<SniRoutes>,
+    /// The egresses, if the traffic to its other zones passes through them.
+    pub(super) egresses: Option<Arc<[Egress]>>,
+    pub(super) egress_routes: Mutex<Option<(Option<Preference>, SniRoutes)>>,
 }
 
+type SniRoutes = Arc<[Arc<SniRoute>]>;
+
 /// What policies can know about a service. Plans depend on this, but not on endpoints.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ServiceFacts {
     pub(crate) protocol: Option<Protocol>,
     /// The namespaces that have instances, each with its zone. If there are any, an empty name
@@ -93,6 +101,9 @@ pub(crate) struct ServiceFacts {
     pub(crate) port: Option<Arc<ServicePort>>,
     /// For a port, the service tags of its instances.
     pub(crate) identities: BTreeSet<Arc<str>>,
+    pub(crate) externals: Vec<Arc<External>>,
+    /// If it has `externals`, the tag sets of its instances.
+    pub(super) tag_sets: BTreeSet<Tags>,
 }
 
 /// The local instances and remote endpoints of a service.
@@ -201,7 +212,7 @@ impl ServiceDiff {
         Self {
             any: for_clients
                 || sni_routes
-                || before.members != after.members
+                || (&before.members, &before.egresses) != (&after.members, &after.egresses)
                 || before.omitted_hosts != after.omitted_hosts,
             for_clients,
             sni_routes,
@@ -238,6 +249,8 @@ impl Service {
             omitted_hosts,
             subsets: all.map(|tags| (tags, OnceLock::new())).collect(),
             sni_routes: OnceLock::new(),
+            egresses: None,
+            egress_routes: Mutex::default(),
         };
         let is_remote = service.remotes().next().is_some();
         service.facts = Arc::new(ServiceFacts {
@@ -266,6 +279,7 @@ impl Service {
             is_remote: service.facts.is_remote,
             port: Some(port.clone()),
             identities: tags.map(|tag| tag.as_str().into()).collect(),
+            ..ServiceFacts::default()
         };
         Self { facts: Arc::new(facts), ports: Vec::new(), ..service }
     }
@@ -301,6 +315,11 @@ impl Service {
         self.subsets.get(tags).map_or_else(build, |subset| subset.get_or_init(build).clone())
     }
 
+    /// Returns the tags of the [`shared_subsets`](Self::shared_subsets).
+    pub(crate) fn subset_tags(&self) -> impl Iterator<Item = &Tags> {
+        self.subsets.keys()
+    }
+
     /// Returns the cached subsets that all clients share.
     pub(crate) fn shared_subsets(&self) -> impl Iterator<Item = Arc<Subset>> {
         self.subsets.keys().map(|tags| self.subset(tags))
@@ -308,7 +327,7 @@ impl Service {
 
     /// Returns the service's SNI routes for this zone's ingress.
     pub(crate) fn sni_routes(&self) -> &Arc<[Arc<SniRoute>]> {
-        self.sni_routes.get_or_init(|| sni_routes(self, self.subsets.keys()))
+        self.sni_routes.get_or_init(|| sni_routes(self))
     }
 
     /// Returns the common protocol of the ready instances, or of all if none is ready. A change
@@ -328,11 +347,6 @@ impl Service {
     /// Returns the endpoints in other zones, which are reachable only with mTLS.
     pub(crate) fn remotes(&self) -> impl Iterator<Item = &Arc<RemoteEndpoints>> {
         self.members.remotes.values().filter(|_| self.settings.mtls)
-    }
-
-    /// Returns the distinct tag sets of the local instances, without the service tag.
-    pub(crate) fn tag_sets(&self) -> BTreeSet<Tags> {
-        self.members.sets.keys().map(|tags| subset_tags(tags)).collect()
     }
 }
 
@@ -356,6 +370,7 @@ mod tests {
                 mesh: "m".into(),
                 zone: "east".into(),
                 mtls: true,
+                uses_egress: false,
                 locality_aware: false,
             };
             Service::new(&"api".into(), &settings, members, BTreeSet::new(), OrdMap::new())

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use higuma_model::Key;
 use higuma_model::spec::{SERVICE_TAG, Tags};
+use higuma_policy::subset_tags;
 
 use super::service::{Health, Service, includes};
 use super::subset::{Endpoints, compact_priorities, instances, local_endpoints};
@@ -38,25 +39,55 @@ pub(crate) struct Fallback {
     pub(crate) rank: (Health, Reverse<usize>),
 }
 
-/// Builds a service's routes, sorted by SNI. Tag sets whose SNIs differ only in case share a route,
-/// because Envoy cannot distinguish them.
-pub(super) fn sni_routes<'a>(
-    service: &Service,
-    route_subsets: impl Iterator<Item = &'a Tags>,
-) -> Arc<[Arc<SniRoute>]> {
-    let mut sets: BTreeSet<Tags> = route_subsets.cloned().collect();
+impl Fallback {
+    /// Returns the fallback of a full tag set. With up to two tags, every subset has its own route.
+    pub(super) fn new(service: &Service, tags: &Tags, health: Health) -> Option<Self> {
+        let pattern = || names::subset_snis(&service.settings.mesh, &service.name, tags);
+        (tags.len() > 2).then(|| Self { pattern: pattern(), rank: (health, Reverse(tags.len())) })
+    }
+}
+
+impl SniRoute {
+    pub(super) fn new(
+        service: &Service,
+        tags: &Tags,
+        endpoints: Endpoints,
+        fallback: Option<Fallback>,
+    ) -> Self {
+        let name =
+            format!("{}:{}", service.settings.mesh, names::cluster(&service.name, tags)).into();
+        Self {
+            sni: endpoints.name.clone(),
+            name,
+            endpoints: Arc::new(endpoints),
+            fallback,
+            problems: Vec::new(),
+        }
+    }
+}
+
+/// Builds a service's routes, sorted by SNI.
+pub(super) fn sni_routes(service: &Service) -> Arc<[Arc<SniRoute>]> {
+    let full: Vec<_> = service.members.sets.keys().map(|tags| &**tags).collect();
+    let by_sni = subsets_by_sni(service, &full).into_iter();
+    by_sni.map(|(sni, sets)| Arc::new(sni_route(service, sni, &sets))).collect()
+}
+
+/// Returns the subsets that get a route, given the `full` tag sets of the instances. Those whose SNIs
+/// differ only in case share one, because Envoy cannot distinguish them.
+pub(super) fn subsets_by_sni(service: &Service, full: &[&Tags]) -> BTreeMap<String, Vec<Tags>> {
+    let mut sets: BTreeSet<Tags> = service.subset_tags().cloned().collect();
     // The SNI of a port has no tags.
-    for full in service.tag_sets().into_iter().filter(|_| service.is_tag()) {
+    for full in full.iter().filter(|_| service.is_tag()).map(|tags| subset_tags(tags)) {
         sets.extend(full.iter().map(|(key, value)| Tags::from([(key.clone(), value.clone())])));
         sets.insert(full);
     }
-    let has_instances = |tags: &Tags| service.members.sets.keys().any(|set| includes(set, tags));
     let mut by_sni = BTreeMap::<String, Vec<Tags>>::new();
-    for tags in sets.into_iter().filter(has_instances) {
+    for tags in sets.into_iter().filter(|tags| full.iter().any(|set| includes(set, tags))) {
         let sni = names::sni(&service.settings.mesh, &service.name, &tags).to_ascii_lowercase();
         by_sni.entry(sni).or_default().push(tags);
     }
-    by_sni.into_iter().map(|(sni, sets)| Arc::new(sni_route(service, sni, &sets))).collect()
+    by_sni
 }
 
 fn sni_route(service: &Service, sni: String, sets: &[Tags]) -> SniRoute {
@@ -86,18 +117,10 @@ fn sni_route(service: &Service, sni: String, sets: &[Tags]) -> SniRoute {
     endpoints.entry((0, service.settings.zone.clone())).or_default();
     let mut tags = sets[0].clone();
     tags.insert(SERVICE_TAG.to_owned(), service.name.to_string());
-    // With up to two tags, every subset has its own route.
-    let full = service.members.sets.get(&tags).filter(|_| sets[0].len() > 2);
-    let fallback = full.map(|count| Fallback {
-        pattern: names::subset_snis(mesh, &service.name, &sets[0]),
-        rank: (count.health(), Reverse(sets[0].len())),
-    });
-    let sni = Arc::<str>::from(sni);
+    let full = service.members.sets.get(&tags);
+    let fallback = full.and_then(|count| Fallback::new(service, &sets[0], count.health()));
     SniRoute {
-        name: format!("{mesh}:{}", names::cluster(&service.name, &sets[0])).into(),
-        endpoints: Arc::new(Endpoints::new(sni.clone(), endpoints)),
-        sni,
-        fallback,
         problems,
+        ..SniRoute::new(service, &sets[0], Endpoints::new(sni.into(), endpoints), fallback)
     }
 }

@@ -8,6 +8,7 @@ use higuma_model::Key;
 use higuma_model::spec::{Tags, ZoneStatus};
 use higuma_policy::plan::Locality;
 
+use super::egress;
 use super::service::{Instance, RemoteEndpoints, Service, includes};
 use crate::config::Encoded;
 use crate::names;
@@ -280,8 +281,39 @@ fn endpoints(
     problems: &mut Vec<Problem>,
 ) -> Localities {
     let local = instances(service, &[tags], problems);
+    let (remote, scale) = remote_localities(service, tags, preference, &local, problems);
+    let mut localities = local_endpoints(service, &local, scale);
+    if let Some((preference, endpoints)) =
+        preference.zip(localities.get_mut(&(PRIMARY, service.settings.zone.clone())))
+    {
+        preference.weigh(&local, endpoints);
+    }
+    let through = |all| egress::through(&remote, all, |address| local.contains_key(&address));
+    localities.extend(service.egresses.as_deref().map(through).unwrap_or(remote));
+    compact_priorities(localities)
+}
+
+/// Returns only the ingresses of other zones, for an egress.
+pub(super) fn remote_endpoints(
+    service: &Service,
+    tags: &Tags,
+    preference: Option<&Preference>,
+) -> Localities {
+    compact_priorities(
+        remote_localities(service, tags, preference, &Instances::new(), &mut Vec::new()).0,
+    )
+}
+
+/// Returns the ingresses of other zones, and the weight of a local instance.
+fn remote_localities(
+    service: &Service,
+    tags: &Tags,
+    preference: Option<&Preference>,
+    local: &Instances,
+    problems: &mut Vec<Problem>,
+) -> (Localities, u64) {
     let mut zones = match has_sni(service, tags) {
-        true => remote_zones(service, tags, &local, problems),
+        true => remote_zones(service, tags, local, problems),
         false => BTreeMap::new(),
     };
     let priority = |zone: &str| match preference {
@@ -297,12 +329,7 @@ fn endpoints(
     let ingress_count = zones.values().map(|zone| zone.confirmed().max(1));
     let scale = ingress_count.fold(1, least_common_multiple);
     let scale = if scale > MAX_SCALE { 1 } else { scale };
-    let mut localities = local_endpoints(service, &local, scale);
-    if let Some((preference, endpoints)) =
-        preference.zip(localities.get_mut(&(PRIMARY, service.settings.zone.clone())))
-    {
-        preference.weigh(&local, endpoints);
-    }
+    let mut localities = Localities::new();
     for (name, zone) in zones {
         let ingress_count = zone.confirmed().max(1);
         for ((address, port), instances) in zone.ingresses {
@@ -313,7 +340,7 @@ fn endpoints(
             localities.entry((priority, name.clone())).or_default().push(endpoint);
         }
     }
-    compact_priorities(localities)
+    (localities, scale)
 }
 
 /// Envoy priorities. Traffic spills to the next level if one has too few healthy endpoints.

@@ -6,14 +6,12 @@ use std::sync::Arc;
 use higuma_model::spec::{Dataplane, Mesh, MtlsProgress, SERVICE_TAG, Tags};
 use higuma_model::spec::{Vip, ZONE_TAG, ZoneIngress, ZoneStatus};
 use higuma_model::vip::is_mesh_name;
-use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError, labels};
+use higuma_model::{Delta, Key, Kind, KindSpec, Owner, Resource, SpecDecodeError};
 use higuma_policy::NAMESPACE_LABEL;
-use higuma_policy::kinds::OpenTelemetryBackend;
 
 use super::affected::{self, Affected};
 use super::available::ingress_services;
 use super::refresh::Stale;
-use super::scope::Scope;
 use super::service::{Instance, RemoteEndpoints};
 use super::{Ingress, World};
 use crate::proxy::Problem;
@@ -46,6 +44,13 @@ impl World {
                     self.set_cluster_service(key, spec.clone().ok().flatten(), &mut stale);
                     spec.map(drop)
                 }
+                Kind::ZoneEgress => self.set_egress(key, resource, &mut stale),
+                Kind::ExternalService
+                | Kind::Secret
+                | Kind::MeshIdentity
+                | Kind::MeshTrust
+                | Kind::MeshOpenTelemetryBackend
+                | Kind::VirtualOutbound => self.set_in_mesh(key, resource, &mut stale),
                 Kind::HostnameGenerator => self.set_generator(key, resource, &mut stale),
                 _ => {
                     self.remove(key, &mut stale);
@@ -97,19 +102,6 @@ impl World {
                 self.vips.insert(key.name().into(), vip);
                 self.public_names.extend(Some(key.name()).filter(|name| !is_mesh_name(name)));
             }
-            Kind::MeshOpenTelemetryBackend => {
-                let mut labels = resource.labels.clone();
-                labels.insert(labels::DISPLAY_NAME.to_owned(), resource.name_at_owner().to_owned());
-                let collector = (labels, decode::<OpenTelemetryBackend>(resource)?.to_plan());
-                let world = self.meshes.entry(mesh).or_default();
-                world.collectors.insert(key, (resource.created.0, collector));
-                world.recompute();
-            }
-            Kind::VirtualOutbound => {
-                let spec = Arc::new(decode(resource)?);
-                self.meshes.entry(mesh.clone()).or_default().virtual_outbounds.insert(key, spec);
-                stale.meshes.insert(mesh);
-            }
             _ => {
                 let ignored = |reason| Problem::new(&key, format!("ignored: {reason}"));
                 let Some(policy) = resource.to_policy().map_err(ignored)? else { return Ok(()) };
@@ -150,9 +142,8 @@ impl World {
             world.by_service.insert((service.into(), key.clone()));
         }
         world.labels.insert(key.clone(), resource.clone());
-        let scope = Scope::new(&world.proxy(&self.zone, &key, &dataplane), &dataplane);
-        world.scopes.extend(scope.map(|scope| (key.clone(), Arc::new(scope))));
-        world.dataplanes.insert(key, dataplane.clone());
+        world.dataplanes.insert(key.clone(), dataplane.clone());
+        world.update_scope(&self.zone, &key);
         self.add_instances(resource, &dataplane, stale);
         Ok(())
     }
@@ -196,15 +187,6 @@ impl World {
                 world.labels.remove(key);
                 world.scopes.remove(key);
                 world.dataplanes.remove(key);
-            }
-            Kind::MeshOpenTelemetryBackend => {
-                let Some(world) = self.meshes.get_mut(&mesh) else { return };
-                world.collectors.remove(key);
-                world.recompute();
-            }
-            Kind::VirtualOutbound => {
-                self.meshes.get_mut(&mesh).map(|world| world.virtual_outbounds.remove(key));
-                stale.meshes.insert(mesh);
             }
             Kind::ZoneIngress => {
                 if let Some(ingress) = self.ingresses.remove(key) {

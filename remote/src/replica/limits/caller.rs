@@ -37,7 +37,9 @@ impl SignedCredential {
             Some((token, TokenKind::Zone)) => {
                 let (claims, verified) =
                     TokenKind::Zone.verify_signature::<ZoneClaims>(token, trust)?;
-                claims.check_ingress(&zone.name)?;
+                let [ingress, egress] =
+                    [Kind::ZoneIngress, Kind::ZoneEgress].map(|it| claims.check(&zone.name, it));
+                ingress.or(egress)?;
                 (
                     CredentialKind::ZoneToken,
                     format!("ingress/{}", claims.validity.jti),
@@ -71,7 +73,7 @@ impl SignedCredential {
     /// name.
     fn covers(&self, zone: &Zone, document: &Document) -> bool {
         let key = document.key();
-        let Some(claims) = &self.claims else { return key.kind() == Kind::ZoneIngress };
+        let Some(claims) = &self.claims else { return key.kind().is_zone_proxy() };
         let spec = serde_json::from_value::<Dataplane>(document.spec.clone().into());
         let (Kind::Dataplane, Ok(mut spec)) = (key.kind(), spec) else { return false };
         zone.role.set_zone_tag(&mut spec);

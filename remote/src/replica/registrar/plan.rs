@@ -201,7 +201,7 @@ fn changed_proxies(
 /// their plans depend on.
 fn proxy_of(key: &Key) -> Option<Key> {
     match key.kind() {
-        Kind::Dataplane | Kind::ZoneIngress => Some(key.clone()),
+        kind if kind.is_proxy() => Some(key.clone()),
         Kind::Presence => Presence::proxy(key),
         _ => None,
     }
@@ -247,6 +247,9 @@ impl Planner<'_> {
                 tracing::warn!(proxy = %key, %error, "connected proxy no longer passes admission");
                 return;
             }
+        }
+        if key.kind() != Kind::Dataplane {
+            return;
         }
         let subscription = DiscoverySubscription {
             id: format_stream_id(proxy.stream),

@@ -1,6 +1,6 @@
 //! Issues and renews the certificate of a stream's proxy.
 
-use higuma_xds::{Identity, ProxyKind};
+use higuma_xds::{Proxy, ProxyConfig, configure_with};
 use tonic::Status;
 
 use super::ProxyStream;
@@ -13,7 +13,7 @@ impl ProxyStream {
     /// Renews a certificate that is due, and updates the clock skew warning. An error closes the stream.
     pub(super) fn renew(&mut self) -> Result<(), Status> {
         let due =
-            self.credential.as_ref().is_some_and(|credential| credential.is_due(self.conditions()));
+            self.credentials.iter().any(|(_, credential)| credential.is_due(self.conditions()));
         if due || self.withheld || self.skew != self.current_skew() {
             self.generate();
         }
@@ -35,38 +35,37 @@ impl ProxyStream {
         Conditions { now, proxy_now, resumed: self.resumed, degraded: self.zone.is_degraded() }
     }
 
-    /// Returns the proxy's certificate, and the error if a new one could not be issued.
-    pub(super) fn identity(&mut self, view: &View) -> (Identity, Option<String>) {
-        if self.proxy.kind == ProxyKind::Ingress {
-            return (Identity::default(), None);
-        }
-        let (previous, conditions) = (self.credential.take(), self.conditions());
-        let key = &self.proxy.key;
-        let mut issue_error = None;
-        let zone = &self.proxy.zone;
-        let issued = Credential::for_proxy(
-            &view.snapshot,
-            zone,
-            &self.verified,
-            previous.as_ref(),
-            conditions,
-        );
-        self.withheld = matches!(issued, Err(IssueError::ClockSkew { .. }));
-        match issued {
-            Ok(credential) => self.credential = credential,
-            Err(error) => {
+    /// Generates the configuration with the proxy's certificates. Also returns why any could not be issued.
+    pub(super) fn configure(&mut self, view: &View) -> (ProxyConfig, Vec<String>) {
+        let (previous, conditions) = (std::mem::take(&mut self.credentials), self.conditions());
+        let (mut errors, Proxy { key, zone, .. }) = (Vec::new(), &self.proxy);
+        self.withheld = false;
+        let configured = configure_with(&view.world, &self.proxy, |mesh| {
+            let previous = previous.iter().find(|(own, _)| own == mesh).map(|(_, it)| it);
+            let issued = Credential::for_proxy(
+                &view.snapshot,
+                (zone, mesh),
+                &self.verified,
+                previous,
+                conditions,
+            );
+            let mut retained = None;
+            let mut credential = issued.unwrap_or_else(|error| {
                 tracing::warn!(proxy = %key, %error, "failed to issue certificate");
-                issue_error = Some(error.to_string());
-                self.credential = previous;
-                if let IssueError::ClockSkew { retained } = error {
-                    if let Some(credential) = &mut self.credential {
-                        credential.identity = Identity::clone(&retained);
-                    }
-                    return (*retained, issue_error);
+                errors.push(error.to_string());
+                if let IssueError::ClockSkew { retained: identity } = error {
+                    (self.withheld, retained) = (true, Some(*identity));
                 }
+                previous.cloned()
+            });
+            if let Some((credential, retained)) = credential.as_mut().zip(retained.clone()) {
+                credential.identity = retained;
             }
-        }
-        let identity = self.credential.as_ref().map(|credential| credential.identity.clone());
-        (identity.unwrap_or_default(), issue_error)
+            let identity = retained.or_else(|| Some(credential.as_ref()?.identity.clone()));
+            self.credentials.reserve_exact(1);
+            self.credentials.extend(credential.map(|credential| (mesh.clone(), credential)));
+            identity.unwrap_or_default()
+        });
+        (configured, errors)
     }
 }

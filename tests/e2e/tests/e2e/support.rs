@@ -144,3 +144,26 @@ pub(crate) fn read(lab: &Lab, path: impl AsRef<Path>) -> Result<String> {
 pub(crate) fn mode(lab: &Lab, path: impl AsRef<Path>) -> Result<u32> {
     Ok(lab.dir().join(path).metadata()?.permissions().mode() & 0o777)
 }
+
+/// A CA outside the mesh.
+pub(crate) struct Authority(pub(crate) rcgen::CertifiedIssuer<'static, rcgen::KeyPair>);
+
+impl Authority {
+    pub(crate) fn new() -> Result<Self> {
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.distinguished_name.push(rcgen::DnType::CommonName, "partner");
+        Ok(Self(rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate()?)?))
+    }
+
+    /// Issues a certificate for DNS names and URIs.
+    pub(crate) fn issue(&self, names: &[&str]) -> Result<(rcgen::Certificate, rcgen::KeyPair)> {
+        let (mut params, key) = (rcgen::CertificateParams::default(), rcgen::KeyPair::generate()?);
+        for name in names {
+            let san =
+                if name.contains("://") { rcgen::SanType::URI } else { rcgen::SanType::DnsName };
+            params.subject_alt_names.push(san((*name).try_into()?));
+        }
+        Ok((params.signed_by(&key, &self.0)?, key))
+    }
+}

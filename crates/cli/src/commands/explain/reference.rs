@@ -84,6 +84,39 @@ fn row(field: &Field<'_>, sections: &[Field<'_>]) -> String {
     format!("| `{}`{status} | {kind} | {text} |", field.name)
 }
 
+/// Lists each of Kuma's kinds with the fields and values that are rejected.
+fn compatibility() -> String {
+    let mut rows = BTreeMap::new();
+    for (kind, schema) in schemas() {
+        let rejected = Field::root(&schema).descendants().into_iter().flat_map(|field| {
+            let values = field.element()["x-unsupported-values"].as_object().into_iter().flatten();
+            let values = values.map(|(value, _)| format!("`{}: {value}`", field.path));
+            values
+                .chain(field.unsupported().map(|_| format!("`{}`", field.path)))
+                .collect::<Vec<_>>()
+        });
+        let (rejected, file) =
+            (rejected.collect::<Vec<_>>().join(", "), kind.name().to_lowercase());
+        rows.insert(
+            kind.name(),
+            format!(
+                "| [{kind}]({file}.md) | {} |",
+                if rejected.is_empty() { "Nothing" } else { &rejected }
+            ),
+        );
+    }
+    rows.extend(
+        higuma_model::KUMA_KINDS.iter().map(|kind| (*kind, format!("| {kind} | The whole kind |"))),
+    );
+    rows.insert(
+        "ContainerPatch",
+        "| ContainerPatch | Nothing. It exists only on Kubernetes. |".to_owned(),
+    );
+    let intro = "Each kind's page gives the reasons. See also the [differences in behavior](../kuma-compatibility.md).";
+    let rows = rows.into_values().collect::<Vec<_>>().join("\n");
+    format!("{HEADER}\n\n# Kuma's kinds\n\n{intro}\n\n| Kind | Rejected |\n|---|---|\n{rows}\n")
+}
+
 /// Returns the contents of the generated files by directory and name.
 fn generate() -> [(&'static str, BTreeMap<String, String>); 3] {
     let (mut pages, mut files) = (BTreeMap::new(), BTreeMap::new());
@@ -97,6 +130,7 @@ fn generate() -> [(&'static str, BTreeMap<String, String>); 3] {
         files.insert(format!("{name}.json"), format!("{schema:#}\n"));
     }
     pages.insert("README.md".to_owned(), index.join("\n") + "\n");
+    pages.insert("compatibility.md".to_owned(), compatibility());
     let crds = [("kuma.io.yaml".to_owned(), higuma_kubernetes::crds())].into();
     [
         ("docs/reference/resources", pages),

@@ -34,7 +34,7 @@ pub(super) fn skip_reason(entry: &Entry) -> Option<&'static str> {
     let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
     match entry.kind() {
         kind if kind.ends_with("Insight") => Some("status, not configuration"),
-        "Dataplane" | "ZoneIngress" => Some("registered by the proxy"),
+        "Dataplane" | "ZoneIngress" | "ZoneEgress" => Some("registered by the proxy"),
         "Zone" if entry.body["enabled"] != false => Some("created when the zone connects"),
         "GlobalSecret" if has_prefix(&GLOBAL_SECRETS) => Some(TOKENS_REASON),
         "Secret" => match ReservedSecret::from_name(mesh, name)? {

@@ -50,7 +50,7 @@ pub(super) fn warnings(notices: &BTreeSet<Notice>) -> impl Iterator<Item = Strin
 /// Adds notices to the overviews of `kind`, and an item for each rejected proxy that is not listed.
 pub(super) fn annotate(kind: Kind, items: &mut Vec<Value>, notices: &BTreeSet<Notice>) {
     for notice in notices.iter().filter(|notice| !notice.proxy.is_empty()) {
-        if kind != if notice.mesh.is_empty() { Kind::ZoneIngress } else { Kind::Dataplane } {
+        if kind != higuma_model::Key::proxy(&notice.mesh, "").kind() {
             continue;
         }
         let listed = items.iter_mut().find(|item| {

@@ -11,7 +11,7 @@ use crate::output;
 pub(super) fn table(target: InspectTarget, items: &[Value], now: OffsetDateTime) -> String {
     let row = match target {
         InspectTarget::Zones => zone_row,
-        InspectTarget::Zoneingresses => ingress_row,
+        InspectTarget::Zoneingresses | InspectTarget::Zoneegresses => zone_proxy_row,
         InspectTarget::Dataplanes | InspectTarget::Cluster => dataplane_row,
     };
     let mut header = header(target).to_vec();
@@ -66,6 +66,17 @@ fn header(target: InspectTarget) -> &'static [&'static str] {
             "CURRENT",
             "CONNECTED",
             "AGE",
+        ],
+        InspectTarget::Zoneegresses => &[
+            "NAME",
+            "ZONE",
+            "ADDRESS",
+            "STATUS",
+            "VERSION",
+            "CURRENT",
+            "CONNECTED",
+            "AGE",
+            "REASON",
         ],
         InspectTarget::Zoneingresses => {
             &["NAME", "ZONE", "ADVERTISED", "STATUS", "VERSION", "CURRENT", "CONNECTED", "AGE"]
@@ -131,14 +142,19 @@ fn dataplane_row(item: &Value, now: OffsetDateTime) -> Vec<String> {
     ]
 }
 
-fn ingress_row(item: &Value, now: OffsetDateTime) -> Vec<String> {
-    let insight = Insight::from_item(item, "zoneIngressInsight");
-    let networking = |name: &str| item.pointer(&format!("/zoneIngress/networking/{name}"));
-    let advertised = match (networking("advertisedAddress"), networking("advertisedPort")) {
+fn zone_proxy_row(item: &Value, now: OffsetDateTime) -> Vec<String> {
+    let is_egress = item.get("zoneEgress").is_some();
+    let [spec, address, port] = match is_egress {
+        true => ["zoneEgress", "address", "port"],
+        false => ["zoneIngress", "advertisedAddress", "advertisedPort"],
+    };
+    let (insight, networking) =
+        (Insight::from_item(item, "zoneIngressInsight"), &item[spec]["networking"]);
+    let advertised = match (networking.get(address), networking.get(port)) {
         (Some(Value::String(address)), Some(port)) => format!("{address}:{port}"),
         _ => "-".to_owned(),
     };
-    vec![
+    let row = [
         display_name(item),
         zone(item),
         advertised,
@@ -147,7 +163,9 @@ fn ingress_row(item: &Value, now: OffsetDateTime) -> Vec<String> {
         current(item),
         insight.connected(now),
         age(item, now),
-    ]
+    ];
+    let reason = || item["higuma"]["reason"].as_str().unwrap_or_default().to_owned();
+    row.into_iter().chain(is_egress.then(reason)).collect()
 }
 
 fn age(item: &Value, now: OffsetDateTime) -> String {

@@ -1,7 +1,7 @@
 //! The order of policies, and how their configurations merge.
 
 use super::*;
-use crate::plan::{Action, LogFilter, LogSink, PathMatch, RETRY_POLICY_HEADER};
+use crate::plan::{Action, LogFilter, LogSink, PathMatch, RETRY_POLICY_HEADER, RoutePlan};
 
 const WEB: &str = "targetRef: {kind: Dataplane, labels: {app: web}}";
 const BACKEND: &str = "targetRef: {kind: MeshService, name: backend}";

@@ -20,7 +20,7 @@ pub(super) async fn check_rendering(cluster: &Cluster) -> Result<()> {
         objects.sort_by_key(|object| format!("{} {}", object["kind"], object["metadata"]["name"]));
         anyhow::Ok(objects)
     };
-    let zone = json!({"ingress": {"enabled": true, "publicPort": 443, "publicAddress": "a.test"}, "controlPlane": {
+    let zone = json!({"egress": {"enabled": true}, "ingress": {"enabled": true, "publicPort": 443, "publicAddress": "a.test"}, "controlPlane": {
         "replicas": 3, "kdsGlobalAddress": "g:1", "tls": {"join": {"ca": "a\nb", "cert": "c", "key": "k"}},
         "envVars": {"HIGUMA_LOG": "debug"}, "tolerations": [{"operator": "Exists"}]}});
     let global = json!({"controlPlane": {"mode": "global", "tls": {"extraNames": ["a", "b"]}}});

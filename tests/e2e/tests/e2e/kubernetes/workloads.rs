@@ -59,7 +59,46 @@ pub(super) async fn check(cluster: &Cluster) -> Result<()> {
     )?;
     check_discovery(cluster).await?;
     check_injection(cluster).await?;
-    check_identity(cluster).await
+    check_identity(cluster).await?;
+    check_egress(cluster).await
+}
+
+/// Calls a server on the VM through the chart's egress, with the ID of a service account.
+async fn check_egress(cluster: &Cluster) -> Result<()> {
+    cluster.run("helm upgrade higuma deploy/chart -n kuma-system --wait --set egress.enabled=true,egress.replicas=1").await?;
+    cluster.run(&format!("ip route add default via {}", cluster.node)).await?;
+    cluster.spawn(
+        "outside",
+        "higuma demo-app --bind 0.0.0.0:7000 --service a --version a --zone a --instance outside",
+    )?;
+    let resource = |kind: &str, spec: Value| {
+        let metadata = json!({"name": "outside", "namespace": "kuma-system"});
+        format!(
+            "---\n{}\n",
+            json!({"apiVersion": "kuma.io/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec})
+        )
+    };
+    let id =
+        json!({"type": "Exact", "value": "spiffe://default.default.mesh.local/ns/shop/sa/default"});
+    let target = json!({"kind": "MeshExternalService", "name": "outside"});
+    let manifests = [
+        format!("{MESH}  routing: {{zoneEgress: true}}\n"),
+        resource(
+            "MeshIdentity",
+            json!({"selector": {"dataplane": {"matchLabels": {"app": "web"}}}}),
+        ),
+        resource(
+            "MeshExternalService",
+            json!({"match": {"port": 80, "protocol": "http"}, "endpoints": [{"address": cluster.vm, "port": 7000}]}),
+        ),
+        resource(
+            "MeshTrafficPermission",
+            json!({"targetRef": target, "rules": [{"default": {"allow": [{"spiffeID": id}]}}]}),
+        ),
+    ];
+    cluster.apply("egress.yaml", &manifests.concat()).await?;
+    cluster.wait_for(&call("web", "outside.extsvc.mesh.local"), "outside").await?;
+    cluster.sh(&call("gateway", "outside.extsvc.mesh.local")).exits(1).await.map(drop)
 }
 
 /// Deploys a pod with all kinds of probes, behind a multi-port and a headless Service.

@@ -3,6 +3,7 @@
 mod applications;
 mod dns;
 mod install;
+mod outside;
 mod services;
 mod traffic;
 

@@ -1,0 +1,182 @@
+//! The clusters of servers outside the mesh.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use higuma_model::Key;
+use higuma_model::spec::EGRESS_IDENTITY;
+use higuma_policy::plan::{Access, ClusterSettings, Limit, RETRY_POLICY_HEADER, TAGS_HEADER};
+use higuma_policy::services::{Origination, Pem};
+use higuma_policy::{Destination, Protocol};
+
+use super::{ClusterPlan, Discovery, HttpPool, Sidecar, UpstreamTls};
+use crate::names;
+use crate::proxy::{Problem, Proxy};
+use crate::world::{External, MeshSettings};
+
+/// Request headers that describe the mesh, and must not leave it.
+pub(crate) const PRIVATE_HEADERS: &[&str] =
+    &[TAGS_HEADER, RETRY_POLICY_HEADER, "x-forwarded-client-cert"];
+
+/// A server outside the mesh.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Server {
+    /// A DNS name or an IP address.
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    /// Those of a cluster are contiguous from 0.
+    pub(crate) priority: u32,
+    pub(crate) tls: Option<Arc<Origination<Pem>>>,
+    /// The file with the host's CAs, if `tls` needs them.
+    pub(crate) roots: Option<Arc<str>>,
+}
+
+impl Server {
+    /// Returns an error that completes "because", if the proxy cannot verify the server.
+    pub(super) fn new(
+        host: &str,
+        port: u16,
+        tls: Option<Arc<Origination<Pem>>>,
+        proxy: &Proxy,
+    ) -> Result<Self, &'static str> {
+        let needs_roots = tls.as_ref().is_some_and(|tls| tls.verifies_chain && tls.ca.is_none());
+        let missing = "the proxy's host has no CA certificates: install them or set SSL_CERT_FILE";
+        let roots = needs_roots.then(|| proxy.system_roots.clone().ok_or(missing)).transpose()?;
+        Ok(Self { host: host.to_owned(), port, priority: 0, tls, roots })
+    }
+}
+
+impl ClusterPlan {
+    /// Returns the cluster of external servers, without those that `report` is called for.
+    pub(super) fn external(
+        name: &Arc<str>,
+        externals: &[&Arc<External>],
+        (settings, mesh): (&ClusterSettings, &MeshSettings),
+        proxy: &Proxy,
+        mut report: impl FnMut(Problem),
+    ) -> Self {
+        let mut servers = Vec::new();
+        for external in externals {
+            let failover = u32::from(mesh.locality_aware && external.is_elsewhere(&mesh.zone));
+            for endpoint in &external.endpoints {
+                let server = external.tls.clone().and_then(|tls| {
+                    let server = Server::new(&endpoint.address, endpoint.port, tls, proxy);
+                    server.map_err(|why| {
+                        Problem::new(&external.key, format!("gets no traffic, because {why}"))
+                    })
+                });
+                let server =
+                    server.map(|it| Server { priority: endpoint.priority.max(failover), ..it });
+                servers.extend(server.map_err(&mut report));
+            }
+        }
+        let priorities: BTreeSet<_> = servers.iter().map(|server| server.priority).collect();
+        for server in &mut servers {
+            server.priority = priorities.range(..server.priority).map(|_| 1).sum();
+        }
+        let protocol =
+            externals.iter().map(|external| external.protocol).min().unwrap_or(Protocol::Tcp);
+        let mut http =
+            protocol.is_http().then(|| HttpPool::new(protocol != Protocol::Http, settings));
+        // The default exists to renew mTLS handshakes.
+        let is_default =
+            |pool: &&mut HttpPool| pool.max_duration == ClusterSettings::OUTBOUND.max_duration;
+        http.iter_mut().filter(is_default).for_each(|pool| pool.max_duration = Limit::Never);
+        Self { http, locality: None, ..Self::new(name, Discovery::Servers(servers), settings) }
+    }
+
+    pub(super) fn protocol(&self) -> Protocol {
+        self.http.map_or(Protocol::Tcp, |pool| {
+            if pool.is_http2 { Protocol::Http2 } else { Protocol::Http }
+        })
+    }
+}
+
+/// What the clusters of an outbound depend on, and report, because of external servers.
+#[derive(Debug, Default)]
+pub(super) struct ExternalUse {
+    /// The permissions that the sidecar enforces itself, and whether each allows it.
+    permissions: Vec<(Arc<Access>, bool)>,
+    system_roots: Option<Arc<str>>,
+    pub(super) problems: Vec<Problem>,
+}
+
+impl ExternalUse {
+    /// Returns whether the sidecar connects to an external server itself.
+    pub(super) fn is_direct(&self) -> bool {
+        !self.permissions.is_empty()
+    }
+}
+
+impl Sidecar<'_> {
+    fn is_permitted(&self, access: &Access) -> bool {
+        let caller = self.mesh.caller(self.world.zone(), &self.proxy.key, self.dataplane);
+        access.authorizer(&self.mesh_name)(&caller)
+    }
+
+    pub(super) fn has_same_use(&self, known: &ExternalUse) -> bool {
+        known.permissions.iter().all(|(access, allowed)| self.is_permitted(access) == *allowed)
+            && (!known.is_direct() || known.system_roots == self.proxy.system_roots)
+    }
+
+    /// Returns the cluster of a destination: its instances and other zones, or else its external servers.
+    /// A caller without permission gets neither their addresses nor their keys.
+    pub(super) fn cluster(
+        &self,
+        to: &Destination,
+        settings: &ClusterSettings,
+        used: &mut ExternalUse,
+    ) -> ClusterPlan {
+        let (name, service) = (names::backend(Some(to)).into(), self.mesh.service(&to.service));
+        let facts = service.map(|service| &service.facts);
+        let (mut servers, problems) =
+            facts.map(|facts| facts.servers(&to.tags)).unwrap_or_default();
+        let direct =
+            service.filter(|it| !it.settings.uses_egress && !it.facts.has_instances(&to.tags));
+        let mut cluster = if let Some((service, first)) = direct.zip(servers.first()) {
+            let is_permitted = self.is_permitted(&first.access);
+            used.permissions.push((first.access.clone(), is_permitted));
+            used.system_roots.clone_from(&self.proxy.system_roots);
+            used.problems.extend(problems);
+            servers.retain(|_| is_permitted);
+            let report = |problem| used.problems.push(problem);
+            ClusterPlan::external(
+                &name,
+                &servers,
+                (settings, &service.settings),
+                self.proxy,
+                report,
+            )
+        } else {
+            let mut services =
+                Vec::from_iter(facts.into_iter().flat_map(|it| it.identities.iter().cloned()));
+            services.extend(services.is_empty().then(|| to.service.clone()));
+            let is_egress = service.is_some_and(|it| it.settings.uses_egress && it.is_tag());
+            services.extend((is_egress && !servers.is_empty()).then(|| EGRESS_IDENTITY.into()));
+            let sni = Some(names::sni(&self.mesh_name, &to.service, &to.tags));
+            let tls = self.mesh.mtls.sends_tls.then(|| UpstreamTls {
+                mesh: self.mesh_name.clone(),
+                services,
+                params: self.whole.settings.tls.clone(),
+                sni: sni.filter(|sni| sni.len() <= names::MAX_SNI_BYTES),
+            });
+            ClusterPlan {
+                tls,
+                ..ClusterPlan::service(&name, settings, facts.is_some_and(|it| it.is_remote))
+            }
+        };
+        if let Some(port) = facts.and_then(|facts| facts.port.as_ref()) {
+            cluster.stat_name = names::port_stat(&self.mesh_name, port);
+        }
+        cluster
+    }
+
+    /// Reports that the mesh needs an egress, if the zone has none.
+    pub(super) fn check_egress(&mut self) {
+        if self.mesh.uses_egress() && self.world.egresses().is_empty() {
+            let message = "routing.zoneEgress is set, but this zone has no egress, so other zones and external \
+                services are unreachable: run `higuma egress run`";
+            self.plan.report(Problem::new(&Key::mesh_resource(&self.mesh_name), message));
+        }
+    }
+}

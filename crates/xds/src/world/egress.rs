@@ -1,0 +1,131 @@
+//! The zone's egresses, and the traffic to other zones that passes through them.
+
+use std::sync::{Arc, PoisonError};
+
+use higuma_model::spec::ZoneEgress;
+use higuma_model::{Key, Resource};
+
+use super::refresh::Stale;
+use super::service::Service;
+use super::sni_routes::{Fallback, SniRoute, subsets_by_sni};
+use super::subset::{Endpoint, Endpoints, Localities, Preference, remote_endpoints};
+use super::update::decode;
+use super::{MeshWorld, World};
+use crate::plan::Address;
+use crate::proxy::Problem;
+
+/// The name of the locality that stands for all other zones.
+const LOCALITY: &str = "egress";
+
+/// A ZoneEgress of this zone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Egress {
+    pub(crate) key: Key,
+    pub(crate) address: Address,
+    pub(crate) silent: bool,
+}
+
+impl World {
+    pub(crate) fn egresses(&self) -> &Arc<[Egress]> {
+        &self.egresses
+    }
+
+    /// Returns whether a mesh's traffic leaves this zone only through its egresses.
+    pub(super) fn uses_egress(&self, mesh: &MeshWorld) -> bool {
+        mesh.uses_egress() && !self.bypasses_egresses
+    }
+
+    /// Replaces or removes a ZoneEgress.
+    pub(super) fn set_egress(
+        &mut self,
+        key: &Key,
+        resource: Option<&Arc<Resource>>,
+        stale: &mut Stale,
+    ) -> Result<(), Problem> {
+        self.untrack_hosts(key);
+        let parse = |resource: &Arc<Resource>| {
+            let networking = decode::<ZoneEgress>(resource)?.networking;
+            self.track_host(key, &networking.address);
+            let ips = self.resolve_address(&networking.address);
+            let ips =
+                ips.map_err(|reason| Problem::new(key, format!("networking.address {reason}")))?;
+            Ok(Egress {
+                key: key.clone(),
+                address: (ips[0], networking.port),
+                silent: resource.is_silent(),
+            })
+        };
+        let new = resource.map(parse).transpose();
+        let mut all: Vec<_> = self.egresses.iter().filter(|it| it.key != *key).cloned().collect();
+        all.extend(new.clone().ok().flatten());
+        all.sort_by(|a, b| a.key.cmp(&b.key));
+        self.egresses = all.into();
+        for (name, mesh) in self.meshes.iter().filter(|(_, mesh)| mesh.uses_egress()) {
+            let leaving = mesh.services().filter(|service| service.leaves_zone());
+            stale.services.extend(leaving.map(|service| (name.clone(), service.name.clone())));
+        }
+        new.map(drop)
+    }
+}
+
+impl MeshWorld {
+    /// An egress routes by the SNI of mTLS.
+    pub(crate) fn uses_egress(&self) -> bool {
+        self.mtls.sends_tls && self.spec.as_ref().is_some_and(|mesh| mesh.uses_egress())
+    }
+}
+
+impl Service {
+    pub(crate) fn leaves_zone(&self) -> bool {
+        self.facts.is_remote || !self.facts.externals.is_empty()
+    }
+
+    /// Returns the routes through which an egress passes TLS to the ingresses of other zones.
+    pub(crate) fn egress_routes(&self, preference: Option<Preference>) -> Arc<[Arc<SniRoute>]> {
+        let mut cached = self.egress_routes.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.take_if(|(known, _)| *known != preference);
+        let build = || {
+            let full: Vec<_> =
+                self.remotes().flat_map(|it| &it.sets).map(|(tags, _)| tags).collect();
+            let routes = subsets_by_sni(self, &full).into_iter().map(|(sni, sets)| {
+                let (sni, tags) = (Arc::<str>::from(sni), &sets[0]);
+                let endpoints = Endpoints {
+                    failover_threshold: preference.as_ref().map(|it| it.locality.threshold),
+                    ..Endpoints::new(sni.clone(), remote_endpoints(self, tags, preference.as_ref()))
+                };
+                let is_full = full
+                    .iter()
+                    .any(|all| all.len() == tags.len() + 1 && super::includes(all, tags));
+                let fallback = is_full
+                    .then(|| Fallback::new(self, tags, super::service::Health::Ready))
+                    .flatten();
+                Arc::new(SniRoute::new(self, tags, endpoints, fallback))
+            });
+            (preference.clone(), routes.collect())
+        };
+        cached.get_or_insert_with(build).1.clone()
+    }
+}
+
+/// Replaces the ingresses of other zones with the egresses, which choose among them. The egresses take
+/// the priority and the total weight of the best ones.
+pub(super) fn through(
+    remote: &Localities,
+    egresses: &[Egress],
+    is_used: impl Fn(Address) -> bool,
+) -> Localities {
+    let Some((best, _)) = remote.keys().next() else { return Localities::new() };
+    let ingresses =
+        remote.iter().filter(|((priority, _), _)| priority == best).flat_map(|(_, all)| all);
+    let total: u64 = ingresses.clone().map(|ingress| ingress.weight).sum();
+    let are_degraded = ingresses.clone().all(|ingress| ingress.degraded);
+    let endpoints =
+        egresses.iter().filter(|egress| !is_used(egress.address)).map(|egress| Endpoint {
+            address: egress.address.0,
+            port: egress.address.1,
+            weight: (total / egresses.len() as u64).max(1),
+            degraded: are_degraded || egress.silent,
+        });
+    let endpoints: Vec<_> = endpoints.collect();
+    (!endpoints.is_empty()).then(|| ((*best, LOCALITY.into()), endpoints)).into_iter().collect()
+}

@@ -1,0 +1,209 @@
+//! Servers outside the mesh. With a zone egress, their services have the egresses as instances.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use higuma_model::spec::{EGRESS_IDENTITY, PROTOCOL_TAG, SERVICE_TAG, Tags, ZONE_TAG};
+use higuma_model::{Backing, Key, Kind, is_internal_secret};
+use higuma_policy::plan::Access;
+use higuma_policy::services::{ExternalEndpoint, ExternalServers, Origination, Pem, Source};
+use higuma_policy::{Protocol, Selection};
+use rustls::RootCertStore;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+
+use super::MeshWorld;
+use super::egress::Egress;
+use super::service::{Instance, MAX_PORTS, Members, Service, ServiceFacts, includes};
+use crate::proxy::Problem;
+
+/// A MeshExternalService or an ExternalService.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct External {
+    pub(crate) key: Key,
+    pub(crate) tags: Tags,
+    pub(crate) protocol: Protocol,
+    pub(crate) endpoints: Vec<ExternalEndpoint>,
+    /// Whether transparent proxies also take calls to the endpoints' own addresses.
+    pub(crate) intercepts: bool,
+    /// Fails if Envoy would reject a certificate or key.
+    pub(crate) tls: Result<Option<Arc<Origination<Pem>>>, Problem>,
+    /// Its inbound policies, and the callers that they allow.
+    pub(crate) selection: Selection,
+    pub(crate) access: Arc<Access>,
+}
+
+impl External {
+    /// Returns whether it is bound to a zone other than `zone`.
+    pub(crate) fn is_elsewhere(&self, zone: &str) -> bool {
+        self.tags.get(ZONE_TAG).is_some_and(|own| own != zone)
+    }
+}
+
+impl Service {
+    pub(super) fn add_externals(&mut self, externals: Vec<Arc<External>>) {
+        let Some(protocol) = externals.iter().map(|external| external.protocol).min() else {
+            return;
+        };
+        if self.is_tag() {
+            let ports = externals.iter().flat_map(|it| &it.endpoints).map(|endpoint| endpoint.port);
+            self.ports.extend(ports.collect::<BTreeSet<_>>().into_iter().take(MAX_PORTS));
+        }
+        let tag_sets =
+            self.all_tag_sets().filter(|_| !self.settings.uses_egress).cloned().collect();
+        let protocol = Some(self.facts.protocol.map_or(protocol, |own| own.min(protocol)));
+        self.facts = Arc::new(ServiceFacts {
+            protocol,
+            externals,
+            tag_sets,
+            ..ServiceFacts::clone(&self.facts)
+        });
+    }
+
+    /// Returns the servers whose own addresses lead to the service.
+    pub(crate) fn intercepted(&self) -> impl Iterator<Item = &ExternalEndpoint> {
+        self.facts.externals.iter().filter(|it| it.intercepts).flat_map(|it| &it.endpoints)
+    }
+}
+
+impl ServiceFacts {
+    /// Returns whether a subset of a service with external servers also has instances in the mesh.
+    pub(crate) fn has_instances(&self, tags: &Tags) -> bool {
+        self.tag_sets.iter().any(|set| includes(set, tags))
+    }
+
+    /// Returns the servers of a subset. They share one cluster, so those with other inbound policies than
+    /// the first are returned as problems.
+    pub(crate) fn servers(&self, tags: &Tags) -> (Vec<&Arc<External>>, Vec<Problem>) {
+        let all: Vec<_> = self.externals.iter().filter(|it| includes(&it.tags, tags)).collect();
+        let (same, other): (Vec<_>, Vec<_>) =
+            all.iter().copied().partition(|it| it.selection == all[0].selection);
+        let problem = |it: &Arc<External>| {
+            let message = format!(
+                "gets no traffic together with {}, because other policies select it: route to each by its tags",
+                all[0].key
+            );
+            Problem::new(&it.key, message)
+        };
+        (same, other.into_iter().map(problem).collect())
+    }
+}
+
+impl MeshWorld {
+    /// Returns the services that have servers outside the mesh.
+    pub(super) fn external_services(&self) -> impl Iterator<Item = Arc<str>> {
+        let tags = self.externals.values().map(|service| service.service().into());
+        tags.chain(self.catalog.external_services().cloned())
+    }
+
+    /// Returns the servers that `zone` connects to for a service.
+    pub(super) fn externals_of(
+        &self,
+        (mesh, zone): (&str, &str),
+        service: &str,
+    ) -> Vec<Arc<External>> {
+        let external = |key: Key,
+                        tags: Tags,
+                        servers: &ExternalServers,
+                        selection: Option<Selection>| {
+            let is_open = !self.mtls.sends_tls || selection.is_none() && !self.forbids_external();
+            let selection = selection.unwrap_or_default();
+            let access =
+                if is_open { Access::allow_all() } else { self.access(service, &selection) };
+            let tls =
+                servers.tls.as_ref().map(|tls| self.load(mesh, tls).map(Arc::new)).transpose();
+            External {
+                tls: tls.map_err(|reason| Problem::new(&key, format!("gets no traffic: {reason}"))),
+                key,
+                tags,
+                protocol: servers.protocol,
+                endpoints: servers.endpoints.clone(),
+                intercepts: false,
+                selection,
+                access: Arc::new(access),
+            }
+        };
+        if let Some((Backing::External(servers), port)) =
+            self.catalog.backing(service).zip(self.catalog.port(service))
+        {
+            let key = Key::new(Kind::MeshExternalService, mesh, &port.meta.stored_name);
+            let protocol = format!("{:?}", servers.protocol).to_lowercase();
+            let tags = [
+                (SERVICE_TAG.to_owned(), EGRESS_IDENTITY.to_owned()),
+                (PROTOCOL_TAG.to_owned(), protocol),
+            ];
+            let selection = self.policies.for_external(&port.meta, zone);
+            return vec![Arc::new(external(key, tags.into_iter().collect(), servers, selection))];
+        }
+        let own = self.externals.iter().filter(|(_, spec)| spec.service() == service);
+        let own = own.map(|(key, spec)| {
+            let selection = Some(self.select_by_tags(zone, &spec.tags));
+            let found = external(key.clone(), spec.tags.clone(), &spec.servers(), selection);
+            Arc::new(External { intercepts: spec.intercepts_address(), ..found })
+        });
+        own.collect()
+    }
+
+    fn forbids_external(&self) -> bool {
+        let routing = self.spec.as_ref().and_then(|mesh| mesh.routing.as_ref());
+        routing.is_some_and(|routing| routing.default_forbid_mesh_external_service_access)
+    }
+
+    /// Reads the certificates and keys, and checks them as Envoy would. It would reject the whole update.
+    fn load(&self, mesh: &str, tls: &Origination<Source>) -> Result<Origination<Pem>, String> {
+        let tls = tls.load(|source| match source {
+            Source::Inline(pem) => Ok(pem.clone()),
+            Source::Secret(name) if is_internal_secret(&Key::new(Kind::Secret, mesh, name)) => {
+                Err(format!("the Secret {name} belongs to the control plane"))
+            }
+            Source::Secret(name) => self
+                .secrets
+                .get(&**name)
+                .cloned()
+                .ok_or_else(|| format!("the Secret {name} does not exist")),
+        })?;
+        if tls.ca.as_ref().is_some_and(|ca| certificates(ca).is_none()) {
+            return Err("caCert is not a list of certificates in PEM".to_owned());
+        }
+        if let Some([chain, key]) = &tls.client {
+            let chain = certificates(chain).ok_or("clientCert is not a certificate in PEM")?;
+            let key = PrivateKeyDer::from_pem_slice(&key.0)
+                .map_err(|_| "clientKey is not a private key in PEM")?;
+            CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
+                .map_err(|_| "clientKey does not belong to clientCert, or is too weak")?;
+        }
+        Ok(tls)
+    }
+}
+
+fn certificates(Pem(pem): &Pem) -> Option<Vec<CertificateDer<'static>>> {
+    let all: Vec<_> = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().ok()?;
+    let (parsed, _) = RootCertStore::empty().add_parsable_certificates(all.iter().cloned());
+    (parsed == all.len() && parsed > 0).then_some(all)
+}
+
+/// Adds each egress as an instance of each server that is not bound to another zone. One that is bound to
+/// this zone has its tag, so the ingresses offer it.
+pub(super) fn add_egresses(
+    members: &mut Members,
+    externals: &[Arc<External>],
+    egresses: &[Egress],
+    zone: &str,
+) {
+    for external in externals.iter().filter(|external| !external.is_elsewhere(zone)) {
+        for (index, Egress { key, address: (address, port), silent }) in egresses.iter().enumerate()
+        {
+            let instance = Instance {
+                dataplane: key.clone(),
+                address: *address,
+                port: *port,
+                service_port: 0,
+                tags: Arc::new(external.tags.clone()),
+                ready: true,
+                silent: *silent,
+            };
+            members.insert((external.key.clone(), index), instance);
+        }
+    }
+}

@@ -1,0 +1,9 @@
+# Let web leave the mesh for one domain only.
+type: MeshPassthrough
+mesh: default
+name: web
+spec:
+  targetRef: {kind: Dataplane, name: web}
+  default:
+    passthroughMode: Matched
+    appendMatch: [{type: Domain, value: example.com, port: 443, protocol: tls}]

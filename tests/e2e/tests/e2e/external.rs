@@ -1,0 +1,221 @@
+//! External services, with and without zone egresses.
+
+use std::sync::Arc;
+
+use higuma_e2e::*;
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use rustls::server::WebPkiClientVerifier;
+use tokio::task::JoinSet;
+
+use crate::support::{Authority, ExecExt as _, assert_omits};
+
+/// An HTTPS server for `localhost` that requires a client certificate. It returns the request's headers.
+struct Server {
+    port: u16,
+    _task: JoinSet<()>,
+}
+
+impl Server {
+    async fn start(ca: &Authority) -> Result<Self> {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(ca.0.der().clone())?;
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+        let (certificate, key) = ca.issue(&["localhost"])?;
+        let config = rustls::ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_client_cert_verifier(clients.build()?)
+            .with_single_cert(vec![certificate.into()], key.into())?;
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+        let (port, mut task) = (listener.local_addr()?.port(), JoinSet::new());
+        task.spawn(async move {
+            let mut connections = JoinSet::new();
+            while let Ok((stream, _)) = listener.accept().await {
+                let respond = hyper::service::service_fn(async |request: hyper::Request<Incoming>| {
+                    let body = json!({"instance": "partner", "headers": format!("{:?}", request.headers())});
+                    anyhow::Ok(hyper::Response::new(Full::<Bytes>::from(body.to_string())))
+                });
+                let handshake = acceptor.accept(stream);
+                connections.spawn(async move {
+                    let stream = TokioIo::new(handshake.await?);
+                    anyhow::Ok(http1::Builder::new().serve_connection(stream, respond).await?)
+                });
+            }
+        });
+        Ok(Self { port, _task: task })
+    }
+
+    fn legacy(&self, name: &str, tags: Value, key: &str) -> Value {
+        let tls = json!({"enabled": true, "caCert": {"secret": "ca"}, "clientCert": {"secret": "cert"}, "clientKey": {"secret": key}});
+        let networking = json!({"address": format!("localhost:{}", self.port), "tls": tls});
+        let mut service = json!({"type": "ExternalService", "name": name, "networking": networking, "tags": tags});
+        service["tags"]["kuma.io/service"] = name.into();
+        service
+    }
+
+    /// The server's address is not in its certificate.
+    fn resource(&self, ca: &Authority, server_name: &str) -> Value {
+        let verification = json!({"serverName": server_name, "caCert": {"inlineString": ca.0.pem()},
+            "clientCert": {"secret": "cert"}, "clientKey": {"type": "Secret", "secretRef": {"kind": "Secret", "name": "key"}}});
+        json!({"type": "MeshExternalService", "name": "shop", "spec": {
+            "match": {"port": 80, "protocol": "http"},
+            "endpoints": [{"address": "127.0.0.1", "port": self.port}],
+            "tls": {"enabled": true, "verification": verification},
+        }})
+    }
+}
+
+const SERVICES: [&str; 6] = ["partner", "partner-tcp", "broken", "regional", "api", "shop"];
+
+fn caller(name: &str) -> Workload {
+    let outbounds = SERVICES.into_iter().zip(port::OUTBOUND..).map(|(service, port)| match service {
+        "shop" => json!({"address": "$LOCAL", "port": port, "backendRef": {"kind": "MeshExternalService", "name": service}}),
+        _ => json!({"address": "$LOCAL", "port": port, "tags": {"kuma.io/service": service}}),
+    });
+    let document = json!({"type": "Dataplane", "mesh": "default", "name": name, "networking": {
+        "address": "$ADDRESS", "outbound": outbounds.collect::<Value>(), "gateway": {"tags": {"kuma.io/service": name}},
+    }});
+    SERVICES
+        .into_iter()
+        .fold(Workload::new(name).dataplane(document).without_app(), Workload::upstream)
+}
+
+fn secret(name: &str, data: &str) -> Value {
+    use base64::Engine as _;
+    json!({"type": "Secret", "name": name, "data": base64::engine::general_purpose::STANDARD.encode(data)})
+}
+
+fn allow_web(name: &str, target: &Value) -> Value {
+    let from = json!([{"targetRef": {"kind": "MeshService", "name": "web"}, "default": {"action": "Allow"}}]);
+    json!({"type": "MeshTrafficPermission", "name": name, "spec": {"targetRef": target, "from": from}})
+}
+
+async fn apply(lab: &Lab, documents: &[Value]) -> Result<Output> {
+    lab.apply(&documents.iter().map(|document| format!("---\n{document}\n")).collect::<String>())
+        .await
+}
+
+async fn wait_status(lab: &Lab, client: &str, service: &str, status: u16) -> Result<()> {
+    eventually(&format!("{client} gets {status} from {service}"), || async {
+        // 0 stands for a closed connection.
+        let response = lab.upstream(client, service)?.get("/").await;
+        ensure!(response.as_ref().map_or(0, |it| it.status.into()) == status, "{response:?}");
+        Ok(())
+    })
+    .await
+}
+
+async fn has_key(lab: &Lab, node: &str) -> Result<bool> {
+    let clusters =
+        lab.envoy_admin(node)?.get("/config_dump?resource=dynamic_active_clusters").await?;
+    Ok(clusters.json()?.to_string().contains("private_key"))
+}
+
+async fn wait_secret(lab: &Lab, zone: &str, name: &str, status: u16) -> Result<()> {
+    let path = format!("/meshes/default/secrets/{name}");
+    crate::support::wait_eq(&format!("{path} in {zone}"), status, async || {
+        Ok(u16::from(lab.rest(zone)?.get(&path).await?.status))
+    })
+    .await
+}
+
+#[tokio::test]
+async fn external_services_work_with_and_without_egress() -> Result<()> {
+    let topology = Topology::new().globals(1).zone("east", 1).zone("west", 1).ingress("west");
+    let topology = topology.egress("east").egress("east").egress("west");
+    let topology = topology.workload("east", caller("web")).workload("east", caller("batch"));
+    let topology = topology.workload("west", Workload::new("api")).manifests(&[MTLS_MESH]);
+    let (lab, ca) = (Lab::loopback(topology).await?, Authority::new()?);
+    let (server, (certificate, key)) = (Server::start(&ca).await?, ca.issue(&["client"])?);
+    let (http, key) = (json!({"kuma.io/protocol": "http"}), key.serialize_pem());
+    let secrets = [
+        ("ca", &ca.0.pem()),
+        ("cert", &certificate.pem()),
+        ("key", &key),
+        ("west", &key),
+        ("unused", &key),
+    ];
+    let mut documents = Vec::from_iter(secrets.map(|(name, data)| secret(name, data)));
+    documents.extend([
+        secret("other", &ca.issue(&["other"])?.1.serialize_pem()),
+        allow_web("all", &json!({"kind": "Mesh"})),
+        server.legacy("partner", http.clone(), "key"),
+        server.legacy("partner-tcp", json!({}), "key"),
+        server.legacy(
+            "regional",
+            json!({"kuma.io/protocol": "http", "kuma.io/zone": "west"}),
+            "west",
+        ),
+        server.resource(&ca, "localhost"),
+    ]);
+    apply(&lab, &documents).await?;
+    let broken = apply(&lab, &[server.legacy("broken", http, "other")]).await?;
+    broken.assert_stderr("clientKey does not belong to clientCert");
+
+    check_calls(&lab, 503).await?;
+    wait_secret(&lab, "east", "west", 200).await?;
+    wait_secret(&lab, "east", "unused", 404).await?;
+    apply(&lab, &[allow_web("shop", &json!({"kind": "MeshExternalService", "name": "shop"}))])
+        .await?;
+    wait_status(&lab, "batch", "shop", 503).await?;
+    ensure!(has_key(&lab, "web").await? && !has_key(&lab, "batch").await?);
+    lab.cli("delete meshtrafficpermission shop --yes").ok().await?;
+
+    check_egress(&lab).await?;
+    apply(&lab, &[server.resource(&ca, "other.test")]).await?;
+    wait_status(&lab, "web", "shop", 503).await?;
+    lab.finish()
+}
+
+async fn check_calls(lab: &Lab, denied: u16) -> Result<()> {
+    for service in ["partner", "partner-tcp", "regional", "shop", "api"] {
+        wait_status(lab, "web", service, 200).await?;
+    }
+    for (client, service, status) in [
+        ("batch", "shop", 200),
+        ("batch", "partner", denied),
+        ("batch", "partner-tcp", 0),
+        ("web", "broken", 503),
+    ] {
+        wait_status(lab, client, service, status).await?;
+    }
+    let headers = lab.upstream("web", "partner")?.get("/").await?.json()?["headers"].to_string();
+    ensure!(headers.contains(r#"\"host\": \"localhost\""#), "{headers}");
+    ["x-forwarded-client-cert", "x-kuma", "x-higuma"]
+        .iter()
+        .for_each(|name| assert_omits(&headers, name));
+    Ok(())
+}
+
+async fn check_egress(lab: &Lab) -> Result<()> {
+    let load = Load::start(lab, &[("web", "partner"), ("web", "shop"), ("web", "api")])?;
+    lab.apply(&format!("{MTLS_MESH}routing: {{zoneEgress: true}}")).await?;
+    check_calls(lab, 403).await?;
+    ensure!(!has_key(lab, "web").await? && has_key(lab, "egress-east").await?);
+    wait_secret(lab, "east", "west", 404).await?;
+    lab.cli("inspect zoneegresses").prints("egress-east-2").await?;
+    for (node, cluster) in [
+        ("egress-east", "default_partner"),
+        ("egress-east-2", "default_api"),
+        ("egress-west", "default_regional"),
+    ] {
+        eventually(&format!("{node} connects to {cluster}"), || async {
+            let counters =
+                lab.envoy_stats(node, &format!("^cluster.{cluster}.upstream_cx_total")).await?;
+            ensure!(counters.values().sum::<u64>() > 0, "{counters:?}");
+            Ok(())
+        })
+        .await?;
+    }
+    for node in ["egress-east", "egress-east-2"] {
+        lab.stop(node).await?;
+        load.wait_for("web", "api", 20).await?;
+        lab.start(node).await?;
+    }
+    load.wait_for("web", "partner", 50).await?;
+    load.finish().await.map(drop)
+}

@@ -1,0 +1,89 @@
+//! MeshIdentity and MeshTrust.
+
+use higuma_e2e::*;
+
+use crate::support::{Authority, ExecExt as _, assert_contains};
+
+const ID: &str = "spiffe://default.east.mesh.local/workload/web";
+
+/// Returns the manifests of the guide, in order.
+fn steps() -> Vec<&'static str> {
+    let guide = include_str!("../../../../docs/guides/identity.md");
+    guide.split("```").filter_map(|block| block.strip_prefix("yaml\n")).collect()
+}
+
+async fn client_certificate(lab: &Lab) -> Result<String> {
+    let response = lab.upstream("web", "billing")?.get("/?headers").await?.ok()?.json()?;
+    Ok(response["headers"]["x-forwarded-client-cert"].to_string())
+}
+
+#[tokio::test]
+async fn mesh_moves_to_identities_under_load() -> Result<()> {
+    require!(Binary("curl"));
+    let topology = Topology::new().globals(1).zone("east", 1).zone("west", 1).ingress("west");
+    let topology = topology.workload("east", Workload::new("web").upstream("billing"));
+    let lab = Lab::loopback(topology.workload("west", Workload::new("billing"))).await?;
+    let [create, select, remove_mtls, permission, trust] = steps()[..] else {
+        bail!("the guide has changed")
+    };
+    let (load, inbound) = (
+        Load::start(&lab, &[("web", "billing"); 2])?,
+        lab.endpoint("web", "billing", port::INBOUND)?,
+    );
+    let migrate = async {
+        lab.apply(create).await?;
+        ensure!(!client_certificate(&lab).await?.contains(ID));
+        lab.apply(select).await?;
+        assert_contains(&client_certificate(&lab).await?, ID);
+        lab.apply(remove_mtls).await?;
+        lab.apply(permission).await?;
+        load.wait_for("web", "billing", 50).await
+    };
+    let plaintext = async {
+        let mut ticks = ticker(std::time::Duration::from_millis(100));
+        while inbound.get("/").await.is_err() {
+            ticks.tick().await;
+        }
+    };
+    tokio::select! {
+        result = migrate => result?,
+        () = plaintext => bail!("the inbound accepted plaintext"),
+    }
+    load.finish().await?;
+    let progress = lab.rest("west")?.get("/meshes/default/mtls-progress/default").await?.json()?;
+    ensure!(progress["trusts"] == json!(["identity.main"]), "{progress}");
+    lab.cli("delete meshidentity main --yes").fails(1, "would turn off").await?;
+    check_trust(&lab, trust).await?;
+    lab.finish()
+}
+
+async fn check_trust(lab: &Lab, manifest: &str) -> Result<()> {
+    let ca = Authority::new()?;
+    let pem = serde_json::to_string(&ca.0.pem())?;
+    let (before, _) = manifest.split_once("pem:").context("the guide has changed")?;
+    let anyone = json!({"type": "MeshTrafficPermission", "name": "mesh",
+        "spec": {"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}]}});
+    lab.apply(&format!("{before}pem: {{value: {pem}}}\n---\n{anyone}")).await?;
+    let url = format!("https://{}:{}/", lab.address("billing")?, port::INBOUND);
+    let [reports, other] =
+        ["reports", "other"].map(|path| format!("spiffe://partner.example.com/{path}"));
+    for (uris, status) in [
+        (&[&*reports][..], "200"),
+        (&[&*other], "403"),
+        (&[ID], "000"),
+        (&[&*other, "spiffe://default/web"], "000"),
+        (&[&*other, "kuma://version/v1"], "000"),
+    ] {
+        let (certificate, key) = ca.issue(uris)?;
+        lab.write("client.pem", &(certificate.pem() + &key.serialize_pem()))?;
+        let file = lab.dir().join("client.pem").display().to_string();
+        eventually(&format!("{uris:?} gets {status}"), || async {
+            let args = ["-sko", "/dev/null", "-w", "%{http_code}", "--cert", &file, &url];
+            let output = command("curl").args(args).run().await?;
+            ensure!(output.stdout == status, "{output}");
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
