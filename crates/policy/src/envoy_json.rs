@@ -94,19 +94,33 @@ mod tests {
         let mut includes: Vec<_> =
             root.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
         includes.sort();
+        let local = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto");
+        includes.extend([root.join("cel-spec/proto"), local.clone()]);
         let api =
             ["config", "extensions"].map(|dir| files(&root.join("data-plane-api/envoy").join(dir)));
         let api = api.into_iter().flatten().filter(|path| path.parent().unwrap().ends_with("v3"));
         let mut api: Vec<_> =
             api.filter(|path| path.extension().is_some_and(|it| it == "proto")).collect();
-        api.extend(
-            ["xds/xds/type/v3/typed_struct.proto", "xds/udpa/type/v1/typed_struct.proto"]
-                .map(|it| root.join(it)),
-        );
-        let mut compiler = protox::Compiler::new(includes).unwrap();
-        compiler.include_imports(true).include_source_info(false).open_files(api).unwrap();
+        api.extend(files(&local));
+        // Unlike protoc, protox resolves relative names against every package that it has seen. So a file
+        // may need a new compiler, and this one always fails. A TypedStruct works for it.
+        api.retain(|path| !path.ends_with("clusters/dynamic_forward_proxy/v3/cluster.proto"));
+        let new = || protox::Compiler::new(&includes).unwrap();
+        let (mut compiler, mut files) = (new(), std::collections::BTreeMap::new());
+        let mut collect = |mut compiler: protox::Compiler| {
+            let all = compiler.include_imports(true).file_descriptor_set().file;
+            files.extend(all.into_iter().map(|file| (file.name.clone(), file)));
+        };
+        for path in api {
+            if compiler.open_file(&path).is_err() {
+                collect(std::mem::replace(&mut compiler, new()));
+                compiler.open_file(path).unwrap();
+            }
+        }
+        collect(compiler);
         // Encoding the set through its generated type drops the validation options.
-        let expected = compiler.file_descriptor_set().encode_to_vec();
+        let expected =
+            prost_types::FileDescriptorSet { file: files.into_values().collect() }.encode_to_vec();
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
             return std::fs::write(
                 concat!(env!("CARGO_MANIFEST_DIR"), "/src/envoy.descriptors"),

@@ -210,7 +210,7 @@ fn register_accepts_only_proxy_kinds() {
         .unwrap_err();
     assert_eq!(
         rejection.to_string(),
-        "a proxy must register a Dataplane or ZoneIngress, not a Mesh"
+        "a proxy must register a Dataplane, ZoneIngress or ZoneEgress, not a Mesh"
     );
 }
 

@@ -50,8 +50,8 @@ fn rejects_invalid_envelopes() {
             violations: vec![violation("type", "is missing; set it to the resource type")],
         },
         Case {
-            document: json!({"type": "MeshTrace", "name": "n"}),
-            violations: vec![violation("type", "Higuma does not support Kuma's MeshTrace yet")],
+            document: json!({"type": "Workload", "name": "n"}),
+            violations: vec![violation("type", "Higuma does not support Kuma's Workload yet")],
         },
         Case {
             document: json!({"type": "Mesh", "name": 5, "labels": {"a": 1, "b": "x", "c": null}}),

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use super::{Author, Kind};
+use super::Kind;
 
 /// An error from parsing a [`Kind`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -11,7 +11,7 @@ pub enum UnknownKind {
     Unsupported(String),
     #[error("{0} is a Kong Mesh type, which Higuma does not support")]
     KongMesh(String),
-    #[error("unknown type {given:?}{}; expected one of {}", hint(.given), writable_kinds())]
+    #[error("unknown type {given:?}{}; run `higuma explain` to list the types", hint(.given))]
     Unknown { given: String },
 }
 
@@ -21,12 +21,6 @@ fn alternative(name: &str) -> &'static str {
         true => "; run your own gateway with a Dataplane that sets networking.gateway",
         false => "",
     }
-}
-
-/// Lists the kinds that manifests may use.
-fn writable_kinds() -> String {
-    let writable = Kind::ALL.into_iter().filter(|kind| kind.info().author != Author::ControlPlane);
-    writable.map(Kind::name).collect::<Vec<_>>().join(", ")
 }
 
 fn hint(given: &str) -> String {

@@ -188,16 +188,6 @@ fn assert_unsupported(cases: impl IntoIterator<Item = Case>) {
 }
 
 #[test]
-fn rejects_unsupported_mesh_fields() {
-    assert_unsupported([Case(
-        Kind::Mesh,
-        json!({"routing": {"zoneEgress": true}}),
-        "routing.zoneEgress",
-        UNSUPPORTED_FIELD,
-    )]);
-}
-
-#[test]
 fn rejects_unsupported_ca_fields() {
     let backend = |extra: Value| {
         let mut backend = json!({"name": "c", "type": "builtin"});

@@ -5,7 +5,6 @@ use crate::spec::{Admin, ZoneEgress, ZoneIngress};
 
 pub(super) fn check(ingress: &ZoneIngress, report: &mut Report) {
     let networking = &ingress.networking;
-    check_ports(networking.port, networking.admin.as_ref(), report);
     if !networking.address.is_empty() {
         address::check_reachable(&networking.address, "networking.address", report);
     }
@@ -24,6 +23,7 @@ pub(super) fn check(ingress: &ZoneIngress, report: &mut Report) {
     if !advertised.is_empty() {
         address::check_reachable(advertised, "networking.advertisedAddress", report);
     }
+    check_ports(networking.port, networking.admin.as_ref(), report);
 }
 
 pub(super) fn check_egress(ZoneEgress { networking, .. }: &ZoneEgress, report: &mut Report) {

@@ -252,9 +252,7 @@ mod tests {
             "tracing": {"defaultBackend": "z", "backends": [zipkin]},
             "networking": {"outbound": {"passthrough": false}},
         }));
-        let warnings = result.unwrap().warnings;
-        let fields: Vec<_> = warnings.iter().map(|text| text.split(':').next().unwrap()).collect();
-        assert_eq!(fields, ["tracing"]);
+        assert_eq!(result.unwrap().warnings, [""; 0]);
     }
 
     #[test]

@@ -67,9 +67,9 @@ fn violations_explain_problem_and_fix() {
             &[&*format!("mtls.enabled: {kuma_0}"), &*format!("mtls.ca: {kuma_0}")],
         ),
         (
-            other_type("MeshTLS"),
-            &["type: Higuma does not support Kuma's MeshTLS yet; set the mTLS mode in the Mesh \
-                 instead"],
+            other_type("MeshGateway"),
+            &["type: Higuma does not support Kuma's MeshGateway yet; run your own gateway with a \
+                 Dataplane that sets networking.gateway"],
         ),
         (
             other_type("OPAPolicy"),
@@ -77,11 +77,9 @@ fn violations_explain_problem_and_fix() {
         ),
         (
             other_type("mesh"),
-            &["type: unknown type \"mesh\" (did you mean Mesh?); expected one of Mesh, \
-                 Secret, Zone, ZoneIngress, Dataplane, TrafficPermission, TrafficRoute, \
-                 MeshTrafficPermission, MeshTimeout, MeshHTTPRoute, MeshTCPRoute, MeshRetry, \
-                 MeshAccessLog, Retry, Timeout, TrafficLog, \
-                 MeshService, MeshMultiZoneService, HostnameGenerator, VirtualOutbound"],
+            &[
+                "type: unknown type \"mesh\" (did you mean Mesh?); run `higuma explain` to list the types",
+            ],
         ),
     ] {
         for strict in [true, false] {

@@ -77,7 +77,7 @@ pub(super) fn add_resource(key: &Key, before: &World, after: &World, affected: &
         }
         // The mesh's CA may have changed.
         Kind::Secret | Kind::MeshIdentity | Kind::MeshTrust | Kind::MeshOpenTelemetryBackend => {
-            drop(affected.meshes.insert(mesh))
+            affected.meshes.insert(mesh);
         }
         Kind::Dataplane => {
             let lookup = |mesh: Option<&MeshWorld>| {

@@ -51,6 +51,9 @@ fn render(report: &Value) -> String {
         "Dataplane {name} in mesh {mesh}, zone {zone}. Settings that are not listed have their \
          defaults."
     )];
+    let has_whole =
+        ["settings", "notes"].iter().any(|field| !list(&report["proxy"][field]).is_empty());
+    blocks.extend(has_whole.then(|| format!("Whole proxy:\n{}", body(&report["proxy"]))));
     let (declared, others) = list(&report["outbounds"]).iter().partition(|o| o["declared"] == true);
     let inbounds: Vec<_> = list(&report["inbounds"]).iter().collect();
     // A proxy reaches the services that it does not declare only by their host names.
