@@ -123,7 +123,7 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                     description: The trace collectors.
                 x-kubernetes-preserve-unknown-fields: true
-                description: Tracing backends, which are stored but have no effect yet.
+                description: The collectors that a TrafficTrace can use.
               logging:
                 type: object
                 properties:
@@ -259,6 +259,16 @@ spec:
                   localityAwareLoadBalancing:
                     x-kubernetes-preserve-unknown-fields: true
                     description: Whether to prefer instances in the caller's zone.
+                  zoneEgress:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Whether traffic to other zones and external services passes through a zone
+                      egress. Requires mTLS.
+                  defaultForbidMeshExternalServiceAccess:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Whether a MeshExternalService that no MeshTrafficPermission selects denies all
+                      callers.
                 x-kubernetes-preserve-unknown-fields: true
                 description: Mesh-wide routing settings.
               constraints:
@@ -1592,8 +1602,8 @@ spec:
                                       description: The name of the resource's port, instead of port.
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: >-
-                                    A port of a MeshService or MeshMultiZoneService, or else the instances with a
-                                    service tag in all zones.
+                                    A port of a MeshService, MeshMultiZoneService or MeshExternalService, or else
+                                    the instances with a service tag in all zones.
                                 description: >-
                                   The backends. Defaults to the destination itself. One that has no instances
                                   fails its share of the requests with status 500.
@@ -1755,8 +1765,8 @@ spec:
                                       description: The name of the resource's port, instead of port.
                                   x-kubernetes-preserve-unknown-fields: true
                                   description: >-
-                                    A port of a MeshService or MeshMultiZoneService, or else the instances with a
-                                    service tag in all zones.
+                                    A port of a MeshService, MeshMultiZoneService or MeshExternalService, or else
+                                    the instances with a service tag in all zones.
                                 description: The backends. Connections to one that has no instances are closed.
                             x-kubernetes-preserve-unknown-fields: true
                             description: Where connections go.
@@ -2272,9 +2282,22 @@ spec:
                                     description: "The body of each record: text with operators, or an OpenTelemetry AnyValue that consists of `stringValue`, `kvlistValue` and `arrayValue`. Defaults to Kuma's plain format."
                                   endpoint:
                                     x-kubernetes-preserve-unknown-fields: true
-                                    description: The collector's `HOST` or `HOST:PORT`. The port defaults to 4317.
+                                    description: >-
+                                      The collector's `HOST` or `HOST:PORT`, for gRPC without TLS. The port defaults
+                                      to 4317.
+                                  backendRef:
+                                    type: object
+                                    properties:
+                                      kind:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The kind of the resource.
+                                      labels:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The labels that it must have. `kuma.io/display-name` is its name.
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The collector, instead of endpoint. Of several matches, the oldest is used.
                                 x-kubernetes-preserve-unknown-fields: true
-                                description: Sends records to an OpenTelemetry collector, over gRPC without TLS.
+                                description: Sends records to an OpenTelemetry collector.
                             x-kubernetes-preserve-unknown-fields: true
                           description: The backends. An empty list turns logging off.
                       x-kubernetes-preserve-unknown-fields: true
@@ -2404,9 +2427,22 @@ spec:
                                     description: "The body of each record: text with operators, or an OpenTelemetry AnyValue that consists of `stringValue`, `kvlistValue` and `arrayValue`. Defaults to Kuma's plain format."
                                   endpoint:
                                     x-kubernetes-preserve-unknown-fields: true
-                                    description: The collector's `HOST` or `HOST:PORT`. The port defaults to 4317.
+                                    description: >-
+                                      The collector's `HOST` or `HOST:PORT`, for gRPC without TLS. The port defaults
+                                      to 4317.
+                                  backendRef:
+                                    type: object
+                                    properties:
+                                      kind:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The kind of the resource.
+                                      labels:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The labels that it must have. `kuma.io/display-name` is its name.
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The collector, instead of endpoint. Of several matches, the oldest is used.
                                 x-kubernetes-preserve-unknown-fields: true
-                                description: Sends records to an OpenTelemetry collector, over gRPC without TLS.
+                                description: Sends records to an OpenTelemetry collector.
                             x-kubernetes-preserve-unknown-fields: true
                           description: The backends. An empty list turns logging off.
                       x-kubernetes-preserve-unknown-fields: true
@@ -2547,9 +2583,22 @@ spec:
                                     description: "The body of each record: text with operators, or an OpenTelemetry AnyValue that consists of `stringValue`, `kvlistValue` and `arrayValue`. Defaults to Kuma's plain format."
                                   endpoint:
                                     x-kubernetes-preserve-unknown-fields: true
-                                    description: The collector's `HOST` or `HOST:PORT`. The port defaults to 4317.
+                                    description: >-
+                                      The collector's `HOST` or `HOST:PORT`, for gRPC without TLS. The port defaults
+                                      to 4317.
+                                  backendRef:
+                                    type: object
+                                    properties:
+                                      kind:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The kind of the resource.
+                                      labels:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The labels that it must have. `kuma.io/display-name` is its name.
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The collector, instead of endpoint. Of several matches, the oldest is used.
                                 x-kubernetes-preserve-unknown-fields: true
-                                description: Sends records to an OpenTelemetry collector, over gRPC without TLS.
+                                description: Sends records to an OpenTelemetry collector.
                             x-kubernetes-preserve-unknown-fields: true
                           description: The backends. An empty list turns logging off.
                       x-kubernetes-preserve-unknown-fields: true
@@ -3129,8 +3178,8 @@ spec:
       openAPIV3Schema:
         type: object
         description: >-
-          A template for the host names of MeshServices or MeshMultiZoneServices, in all
-          meshes.
+          A template for the host names of MeshServices, MeshMultiZoneServices or
+          MeshExternalServices, in all meshes.
         properties:
           spec:
             type: object
@@ -3163,7 +3212,7 @@ spec:
                         x-kubernetes-preserve-unknown-fields: true
                         description: Labels that must all be present.
                     x-kubernetes-preserve-unknown-fields: true
-                    description: Selects MeshExternalServices. There are none yet.
+                    description: Selects MeshExternalServices.
                 x-kubernetes-preserve-unknown-fields: true
                 description: The services that get a name. Set exactly one field.
               template:
@@ -3260,6 +3309,4458 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 description: The name and port.
             x-kubernetes-preserve-unknown-fields: true
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: meshcircuitbreakers.kuma.io
+spec:
+  group: kuma.io
+  scope: Namespaced
+  names:
+    kind: MeshCircuitBreaker
+    plural: meshcircuitbreakers
+    singular: meshcircuitbreaker
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: Limits concurrent connections and requests, and ejects instances that fail.
+        properties:
+          spec:
+            type: object
+            properties:
+              targetRef:
+                type: object
+                properties:
+                  kind:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The kind of the target.
+                  name:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      The name of the target. For MeshService, it also matches a `kuma.io/service`
+                      tag.
+                  namespace:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The namespace of the named target. Defaults to the policy's namespace.
+                  labels:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Labels that the target must all have. A service that is defined by its tag has
+                      only `kuma.io/display-name` and `k8s.kuma.io/namespace`.
+                  tags:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Tags that an inbound or a client must all have, for MeshSubset and
+                      MeshServiceSubset.
+                  sectionName:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
+                  proxyTypes:
+                    type: array
+                    items:
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The proxies that the policy configures. Defaults to the whole mesh.
+              to:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    targetRef:
+                      type: object
+                      properties:
+                        kind:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The kind of the target.
+                        name:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            The name of the target. For MeshService, it also matches a `kuma.io/service`
+                            tag.
+                        namespace:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The namespace of the named target. Defaults to the policy's namespace.
+                        labels:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Labels that the target must all have. A service that is defined by its tag has
+                            only `kuma.io/display-name` and `k8s.kuma.io/namespace`.
+                        sectionName:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The destinations.
+                    default:
+                      type: object
+                      properties:
+                        connectionLimits:
+                          type: object
+                          properties:
+                            maxConnections:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Open connections. Requests between proxies share few HTTP/2 connections.
+                            maxConnectionPools:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Connection pools.
+                            maxPendingRequests:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Requests that wait for a connection.
+                            maxRetries:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Retries in progress.
+                            maxRequests:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Requests in progress.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Limits on concurrency. Requests beyond them fail with 503. There are none by
+                            default.
+                        outlierDetection:
+                          type: object
+                          properties:
+                            disabled:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Turns off all ejection, including the default.
+                            interval:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The time between analyses. Defaults to 10s.
+                            baseEjectionTime:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                The time for which an instance is ejected, multiplied by its number of
+                                ejections. Defaults to 30s.
+                            maxEjectionPercent:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                The largest percentage of instances that is ejected. Defaults to 10, so none of
+                                fewer than ten.
+                            splitExternalAndLocalErrors:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Whether connection failures and timeouts count only for localOriginFailures.
+                            healthyPanicThreshold:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                If a smaller percentage of instances is healthy, all get traffic again.
+                                Defaults to 50.
+                            detectors:
+                              type: object
+                              properties:
+                                totalFailures:
+                                  type: object
+                                  properties:
+                                    consecutive:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of failures in a row. Defaults to 5.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Responses with a status of 500 or more, and connection failures.
+                                gatewayFailures:
+                                  type: object
+                                  properties:
+                                    consecutive:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of failures in a row. Defaults to 5.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Responses with the status 502, 503 or 504.
+                                localOriginFailures:
+                                  type: object
+                                  properties:
+                                    consecutive:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of failures in a row. Defaults to 5.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Connection failures and timeouts. Requires splitExternalAndLocalErrors.
+                                successRate:
+                                  type: object
+                                  properties:
+                                    minimumHosts:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of instances that must have enough requests. Defaults to 5.
+                                    requestVolume:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of requests that an instance needs in an interval. Defaults to 100.
+                                    standardDeviationFactor:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The distance from the mean in standard deviations. Defaults to 1.9.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: A success rate far below that of the other instances.
+                                failurePercentage:
+                                  type: object
+                                  properties:
+                                    minimumHosts:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of instances that must have enough requests. Defaults to 5.
+                                    requestVolume:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of requests that an instance needs in an interval. Defaults to 50.
+                                    threshold:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The percentage of failed requests. Defaults to 85.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: A failure rate above a threshold.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The conditions that eject an instance.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Ejects instances that fail. By default, only connection failures eject an
+                            instance.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The limits and detectors. They apply to each proxy on its own.
+                  x-kubernetes-preserve-unknown-fields: true
+                description: Settings for outbound traffic.
+              from:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    targetRef:
+                      type: object
+                      properties:
+                        kind:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The kind of the target.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The clients.
+                    default:
+                      type: object
+                      properties:
+                        connectionLimits:
+                          type: object
+                          properties:
+                            maxConnections:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Open connections. Requests between proxies share few HTTP/2 connections.
+                            maxConnectionPools:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Connection pools.
+                            maxPendingRequests:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Requests that wait for a connection.
+                            maxRetries:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Retries in progress.
+                            maxRequests:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Requests in progress.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Limits on concurrency. Requests beyond them fail with 503. There are none by
+                            default.
+                        outlierDetection:
+                          type: object
+                          properties:
+                            disabled:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Turns off all ejection, including the default.
+                            interval:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The time between analyses. Defaults to 10s.
+                            baseEjectionTime:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                The time for which an instance is ejected, multiplied by its number of
+                                ejections. Defaults to 30s.
+                            maxEjectionPercent:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                The largest percentage of instances that is ejected. Defaults to 10, so none of
+                                fewer than ten.
+                            splitExternalAndLocalErrors:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Whether connection failures and timeouts count only for localOriginFailures.
+                            healthyPanicThreshold:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                If a smaller percentage of instances is healthy, all get traffic again.
+                                Defaults to 50.
+                            detectors:
+                              type: object
+                              properties:
+                                totalFailures:
+                                  type: object
+                                  properties:
+                                    consecutive:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of failures in a row. Defaults to 5.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Responses with a status of 500 or more, and connection failures.
+                                gatewayFailures:
+                                  type: object
+                                  properties:
+                                    consecutive:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of failures in a row. Defaults to 5.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Responses with the status 502, 503 or 504.
+                                localOriginFailures:
+                                  type: object
+                                  properties:
+                                    consecutive:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of failures in a row. Defaults to 5.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Connection failures and timeouts. Requires splitExternalAndLocalErrors.
+                                successRate:
+                                  type: object
+                                  properties:
+                                    minimumHosts:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of instances that must have enough requests. Defaults to 5.
+                                    requestVolume:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of requests that an instance needs in an interval. Defaults to 100.
+                                    standardDeviationFactor:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The distance from the mean in standard deviations. Defaults to 1.9.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: A success rate far below that of the other instances.
+                                failurePercentage:
+                                  type: object
+                                  properties:
+                                    minimumHosts:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of instances that must have enough requests. Defaults to 5.
+                                    requestVolume:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of requests that an instance needs in an interval. Defaults to 50.
+                                    threshold:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The percentage of failed requests. Defaults to 85.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: A failure rate above a threshold.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The conditions that eject an instance.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Ejects instances that fail. By default, only connection failures eject an
+                            instance.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The limits and detectors. They apply to each proxy on its own.
+                  x-kubernetes-preserve-unknown-fields: true
+                description: Settings for inbound traffic (Kuma 2).
+              rules:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    default:
+                      type: object
+                      properties:
+                        connectionLimits:
+                          type: object
+                          properties:
+                            maxConnections:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Open connections. Requests between proxies share few HTTP/2 connections.
+                            maxConnectionPools:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Connection pools.
+                            maxPendingRequests:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Requests that wait for a connection.
+                            maxRetries:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Retries in progress.
+                            maxRequests:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Requests in progress.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Limits on concurrency. Requests beyond them fail with 503. There are none by
+                            default.
+                        outlierDetection:
+                          type: object
+                          properties:
+                            disabled:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Turns off all ejection, including the default.
+                            interval:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The time between analyses. Defaults to 10s.
+                            baseEjectionTime:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                The time for which an instance is ejected, multiplied by its number of
+                                ejections. Defaults to 30s.
+                            maxEjectionPercent:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                The largest percentage of instances that is ejected. Defaults to 10, so none of
+                                fewer than ten.
+                            splitExternalAndLocalErrors:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Whether connection failures and timeouts count only for localOriginFailures.
+                            healthyPanicThreshold:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                If a smaller percentage of instances is healthy, all get traffic again.
+                                Defaults to 50.
+                            detectors:
+                              type: object
+                              properties:
+                                totalFailures:
+                                  type: object
+                                  properties:
+                                    consecutive:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of failures in a row. Defaults to 5.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Responses with a status of 500 or more, and connection failures.
+                                gatewayFailures:
+                                  type: object
+                                  properties:
+                                    consecutive:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of failures in a row. Defaults to 5.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Responses with the status 502, 503 or 504.
+                                localOriginFailures:
+                                  type: object
+                                  properties:
+                                    consecutive:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of failures in a row. Defaults to 5.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Connection failures and timeouts. Requires splitExternalAndLocalErrors.
+                                successRate:
+                                  type: object
+                                  properties:
+                                    minimumHosts:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of instances that must have enough requests. Defaults to 5.
+                                    requestVolume:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of requests that an instance needs in an interval. Defaults to 100.
+                                    standardDeviationFactor:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The distance from the mean in standard deviations. Defaults to 1.9.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: A success rate far below that of the other instances.
+                                failurePercentage:
+                                  type: object
+                                  properties:
+                                    minimumHosts:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of instances that must have enough requests. Defaults to 5.
+                                    requestVolume:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number of requests that an instance needs in an interval. Defaults to 50.
+                                    threshold:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The percentage of failed requests. Defaults to 85.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: A failure rate above a threshold.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The conditions that eject an instance.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Ejects instances that fail. By default, only connection failures eject an
+                            instance.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The limits and detectors. They apply to each proxy on its own.
+                  x-kubernetes-preserve-unknown-fields: true
+                description: Settings for inbound traffic.
+            x-kubernetes-preserve-unknown-fields: true
+            description: The proxies that the policy selects, and their settings.
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: meshfaultinjections.kuma.io
+spec:
+  group: kuma.io
+  scope: Namespaced
+  names:
+    kind: MeshFaultInjection
+    plural: meshfaultinjections
+    singular: meshfaultinjection
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: Delays or fails the HTTP requests to an inbound, to test its clients.
+        properties:
+          spec:
+            type: object
+            properties:
+              targetRef:
+                type: object
+                properties:
+                  kind:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The kind of the target.
+                  name:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      The name of the target. For MeshService, it also matches a `kuma.io/service`
+                      tag.
+                  namespace:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The namespace of the named target. Defaults to the policy's namespace.
+                  labels:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Labels that the target must all have. A service that is defined by its tag has
+                      only `kuma.io/display-name` and `k8s.kuma.io/namespace`.
+                  tags:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Tags that an inbound or a client must all have, for MeshSubset and
+                      MeshServiceSubset.
+                  sectionName:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
+                  proxyTypes:
+                    type: array
+                    items:
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The proxies that the policy configures. Defaults to the whole mesh.
+              from:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    targetRef:
+                      type: object
+                      properties:
+                        kind:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The kind of the target.
+                        name:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            The name of the target. For MeshService, it also matches a `kuma.io/service`
+                            tag.
+                        namespace:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The namespace of the named target. Defaults to the policy's namespace.
+                        labels:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Labels that the target must all have. A service that is defined by its tag has
+                            only `kuma.io/display-name` and `k8s.kuma.io/namespace`.
+                        tags:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Tags that an inbound or a client must all have, for MeshSubset and
+                            MeshServiceSubset.
+                        sectionName:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The clients.
+                    default:
+                      type: object
+                      properties:
+                        http:
+                          type: array
+                          items:
+                            type: object
+                            properties:
+                              abort:
+                                type: object
+                                properties:
+                                  httpStatus:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The status of the response.
+                                  percentage:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The percentage of requests.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: Responds without calling the application.
+                              delay:
+                                type: object
+                                properties:
+                                  value:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The length of the delay.
+                                  percentage:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The percentage of requests.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: Delays the request.
+                              responseBandwidth:
+                                type: object
+                                properties:
+                                  limit:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: >-
+                                      A whole number with kbps, Mbps or Gbps. As in Kuma and Envoy, 1kbps means 1 KiB
+                                      per second.
+                                  percentage:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The percentage of requests.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: Slows the response down.
+                            x-kubernetes-preserve-unknown-fields: true
+                          description: The faults for HTTP requests, in order.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: >-
+                        The faults. Every matching item of `rules` applies, and the last matching item
+                        of `from`.
+                  x-kubernetes-preserve-unknown-fields: true
+                description: Settings for inbound traffic (Kuma 2).
+              rules:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    matches:
+                      type: array
+                      items:
+                        type: object
+                        properties:
+                          spiffeID:
+                            type: object
+                            properties:
+                              type:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: How to compare. A prefix matches whole path segments.
+                              value:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: A SPIFFE ID without a trailing slash.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: Matches the SPIFFE ID in the client's certificate, `spiffe://MESH/SERVICE`.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: A condition on the client of an inbound.
+                      description: The clients that the rule applies to; any entry may match. Defaults to all.
+                    default:
+                      type: object
+                      properties:
+                        http:
+                          type: array
+                          items:
+                            type: object
+                            properties:
+                              abort:
+                                type: object
+                                properties:
+                                  httpStatus:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The status of the response.
+                                  percentage:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The percentage of requests.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: Responds without calling the application.
+                              delay:
+                                type: object
+                                properties:
+                                  value:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The length of the delay.
+                                  percentage:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The percentage of requests.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: Delays the request.
+                              responseBandwidth:
+                                type: object
+                                properties:
+                                  limit:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: >-
+                                      A whole number with kbps, Mbps or Gbps. As in Kuma and Envoy, 1kbps means 1 KiB
+                                      per second.
+                                  percentage:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The percentage of requests.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: Slows the response down.
+                            x-kubernetes-preserve-unknown-fields: true
+                          description: The faults for HTTP requests, in order.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: >-
+                        The faults. Every matching item of `rules` applies, and the last matching item
+                        of `from`.
+                  x-kubernetes-preserve-unknown-fields: true
+                description: Settings for inbound traffic.
+            x-kubernetes-preserve-unknown-fields: true
+            description: The proxies that the policy selects, and their settings.
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: meshhealthchecks.kuma.io
+spec:
+  group: kuma.io
+  scope: Namespaced
+  names:
+    kind: MeshHealthCheck
+    plural: meshhealthchecks
+    singular: meshhealthcheck
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          Makes each client check every instance of a service, and avoid those that fail.
+          The checks need the client's permission.
+        properties:
+          spec:
+            type: object
+            properties:
+              targetRef:
+                type: object
+                properties:
+                  kind:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The kind of the target.
+                  name:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      The name of the target. For MeshService, it also matches a `kuma.io/service`
+                      tag.
+                  namespace:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The namespace of the named target. Defaults to the policy's namespace.
+                  labels:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Labels that the target must all have. A service that is defined by its tag has
+                      only `kuma.io/display-name` and `k8s.kuma.io/namespace`.
+                  tags:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Tags that an inbound or a client must all have, for MeshSubset and
+                      MeshServiceSubset.
+                  sectionName:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
+                  proxyTypes:
+                    type: array
+                    items:
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The proxies that the policy configures. Defaults to the whole mesh.
+              to:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    targetRef:
+                      type: object
+                      properties:
+                        kind:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The kind of the target.
+                        name:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            The name of the target. For MeshService, it also matches a `kuma.io/service`
+                            tag.
+                        namespace:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The namespace of the named target. Defaults to the policy's namespace.
+                        labels:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Labels that the target must all have. A service that is defined by its tag has
+                            only `kuma.io/display-name` and `k8s.kuma.io/namespace`.
+                        sectionName:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The destinations.
+                    default:
+                      type: object
+                      properties:
+                        interval:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The time between checks. Defaults to 1m.
+                        timeout:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The time to wait for a response. Defaults to 15s.
+                        unhealthyThreshold:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The number of failed checks that make an instance unhealthy. Defaults to 5.
+                        healthyThreshold:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The number of successful checks that make it healthy again. Defaults to 1.
+                        initialJitter:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            The longest random delay before the first check, until which a new instance
+                            gets no traffic.
+                        intervalJitter:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The longest random time that is added to an interval.
+                        intervalJitterPercent:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The same, as a percentage of the interval.
+                        noTrafficInterval:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The time between checks until the proxy has called the service. Defaults to 1m.
+                        failTrafficOnPanic:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Whether requests fail below the panic threshold, instead of going to all
+                            instances.
+                        eventLogPath:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: A file on the client's host that gets a line for each change of health.
+                        alwaysLogHealthCheckFailures:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Whether that file gets every failed check, not only the first.
+                        reuseConnection:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Whether checks share a connection. Defaults to true.
+                        healthyPanicThreshold:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            If a smaller percentage of instances is healthy, all get traffic again.
+                            Defaults to 50.
+                        http:
+                          type: object
+                          properties:
+                            disabled:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Turns this check off.
+                            path:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The path to request. Defaults to /.
+                            requestHeadersToAdd:
+                              type: object
+                              properties:
+                                set:
+                                  type: array
+                                  items:
+                                    type: object
+                                    properties:
+                                      name:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The header's name, in lowercase.
+                                      value:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
+                                    x-kubernetes-preserve-unknown-fields: true
+                                  description: Headers to set, replacing any existing values.
+                                add:
+                                  type: array
+                                  items:
+                                    type: object
+                                    properties:
+                                      name:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The header's name, in lowercase.
+                                      value:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
+                                    x-kubernetes-preserve-unknown-fields: true
+                                  description: Headers to add, keeping any existing values.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Headers of the request.
+                            expectedStatuses:
+                              type: array
+                              items:
+                                x-kubernetes-preserve-unknown-fields: true
+                              description: The statuses of a healthy instance. Defaults to 200.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The check for HTTP and HTTP/2 services.
+                        tcp:
+                          type: object
+                          properties:
+                            disabled:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Turns this check off.
+                            send:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Text to send. Without any, the check only connects to the instance's proxy.
+                            receive:
+                              type: array
+                              items:
+                                x-kubernetes-preserve-unknown-fields: true
+                              description: Pieces of text that the response must contain, in order.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The check for TCP services.
+                        grpc:
+                          type: object
+                          properties:
+                            disabled:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Turns this check off.
+                            serviceName:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The service to ask grpc.health.v1.Health about.
+                            authority:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The :authority of the request.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The check for gRPC services.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: >-
+                        The checks. The block for the service's protocol is used, and `tcp` if that one
+                        is disabled.
+                  x-kubernetes-preserve-unknown-fields: true
+                description: Settings for outbound traffic.
+            x-kubernetes-preserve-unknown-fields: true
+            description: The proxies that the policy selects, and their settings.
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: meshloadbalancingstrategies.kuma.io
+spec:
+  group: kuma.io
+  scope: Namespaced
+  names:
+    kind: MeshLoadBalancingStrategy
+    plural: meshloadbalancingstrategies
+    singular: meshloadbalancingstrategy
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          Sets the load balancing algorithm, session affinity, and the order of zones for
+          failover.
+        properties:
+          spec:
+            type: object
+            properties:
+              targetRef:
+                type: object
+                properties:
+                  kind:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The kind of the target.
+                  name:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      The name of the target. For MeshService, it also matches a `kuma.io/service`
+                      tag.
+                  namespace:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The namespace of the named target. Defaults to the policy's namespace.
+                  labels:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Labels that the target must all have. A service that is defined by its tag has
+                      only `kuma.io/display-name` and `k8s.kuma.io/namespace`.
+                  tags:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Tags that an inbound or a client must all have, for MeshSubset and
+                      MeshServiceSubset.
+                  sectionName:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
+                  proxyTypes:
+                    type: array
+                    items:
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The proxies that the policy configures. Defaults to the whole mesh.
+              to:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    targetRef:
+                      type: object
+                      properties:
+                        kind:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The kind of the target.
+                        name:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            The name of the target. For MeshService, it also matches a `kuma.io/service`
+                            tag.
+                        namespace:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The namespace of the named target. Defaults to the policy's namespace.
+                        labels:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Labels that the target must all have. A service that is defined by its tag has
+                            only `kuma.io/display-name` and `k8s.kuma.io/namespace`.
+                        sectionName:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The destinations.
+                    default:
+                      type: object
+                      properties:
+                        localityAwareness:
+                          type: object
+                          properties:
+                            disabled:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Sends traffic to all zones alike, unless localZone or crossZone is set.
+                            localZone:
+                              type: object
+                              properties:
+                                affinityTags:
+                                  type: array
+                                  items:
+                                    type: object
+                                    properties:
+                                      key:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The tag's name.
+                                      weight:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: >-
+                                          The weight of those instances; all others together have 1. Defaults to 9 for
+                                          the last tag, 90 for the one before, and so on.
+                                    x-kubernetes-preserve-unknown-fields: true
+                                  description: >-
+                                    Prefers the instances that have the client's value of a tag. The first match
+                                    counts.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                Preferences within the client's zone. With this, other zones get traffic only
+                                by crossZone.failover.
+                            crossZone:
+                              type: object
+                              properties:
+                                failover:
+                                  type: array
+                                  items:
+                                    type: object
+                                    properties:
+                                      from:
+                                        type: object
+                                        properties:
+                                          zones:
+                                            type: array
+                                            items:
+                                              x-kubernetes-preserve-unknown-fields: true
+                                            description: The names of the zones.
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The clients' zones. Defaults to all.
+                                      to:
+                                        type: object
+                                        properties:
+                                          type:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: None matches no zone, and ends the list.
+                                          zones:
+                                            type: array
+                                            items:
+                                              x-kubernetes-preserve-unknown-fields: true
+                                            description: The zones for Only and AnyExcept.
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The zones to use.
+                                    x-kubernetes-preserve-unknown-fields: true
+                                  description: >-
+                                    Groups of zones in order of preference. A zone that no rule matches gets no
+                                    traffic.
+                                failoverThreshold:
+                                  type: object
+                                  properties:
+                                    percentage:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: >-
+                                        Traffic spills over once a smaller percentage of instances is healthy. Defaults
+                                        to 50.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: When to start using the next group.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The zones to use if the client's own has too few healthy instances.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            The preferred instances and zones. With any policy of this kind, the client's
+                            own zone comes first.
+                        loadBalancer:
+                          type: object
+                          properties:
+                            type:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The algorithm. The field of the same name configures it.
+                            roundRobin:
+                              type: object
+                              properties: {}
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Takes the instances in turn.
+                            leastRequest:
+                              type: object
+                              properties:
+                                choiceCount:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The number of instances to compare. Defaults to 2.
+                                activeRequestBias:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: >-
+                                    How much active requests count if instances have different weights. Defaults to
+                                    1.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Takes the least busy of some random instances.
+                            ringHash:
+                              type: object
+                              properties:
+                                hashFunction:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Defaults to XXHash.
+                                minRingSize:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Defaults to 1024.
+                                maxRingSize:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Defaults to 8388608.
+                                hashPolicies:
+                                  type: array
+                                  items:
+                                    type: object
+                                    properties:
+                                      type:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: What to hash. The field of the same name configures it.
+                                      terminal:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: Whether later entries are skipped if the request has this part.
+                                      header:
+                                        type: object
+                                        properties:
+                                          name:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: The name.
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: A request header.
+                                      cookie:
+                                        type: object
+                                        properties:
+                                          name:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: The cookie's name.
+                                          ttl:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: >-
+                                              If set, the proxy adds a missing cookie with this lifetime. 0s lasts for the
+                                              browser's session.
+                                          path:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: The path of an added cookie.
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: A cookie.
+                                      connection:
+                                        type: object
+                                        properties:
+                                          sourceIP:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: Whether to hash the application's IP address.
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The client's connection.
+                                      queryParameter:
+                                        type: object
+                                        properties:
+                                          name:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: The name.
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: A query parameter.
+                                      filterState:
+                                        type: object
+                                        properties:
+                                          key:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: The object's name.
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: An object in Envoy's filter state.
+                                    x-kubernetes-preserve-unknown-fields: true
+                                  description: An older place for the top-level hashPolicies.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Consistent hashing on a ring.
+                            random:
+                              type: object
+                              properties: {}
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Takes any instance.
+                            maglev:
+                              type: object
+                              properties:
+                                tableSize:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: A prime number. Defaults to 65537.
+                                hashPolicies:
+                                  type: array
+                                  items:
+                                    type: object
+                                    properties:
+                                      type:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: What to hash. The field of the same name configures it.
+                                      terminal:
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: Whether later entries are skipped if the request has this part.
+                                      header:
+                                        type: object
+                                        properties:
+                                          name:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: The name.
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: A request header.
+                                      cookie:
+                                        type: object
+                                        properties:
+                                          name:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: The cookie's name.
+                                          ttl:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: >-
+                                              If set, the proxy adds a missing cookie with this lifetime. 0s lasts for the
+                                              browser's session.
+                                          path:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: The path of an added cookie.
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: A cookie.
+                                      connection:
+                                        type: object
+                                        properties:
+                                          sourceIP:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: Whether to hash the application's IP address.
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: The client's connection.
+                                      queryParameter:
+                                        type: object
+                                        properties:
+                                          name:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: The name.
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: A query parameter.
+                                      filterState:
+                                        type: object
+                                        properties:
+                                          key:
+                                            x-kubernetes-preserve-unknown-fields: true
+                                            description: The object's name.
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        description: An object in Envoy's filter state.
+                                    x-kubernetes-preserve-unknown-fields: true
+                                  description: An older place for the top-level hashPolicies.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                Consistent hashing with a table, which is faster but moves more keys on a
+                                change.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The algorithm. Defaults to RoundRobin.
+                        hashPolicies:
+                          type: array
+                          items:
+                            type: object
+                            properties:
+                              type:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: What to hash. The field of the same name configures it.
+                              terminal:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: Whether later entries are skipped if the request has this part.
+                              header:
+                                type: object
+                                properties:
+                                  name:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The name.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: A request header.
+                              cookie:
+                                type: object
+                                properties:
+                                  name:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The cookie's name.
+                                  ttl:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: >-
+                                      If set, the proxy adds a missing cookie with this lifetime. 0s lasts for the
+                                      browser's session.
+                                  path:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The path of an added cookie.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: A cookie.
+                              connection:
+                                type: object
+                                properties:
+                                  sourceIP:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: Whether to hash the application's IP address.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The client's connection.
+                              queryParameter:
+                                type: object
+                                properties:
+                                  name:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The name.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: A query parameter.
+                              filterState:
+                                type: object
+                                properties:
+                                  key:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The object's name.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: An object in Envoy's filter state.
+                            x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            The parts of a request that RingHash and Maglev hash. A request without them
+                            goes to any instance.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: How a client chooses an instance.
+                  x-kubernetes-preserve-unknown-fields: true
+                description: Settings for outbound traffic.
+            x-kubernetes-preserve-unknown-fields: true
+            description: The proxies that the policy selects, and their settings.
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: meshmetrics.kuma.io
+spec:
+  group: kuma.io
+  scope: Namespaced
+  names:
+    kind: MeshMetric
+    plural: meshmetrics
+    singular: meshmetric
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          Exposes or exports the metrics of proxies and their applications. It replaces
+          the Mesh's `metrics`.
+        properties:
+          spec:
+            type: object
+            properties:
+              targetRef:
+                type: object
+                properties:
+                  kind:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The kind of the target.
+                  name:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      The name of the target. For MeshService, it also matches a `kuma.io/service`
+                      tag.
+                  namespace:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The namespace of the named target. Defaults to the policy's namespace.
+                  labels:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Labels that the target must all have. A service that is defined by its tag has
+                      only `kuma.io/display-name` and `k8s.kuma.io/namespace`.
+                  tags:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Tags that an inbound or a client must all have, for MeshSubset and
+                      MeshServiceSubset.
+                  sectionName:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
+                  proxyTypes:
+                    type: array
+                    items:
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The proxies that the policy configures. Defaults to the whole mesh.
+              default:
+                type: object
+                properties:
+                  sidecar:
+                    type: object
+                    properties:
+                      profiles:
+                        type: object
+                        properties:
+                          appendProfiles:
+                            type: array
+                            items:
+                              type: object
+                              properties:
+                                name:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: >-
+                                    Basic covers traffic, errors, latency and saturation, and all that the
+                                    dashboards use.
+                              x-kubernetes-preserve-unknown-fields: true
+                            description: The sets to start from, of which the widest counts. Defaults to Basic.
+                          exclude:
+                            type: array
+                            items:
+                              type: object
+                              properties:
+                                type:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: How to compare.
+                                match:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The text, or an RE2 pattern for any part of the name.
+                              x-kubernetes-preserve-unknown-fields: true
+                            description: Metrics to leave out.
+                          include:
+                            type: array
+                            items:
+                              type: object
+                              properties:
+                                type:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: How to compare.
+                                match:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The text, or an RE2 pattern for any part of the name.
+                              x-kubernetes-preserve-unknown-fields: true
+                            description: Metrics to add, even if they are excluded.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Selects metrics by their Prometheus names.
+                      includeUnused:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Whether to include metrics that have never changed. Defaults to false.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The selection of Envoy's metrics.
+                  applications:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        name:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The value of the label higuma_application. Defaults to the port.
+                        address:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: An IP address. Defaults to the proxy's.
+                        port:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The application's port.
+                        path:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Defaults to /metrics.
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: Applications whose Prometheus metrics are added to the proxy's.
+                  backends:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        type:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The type of the backend. The field of the same name configures it.
+                        prometheus:
+                          type: object
+                          properties:
+                            clientId:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Names the scraper. Of several backends with the same value, the last applies.
+                            port:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Defaults to 5670.
+                            path:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Defaults to /metrics.
+                            tls:
+                              type: object
+                              properties:
+                                mode:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: >-
+                                    Disabled lets anyone scrape. ActiveMTLSBackend requires a certificate of the
+                                    mesh.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The protection of the endpoint.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: An endpoint on the proxy's address for Prometheus to scrape.
+                        openTelemetry:
+                          type: object
+                          properties:
+                            endpoint:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                The collector's `HOST` or `HOST:PORT`, for gRPC without TLS. The port defaults
+                                to 4317.
+                            backendRef:
+                              type: object
+                              properties:
+                                kind:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The kind of the resource.
+                                labels:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The labels that it must have. `kuma.io/display-name` is its name.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The collector, instead of endpoint. Of several matches, the oldest is used.
+                            refreshInterval:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The time between exports, at least 1s. Defaults to 1m.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: An OpenTelemetry collector that the agent exports to.
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: Who gets the metrics. Without any, the proxy exposes none.
+                x-kubernetes-preserve-unknown-fields: true
+                description: What is collected, and who gets it.
+            x-kubernetes-preserve-unknown-fields: true
+            description: The proxies that the policy selects, and their settings.
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: meshpassthroughs.kuma.io
+spec:
+  group: kuma.io
+  scope: Namespaced
+  names:
+    kind: MeshPassthrough
+    plural: meshpassthroughs
+    singular: meshpassthrough
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          Decides which destinations outside the mesh a transparent proxy lets through.
+          It replaces the Mesh's `networking.outbound.passthrough`.
+        properties:
+          spec:
+            type: object
+            properties:
+              targetRef:
+                type: object
+                properties:
+                  kind:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The kind of the target.
+                  name:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      The name of the target. For MeshService, it also matches a `kuma.io/service`
+                      tag.
+                  namespace:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The namespace of the named target. Defaults to the policy's namespace.
+                  labels:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Labels that the target must all have. A service that is defined by its tag has
+                      only `kuma.io/display-name` and `k8s.kuma.io/namespace`.
+                  tags:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Tags that an inbound or a client must all have, for MeshSubset and
+                      MeshServiceSubset.
+                  sectionName:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
+                  proxyTypes:
+                    type: array
+                    items:
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The proxies that the policy configures. Defaults to the whole mesh.
+              default:
+                type: object
+                properties:
+                  passthroughMode:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Defaults to Matched, which allows only the destinations in appendMatch.
+                  appendMatch:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        type:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The form of the value.
+                        value:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: A DNS name that may start with `*.`, an IP address, or a network.
+                        port:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Defaults to all ports.
+                        protocol:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Defaults to tcp. A Domain needs a protocol that carries the name.
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The allowed destinations. The lists of all policies add up.
+                x-kubernetes-preserve-unknown-fields: true
+                description: What is let through.
+            x-kubernetes-preserve-unknown-fields: true
+            description: The proxies that the policy selects, and their settings.
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: meshproxypatches.kuma.io
+spec:
+  group: kuma.io
+  scope: Namespaced
+  names:
+    kind: MeshProxyPatch
+    plural: meshproxypatches
+    singular: meshproxypatch
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          Changes the Envoy configuration of sidecars directly. Patches depend on the
+          names and layout of resources, which may change between releases.
+        properties:
+          spec:
+            type: object
+            properties:
+              targetRef:
+                type: object
+                properties:
+                  kind:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The kind of the target.
+                  name:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      The name of the target. For MeshService, it also matches a `kuma.io/service`
+                      tag.
+                  namespace:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The namespace of the named target. Defaults to the policy's namespace.
+                  labels:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Labels that the target must all have. A service that is defined by its tag has
+                      only `kuma.io/display-name` and `k8s.kuma.io/namespace`.
+                  tags:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Tags that an inbound or a client must all have, for MeshSubset and
+                      MeshServiceSubset.
+                  sectionName:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
+                  proxyTypes:
+                    type: array
+                    items:
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The proxies that the policy configures. Defaults to the whole mesh.
+              default:
+                type: object
+                properties:
+                  appendModifications:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        cluster:
+                          type: object
+                          properties:
+                            match:
+                              type: object
+                              properties:
+                                origin:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: "The purpose of the resource: inbound, outbound, transparent, direct-access or prometheus."
+                                name:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The name of the cluster, listener, filter or virtual host.
+                                tags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a listener, the tags of its inbound or outbound.
+                                listenerName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the name of its listener.
+                                listenerTags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the tags of its listener.
+                                routeConfigurationName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a virtual host, the name of its route configuration.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The conditions, which must all hold. Defaults to everything.
+                            operation:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: What to do. Only filters have a position.
+                            value:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: "The Envoy message in YAML. A patch merges it: lists are appended, and other values are replaced."
+                            jsonPatches:
+                              type: array
+                              items:
+                                type: object
+                                properties:
+                                  op:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The operation.
+                                  path:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: A JSON pointer, with field names in camelCase.
+                                  value:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The value for add and replace.
+                                  from:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The source pointer for move and copy.
+                                x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                For a patch, RFC 6902 operations instead of value. For a filter, they apply to
+                                its typedConfig.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Changes clusters.
+                        listener:
+                          type: object
+                          properties:
+                            match:
+                              type: object
+                              properties:
+                                origin:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: "The purpose of the resource: inbound, outbound, transparent, direct-access or prometheus."
+                                name:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The name of the cluster, listener, filter or virtual host.
+                                tags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a listener, the tags of its inbound or outbound.
+                                listenerName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the name of its listener.
+                                listenerTags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the tags of its listener.
+                                routeConfigurationName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a virtual host, the name of its route configuration.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The conditions, which must all hold. Defaults to everything.
+                            operation:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: What to do. Only filters have a position.
+                            value:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: "The Envoy message in YAML. A patch merges it: lists are appended, and other values are replaced."
+                            jsonPatches:
+                              type: array
+                              items:
+                                type: object
+                                properties:
+                                  op:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The operation.
+                                  path:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: A JSON pointer, with field names in camelCase.
+                                  value:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The value for add and replace.
+                                  from:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The source pointer for move and copy.
+                                x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                For a patch, RFC 6902 operations instead of value. For a filter, they apply to
+                                its typedConfig.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Changes listeners.
+                        networkFilter:
+                          type: object
+                          properties:
+                            match:
+                              type: object
+                              properties:
+                                origin:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: "The purpose of the resource: inbound, outbound, transparent, direct-access or prometheus."
+                                name:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The name of the cluster, listener, filter or virtual host.
+                                tags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a listener, the tags of its inbound or outbound.
+                                listenerName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the name of its listener.
+                                listenerTags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the tags of its listener.
+                                routeConfigurationName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a virtual host, the name of its route configuration.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The conditions, which must all hold. Defaults to everything.
+                            operation:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: What to do. Only filters have a position.
+                            value:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: "The Envoy message in YAML. A patch merges it: lists are appended, and other values are replaced."
+                            jsonPatches:
+                              type: array
+                              items:
+                                type: object
+                                properties:
+                                  op:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The operation.
+                                  path:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: A JSON pointer, with field names in camelCase.
+                                  value:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The value for add and replace.
+                                  from:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The source pointer for move and copy.
+                                x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                For a patch, RFC 6902 operations instead of value. For a filter, they apply to
+                                its typedConfig.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Changes the network filters of listeners.
+                        httpFilter:
+                          type: object
+                          properties:
+                            match:
+                              type: object
+                              properties:
+                                origin:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: "The purpose of the resource: inbound, outbound, transparent, direct-access or prometheus."
+                                name:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The name of the cluster, listener, filter or virtual host.
+                                tags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a listener, the tags of its inbound or outbound.
+                                listenerName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the name of its listener.
+                                listenerTags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the tags of its listener.
+                                routeConfigurationName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a virtual host, the name of its route configuration.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The conditions, which must all hold. Defaults to everything.
+                            operation:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: What to do. Only filters have a position.
+                            value:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: "The Envoy message in YAML. A patch merges it: lists are appended, and other values are replaced."
+                            jsonPatches:
+                              type: array
+                              items:
+                                type: object
+                                properties:
+                                  op:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The operation.
+                                  path:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: A JSON pointer, with field names in camelCase.
+                                  value:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The value for add and replace.
+                                  from:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The source pointer for move and copy.
+                                x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                For a patch, RFC 6902 operations instead of value. For a filter, they apply to
+                                its typedConfig.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Changes the HTTP filters of listeners.
+                        virtualHost:
+                          type: object
+                          properties:
+                            match:
+                              type: object
+                              properties:
+                                origin:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: "The purpose of the resource: inbound, outbound, transparent, direct-access or prometheus."
+                                name:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The name of the cluster, listener, filter or virtual host.
+                                tags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a listener, the tags of its inbound or outbound.
+                                listenerName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the name of its listener.
+                                listenerTags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the tags of its listener.
+                                routeConfigurationName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a virtual host, the name of its route configuration.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The conditions, which must all hold. Defaults to everything.
+                            operation:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: What to do. Only filters have a position.
+                            value:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: "The Envoy message in YAML. A patch merges it: lists are appended, and other values are replaced."
+                            jsonPatches:
+                              type: array
+                              items:
+                                type: object
+                                properties:
+                                  op:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The operation.
+                                  path:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: A JSON pointer, with field names in camelCase.
+                                  value:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The value for add and replace.
+                                  from:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The source pointer for move and copy.
+                                x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                For a patch, RFC 6902 operations instead of value. For a filter, they apply to
+                                its typedConfig.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Changes the virtual hosts of route configurations.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: One change, with exactly one field.
+                    description: The changes, in order. The lists of all policies add up.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The changes. A change that Envoy rejects is reported and left out.
+            x-kubernetes-preserve-unknown-fields: true
+            description: The proxies that the policy selects, and their settings.
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: meshratelimits.kuma.io
+spec:
+  group: kuma.io
+  scope: Namespaced
+  names:
+    kind: MeshRateLimit
+    plural: meshratelimits
+    singular: meshratelimit
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: Limits the rate of HTTP requests and TCP connections to each inbound.
+        properties:
+          spec:
+            type: object
+            properties:
+              targetRef:
+                type: object
+                properties:
+                  kind:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The kind of the target.
+                  name:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      The name of the target. For MeshService, it also matches a `kuma.io/service`
+                      tag.
+                  namespace:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The namespace of the named target. Defaults to the policy's namespace.
+                  labels:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Labels that the target must all have. A service that is defined by its tag has
+                      only `kuma.io/display-name` and `k8s.kuma.io/namespace`.
+                  tags:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Tags that an inbound or a client must all have, for MeshSubset and
+                      MeshServiceSubset.
+                  sectionName:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
+                  proxyTypes:
+                    type: array
+                    items:
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The proxies that the policy configures. Defaults to the whole mesh.
+              from:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    targetRef:
+                      type: object
+                      properties:
+                        kind:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The kind of the target.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The clients.
+                    default:
+                      type: object
+                      properties:
+                        local:
+                          type: object
+                          properties:
+                            http:
+                              type: object
+                              properties:
+                                disabled:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Turns off a limit that another policy or rule sets.
+                                requestRate:
+                                  type: object
+                                  properties:
+                                    num:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number per interval, all of which may arrive at once.
+                                    interval:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: More than 50ms.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The allowed rate.
+                                onRateLimit:
+                                  type: object
+                                  properties:
+                                    status:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: Defaults to 429.
+                                    headers:
+                                      type: object
+                                      properties:
+                                        set:
+                                          type: array
+                                          items:
+                                            type: object
+                                            properties:
+                                              name:
+                                                x-kubernetes-preserve-unknown-fields: true
+                                                description: The header's name, in lowercase.
+                                              value:
+                                                x-kubernetes-preserve-unknown-fields: true
+                                                description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
+                                            x-kubernetes-preserve-unknown-fields: true
+                                          description: Headers to set, replacing any existing values.
+                                        add:
+                                          type: array
+                                          items:
+                                            type: object
+                                            properties:
+                                              name:
+                                                x-kubernetes-preserve-unknown-fields: true
+                                                description: The header's name, in lowercase.
+                                              value:
+                                                x-kubernetes-preserve-unknown-fields: true
+                                                description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
+                                            x-kubernetes-preserve-unknown-fields: true
+                                          description: Headers to add, keeping any existing values.
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: Headers of the response.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The response to a request beyond it.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The limit on HTTP requests.
+                            tcp:
+                              type: object
+                              properties:
+                                disabled:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Turns off a limit that another policy sets.
+                                connectionRate:
+                                  type: object
+                                  properties:
+                                    num:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number per interval, all of which may arrive at once.
+                                    interval:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: More than 50ms.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The allowed rate. Connections beyond it are closed.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The limit on new connections. Changing it closes the inbound's open ones.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Limits that each proxy enforces on its own, so three instances allow three
+                            times as much.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The limits. The clients of one rule share them.
+                  x-kubernetes-preserve-unknown-fields: true
+                description: Settings for inbound traffic (Kuma 2).
+              rules:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    matches:
+                      type: array
+                      items:
+                        type: object
+                        properties:
+                          spiffeID:
+                            type: object
+                            properties:
+                              type:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: How to compare. A prefix matches whole path segments.
+                              value:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: A SPIFFE ID without a trailing slash.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: Matches the SPIFFE ID in the client's certificate, `spiffe://MESH/SERVICE`.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: A condition on the client of an inbound.
+                      description: The clients that the rule applies to; any entry may match. Defaults to all.
+                    default:
+                      type: object
+                      properties:
+                        local:
+                          type: object
+                          properties:
+                            http:
+                              type: object
+                              properties:
+                                disabled:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Turns off a limit that another policy or rule sets.
+                                requestRate:
+                                  type: object
+                                  properties:
+                                    num:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number per interval, all of which may arrive at once.
+                                    interval:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: More than 50ms.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The allowed rate.
+                                onRateLimit:
+                                  type: object
+                                  properties:
+                                    status:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: Defaults to 429.
+                                    headers:
+                                      type: object
+                                      properties:
+                                        set:
+                                          type: array
+                                          items:
+                                            type: object
+                                            properties:
+                                              name:
+                                                x-kubernetes-preserve-unknown-fields: true
+                                                description: The header's name, in lowercase.
+                                              value:
+                                                x-kubernetes-preserve-unknown-fields: true
+                                                description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
+                                            x-kubernetes-preserve-unknown-fields: true
+                                          description: Headers to set, replacing any existing values.
+                                        add:
+                                          type: array
+                                          items:
+                                            type: object
+                                            properties:
+                                              name:
+                                                x-kubernetes-preserve-unknown-fields: true
+                                                description: The header's name, in lowercase.
+                                              value:
+                                                x-kubernetes-preserve-unknown-fields: true
+                                                description: The value. It may use Envoy's access log operators, such as `%HOSTNAME%`.
+                                            x-kubernetes-preserve-unknown-fields: true
+                                          description: Headers to add, keeping any existing values.
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: Headers of the response.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The response to a request beyond it.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The limit on HTTP requests.
+                            tcp:
+                              type: object
+                              properties:
+                                disabled:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Turns off a limit that another policy sets.
+                                connectionRate:
+                                  type: object
+                                  properties:
+                                    num:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: The number per interval, all of which may arrive at once.
+                                    interval:
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      description: More than 50ms.
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The allowed rate. Connections beyond it are closed.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The limit on new connections. Changing it closes the inbound's open ones.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Limits that each proxy enforces on its own, so three instances allow three
+                            times as much.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The limits. The clients of one rule share them.
+                  x-kubernetes-preserve-unknown-fields: true
+                description: Settings for inbound traffic.
+            x-kubernetes-preserve-unknown-fields: true
+            description: The proxies that the policy selects, and their settings.
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: meshtlses.kuma.io
+spec:
+  group: kuma.io
+  scope: Namespaced
+  names:
+    kind: MeshTLS
+    plural: meshtlses
+    singular: meshtls
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          Sets whether inbounds accept plaintext, and the TLS versions and ciphers of a
+          mesh.
+        properties:
+          spec:
+            type: object
+            properties:
+              targetRef:
+                type: object
+                properties:
+                  kind:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The kind of the target.
+                  name:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      The name of the target. For MeshService, it also matches a `kuma.io/service`
+                      tag.
+                  namespace:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The namespace of the named target. Defaults to the policy's namespace.
+                  labels:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Labels that the target must all have. A service that is defined by its tag has
+                      only `kuma.io/display-name` and `k8s.kuma.io/namespace`.
+                  tags:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Tags that an inbound or a client must all have, for MeshSubset and
+                      MeshServiceSubset.
+                  sectionName:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
+                  proxyTypes:
+                    type: array
+                    items:
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The proxies that the policy configures. Defaults to the whole mesh.
+              from:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    targetRef:
+                      type: object
+                      properties:
+                        kind:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The kind of the target.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The clients.
+                    default:
+                      type: object
+                      properties:
+                        mode:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Permissive also accepts plaintext, for which no permission is checked. Defaults
+                            to the Mesh's mode.
+                        tlsVersion:
+                          type: object
+                          properties:
+                            min:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Defaults to TLS12.
+                            max:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Defaults to TLS12 for clients, unless min is higher, and to TLS13 for servers.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The versions of clients and servers. Only for the whole mesh.
+                        tlsCiphers:
+                          type: array
+                          items:
+                            x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            The cipher suites for TLS 1.2. Only for the whole mesh. Workload keys need an
+                            ECDSA suite.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The TLS settings. They have no effect in a mesh without mTLS.
+                  x-kubernetes-preserve-unknown-fields: true
+                description: Settings for inbound traffic (Kuma 2).
+              rules:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    default:
+                      type: object
+                      properties:
+                        mode:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            Permissive also accepts plaintext, for which no permission is checked. Defaults
+                            to the Mesh's mode.
+                        tlsVersion:
+                          type: object
+                          properties:
+                            min:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Defaults to TLS12.
+                            max:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Defaults to TLS12 for clients, unless min is higher, and to TLS13 for servers.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The versions of clients and servers. Only for the whole mesh.
+                        tlsCiphers:
+                          type: array
+                          items:
+                            x-kubernetes-preserve-unknown-fields: true
+                          description: >-
+                            The cipher suites for TLS 1.2. Only for the whole mesh. Workload keys need an
+                            ECDSA suite.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The TLS settings. They have no effect in a mesh without mTLS.
+                  x-kubernetes-preserve-unknown-fields: true
+                description: Settings for inbound traffic.
+            x-kubernetes-preserve-unknown-fields: true
+            description: The proxies that the policy selects, and their settings.
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: meshtraces.kuma.io
+spec:
+  group: kuma.io
+  scope: Namespaced
+  names:
+    kind: MeshTrace
+    plural: meshtraces
+    singular: meshtrace
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          Reports a span for each HTTP request. Applications must copy the trace headers
+          from the requests that they receive to those that they send.
+        properties:
+          spec:
+            type: object
+            properties:
+              targetRef:
+                type: object
+                properties:
+                  kind:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The kind of the target.
+                  name:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      The name of the target. For MeshService, it also matches a `kuma.io/service`
+                      tag.
+                  namespace:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The namespace of the named target. Defaults to the policy's namespace.
+                  labels:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Labels that the target must all have. A service that is defined by its tag has
+                      only `kuma.io/display-name` and `k8s.kuma.io/namespace`.
+                  tags:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Tags that an inbound or a client must all have, for MeshSubset and
+                      MeshServiceSubset.
+                  sectionName:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: "One inbound of a Dataplane, or one port of a destination: its name or, if it has none, its number."
+                  proxyTypes:
+                    type: array
+                    items:
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The types of proxies to select, for Mesh and MeshSubset. Defaults to all.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The proxies that the policy configures. Defaults to the whole mesh.
+              default:
+                type: object
+                properties:
+                  backends:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        type:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The type of the collector. The field of the same name configures it.
+                        zipkin:
+                          type: object
+                          properties:
+                            url:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The URL that receives spans.
+                            traceId128bit:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Whether trace IDs have 128 bits instead of 64.
+                            apiVersion:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The encoding. Defaults to httpJson.
+                            sharedSpanContext:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Whether a client and its server share a span. Defaults to true.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: A collector with Zipkin's API, such as Jaeger. Proxies propagate B3 headers.
+                        datadog:
+                          type: object
+                          properties:
+                            url:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The agent's URL, without a path.
+                            splitService:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                Whether to report SERVICE_INBOUND and SERVICE_OUTBOUND_DESTINATION as separate
+                                services.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: A Datadog agent.
+                        openTelemetry:
+                          type: object
+                          properties:
+                            endpoint:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                The collector's `HOST` or `HOST:PORT`, for gRPC without TLS. The port defaults
+                                to 4317.
+                            backendRef:
+                              type: object
+                              properties:
+                                kind:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The kind of the resource.
+                                labels:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The labels that it must have. `kuma.io/display-name` is its name.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The collector, instead of endpoint. Of several matches, the oldest is used.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: An OpenTelemetry collector. Proxies propagate the traceparent header.
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The collector. An empty list turns tracing off.
+                  sampling:
+                    type: object
+                    properties:
+                      overall:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The upper bound after the other two. Defaults to 100.
+                      client:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Of the requests with the header x-client-trace-id. Defaults to 100.
+                      random:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Of the requests that are not part of a trace yet. Defaults to 100.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The percentages of requests that are traced.
+                  tags:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        name:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: The name of the tag.
+                        literal:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: A fixed value.
+                        header:
+                          type: object
+                          properties:
+                            name:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The header's name.
+                            default:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The value if the header is absent. Without one, the tag is omitted.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Takes the value from a request header.
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: Tags of each span, besides kuma.mesh, kuma.zone and kuma.workload.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The collector, and which requests are traced.
+            x-kubernetes-preserve-unknown-fields: true
+            description: The proxies that the policy selects, and their settings.
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: circuitbreakers.kuma.io
+spec:
+  group: kuma.io
+  scope: Cluster
+  names:
+    kind: CircuitBreaker
+    plural: circuitbreakers
+    singular: circuitbreaker
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          Limits outbound concurrency and ejects instances that fail. Only the most
+          specific one applies, and none where a MeshCircuitBreaker does.
+        properties:
+          mesh:
+            type: string
+            description: The mesh. Defaults to default.
+          spec:
+            type: object
+            properties:
+              sources:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    match:
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: >-
+                        The tags that must all match. The value `*` matches any value of a tag that is
+                        present.
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: A tag selector.
+                description: The clients, by their tags. Any entry may match.
+              destinations:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    match:
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: >-
+                        The tags that must all match. The value `*` matches any value of a tag that is
+                        present.
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: A tag selector.
+                description: The services called. Any entry may match.
+              conf:
+                type: object
+                properties:
+                  interval:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The time between analyses.
+                  baseEjectionTime:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      The time for which an instance is ejected, multiplied by its number of
+                      ejections.
+                  maxEjectionPercent:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The largest percentage of instances that is ejected.
+                  splitExternalAndLocalErrors:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Whether connection failures and timeouts count only for localErrors.
+                  detectors:
+                    type: object
+                    properties:
+                      totalErrors:
+                        type: object
+                        properties:
+                          consecutive:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The number of failures in a row. Defaults to 5.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Responses with a status of 500 or more, and connection failures.
+                      gatewayErrors:
+                        type: object
+                        properties:
+                          consecutive:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The number of failures in a row. Defaults to 5.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Responses with the status 502, 503 or 504.
+                      localErrors:
+                        type: object
+                        properties:
+                          consecutive:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The number of failures in a row. Defaults to 5.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Connection failures and timeouts. Requires splitExternalAndLocalErrors.
+                      standardDeviation:
+                        type: object
+                        properties:
+                          requestVolume:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The number of requests that an instance needs in an interval.
+                          minimumHosts:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The number of instances that must have enough requests.
+                          factor:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The distance from the mean in standard deviations.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: A success rate far below that of the other instances.
+                      failure:
+                        type: object
+                        properties:
+                          minimumHosts:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The number of instances that must have enough requests. Defaults to 5.
+                          requestVolume:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The number of requests that an instance needs in an interval. Defaults to 50.
+                          threshold:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The percentage of failed requests. Defaults to 85.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: A failure rate above a threshold.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The conditions that eject an instance.
+                  thresholds:
+                    type: object
+                    properties:
+                      maxConnections:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Open connections. Requests between proxies share few HTTP/2 connections.
+                      maxConnectionPools:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Connection pools.
+                      maxPendingRequests:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Requests that wait for a connection.
+                      maxRetries:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Retries in progress.
+                      maxRequests:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Requests in progress.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Limits on concurrency.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The limits and detectors. The defaults are those of MeshCircuitBreaker.
+            x-kubernetes-preserve-unknown-fields: true
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: faultinjections.kuma.io
+spec:
+  group: kuma.io
+  scope: Cluster
+  names:
+    kind: FaultInjection
+    plural: faultinjections
+    singular: faultinjection
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          Delays or fails the sources' HTTP requests to the destinations. Every match
+          applies, and none where a MeshFaultInjection does.
+        properties:
+          mesh:
+            type: string
+            description: The mesh. Defaults to default.
+          spec:
+            type: object
+            properties:
+              sources:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    match:
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: >-
+                        The tags that must all match. The value `*` matches any value of a tag that is
+                        present.
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: A tag selector.
+                description: The clients, by their tags. Any entry may match.
+              destinations:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    match:
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: >-
+                        The tags that must all match. The value `*` matches any value of a tag that is
+                        present.
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: A tag selector.
+                description: The services called. Any entry may match.
+              conf:
+                type: object
+                properties:
+                  abort:
+                    type: object
+                    properties:
+                      httpStatus:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The status of the response.
+                      percentage:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The percentage of requests.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Responds without calling the application.
+                  delay:
+                    type: object
+                    properties:
+                      value:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The length of the delay.
+                      percentage:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The percentage of requests.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Delays the request.
+                  responseBandwidth:
+                    type: object
+                    properties:
+                      limit:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: >-
+                          A whole number with kbps, Mbps or Gbps. As in Kuma and Envoy, 1kbps means 1 KiB
+                          per second.
+                      percentage:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The percentage of requests.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Slows the response down.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The faults for HTTP requests.
+            x-kubernetes-preserve-unknown-fields: true
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: healthchecks.kuma.io
+spec:
+  group: kuma.io
+  scope: Cluster
+  names:
+    kind: HealthCheck
+    plural: healthchecks
+    singular: healthcheck
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          Makes each client check every instance of a service. Only the most specific one
+          applies, and none where a MeshHealthCheck does.
+        properties:
+          mesh:
+            type: string
+            description: The mesh. Defaults to default.
+          spec:
+            type: object
+            properties:
+              sources:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    match:
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: >-
+                        The tags that must all match. The value `*` matches any value of a tag that is
+                        present.
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: A tag selector.
+                description: The clients, by their tags. Any entry may match.
+              destinations:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    match:
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: >-
+                        The tags that must all match. The value `*` matches any value of a tag that is
+                        present.
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: A tag selector.
+                description: The services called. Any entry may match.
+              conf:
+                type: object
+                properties:
+                  interval:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The time between checks. Defaults to 1m.
+                  timeout:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The time to wait for a response. Defaults to 15s.
+                  unhealthyThreshold:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The number of failed checks that make an instance unhealthy. Defaults to 5.
+                  healthyThreshold:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The number of successful checks that make it healthy again. Defaults to 1.
+                  initialJitter:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      The longest random delay before the first check, until which a new instance
+                      gets no traffic.
+                  intervalJitter:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The longest random time that is added to an interval.
+                  intervalJitterPercent:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The same, as a percentage of the interval.
+                  noTrafficInterval:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The time between checks until the proxy has called the service. Defaults to 1m.
+                  failTrafficOnPanic:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Whether requests fail below the panic threshold, instead of going to all
+                      instances.
+                  eventLogPath:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: A file on the client's host that gets a line for each change of health.
+                  alwaysLogHealthCheckFailures:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Whether that file gets every failed check, not only the first.
+                  reuseConnection:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Whether checks share a connection. Defaults to true.
+                  healthyPanicThreshold:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      If a smaller percentage of instances is healthy, all get traffic again.
+                      Defaults to 50.
+                  http:
+                    type: object
+                    properties:
+                      path:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The path to request.
+                      requestHeadersToAdd:
+                        type: array
+                        items:
+                          type: object
+                          properties:
+                            header:
+                              type: object
+                              properties:
+                                key:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The header's name.
+                                value:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The value.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The header.
+                            append:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: Whether existing values are kept. Defaults to true.
+                          x-kubernetes-preserve-unknown-fields: true
+                        description: Headers of the request.
+                      expectedStatuses:
+                        type: array
+                        items:
+                          x-kubernetes-preserve-unknown-fields: true
+                        description: The statuses of a healthy instance. Defaults to 200.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Checks with an HTTP request.
+                  tcp:
+                    type: object
+                    properties:
+                      send:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Bytes to send.
+                      receive:
+                        type: array
+                        items:
+                          x-kubernetes-preserve-unknown-fields: true
+                        description: Sequences of bytes that the response must contain, in order.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Checks with an exchange of bytes.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The check. Without `http` or `tcp`, it only connects to the instance's proxy.
+            x-kubernetes-preserve-unknown-fields: true
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: proxytemplates.kuma.io
+spec:
+  group: kuma.io
+  scope: Cluster
+  names:
+    kind: ProxyTemplate
+    plural: proxytemplates
+    singular: proxytemplate
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          Changes the Envoy configuration of sidecars directly. Only the most specific
+          one applies, and none where a MeshProxyPatch does.
+        properties:
+          mesh:
+            type: string
+            description: The mesh. Defaults to default.
+          spec:
+            type: object
+            properties:
+              selectors:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    match:
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: >-
+                        The tags that must all match. The value `*` matches any value of a tag that is
+                        present.
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: A tag selector.
+                description: The proxies, by their tags. Any entry may match.
+              conf:
+                type: object
+                properties:
+                  imports:
+                    type: array
+                    items:
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The configuration to start from, which must be that of a sidecar.
+                  modifications:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        cluster:
+                          type: object
+                          properties:
+                            match:
+                              type: object
+                              properties:
+                                origin:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: "The purpose of the resource: inbound, outbound, transparent, direct-access or prometheus."
+                                name:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The name of the cluster, listener, filter or virtual host.
+                                tags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a listener, the tags of its inbound or outbound.
+                                listenerName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the name of its listener.
+                                listenerTags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the tags of its listener.
+                                routeConfigurationName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a virtual host, the name of its route configuration.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The conditions, which must all hold. Defaults to everything.
+                            operation:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: What to do. Only filters have a position.
+                            value:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: "The Envoy message in YAML. A patch merges it: lists are appended, and other values are replaced."
+                            jsonPatches:
+                              type: array
+                              items:
+                                type: object
+                                properties:
+                                  op:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The operation.
+                                  path:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: A JSON pointer, with field names in camelCase.
+                                  value:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The value for add and replace.
+                                  from:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The source pointer for move and copy.
+                                x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                For a patch, RFC 6902 operations instead of value. For a filter, they apply to
+                                its typedConfig.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Changes clusters.
+                        listener:
+                          type: object
+                          properties:
+                            match:
+                              type: object
+                              properties:
+                                origin:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: "The purpose of the resource: inbound, outbound, transparent, direct-access or prometheus."
+                                name:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The name of the cluster, listener, filter or virtual host.
+                                tags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a listener, the tags of its inbound or outbound.
+                                listenerName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the name of its listener.
+                                listenerTags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the tags of its listener.
+                                routeConfigurationName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a virtual host, the name of its route configuration.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The conditions, which must all hold. Defaults to everything.
+                            operation:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: What to do. Only filters have a position.
+                            value:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: "The Envoy message in YAML. A patch merges it: lists are appended, and other values are replaced."
+                            jsonPatches:
+                              type: array
+                              items:
+                                type: object
+                                properties:
+                                  op:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The operation.
+                                  path:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: A JSON pointer, with field names in camelCase.
+                                  value:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The value for add and replace.
+                                  from:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The source pointer for move and copy.
+                                x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                For a patch, RFC 6902 operations instead of value. For a filter, they apply to
+                                its typedConfig.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Changes listeners.
+                        networkFilter:
+                          type: object
+                          properties:
+                            match:
+                              type: object
+                              properties:
+                                origin:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: "The purpose of the resource: inbound, outbound, transparent, direct-access or prometheus."
+                                name:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The name of the cluster, listener, filter or virtual host.
+                                tags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a listener, the tags of its inbound or outbound.
+                                listenerName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the name of its listener.
+                                listenerTags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the tags of its listener.
+                                routeConfigurationName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a virtual host, the name of its route configuration.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The conditions, which must all hold. Defaults to everything.
+                            operation:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: What to do. Only filters have a position.
+                            value:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: "The Envoy message in YAML. A patch merges it: lists are appended, and other values are replaced."
+                            jsonPatches:
+                              type: array
+                              items:
+                                type: object
+                                properties:
+                                  op:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The operation.
+                                  path:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: A JSON pointer, with field names in camelCase.
+                                  value:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The value for add and replace.
+                                  from:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The source pointer for move and copy.
+                                x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                For a patch, RFC 6902 operations instead of value. For a filter, they apply to
+                                its typedConfig.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Changes the network filters of listeners.
+                        httpFilter:
+                          type: object
+                          properties:
+                            match:
+                              type: object
+                              properties:
+                                origin:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: "The purpose of the resource: inbound, outbound, transparent, direct-access or prometheus."
+                                name:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The name of the cluster, listener, filter or virtual host.
+                                tags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a listener, the tags of its inbound or outbound.
+                                listenerName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the name of its listener.
+                                listenerTags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the tags of its listener.
+                                routeConfigurationName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a virtual host, the name of its route configuration.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The conditions, which must all hold. Defaults to everything.
+                            operation:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: What to do. Only filters have a position.
+                            value:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: "The Envoy message in YAML. A patch merges it: lists are appended, and other values are replaced."
+                            jsonPatches:
+                              type: array
+                              items:
+                                type: object
+                                properties:
+                                  op:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The operation.
+                                  path:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: A JSON pointer, with field names in camelCase.
+                                  value:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The value for add and replace.
+                                  from:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The source pointer for move and copy.
+                                x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                For a patch, RFC 6902 operations instead of value. For a filter, they apply to
+                                its typedConfig.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Changes the HTTP filters of listeners.
+                        virtualHost:
+                          type: object
+                          properties:
+                            match:
+                              type: object
+                              properties:
+                                origin:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: "The purpose of the resource: inbound, outbound, transparent, direct-access or prometheus."
+                                name:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The name of the cluster, listener, filter or virtual host.
+                                tags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a listener, the tags of its inbound or outbound.
+                                listenerName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the name of its listener.
+                                listenerTags:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a filter, the tags of its listener.
+                                routeConfigurationName:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: For a virtual host, the name of its route configuration.
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The conditions, which must all hold. Defaults to everything.
+                            operation:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: What to do. Only filters have a position.
+                            value:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: "The Envoy message in YAML. A patch merges it: lists are appended, and other values are replaced."
+                            jsonPatches:
+                              type: array
+                              items:
+                                type: object
+                                properties:
+                                  op:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The operation.
+                                  path:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: A JSON pointer, with field names in camelCase.
+                                  value:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The value for add and replace.
+                                  from:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The source pointer for move and copy.
+                                x-kubernetes-preserve-unknown-fields: true
+                              description: >-
+                                For a patch, RFC 6902 operations instead of value. For a filter, they apply to
+                                its typedConfig.
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: Changes the virtual hosts of route configurations.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: One change, with exactly one field.
+                    description: The changes, in order.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The changes. A change that Envoy rejects is reported and left out.
+            x-kubernetes-preserve-unknown-fields: true
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: ratelimits.kuma.io
+spec:
+  group: kuma.io
+  scope: Cluster
+  names:
+    kind: RateLimit
+    plural: ratelimits
+    singular: ratelimit
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          Limits the rate of HTTP requests to each inbound. A request counts for the most
+          specific source of any RateLimit, and for none where a MeshRateLimit applies.
+        properties:
+          mesh:
+            type: string
+            description: The mesh. Defaults to default.
+          spec:
+            type: object
+            properties:
+              sources:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    match:
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: >-
+                        The tags that must all match. The value `*` matches any value of a tag that is
+                        present.
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: A tag selector.
+                description: The clients, by their tags. Any entry may match.
+              destinations:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    match:
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: >-
+                        The tags that must all match. The value `*` matches any value of a tag that is
+                        present.
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: A tag selector.
+                description: The services called. Any entry may match.
+              conf:
+                type: object
+                properties:
+                  http:
+                    type: object
+                    properties:
+                      requests:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The number of requests per interval.
+                      interval:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: More than 50ms.
+                      onRateLimit:
+                        type: object
+                        properties:
+                          status:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: Defaults to 429.
+                          headers:
+                            type: array
+                            items:
+                              type: object
+                              properties:
+                                key:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The header's name.
+                                value:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: The value.
+                                append:
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  description: Whether existing values are kept.
+                              x-kubernetes-preserve-unknown-fields: true
+                            description: Headers of the response.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The response to a request beyond the limit.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The limit on HTTP requests.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The limit that each proxy enforces for each source.
+            x-kubernetes-preserve-unknown-fields: true
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: traffictraces.kuma.io
+spec:
+  group: kuma.io
+  scope: Cluster
+  names:
+    kind: TrafficTrace
+    plural: traffictraces
+    singular: traffictrace
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          Traces HTTP requests to a backend in the Mesh's `tracing`. Only the most
+          specific one applies, and none where a MeshTrace does.
+        properties:
+          mesh:
+            type: string
+            description: The mesh. Defaults to default.
+          spec:
+            type: object
+            properties:
+              selectors:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    match:
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: >-
+                        The tags that must all match. The value `*` matches any value of a tag that is
+                        present.
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: A tag selector.
+                description: The proxies, by their tags. Any entry may match.
+              conf:
+                type: object
+                properties:
+                  backend:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The name of a backend in the Mesh's `tracing`. Defaults to its `defaultBackend`.
+                x-kubernetes-preserve-unknown-fields: true
+                description: Where to send spans.
+            x-kubernetes-preserve-unknown-fields: true
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: meshopentelemetrybackends.kuma.io
+spec:
+  group: kuma.io
+  scope: Namespaced
+  names:
+    kind: MeshOpenTelemetryBackend
+    plural: meshopentelemetrybackends
+    singular: meshopentelemetrybackend
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          An OpenTelemetry collector that MeshTrace, MeshMetric and MeshAccessLog select
+          by its labels.
+        properties:
+          spec:
+            type: object
+            properties:
+              endpoint:
+                type: object
+                properties:
+                  address:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      A DNS name or an IP address. Defaults to a pod's node, and elsewhere to
+                      127.0.0.1.
+                  port:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Defaults to 4317.
+                  path:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: For http, the path before /v1/traces, /v1/metrics and /v1/logs.
+                x-kubernetes-preserve-unknown-fields: true
+                description: Where the collector listens.
+              protocol:
+                x-kubernetes-preserve-unknown-fields: true
+                description: The transport. With http, port 443 uses TLS.
+            x-kubernetes-preserve-unknown-fields: true
+            description: The definition of the MeshOpenTelemetryBackend.
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: meshexternalservices.kuma.io
+spec:
+  group: kuma.io
+  scope: Namespaced
+  names:
+    kind: MeshExternalService
+    plural: meshexternalservices
+    singular: meshexternalservice
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: A service outside the mesh, which applications call by a generated host name.
+        properties:
+          spec:
+            type: object
+            properties:
+              match:
+                type: object
+                properties:
+                  type:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The source of the host name. By default, it is `NAME.extsvc.mesh.local`.
+                  port:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The port that applications connect to.
+                  protocol:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The protocol of applications and servers.
+                x-kubernetes-preserve-unknown-fields: true
+                description: What applications connect to.
+              endpoints:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    address:
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: A DNS name or an IP address. The proxy that connects to it resolves the name.
+                    port:
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The server's port.
+                    priority:
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: Endpoints with a higher number are used only if too few others are healthy.
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: A server outside the mesh.
+                description: The servers.
+              tls:
+                type: object
+                properties:
+                  enabled:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Whether to use TLS.
+                  version:
+                    type: object
+                    properties:
+                      min:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Defaults to TLS12.
+                      max:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Defaults to TLS12 for clients, unless min is higher, and to TLS13 for servers.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The versions to offer. Defaults to TLS12 and TLS13.
+                  allowRenegotiation:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Whether the server may renegotiate a TLS 1.2 session.
+                  verification:
+                    type: object
+                    properties:
+                      mode:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: SkipSAN accepts any name. SkipCA and SkipAll accept any certificate.
+                      serverName:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The SNI, which the certificate may have instead of the endpoint's address.
+                      subjectAltNames:
+                        type: array
+                        items:
+                          type: object
+                          properties:
+                            type:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: How to compare the name.
+                            value:
+                              x-kubernetes-preserve-unknown-fields: true
+                              description: The name or its prefix.
+                          x-kubernetes-preserve-unknown-fields: true
+                        description: >-
+                          The DNS names, IP addresses or URIs of which the certificate must have one.
+                          Defaults to the endpoint's address and serverName.
+                      caCert:
+                        type: object
+                        properties:
+                          secret:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The name of a Secret in the mesh.
+                          inline:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The data in base64. Everyone who can read this resource can read it.
+                          inlineString:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The data as text. Everyone who can read this resource can read it.
+                          type:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: Which of secretRef and insecureInline is set.
+                          secretRef:
+                            type: object
+                            properties:
+                              kind:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The kind of the resource.
+                              name:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The name of a Secret in the mesh.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The same as secret.
+                          insecureInline:
+                            type: object
+                            properties:
+                              value:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The data as text.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The same as inlineString.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The CAs to trust, in PEM. Defaults to those of the proxy's host.
+                      clientCert:
+                        type: object
+                        properties:
+                          secret:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The name of a Secret in the mesh.
+                          inline:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The data in base64. Everyone who can read this resource can read it.
+                          inlineString:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The data as text. Everyone who can read this resource can read it.
+                          type:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: Which of secretRef and insecureInline is set.
+                          secretRef:
+                            type: object
+                            properties:
+                              kind:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The kind of the resource.
+                              name:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The name of a Secret in the mesh.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The same as secret.
+                          insecureInline:
+                            type: object
+                            properties:
+                              value:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The data as text.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The same as inlineString.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The certificate chain to present, in PEM.
+                      clientKey:
+                        type: object
+                        properties:
+                          secret:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The name of a Secret in the mesh.
+                          inline:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The data in base64. Everyone who can read this resource can read it.
+                          inlineString:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The data as text. Everyone who can read this resource can read it.
+                          type:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: Which of secretRef and insecureInline is set.
+                          secretRef:
+                            type: object
+                            properties:
+                              kind:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The kind of the resource.
+                              name:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The name of a Secret in the mesh.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The same as secret.
+                          insecureInline:
+                            type: object
+                            properties:
+                              value:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The data as text.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The same as inlineString.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Its private key, in PEM.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: How the server is verified, and how the proxy authenticates to it.
+                x-kubernetes-preserve-unknown-fields: true
+                description: TLS from the proxy to the servers. Applications then use plaintext.
+            x-kubernetes-preserve-unknown-fields: true
+            description: The definition of the MeshExternalService.
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: externalservices.kuma.io
+spec:
+  group: kuma.io
+  scope: Cluster
+  names:
+    kind: ExternalService
+    plural: externalservices
+    singular: externalservice
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          A server outside the mesh that provides a service. Several can provide the same
+          one.
+        properties:
+          mesh:
+            type: string
+            description: The mesh. Defaults to default.
+          spec:
+            type: object
+            properties:
+              networking:
+                type: object
+                properties:
+                  address:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The server's `HOST:PORT`.
+                  tls:
+                    type: object
+                    properties:
+                      enabled:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Whether to use TLS.
+                      allowRenegotiation:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Whether the server may renegotiate a TLS 1.2 session.
+                      serverName:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The SNI, which the certificate may have instead of the address.
+                      skipHostnameVerification:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Whether to accept a certificate for any name.
+                      caCert:
+                        type: object
+                        properties:
+                          secret:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The name of a Secret in the mesh.
+                          inline:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The data in base64. Everyone who can read this resource can read it.
+                          inlineString:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The data as text. Everyone who can read this resource can read it.
+                          type:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: Which of secretRef and insecureInline is set.
+                          secretRef:
+                            type: object
+                            properties:
+                              kind:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The kind of the resource.
+                              name:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The name of a Secret in the mesh.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The same as secret.
+                          insecureInline:
+                            type: object
+                            properties:
+                              value:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The data as text.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The same as inlineString.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The CAs to trust, in PEM. Defaults to those of the proxy's host.
+                      clientCert:
+                        type: object
+                        properties:
+                          secret:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The name of a Secret in the mesh.
+                          inline:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The data in base64. Everyone who can read this resource can read it.
+                          inlineString:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The data as text. Everyone who can read this resource can read it.
+                          type:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: Which of secretRef and insecureInline is set.
+                          secretRef:
+                            type: object
+                            properties:
+                              kind:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The kind of the resource.
+                              name:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The name of a Secret in the mesh.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The same as secret.
+                          insecureInline:
+                            type: object
+                            properties:
+                              value:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The data as text.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The same as inlineString.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The certificate chain to present, in PEM.
+                      clientKey:
+                        type: object
+                        properties:
+                          secret:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The name of a Secret in the mesh.
+                          inline:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The data in base64. Everyone who can read this resource can read it.
+                          inlineString:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The data as text. Everyone who can read this resource can read it.
+                          type:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: Which of secretRef and insecureInline is set.
+                          secretRef:
+                            type: object
+                            properties:
+                              kind:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The kind of the resource.
+                              name:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The name of a Secret in the mesh.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The same as secret.
+                          insecureInline:
+                            type: object
+                            properties:
+                              value:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The data as text.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The same as inlineString.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Its private key, in PEM.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: TLS from the proxy to the server. Applications then use plaintext.
+                  disableHostDNSEntry:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Whether transparent proxies leave calls to the server's own DNS name alone.
+                x-kubernetes-preserve-unknown-fields: true
+                description: How to reach the server.
+              tags:
+                x-kubernetes-preserve-unknown-fields: true
+                description: >-
+                  The tags that policies select. `kuma.io/service` is required. With a zone
+                  egress, `kuma.io/zone` names the only zone from which the server is called.
+            x-kubernetes-preserve-unknown-fields: true
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: meshidentities.kuma.io
+spec:
+  group: kuma.io
+  scope: Namespaced
+  names:
+    kind: MeshIdentity
+    plural: meshidentities
+    singular: meshidentity
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          A SPIFFE ID for some proxies, and optionally the CA that issues their
+          certificates.
+        properties:
+          spec:
+            type: object
+            properties:
+              selector:
+                type: object
+                properties:
+                  dataplane:
+                    type: object
+                    properties:
+                      matchLabels:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Labels that must all be present.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Selects Dataplanes by their labels. If it is empty, it selects all, and if it
+                      is absent, none.
+                x-kubernetes-preserve-unknown-fields: true
+                description: >-
+                  The proxies. Of several matching identities, the one with the most labels
+                  applies, then the first by name.
+              spiffeID:
+                type: object
+                properties:
+                  trustDomain:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: Defaults to `{{ .Mesh }}.{{ .Zone }}.mesh.local`.
+                  path:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: >-
+                      Defaults to `/ns/{{ .Namespace }}/sa/{{ .ServiceAccount }}` for pods, and
+                      otherwise to `/workload/{{ .Workload }}`.
+                x-kubernetes-preserve-unknown-fields: true
+                description: >-
+                  Templates for the ID. They can use `{{ .Mesh }}`, `{{ .Zone }}`, `{{ .Workload
+                  }}`, `{{ .Namespace }}`, `{{ .ServiceAccount }}` and `{{ label "key" }}`.
+              provider:
+                type: object
+                properties:
+                  type:
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: The source of certificates.
+                  bundled:
+                    type: object
+                    properties:
+                      autogenerate:
+                        type: object
+                        properties:
+                          enabled:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: Whether to generate the CA.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Generates a root CA, instead of ca.
+                      ca:
+                        type: object
+                        properties:
+                          certificate:
+                            type: object
+                            properties:
+                              secret:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The name of a Secret in the mesh.
+                              inline:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The data in base64. Everyone who can read this resource can read it.
+                              inlineString:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The data as text. Everyone who can read this resource can read it.
+                              type:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: Which of secretRef and insecureInline is set.
+                              secretRef:
+                                type: object
+                                properties:
+                                  kind:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The kind of the resource.
+                                  name:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The name of a Secret in the mesh.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The same as secret.
+                              insecureInline:
+                                type: object
+                                properties:
+                                  value:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The data as text.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The same as inlineString.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The certificate in PEM.
+                          privateKey:
+                            type: object
+                            properties:
+                              secret:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The name of a Secret in the mesh.
+                              inline:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The data in base64. Everyone who can read this resource can read it.
+                              inlineString:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The data as text. Everyone who can read this resource can read it.
+                              type:
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: Which of secretRef and insecureInline is set.
+                              secretRef:
+                                type: object
+                                properties:
+                                  kind:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The kind of the resource.
+                                  name:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The name of a Secret in the mesh.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The same as secret.
+                              insecureInline:
+                                type: object
+                                properties:
+                                  value:
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    description: The data as text.
+                                x-kubernetes-preserve-unknown-fields: true
+                                description: The same as inlineString.
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: The private key in PEM. It must be in a Secret.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Your own root CA. It cannot be changed later.
+                      insecureAllowSelfSigned:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Confirms that a generated CA is self-signed.
+                      meshTrustCreation:
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: Proxies always trust the CA, and no MeshTrust is created for it.
+                      certificateParameters:
+                        type: object
+                        properties:
+                          expiry:
+                            x-kubernetes-preserve-unknown-fields: true
+                            description: Their lifetime, at least 10m. Defaults to 24h.
+                        x-kubernetes-preserve-unknown-fields: true
+                        description: The settings of workload certificates.
+                    x-kubernetes-preserve-unknown-fields: true
+                    description: A CA that the control plane holds.
+                x-kubernetes-preserve-unknown-fields: true
+                description: The CA. Without one, the Mesh's CA issues the certificates.
+            x-kubernetes-preserve-unknown-fields: true
+            description: The definition of the MeshIdentity.
+          status:
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            description: The conditions Accepted and Converged, which the control plane sets.
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Converged
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Converged")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: meshtrusts.kuma.io
+spec:
+  group: kuma.io
+  scope: Namespaced
+  names:
+    kind: MeshTrust
+    plural: meshtrusts
+    singular: meshtrust
+    categories:
+    - kuma
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          The CAs of another trust domain. Its workloads can call the inbounds whose
+          permissions name their SPIFFE IDs.
+        properties:
+          spec:
+            type: object
+            properties:
+              trustDomain:
+                x-kubernetes-preserve-unknown-fields: true
+                description: The trust domain. The CAs are trusted for no other.
+              caBundles:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    type:
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The format.
+                    pem:
+                      type: object
+                      properties:
+                        value:
+                          x-kubernetes-preserve-unknown-fields: true
+                          description: One or more CA certificates.
+                      x-kubernetes-preserve-unknown-fields: true
+                      description: The bundle.
+                  x-kubernetes-preserve-unknown-fields: true
+                description: The CAs.
+            x-kubernetes-preserve-unknown-fields: true
+            description: The definition of the MeshTrust.
           status:
             type: object
             x-kubernetes-preserve-unknown-fields: true

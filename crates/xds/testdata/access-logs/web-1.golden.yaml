@@ -303,7 +303,7 @@ listeners:
               commonConfig:
                 grpcService:
                   envoyGrpc:
-                    authority: opentelemetry
+                    authority: otel.example.com:4317
                     clusterName: opentelemetry|otel.example.com:4317
                 logName: MeshAccessLog
                 transportApiVersion: V3

@@ -95,6 +95,34 @@ listeners:
             streamResetBurst: "100000"
             streamResetRate: "100000"
           httpFilters:
+          - disabled: true
+            name: envoy.filters.http.local_ratelimit
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.filters.http.local_ratelimit.v3.LocalRateLimit
+              statPrefix: rate_limit
+          - disabled: true
+            name: envoy.filters.http.local_ratelimit.1
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.filters.http.local_ratelimit.v3.LocalRateLimit
+              statPrefix: rate_limit
+          - disabled: true
+            name: envoy.filters.http.fault
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.fault.v3.HTTPFault
+          - disabled: true
+            name: envoy.filters.http.fault.1
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.fault.v3.HTTPFault
+          - disabled: true
+            name: envoy.filters.http.fault.2
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.fault.v3.HTTPFault
+          - disabled: true
+            name: envoy.filters.http.fault.3
+            typedConfig:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.fault.v3.HTTPFault
           - name: envoy.filters.http.lua
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua

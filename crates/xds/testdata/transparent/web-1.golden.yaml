@@ -267,6 +267,13 @@ listeners:
       socketAddress:
         address: "0.0.0.0"
         portValue: 15006
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: UndeclaredPort
     filterChains:
     - filters:
       - name: envoy.filters.network.tcp_proxy
@@ -284,6 +291,7 @@ listeners:
           idleTimeout: 0s
           maxConnectAttempts: 1
           statPrefix: no-backend_
+      name: UndeclaredPort
     name: inbound:0.0.0.0:15006
     tcpKeepalive:
       keepaliveInterval: 30
@@ -382,6 +390,13 @@ listeners:
       socketAddress:
         address: "::"
         portValue: 15006
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: UndeclaredPort
     filterChains:
     - filters:
       - name: envoy.filters.network.tcp_proxy
@@ -399,6 +414,7 @@ listeners:
           idleTimeout: 0s
           maxConnectAttempts: 1
           statPrefix: no-backend_
+      name: UndeclaredPort
     name: inbound::::15006
     tcpKeepalive:
       keepaliveInterval: 30
@@ -411,6 +427,36 @@ listeners:
       socketAddress:
         address: "127.0.0.1"
         portValue: 15001
+    filterChainMatcher:
+      matcherList:
+        matchers:
+        - onMatch:
+            action:
+              name: chain
+              typedConfig:
+                "@type": type.googleapis.com/google.protobuf.StringValue
+                value: NotReachable
+          predicate:
+            singlePredicate:
+              customMatch:
+                name: envoy.matching.matchers.ip
+                typedConfig:
+                  "@type": type.googleapis.com/envoy.extensions.matching.input_matchers.ip.v3.Ip
+                  cidrRanges:
+                  - addressPrefix: "240.0.0.0"
+                    prefixLen: 4
+                  statPrefix: passthrough
+              input:
+                name: input
+                typedConfig:
+                  "@type": >-
+                    type.googleapis.com/envoy.extensions.matching.common_inputs.network.v3.DestinationIPInput
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: outbound:passthrough:ipv4
     filterChains:
     - filters:
       - name: envoy.filters.network.tcp_proxy
@@ -420,11 +466,8 @@ listeners:
           idleTimeout: 0s
           maxConnectAttempts: 1
           statPrefix: outbound_passthrough_ipv4
-    - filterChainMatch:
-        prefixRanges:
-        - addressPrefix: "240.0.0.0"
-          prefixLen: 4
-      filters:
+      name: outbound:passthrough:ipv4
+    - filters:
       - name: envoy.filters.network.tcp_proxy
         typedConfig:
           "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
@@ -440,6 +483,7 @@ listeners:
           idleTimeout: 0s
           maxConnectAttempts: 1
           statPrefix: no-backend_
+      name: NotReachable
     name: outbound:127.0.0.1:15001
     trafficDirection: OUTBOUND
     useOriginalDst: true
@@ -500,6 +544,13 @@ listeners:
       socketAddress:
         address: "::1"
         portValue: 15001
+    filterChainMatcher:
+      onNoMatch:
+        action:
+          name: chain
+          typedConfig:
+            "@type": type.googleapis.com/google.protobuf.StringValue
+            value: outbound:passthrough:ipv6
     filterChains:
     - filters:
       - name: envoy.filters.network.tcp_proxy
@@ -509,6 +560,7 @@ listeners:
           idleTimeout: 0s
           maxConnectAttempts: 1
           statPrefix: outbound_passthrough_ipv6
+      name: outbound:passthrough:ipv6
     name: outbound:::1:15001
     trafficDirection: OUTBOUND
     useOriginalDst: true
