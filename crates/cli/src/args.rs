@@ -127,6 +127,7 @@ pub(crate) enum Command {
         command: EgressCommand,
     },
     /// Run the sidecar injector on Kubernetes
+    #[command(hide = true)]
     Injector {
         #[command(subcommand)]
         command: InjectorCommand,
@@ -150,6 +151,7 @@ pub(crate) enum Command {
     /// Print a shell completion script
     Completion(CompletionArgs),
     /// Run the demo HTTP service used by the lab
+    #[command(hide = true)]
     DemoApp(demo_app::DemoAppArgs),
 }
 

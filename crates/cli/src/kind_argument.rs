@@ -64,7 +64,7 @@ mod tests {
     fn unknown_type_error_lists_valid_types() {
         let error = parse("pods").unwrap_err();
         assert!(error.starts_with("unknown type; use one of meshes, "), "{error}");
-        let error = parse("ProxyTemplate").unwrap_err();
-        assert!(error.contains("Kuma's ProxyTemplate"), "{error}");
+        let error = parse("MeshGateway").unwrap_err();
+        assert!(error.contains("Kuma's MeshGateway"), "{error}");
     }
 }

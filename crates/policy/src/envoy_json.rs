@@ -9,6 +9,15 @@ use serde_json::Value;
 /// The API of `envoy-types`. `make generate` updates it.
 const DESCRIPTORS: &[u8] = include_bytes!("envoy.descriptors");
 
+/// JSON or bytes that are not the expected message.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidMessage(String);
+
+fn invalid(error: impl std::fmt::Display) -> InvalidMessage {
+    InvalidMessage(error.to_string())
+}
+
 fn find(name: &str) -> Option<MessageDescriptor> {
     static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
         DescriptorPool::decode(DESCRIPTORS).expect("invariant: a test checks the descriptors")
@@ -16,27 +25,25 @@ fn find(name: &str) -> Option<MessageDescriptor> {
     POOL.get_message_by_name(name.rsplit('/').next()?)
 }
 
-fn descriptor(name: &str) -> Result<MessageDescriptor, String> {
-    find(name).ok_or_else(|| format!("unknown type {name}"))
+fn descriptor(name: &str) -> Result<MessageDescriptor, InvalidMessage> {
+    find(name).ok_or_else(|| invalid(format_args!("unknown type {name}")))
 }
 
 /// Converts an encoded message, given its full name or type URL.
 ///
 /// # Errors
 /// Fails if the message or one within it is unknown or malformed.
-pub fn decode(name: &str, bytes: &[u8]) -> Result<Value, String> {
-    let message =
-        DynamicMessage::decode(descriptor(name)?, bytes).map_err(|error| error.to_string())?;
-    serde_json::to_value(message).map_err(|error| error.to_string())
+pub fn decode(name: &str, bytes: &[u8]) -> Result<Value, InvalidMessage> {
+    let message = DynamicMessage::decode(descriptor(name)?, bytes).map_err(invalid)?;
+    serde_json::to_value(message).map_err(invalid)
 }
 
 /// Encodes a message. The order of map entries is not deterministic.
 ///
 /// # Errors
 /// Fails if a field is unknown or has the wrong type.
-pub fn encode(name: &str, json: &Value) -> Result<Vec<u8>, String> {
-    let message =
-        DynamicMessage::deserialize(descriptor(name)?, json).map_err(|error| error.to_string())?;
+pub fn encode(name: &str, json: &Value) -> Result<Vec<u8>, InvalidMessage> {
+    let message = DynamicMessage::deserialize(descriptor(name)?, json).map_err(invalid)?;
     Ok(message.encode_to_vec())
 }
 

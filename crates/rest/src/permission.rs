@@ -182,12 +182,12 @@ mod tests {
             |list: &[(Access, Kind, MeshScope)]| RequiredPermission::All(list.to_vec());
         let read = |kind, scope: MeshScope| permissions(&[(Read, kind, scope)]);
         let and_policies = |kinds: &[Kind], access, scope: MeshScope| {
-            let policies = Kind::ALL.into_iter().filter(|kind| kind.info().policy.is_some());
-            let mut services = vec![Kind::MeshMultiZoneService, Kind::VirtualOutbound];
-            if scope == MeshScope::All {
-                services.insert(1, Kind::HostnameGenerator);
-            }
-            let kinds = kinds.iter().copied().chain(policies).chain(services);
+            let written =
+                Kind::ALL.into_iter().filter(|kind| kind.info().author == Author::Operator);
+            let policies = written.filter(|kind| ![Kind::Mesh, Kind::Zone].contains(kind));
+            let policies =
+                policies.filter(|kind| scope == MeshScope::All || kind.scope() == Scope::Mesh);
+            let kinds = kinds.iter().copied().chain(policies);
             kinds.map(|kind| (access, kind, scope.clone())).collect::<Vec<_>>()
         };
         let all_of_mesh = |access, name: &str| and_policies(&[Kind::Mesh], access, mesh(name));

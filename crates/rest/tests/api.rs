@@ -259,7 +259,7 @@ async fn rejects_bad_input_in_kuma_format() {
             404,
             "Failed to retrieve Mesh",
         ),
-        ("type", "PUT", "/meshes/default/rate-limits/t", &plain, 404, "no route"),
+        ("type", "PUT", "/meshes/default/meshgateways/t", &plain, 404, "no route"),
         ("dataplane", "PUT", "/meshes/default/dataplanes/d", &dataplane, 405, "zone"),
         ("ingress", "PUT", "/zoneingresses/i", "{}", 405, "higuma ingress run"),
         ("secret", "GET", "/globalsecrets", "", 405, "internal to"),

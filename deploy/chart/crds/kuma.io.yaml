@@ -5385,7 +5385,7 @@ spec:
                       description: One change, with exactly one field.
                     description: The changes, in order. The lists of all policies add up.
                 x-kubernetes-preserve-unknown-fields: true
-                description: The changes. A change that Envoy rejects is reported and left out.
+                description: The changes. A change that Envoy rejects is reported and skipped.
             x-kubernetes-preserve-unknown-fields: true
             description: The proxies that the policy selects, and their settings.
           status:
@@ -6834,7 +6834,7 @@ spec:
                       description: One change, with exactly one field.
                     description: The changes, in order.
                 x-kubernetes-preserve-unknown-fields: true
-                description: The changes. A change that Envoy rejects is reported and left out.
+                description: The changes. A change that Envoy rejects is reported and skipped.
             x-kubernetes-preserve-unknown-fields: true
           status:
             type: object

@@ -130,7 +130,7 @@ async fn ingress_requires_zone_token() {
     assert_eq!(status, 200, "{token}");
     for invalid in [
         json!({"zone": "west", "scope": ["ingress"], "validFor": "1h"}),
-        json!({"scope": ["egress"], "validFor": "1h"}),
+        json!({"scope": ["cp"], "validFor": "1h"}),
         json!({"validFor": "1h"}),
     ] {
         assert_eq!(send(&invalid).await.0, 400, "{invalid}");

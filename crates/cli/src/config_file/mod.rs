@@ -20,7 +20,7 @@ const FLAG: &str = "config";
 const ENV_VAR: &str = "HIGUMA_CONFIG_FILE";
 
 /// The commands that accept a configuration file, each with an example file.
-const COMMANDS: [(&[&str], &str); 5] = [
+const COMMANDS: [(&[&str], &str); 6] = [
     (
         &["global", "run"],
         "node-id: 1\ndata-dir: /var/lib/higuma\nbind: 10.0.0.1\nmembers:\n- 1=10.0.0.1:5684\n\
@@ -41,6 +41,11 @@ const COMMANDS: [(&[&str], &str); 5] = [
     (
         &["ingress", "run"],
         "ingress-file: /etc/higuma/ingress.yaml\ncp: east.internal:5678\n\
+         tls-ca: /etc/higuma/ca.pem\nconcurrency: 4\n",
+    ),
+    (
+        &["egress", "run"],
+        "egress-file: /etc/higuma/egress.yaml\ncp: east.internal:5678\n\
          tls-ca: /etc/higuma/ca.pem\nconcurrency: 4\n",
     ),
     (

@@ -99,6 +99,9 @@ fn every_run_flag_can_be_set_in_file() {
             // The service flags replace the Dataplane file.
             let example = if long.starts_with("dataplane") {
                 example.clone()
+            } else if long == "pod-index" {
+                example.replace("node-id: 1\n", "")
+                    + if path[0] == "remote" { "members: 1=127.0.0.1:1" } else { "" }
             } else {
                 example.replace("dataplane-file: /etc/higuma/web.yaml", "service: web\nport: 80")
             };
@@ -244,5 +247,5 @@ fn systemd_units_use_valid_commands() {
         started.push((*component).to_owned());
     }
     started.sort();
-    assert_eq!(started, ["dp", "global", "ingress", "remote"]);
+    assert_eq!(started, ["dp", "egress", "global", "ingress", "remote"]);
 }

@@ -287,9 +287,10 @@ impl Admission<'_> {
         let default = CaParams::default().to_string();
         let source = stored[0].labels.get(CA_SOURCE_LABEL).unwrap_or(&default);
         if *source != requested {
+            let owner = if backend.starts_with("identity.") { "MeshIdentity" } else { "backend" };
             let reason = format!(
                 "cannot switch to a CA with {requested}: backend {backend} was created with {source}. \
-                 To rotate the CA, add a backend with a different name"
+                 To rotate the CA, add a {owner} with a different name"
             );
             return Err(Rejection::invalid(&path::field(field, "conf"), reason));
         }

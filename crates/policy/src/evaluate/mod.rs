@@ -30,6 +30,16 @@ use apply::{Evaluation, RouteContext};
 use layers::{by_client, has_rule, is_for_service, service_layers};
 use merge::Layer;
 
+/// The targetRef kinds that were supported before MeshService.
+const FIRST_KINDS: [&str; 6] = [
+    "MeshAccessLog",
+    "MeshHTTPRoute",
+    "MeshRetry",
+    "MeshTCPRoute",
+    "MeshTimeout",
+    "MeshTrafficPermission",
+];
+
 /// The settings of a mesh that policies depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct MeshContext {
@@ -93,8 +103,9 @@ impl Selection {
         let mut items: Vec<_> = items.collect();
         let is_resource = ServiceId::parse(service).is_some();
         let is_named = |top: &TargetRef| top.kind == TargetKind::Dataplane && top.name.is_some();
-        // Only for resources, so that an upgrade reorders no existing policies.
-        let has_named_dataplane = is_resource && items.iter().any(|(by, _)| is_named(&by.top));
+        // An upgrade must not reorder the policies that earlier releases had.
+        let is_new = is_resource || !FIRST_KINDS.contains(&kind.name);
+        let has_named_dataplane = is_new && items.iter().any(|(by, _)| is_named(&by.top));
         let order = Order { is_resource, has_named_dataplane };
         // The sort is stable, so the later item of a policy wins.
         items.sort_by_key(|(policy, item)| policy.precedence(&item.target, order));

@@ -25,6 +25,11 @@ pub const MESH_TRUST: SpecType = SpecType::new::<MeshTrust>("MeshTrust");
 pub const VERIFIED_WORKLOAD_LABEL: &str = "higuma.io/workload";
 pub const VERIFIED_ACCOUNT_LABEL: &str = "higuma.io/service-account";
 
+/// The reason a template gives a proxy no ID.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NoSpiffeId(String);
+
 const DEFAULT_TRUST_DOMAIN: &str = "{{ .Mesh }}.{{ .Zone }}.mesh.local";
 const POD_PATH: &str = "/ns/{{ .Namespace }}/sa/{{ .ServiceAccount }}";
 const WORKLOAD_PATH: &str = "/workload/{{ .Workload }}";
@@ -180,7 +185,7 @@ impl MeshIdentity {
     ///
     /// # Errors
     /// Fails if the proxy lacks a value, or has one that an ID cannot contain.
-    pub fn spiffe_id(&self, mesh: &str, proxy: &Proxy<'_>) -> Result<String, String> {
+    pub fn spiffe_id(&self, mesh: &str, proxy: &Proxy<'_>) -> Result<String, NoSpiffeId> {
         let label = |key: &str| proxy.labels.get(key).map(String::as_str);
         let service = || proxy.inbounds.first()?.tags.get(SERVICE_TAG).map(String::as_str);
         let account = label(VERIFIED_ACCOUNT_LABEL);
@@ -195,6 +200,7 @@ impl MeshIdentity {
             Variable::Field(_) => None,
             Variable::Label(key) => label(key),
         })
+        .map_err(NoSpiffeId)
     }
 
     fn render<'a>(

@@ -136,8 +136,10 @@ impl Shape {
                 return validate_sections(spec, [to, from, rules], root);
             }
             Self::Proxy { conf, .. } => {
-                part::<TargetRef>(&spec["targetRef"])
-                    .validate(Position::Top, &root.field("targetRef"));
+                let top: TargetRef = part(&spec["targetRef"]);
+                top.validate(Position::Top, &root.field("targetRef"));
+                let reason = "must not be set, because this policy applies to whole proxies";
+                root.ensure(top.section_name.is_empty(), "targetRef.sectionName", reason);
                 return (conf.validate)(
                     &spec["default"],
                     Usage::Connection,

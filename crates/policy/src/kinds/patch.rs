@@ -12,7 +12,7 @@ use crate::plan::{Operation, Patch, PatchChange, PatchTarget, ProxySettings};
 use crate::tags::Tags;
 use crate::violation::{Field, excerpt, path};
 
-/// The changes. A change that Envoy rejects is reported and left out.
+/// The changes. A change that Envoy rejects is reported and skipped.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct MeshProxyPatch {
@@ -178,8 +178,8 @@ pub(super) fn parse_yaml(text: &str) -> Result<Value, String> {
 /// field that is set to its default is dropped, as in protobuf.
 pub(super) fn canonical(message: &str, value: &Value) -> Result<Value, String> {
     let bytes = envoy_json::encode(message, value)
-        .map_err(|reason| format!("is not a valid {message}: {reason:.200}"))?;
-    envoy_json::decode(message, &bytes)
+        .map_err(|reason| format!("is not a valid {message}: {:.200}", reason.to_string()))?;
+    envoy_json::decode(message, &bytes).map_err(|error| error.to_string())
 }
 
 impl<O: Copy + Into<Operation>> Modification<O> {

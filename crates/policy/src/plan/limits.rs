@@ -7,7 +7,7 @@ use super::{Client, HeaderUpdate};
 /// The numbers of faults per request, and of different responses to limited requests. Every inbound has
 /// this many disabled filters, because adding one would close its connections.
 pub const MAX_FAULTS: usize = 4;
-pub const MAX_LIMIT_RESPONSES: usize = 2;
+pub const MAX_LIMIT_RESPONSES: usize = 3;
 
 /// A number of events per interval, all of which may happen at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

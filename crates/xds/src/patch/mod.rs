@@ -1,7 +1,7 @@
 //! MeshProxyPatch and ProxyTemplate, which change the encoded resources.
 //!
 //! A patch that fails costs only itself: one that does not fit a resource is skipped there, and one that
-//! Envoy rejects is left out for that proxy.
+//! Envoy rejects is skipped for that proxy.
 
 mod edit;
 mod status;
@@ -89,23 +89,23 @@ fn run<'a>(
     for (id, patch) in patches {
         let Some(current) = &outcome.resource else { break };
         let Any { type_url, value } = current.any();
-        let edited = envoy_json::decode(&type_url, &value).and_then(|before| {
-            match edit::apply(patch, before.clone())? {
-                Some(after) if after == before => Ok(Some(current.clone())),
-                Some(after) => {
-                    let value = envoy_json::encode(&type_url, &after)?;
-                    let version = chains::with_hash(
-                        current.version(),
-                        &digest(format!("{}{id}", current.version()).as_bytes()),
-                    );
-                    Ok(Some(Encoded::with_version(
-                        Any { type_url: type_url.clone(), value },
-                        version,
-                        current.refs().clone(),
-                    )))
-                }
-                None => Ok(None),
+        let edited = envoy_json::decode(&type_url, &value).map_err(|error| error.to_string());
+        let edited = edited.and_then(|before| match edit::apply(patch, before.clone())? {
+            Some(after) if after == before => Ok(Some(current.clone())),
+            Some(after) => {
+                let value =
+                    envoy_json::encode(&type_url, &after).map_err(|error| error.to_string())?;
+                let version = chains::with_hash(
+                    current.version(),
+                    &digest(format!("{}{id}", current.version()).as_bytes()),
+                );
+                Ok(Some(Encoded::with_version(
+                    Any { type_url: type_url.clone(), value },
+                    version,
+                    current.refs().clone(),
+                )))
             }
+            None => Ok(None),
         });
         match edited {
             Ok(resource) if resource == outcome.resource => {}
@@ -227,7 +227,7 @@ fn added(id: &PatchId, patch: &Patch) -> Option<(Arc<str>, Arc<Encoded>)> {
     ))
 }
 
-/// Applies a sidecar's patches to its configuration, and reports those that are left out.
+/// Applies a sidecar's patches to its configuration, and reports those that are skipped.
 pub(crate) fn apply(proxy: &Proxy, plan: &mut ProxyPlan, config: &mut Config) -> Vec<Patched> {
     let Some(whole) = plan.whole.clone().filter(|whole| !whole.settings.patches.is_empty()) else {
         return Vec::new();
@@ -276,7 +276,7 @@ pub(crate) fn apply(proxy: &Proxy, plan: &mut ProxyPlan, config: &mut Config) ->
             continue;
         };
         let kind: Kind = patch.policy.kind.parse().expect("invariant: every policy has a Kind");
-        let message = format!("a change of a {:?} is left out: {reason:.500}", patch.target);
+        let message = format!("a change of a {:?} is skipped: {reason:.500}", patch.target);
         plan.report(Problem::new(
             &Key::new(kind, proxy.key.mesh(), &patch.policy.stored_name),
             message,

@@ -1,6 +1,6 @@
 //! Finds the patches that an Envoy rejects.
 //!
-//! Envoy names only the resource. If several new patches have changed it, all are left out, and then
+//! Envoy names only the resource. If several new patches have changed it, all are skipped, and then
 //! tried one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};

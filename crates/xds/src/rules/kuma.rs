@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use higuma_model::{Key, Kind, Resource, Snapshot};
+use higuma_policy::services::ServiceKind;
 use higuma_policy::{Effective, Place, Report, SERVICE_TAG};
 use serde_json::{Value, json};
 
@@ -129,7 +130,11 @@ impl KindRules<'_> {
                     Place::Route(rule) => {
                         (json!(rule.policy.kind), &*rule.policy.stored_name, None)
                     }
-                    _ => (json!(port.meta.kind), &*port.meta.stored_name, Some(port.section())),
+                    _ => {
+                        let has_sections = port.meta.kind != ServiceKind::MeshExternalService;
+                        let section = has_sections.then(|| port.section());
+                        (json!(port.meta.kind), &*port.meta.stored_name, section)
+                    }
                 };
                 let origin = self.origins(effective).map(|meta| json!({"resourceMeta": meta}));
                 let rule = json!({

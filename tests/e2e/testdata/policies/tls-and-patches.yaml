@@ -29,7 +29,7 @@
     conf: {imports: [default-proxy], modifications: [{virtualHost: {<<: *header, operation: patch}}]}
   changes: *patched
 
-- name: a patch that Envoy rejects is left out
+- name: a patch that Envoy rejects is skipped
   policies:
   - type: MeshProxyPatch
     spec:

@@ -153,8 +153,8 @@ async fn external_services_work_with_and_without_egress() -> Result<()> {
         server.resource(&ca, "localhost"),
     ]);
     apply(&lab, &documents).await?;
-    let broken = apply(&lab, &[server.legacy("broken", http, "other")]).await?;
-    broken.assert_stderr("clientKey does not belong to clientCert");
+    apply(&lab, &[server.legacy("broken", http, "other")]).await?;
+    lab.cli("inspect dataplanes").prints("clientKey does not belong to clientCert").await?;
 
     check_calls(&lab, 503).await?;
     wait_secret(&lab, "east", "west", 200).await?;

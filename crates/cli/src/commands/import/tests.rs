@@ -66,7 +66,7 @@ fn withholds_mesh_that_would_lose_denial_or_mtls() {
         permission("b", "Forbid", json!({})),
         permission("a", "Deny", json!({})),
         permission("b", "Allow", namespace),
-        resource("MeshIdentity", "b", json!({})),
+        resource("MeshIdentity", "b", json!({"provider": {"type": "Spire"}})),
         resource("MeshTraficPermission", "b", json!({})),
     ] {
         let documents = [permission("a", "Allow", json!({})), lost.clone()];
@@ -74,7 +74,7 @@ fn withholds_mesh_that_would_lose_denial_or_mtls() {
     }
     for (mode, expected) in [("STRICT", Imported), ("PERMISSIVE", Withheld)] {
         let plan = Plan::new(
-            vec![mesh(mode), resource("MeshTLS", "strict", json!({}))],
+            vec![mesh(mode), resource("MeshTLS", "strict", json!({"unknown": 1}))],
             false,
             ZonePolicies::Merge,
         );
@@ -107,7 +107,7 @@ fn only_unmodified_defaults_are_skipped() {
         "metadata": {"name": limits["name"]}, "spec": limits["spec"]});
     assert_eq!(outcomes(&[kubernetes]), [Imported, Skipped]);
     limits["spec"]["to"][0]["default"]["connectionLimits"]["maxRetries"] = 1.into();
-    assert_eq!(outcomes(&[limits]), [Imported, Rejected]);
+    assert_eq!(outcomes(&[limits]), [Imported, Imported]);
 }
 
 #[test]

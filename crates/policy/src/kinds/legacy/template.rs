@@ -11,7 +11,7 @@ use crate::plan::{Operation, ProxySettings};
 use crate::schema::Unsupported;
 use crate::violation::Field;
 
-/// The changes. A change that Envoy rejects is reported and left out.
+/// The changes. A change that Envoy rejects is reported and skipped.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(crate) struct ProxyTemplate {
     /// The configuration to start from, which must be that of a sidecar.

@@ -4,6 +4,10 @@ type: Mesh
 name: default
 meshServices: {mode: ReachableBackends}
 mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}
+tracing:
+  backends:
+  - {name: file, type: zipkin, conf: {url: "http://zipkin:9411/api/v2/spans"}}
+  - {name: tcp, type: datadog, conf: {address: agent, port: 8126}}
 logging:
   defaultBackend: file
   backends:

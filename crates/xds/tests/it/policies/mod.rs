@@ -20,8 +20,14 @@ fn read(file: &str) -> String {
     std::fs::read_to_string(dir.join(file)).expect("read test data")
 }
 
+/// Omits the kinds that hold Envoy's own configuration, which no schema describes and which Envoy may
+/// reject by design. The tests of `patch` cover them.
 fn kinds() -> impl Iterator<Item = (Kind, &'static PolicyKind)> {
-    Kind::ALL.iter().filter_map(|kind| Some((*kind, kind.info().policy?)))
+    let is_patch = |kind: &&Kind| matches!(kind, Kind::MeshProxyPatch | Kind::ProxyTemplate);
+    Kind::ALL
+        .iter()
+        .filter(move |kind| !is_patch(kind))
+        .filter_map(|kind| Some((*kind, kind.info().policy?)))
 }
 
 /// Validates a spec as the API does, and returns what it would store.

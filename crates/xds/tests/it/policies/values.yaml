@@ -19,7 +19,17 @@ fields:
     - {arrayValue: {values: []}}
     - {arrayValue: {values: [a, {kvlistValue: {values: []}}]}}
     - {kvlistValue: {values: [{key: "", value: ""}, {key: "", value: "%PATH%"}]}}
+  limit: {ordinary: [50 mbps, 2 gbps], extreme: [1 kbps, 0 kbps, 1mbps, 18446744073709551615 gbps, 4294967296 gbps]}
+  zones: {ordinary: [west, east, north], extreme: [west, east, "", "*"]}
+  address: {ordinary: [127.0.0.1, 127.0.0.2], extreme: ["::1", localhost, "", 0.0.0.0]}
 formats:
+  decimal: {ordinary: [2, "1.5"], extreme: [0, "0.0001", "1e9", 4294967295, "-0"]}
+  double: {ordinary: [20, 0.5], extreme: [0, 100, 0.00001, 99.99999, 1.0e+300]}
+  token: {ordinary: [a, b], extreme: [A, "%", "!#$&'*+.^_`|~", host]}
+  request-target: {ordinary: [/a, /b], extreme: [/, //, "/%", "/?a=b&c", "/#", /é]}
+  base64: {ordinary: [YQ==, Yg==], extreme: ["", AA==, //8=]}
+  authority: {ordinary: [a.example.com, b.example.com], extreme: ["a:1", "[::1]:1", _]}
+  url: {ordinary: ["http://a:1/api/v2/spans", "http://b:2"], extreme: ["https://a/", "http://[::1]:65535/a?b", "http://0.0.0.0", "http://_:1"]}
   duration:
     ordinary: [7s, 9s]
     extreme: [0s, 1ns, 1ms, 1.5ms, 1193h, 1194h, 87600h, 876000h, 2562047h]

@@ -38,6 +38,6 @@ async fn only_declared_destinations_leave_the_mesh() -> Result<()> {
     for port in [7003, 7004] {
         assert_refused(&lab, "web", &format!("http://{host}:{port}")).await?;
     }
-    lab.cli("get meshexternalservice shop -o yaml").ok().await?.assert_stdout("ip: 242.");
+    lab.cli("get meshexternalservice shop -o yaml").ok().await?.assert_stdout("ip: \"242.");
     lab.finish()
 }
