@@ -77,6 +77,8 @@ pub(crate) struct ProxyStream {
     resumed: bool,
     /// The clock skew warning that was last reported.
     skew: Option<String>,
+    /// Whether the set of allowed patches has changed since the last plan.
+    is_trying_patches: bool,
     /// A new certificate is withheld because of clock skew.
     withheld: bool,
     registration: Registration,
@@ -155,6 +157,7 @@ impl ProxyStream {
             verified,
             resumed: !first.initial_resource_versions.is_empty(),
             skew: None,
+            is_trying_patches: false,
             withheld: false,
             registration: Registration::Pending,
             faults: Arc::default(),
@@ -238,9 +241,6 @@ impl ProxyStream {
         let sent = self.session.on_request(request);
         self.out.extend(sent.map_err(|error| Status::invalid_argument(error.to_string()))?);
         self.inbound.charge_subscriptions(request, &self.session)?;
-        if self.proxy.patches.update(&self.plan, &self.session) {
-            self.mailbox.plan();
-        }
         self.record_acks();
         Ok(())
     }
@@ -277,6 +277,7 @@ impl ProxyStream {
     /// Generates the proxy's configuration. A proxy that is leaving or was deleted keeps its last
     /// configuration until its stream closes.
     fn generate(&mut self) {
+        self.is_trying_patches = false;
         let view = self.zone.views.borrow().clone();
         // A replacement with the same name connected while this proxy drains.
         let superseded = !self.connection.is_current();
@@ -330,6 +331,11 @@ impl ProxyStream {
 
     /// Publishes the proxy's acknowledged version and faults.
     fn record_acks(&mut self) {
+        // The version is not in effect until each of its patches has been tried.
+        if self.is_trying_patches || self.proxy.patches.update(&self.plan, &self.session) {
+            self.is_trying_patches = true;
+            return self.mailbox.plan();
+        }
         if self.session.is_current()
             && let Some(unacked_since) = self.unacked_since.take()
         {

@@ -86,6 +86,7 @@ fn every_run_flag_can_be_set_in_file() {
         let example = match path[0] {
             "global" => format!("{example}https-cert: a\nhttps-key: b\ncluster-name: c\n"),
             "remote" => format!("{example}https-cert: a\nhttps-key: b\n"),
+            "dp" => format!("{example}probe-port: 1\n"),
             _ => example.to_owned(),
         };
         let command = run_command(path);

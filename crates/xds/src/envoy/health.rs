@@ -104,10 +104,11 @@ fn checker(probe: &HealthProbe, cluster: &ClusterPlan) -> HealthChecker {
     // The default is the cluster's name, which is not always a valid host.
     let host =
         cluster.stat_name.replace(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c), "_");
+    // Envoy silently sends nothing for a binary payload.
     let payload = |bytes: &Vec<u8>| {
-        (!bytes.is_empty()).then(|| check::Payload {
-            payload: Some(check::payload::Payload::Binary(bytes.clone())),
-        })
+        let hex = bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
+        (!bytes.is_empty())
+            .then_some(check::Payload { payload: Some(check::payload::Payload::Text(hex)) })
     };
     match probe {
         HealthProbe::Http { path, headers: updates, statuses } => {

@@ -16,7 +16,7 @@ const MAX_ERROR_CHARS: usize = 500;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PatchStatus {
     accepted: BTreeSet<PatchId>,
-    /// Left out until their turn, the next one last.
+    /// Skipped until their turn, the next one last.
     waiting: Vec<PatchId>,
     /// With Envoy's error.
     rejected: BTreeMap<PatchId, String>,

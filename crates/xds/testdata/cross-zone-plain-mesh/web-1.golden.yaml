@@ -336,6 +336,12 @@ listeners:
                 type.googleapis.com/envoy.extensions.filters.http.local_ratelimit.v3.LocalRateLimit
               statPrefix: rate_limit
           - disabled: true
+            name: envoy.filters.http.local_ratelimit.2
+            typedConfig:
+              "@type": >-
+                type.googleapis.com/envoy.extensions.filters.http.local_ratelimit.v3.LocalRateLimit
+              statPrefix: rate_limit
+          - disabled: true
             name: envoy.filters.http.fault
             typedConfig:
               "@type": type.googleapis.com/envoy.extensions.filters.http.fault.v3.HTTPFault

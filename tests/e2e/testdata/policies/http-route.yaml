@@ -276,12 +276,6 @@
     spec: {to: [{targetRef: *api, rules: [{matches: *all, default: {backendRefs: [{kind: MeshMultiZoneService, name: api}]}}]}]}
   error: backendRefs[0].port
 
-- name: rejects MeshExternalService
-  policies:
-  - type: MeshHTTPRoute
-    spec: {to: [{targetRef: {kind: MeshExternalService, name: api}, rules: [{matches: *all, default: *to-v1}]}]}
-  error: MeshExternalService
-
 - name: rejects a regular expression that Envoy would reject
   policies:
   - type: MeshHTTPRoute

@@ -120,3 +120,14 @@
     conf:
       {interval: 1s, timeout: 5s, unhealthyThreshold: 1, healthyThreshold: 1, failTrafficOnPanic: true, http: {path: /, expectedStatuses: [204]}}
   changes: *unhealthy
+
+- name: a TCP health check sends its request and matches the response
+  policies:
+  - type: MeshHealthCheck
+    spec:
+      targetRef: *web
+      to:
+      - targetRef: {kind: MeshService, name: db}
+        default: {failTrafficOnPanic: true, tcp: {send: "GET / HTTP/1.1\r\nhost: db\r\n\r\n", receive: [db-v1]}}
+  changes:
+  - {call: web db, times: 20, expect: instance=db-v1}

@@ -77,7 +77,7 @@ async fn receivers_get_traces_and_metrics() -> Result<()> {
     let topology = topology.workload("east", Workload::new("web").upstream("api"));
     let lab = Lab::namespaces(topology.workload("west", Workload::new("api"))).await?;
     let mut observed = Observed { host: lab.address("global-1")?, lab, receivers: Vec::new() };
-    observed.spawn("ddapm-test-agent", "--port 8126")?;
+    observed.spawn("ddapm-test-agent", "--host 0.0.0.0 --port 8126")?;
     observed.spawn(
         "jaeger-all-in-one",
         "--collector.zipkin.host-port :9411 --collector.otlp.enabled=false",
