@@ -14,7 +14,7 @@ use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
 use higuma_model::Rejection;
-use higuma_xds::{Dependencies, PlanState, Proxy, Session, unwritable_log};
+use higuma_xds::{Dependencies, PlanState, Proxy, Session, Versions, unwritable_log};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
@@ -79,6 +79,7 @@ pub(crate) struct ProxyStream {
     skew: Option<String>,
     /// Whether the set of allowed patches has changed since the last plan.
     is_trying_patches: bool,
+    applied: Option<Versions>,
     /// A new certificate is withheld because of clock skew.
     withheld: bool,
     registration: Registration,
@@ -158,6 +159,7 @@ impl ProxyStream {
             resumed: !first.initial_resource_versions.is_empty(),
             skew: None,
             is_trying_patches: false,
+            applied: None,
             withheld: false,
             registration: Registration::Pending,
             faults: Arc::default(),
@@ -331,7 +333,6 @@ impl ProxyStream {
 
     /// Publishes the proxy's acknowledged version and faults.
     fn record_acks(&mut self) {
-        // The version is not in effect until each of its patches has been tried.
         if self.is_trying_patches || self.proxy.patches.update(&self.plan, &self.session) {
             self.is_trying_patches = true;
             return self.mailbox.plan();
@@ -354,7 +355,11 @@ impl ProxyStream {
             rejections.chain(self.faults.iter().cloned()).take(MAX_FAULTS).collect()
         };
         let (key, stream) = (&self.proxy.key, self.connection.stream());
-        self.zone.acks.record(key, stream, self.session.acked_version(), &faults);
+        // A version is not in effect until each of its patches has been tried.
+        if self.proxy.patches.is_settled(&self.plan) {
+            self.applied = self.session.acked_version();
+        }
+        self.zone.acks.record(key, stream, self.applied, &faults);
     }
 }
 

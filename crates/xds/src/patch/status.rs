@@ -31,6 +31,12 @@ impl PatchStatus {
         self.rejected.get(id)
     }
 
+    /// Returns whether Envoy has accepted or rejected every patch.
+    pub fn is_settled(&self, state: &PlanState) -> bool {
+        let mut applied = state.patched.iter().flat_map(|it| &it.outcome.applied);
+        self.waiting.is_empty() && applied.all(|id| self.accepted.contains(id))
+    }
+
     /// Takes in Envoy's responses to the configuration with this `state`. Returns whether the proxy must
     /// be configured again.
     pub fn update(&mut self, state: &PlanState, session: &Session) -> bool {
@@ -60,7 +66,7 @@ impl PatchStatus {
             self.accepted.retain(|id| !self.waiting.contains(id));
             return true;
         }
-        if !nacks.is_empty() || !session.is_current() {
+        if !nacks.is_empty() || !session.is_synced() {
             return false;
         }
         self.accepted = state.patched.iter().flat_map(|it| &it.outcome.applied).cloned().collect();

@@ -158,6 +158,11 @@ impl Session {
         self.target.is_some() && self.acked == self.target
     }
 
+    /// Like [`is_current`](Self::is_current), but also false after a change within the same versions.
+    pub(crate) fn is_synced(&self) -> bool {
+        self.target.is_some() && order::is_synced(self)
+    }
+
     /// Returns the rejected resources that have not changed since, ordered by type and name.
     pub fn nacks(&self) -> Vec<Nack> {
         let rejected = |kind: ResourceType| {

@@ -78,10 +78,7 @@ async fn receivers_get_traces_and_metrics() -> Result<()> {
     let lab = Lab::namespaces(topology.workload("west", Workload::new("api"))).await?;
     let mut observed = Observed { host: lab.address("global-1")?, lab, receivers: Vec::new() };
     observed.spawn("ddapm-test-agent", "--host 0.0.0.0 --port 8126")?;
-    observed.spawn(
-        "jaeger-all-in-one",
-        "--collector.zipkin.host-port :9411 --collector.otlp.enabled=false",
-    )?;
+    observed.spawn("jaeger-all-in-one", "--collector.zipkin.host-port :9411")?;
     let load = Load::start(&observed.lab, &[("web", "api")])?;
     check_traces(&observed).await?;
     check_metrics(&mut observed).await?;

@@ -14,6 +14,12 @@ logging:
   - {name: file, type: file, conf: {path: /dev/null}}
   - {name: tcp, type: tcp, format: "%KUMA_MESH% 100%%", conf: {address: "[::1]:5140"}}
 ---
+type: MeshOpenTelemetryBackend
+name: api
+mesh: default
+labels: {kuma.io/display-name: api}
+spec: {protocol: http, endpoint: {address: otel, port: 4318}}
+---
 type: MeshHTTPRoute
 name: api
 mesh: default
@@ -34,6 +40,7 @@ networking:
   - {name: h2, port: 81, servicePort: 8081, tags: {kuma.io/service: h2, kuma.io/protocol: http2, version: v1}}
   - {name: grpc, port: 82, servicePort: 8082, tags: {kuma.io/service: rpc, kuma.io/protocol: grpc, version: v2}}
   - {name: tcp, port: 83, servicePort: 8083, tags: {kuma.io/service: db, version: v1}}
+  transparentProxying: {redirectPortInbound: 15006, redirectPortOutbound: 15001, reachableServices: [absent]}
   outbound:
   - {port: 9000, tags: {kuma.io/service: api}}
   - {port: 9001, tags: {kuma.io/service: h2}}
@@ -42,6 +49,13 @@ networking:
   - {port: 9004, tags: {kuma.io/service: absent}}
   - {port: 9005, backendRef: {kind: MeshService, name: api.shop, port: 2}}
   - {port: 9006, backendRef: {kind: MeshService, name: api.shop, port: 3}}
+---
+type: Dataplane
+name: other
+mesh: default
+networking:
+  address: 10.0.0.2
+  inbound: [{port: 80, tags: {kuma.io/service: api, kuma.io/protocol: http, version: v4}}]
 ---
 type: MeshService
 name: api.shop

@@ -51,7 +51,8 @@ fn configure(policies: &[(Kind, Json)]) -> [Config; 2] {
     assert_eq!(world.problems().count(), 0, "an admitted policy is ignored: {policies:?}");
     [Key::new(Kind::Dataplane, "default", "api"), Key::new(Kind::ZoneIngress, "", "east-1")].map(
         |key| {
-            let proxy = Proxy::new(key, cases::ZONE.into());
+            let metrics = Some(([127, 0, 0, 1], 9902).into());
+            let proxy = Proxy { metrics, ..Proxy::new(key, cases::ZONE.into()) };
             higuma_xds::configure(&world, &proxy, cases::identity()).config
         },
     )

@@ -68,8 +68,11 @@ pub(super) fn values(schema: &Json, path: &Path, class: &str) -> Vec<Json> {
             _ => vec![json!(min), json!(max / 2), json!(max)],
         };
     }
-    let field = path.iter().rfind(|step| !is_index(step)).expect("a leaf is in a field");
+    let mut names = path.iter().rev().filter(|step| !is_index(step));
+    let field = names.next().expect("a leaf is in a field");
+    let qualified = format!("{}.{field}", names.next().map_or("", String::as_str));
     let (group, name) = match (schema["format"].as_str(), schema["type"].as_str()) {
+        _ if VALUES["fields"].get(&qualified).is_some() => ("fields", qualified.as_str()),
         _ if VALUES["fields"].get(field).is_some() => ("fields", field.as_str()),
         (Some(format), _) => ("formats", format),
         (None, name) => ("types", name.unwrap_or("any")),

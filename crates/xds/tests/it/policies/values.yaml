@@ -1,4 +1,4 @@
-# Values for generated specs, by field name, else by format, else by type. The schema's examples are
+# Values for generated specs, by field name with or without its parent, else by format, else by type. The schema's examples are
 # added. Ordinary values are valid, and the first selects the sidecar in mesh.yaml. Extreme values
 # need not be valid, but Envoy must accept those that are.
 fields:
@@ -21,7 +21,11 @@ fields:
     - {kvlistValue: {values: [{key: "", value: ""}, {key: "", value: "%PATH%"}]}}
   limit: {ordinary: [50 mbps, 2 gbps], extreme: [1 kbps, 0 kbps, 1mbps, 18446744073709551615 gbps, 4294967296 gbps]}
   zones: {ordinary: [west, east, north], extreme: [west, east, "", "*"]}
-  address: {ordinary: [127.0.0.1, 127.0.0.2], extreme: ["::1", localhost, "", 0.0.0.0]}
+  affinityTags.key: {ordinary: [version, rack], extreme: [kuma.io/zone, "a/b:c", " "]}
+  appendMatch.value:
+    ordinary: [a.example.com, b.example.com, 192.0.2.1, 192.0.2.2, 192.0.2.0/24]
+    extreme: ["*.example.com", "*", "::1", 0.0.0.0/0, "::/0", 192.0.2.1/24, A.example.com, a, "::ffff:1.2.3.4"]
+  applications.address: {ordinary: [127.0.0.1, 127.0.0.2], extreme: ["::1", localhost, "", 0.0.0.0]}
 formats:
   decimal: {ordinary: [2, "1.5"], extreme: [0, "0.0001", "1e9", 4294967295, "-0"]}
   double: {ordinary: [20, 0.5], extreme: [0, 100, 0.00001, 99.99999, 1.0e+300]}
@@ -35,7 +39,7 @@ formats:
     extreme: [0s, 1ns, 1ms, 1.5ms, 1193h, 1194h, 87600h, 876000h, 2562047h]
   name: {ordinary: [api, db, h2, rpc], extreme: [absent, API, "a:b/c", api_shop_svc_80, "-", ""]}
   tags:
-    ordinary: [{version: v1}, {version: v2}]
+    ordinary: [{version: v1}, {version: v2}, {version: v3}]
     extreme: [{}, {kuma.io/zone: west}, {kuma.io/service: api, version: v2}, {"a/b:c": "-.:_"}, {kuma.io/protocol: tcp}]
   selector:
     ordinary: [{kuma.io/service: "*"}, {kuma.io/service: api}, {kuma.io/service: db}, {kuma.io/service: absent}]
