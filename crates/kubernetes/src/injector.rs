@@ -194,7 +194,8 @@ async fn inject(State(injector): State<Arc<Injector>>, review: Review) -> Review
 /// errors for its pods.
 async fn check_workload(review: Review) -> Review {
     respond(review, async |_, workload| {
-        let spec = workload["spec"].pointer("/jobTemplate/spec").unwrap_or(&workload["spec"]);
+        let spec =
+            workload["spec"].pointer("/jobTemplate/spec").unwrap_or_else(|| &workload["spec"]);
         let warnings = pod::check_annotations(&spec["template"]);
         let warnings =
             warnings.unwrap_or_else(|error| vec![format!("pods will be rejected: {error}")]);

@@ -66,7 +66,7 @@ impl Outcome {
                 "reason": reason,
                 "message": message.chars().take(MAX_MESSAGE_CHARS).collect::<String>(),
                 "observedGeneration": self.manifest.generation,
-                "lastTransitionTime": unchanged.map_or(json!(now), |it| it["lastTransitionTime"].clone()),
+                "lastTransitionTime": unchanged.map_or_else(|| json!(now), |it| it["lastTransitionTime"].clone()),
             })
         });
         conditions.into()

@@ -130,7 +130,7 @@ impl Policy {
             inbound,
             whole,
             uses_from: canonical.get("from").is_some(),
-            sources: part(canonical.get("selectors").unwrap_or(&canonical["sources"])),
+            sources: part(canonical.get("selectors").unwrap_or_else(|| &canonical["sources"])),
             destinations: part(&canonical["destinations"]),
             created: meta.created,
             references,

@@ -77,8 +77,8 @@ pub(crate) struct ProxyStream {
     resumed: bool,
     /// The clock skew warning that was last reported.
     skew: Option<String>,
-    /// Whether the set of allowed patches has changed since the last plan.
-    is_trying_patches: bool,
+    /// Whether Envoy's responses have changed the allowed patches or logs since the last plan.
+    needs_plan: bool,
     applied: Option<Versions>,
     /// A new certificate is withheld because of clock skew.
     withheld: bool,
@@ -158,7 +158,7 @@ impl ProxyStream {
             verified,
             resumed: !first.initial_resource_versions.is_empty(),
             skew: None,
-            is_trying_patches: false,
+            needs_plan: false,
             applied: None,
             withheld: false,
             registration: Registration::Pending,
@@ -254,7 +254,7 @@ impl ProxyStream {
         if path
             .is_some_and(|path| paths.len() < MAX_UNWRITABLE_LOGS && paths.insert(path.to_owned()))
         {
-            self.mailbox.plan();
+            self.needs_plan = true;
         }
     }
 
@@ -279,7 +279,7 @@ impl ProxyStream {
     /// Generates the proxy's configuration. A proxy that is leaving or was deleted keeps its last
     /// configuration until its stream closes.
     fn generate(&mut self) {
-        self.is_trying_patches = false;
+        self.needs_plan = false;
         let view = self.zone.views.borrow().clone();
         // A replacement with the same name connected while this proxy drains.
         let superseded = !self.connection.is_current();
@@ -333,8 +333,8 @@ impl ProxyStream {
 
     /// Publishes the proxy's acknowledged version and faults.
     fn record_acks(&mut self) {
-        if self.is_trying_patches || self.proxy.patches.update(&self.plan, &self.session) {
-            self.is_trying_patches = true;
+        if self.needs_plan || self.proxy.patches.update(&self.plan, &self.session) {
+            self.needs_plan = true;
             return self.mailbox.plan();
         }
         if self.session.is_current()

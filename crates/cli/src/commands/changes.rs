@@ -61,8 +61,9 @@ pub(super) fn mtls_warning(before: &Value, after: &Value) -> Option<String> {
     let is_mesh = before["type"] == "Mesh" && after["type"] == "Mesh";
     (is_mesh && has_mtls(before) && !has_mtls(after)).then(|| {
         format!(
-            "warning: this change disables mTLS for mesh {}: traffic will not be encrypted \
-             and permissions will not be enforced. Scripts must pass --disable-mtls.",
+            "warning: this change disables mTLS for mesh {}, unless it has a MeshIdentity: traffic \
+             would not be encrypted, permissions would not be enforced, and scripts must pass \
+             --disable-mtls.",
             after["name"].as_str().unwrap_or("-")
         )
     })

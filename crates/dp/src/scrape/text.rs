@@ -1,6 +1,6 @@
 //! Validation and merging of the Prometheus text format.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::LazyLock;
 
@@ -8,14 +8,18 @@ use regex::Regex;
 
 use super::APPLICATION_LABEL;
 
-/// A sample line: name, optional labels, value and optional timestamp.
-static SAMPLE: LazyLock<Regex> = LazyLock::new(|| {
-    let label = r#"[ \t]*[a-zA-Z_][a-zA-Z0-9_]*[ \t]*=[ \t]*"([^"\\]|\\.)*"[ \t]*"#;
-    let name = "[a-zA-Z_:][a-zA-Z0-9_:]*";
-    let sample = format!(
-        r"^{name}[ \t]*(\{{({label}(,{label})*)?,?[ \t]*\}})?[ \t]*(?P<value>[^ \t]+)([ \t]+-?[0-9]+)?[ \t]*$"
-    );
-    Regex::new(&sample).expect("invariant: the regex is valid")
+const NAME: &str = "[a-zA-Z_:][a-zA-Z0-9_:]*";
+const LABEL: &str = r#"[ \t]*([a-zA-Z_][a-zA-Z0-9_]*)[ \t]*=[ \t]*"(?:[^"\\]|\\.)*"[ \t]*"#;
+
+/// A sample line, one of its labels, and a line of metadata.
+static SYNTAX: LazyLock<[Regex; 3]> = LazyLock::new(|| {
+    let labels = format!(r"[ \t]*\{{(?P<labels>{LABEL}(,{LABEL})*,?)?[ \t]*\}}");
+    let sample =
+        format!(r"^{NAME}({labels}|[ \t])[ \t]*(?P<value>[^ \t]+)([ \t]+(?P<time>[0-9]+))?$");
+    let types = "counter|gauge|histogram|summary|untyped";
+    let metadata =
+        format!(r"^#[ \t]*((HELP|UNIT)[ \t]+{NAME}([ \t].*)?|TYPE[ \t]+{NAME}[ \t]+({types}))$");
+    [&*sample, LABEL, &metadata].map(|it| Regex::new(it).expect("invariant: the regex is valid"))
 });
 
 /// Invalid metrics text, which would make Prometheus reject the proxy's entire scrape.
@@ -25,17 +29,30 @@ pub(super) struct InvalidMetrics(usize);
 
 /// Checks that every line is a sample, a comment or blank.
 pub(super) fn validate(text: &str) -> Result<(), InvalidMetrics> {
-    let is_valid = |line: &str| {
-        line.trim().is_empty()
-            || line.starts_with('#')
-            || SAMPLE
-                .captures(line)
-                .is_some_and(|captures| captures["value"].parse::<f64>().is_ok())
+    let is_valid = |line: &str| match line.trim_end() {
+        "" => true,
+        line if line.contains('\0') => false,
+        line => match line.strip_prefix('#').map(|comment| comment.split_whitespace().next()) {
+            Some(Some("HELP" | "TYPE" | "UNIT")) => SYNTAX[2].is_match(line),
+            Some(_) => true,
+            None => is_sample(line),
+        },
     };
     match text.lines().position(|line| !is_valid(line)) {
         Some(index) => Err(InvalidMetrics(index + 1)),
         None => Ok(()),
     }
+}
+
+fn is_sample(line: &str) -> bool {
+    let [sample, label, _] = &*SYNTAX;
+    let Some(parts) = sample.captures(line) else { return false };
+    let (value, labels) = (&parts["value"], parts.name("labels").map_or("", |it| it.as_str()));
+    let is_special = ["nan", "inf", "+inf", "-inf"].iter().any(|it| value.eq_ignore_ascii_case(it));
+    let mut names = BTreeSet::from(["__name__", APPLICATION_LABEL]);
+    (is_special || value.parse().is_ok_and(f64::is_finite))
+        && parts.name("time").is_none_or(|time| time.as_str().parse::<i64>().is_ok())
+        && label.captures_iter(labels).all(|it| names.insert(it.extract::<1>().1[0]))
 }
 
 /// Escapes a label value.
@@ -150,6 +167,15 @@ mod tests {
             "<html>",
             "a",
             "a b",
+            "a1",
+            "a{,} 1",
+            "a 1e999",
+            "a 1 99999999999999999999999",
+            "a{x=\"1\",x=\"2\"} 1",
+            "a{higuma_application=\"b\"} 1",
+            "# TYPE a bogus",
+            "# TYPE a",
+            "# HELP 1-a b",
             "1a 2",
             "a{x=1} 2",
             "a{x=\"1\" 2",

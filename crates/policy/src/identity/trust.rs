@@ -14,7 +14,9 @@ use crate::violation::Field;
 const SEQUENCE: u8 = 0x30;
 const OCTET_STRING: u8 = 0x04;
 const PERMITTED_SUBTREES: u8 = 0xa0;
+const EXCLUDED_SUBTREES: u8 = 0xa1;
 const EXTENSIONS: u8 = 0xa3;
+const DNS_NAME: u8 = 0x82;
 const URI: u8 = 0x86;
 /// The OID 2.5.29.30, and `critical: true`.
 const NAME_CONSTRAINTS: [u8; 8] = [6, 3, 0x55, 0x1d, 0x1e, 1, 1, 0xff];
@@ -91,8 +93,13 @@ fn add_constraint(certificate: &[u8], domain: &str) -> Option<Vec<u8>> {
     while last.first()? != &EXTENSIONS {
         last = Any::from_der(last).ok()?.0;
     }
-    let tags = [URI, SEQUENCE, PERMITTED_SUBTREES, SEQUENCE, OCTET_STRING].into_iter();
-    let value = tags.fold(domain.as_bytes().to_vec(), |inner, tag| element(tag, &[&inner]));
+    let nested = |tags: [u8; 3], name: &str| {
+        tags.into_iter().fold(name.as_bytes().to_vec(), |inner, tag| element(tag, &[&inner]))
+    };
+    let permitted = nested([URI, SEQUENCE, PERMITTED_SUBTREES], domain);
+    // Envoy's RBAC also matches DNS names, which can hold any text. The empty name excludes them all.
+    let excluded = nested([DNS_NAME, SEQUENCE, EXCLUDED_SUBTREES], "");
+    let value = element(OCTET_STRING, &[&element(SEQUENCE, &[&permitted, &excluded])]);
     let added = element(SEQUENCE, &[&NAME_CONSTRAINTS, &value]);
     let extensions =
         element(EXTENSIONS, &[&element(SEQUENCE, &[content(content(last)?)?, &added])]);

@@ -130,7 +130,7 @@ impl Schedule {
         cluster: &mut ClusterSettings,
     ) {
         let seconds = |time: Option<GoDuration>, default| {
-            time.map_or(Duration::from_secs(default), |time| time.0)
+            time.map_or_else(|| Duration::from_secs(default), |time| time.0)
         };
         cluster.health_check = Some(Arc::new(HealthCheck {
             probe,

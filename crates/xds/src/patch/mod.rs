@@ -44,9 +44,11 @@ struct Outcome {
 #[derive(Debug)]
 pub(crate) struct PatchCache {
     ids: Vec<PatchId>,
-    /// By the version of the original resource and the patches that select it.
-    outcomes: Mutex<HashMap<(String, Vec<usize>), Weak<Outcome>>>,
+    outcomes: Mutex<HashMap<Inputs, Weak<Outcome>>>,
 }
+
+/// The version of the original resource, and the patches that select it.
+type Inputs = (String, Vec<usize>);
 
 impl PatchCache {
     pub(crate) fn new(patches: &[Patch]) -> Self {

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use higuma_model::Key;
 use higuma_model::spec::Tags;
 use higuma_policy::plan::{ClusterSettings, TlsParams, UNDELIVERED_HEADER};
 use higuma_policy::{Context, Labels, Report, subset_tags};
@@ -27,9 +28,11 @@ struct Egress<'a> {
     world: &'a World,
     proxy: &'a Proxy,
     plan: ProxyPlan,
-    /// Both by SNI. Of two services whose SNIs differ only in case, the first is used.
+    /// Both by SNI.
     passthrough: BTreeMap<Arc<str>, Option<Fallback>>,
     chains: BTreeMap<Arc<str>, EgressChain>,
+    /// The original spelling of each chain's SNI. Envoy ignores case.
+    spellings: BTreeMap<Arc<str>, String>,
 }
 
 /// Plans a zone egress. It serves every mesh with mTLS, so that a mesh can start or stop using it at once.
@@ -39,8 +42,8 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
     let Some(own) = world.egresses().iter().find(|egress| egress.key == proxy.key) else {
         return plan;
     };
-    let mut egress =
-        Egress { world, proxy, plan, passthrough: BTreeMap::new(), chains: BTreeMap::new() };
+    let (passthrough, chains, spellings) = Default::default();
+    let mut egress = Egress { world, proxy, plan, passthrough, chains, spellings };
     for (_, mesh) in world.meshes().filter(|(_, mesh)| mesh.mtls.takes_tls) {
         // Only policies for the whole mesh select a proxy without a name, labels or inbounds.
         let (labels, zone) = (Labels::new(), world.zone());
@@ -70,6 +73,7 @@ pub(super) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
     let Egress { mut plan, passthrough, chains, .. } = egress;
     let handler = Handler::Sni(passthrough.into_iter().collect(), chains.into_values().collect());
     plan.listeners.push(Shared::new(ListenerPlan::new(Direction::Inbound, own.address, handler)));
+    plan.skip_unwritable_health_logs(world, proxy);
     plan
 }
 
@@ -88,6 +92,22 @@ impl Egress<'_> {
         }
     }
 
+    /// Returns the SNI of a new chain. Two that differ only in case get none, because their traffic
+    /// cannot be told apart.
+    fn claim(&mut self, spelling: String, server: &Key) -> Option<Arc<str>> {
+        let sni = Arc::<str>::from(spelling.to_ascii_lowercase());
+        let Some(other) = self.spellings.get(&sni) else {
+            self.spellings.insert(sni.clone(), spelling);
+            return Some(sni);
+        };
+        if *other != spelling {
+            let message = format!("gets no traffic: {spelling} and {other} differ only in case");
+            self.plan.report(Problem::new(server, message));
+            self.chains.remove(&sni);
+        }
+        None
+    }
+
     /// Adds the filter chain for a subset's servers. The egress acts as their sidecar.
     fn add_external(
         &mut self,
@@ -99,8 +119,8 @@ impl Egress<'_> {
         let (mut servers, problems) = service.facts.servers(tags);
         servers.retain(|server| !server.is_elsewhere(self.world.zone()));
         let mesh_name = &service.settings.mesh;
-        let sni = Arc::<str>::from(names::sni(mesh_name, &service.name, tags).to_ascii_lowercase());
-        let Some(first) = servers.first().filter(|_| !self.chains.contains_key(&sni)) else {
+        let Some(first) = servers.first() else { return };
+        let Some(sni) = self.claim(names::sni(mesh_name, &service.name, tags), &first.key) else {
             return;
         };
         // No SNI of a passthrough route ends like this, so a client cannot select the cluster directly.

@@ -5,35 +5,37 @@ use std::sync::Arc;
 use higuma_policy::plan::{AccessLog, HealthCheck, LogSink, LogSource};
 
 use super::whole::WORKLOAD_LABEL;
-use super::{ClusterPlan, Direction, Sidecar};
-use crate::proxy::Problem;
+use super::{ClusterPlan, Direction, ProxyPlan, Sidecar};
+use crate::proxy::{Problem, Proxy};
+use crate::world::World;
 
-impl Sidecar<'_> {
+impl ProxyPlan {
     /// Removes the logs of health checks that Envoy cannot open, for which it rejects their clusters.
-    pub(super) fn skip_unwritable_health_logs(&mut self) {
+    pub(super) fn skip_unwritable_health_logs(&mut self, world: &World, proxy: &Proxy) {
         let mut problems = Vec::new();
-        for cluster in &mut self.plan.clusters {
+        for cluster in &mut self.clusters {
             let Some(check) = &cluster.health_check else { continue };
             let Some(path) =
-                check.log_path.as_ref().filter(|it| self.proxy.unwritable_logs.contains(*it))
+                check.log_path.as_ref().filter(|it| proxy.unwritable_logs.contains(*it))
             else {
                 continue;
             };
             problems.push(Problem::new(
-                &self.proxy.key,
+                &proxy.key,
                 format!("health check log {path} is skipped, because Envoy cannot open it"),
             ));
             let health_check =
                 Some(Arc::new(HealthCheck { log_path: None, ..HealthCheck::clone(check) }));
-            *cluster = self
-                .world
+            *cluster = world
                 .cache()
                 .clusters
                 .intern(&ClusterPlan { health_check, ..ClusterPlan::clone(cluster) });
         }
-        problems.into_iter().for_each(|problem| self.plan.report(problem));
+        problems.into_iter().for_each(|problem| self.report(problem));
     }
+}
 
+impl Sidecar<'_> {
     /// Replaces the placeholders in the logs of traffic to `service`, and adds the collectors'
     /// clusters. Logs that this proxy cannot write are reported and skipped.
     pub(super) fn resolve_logs(

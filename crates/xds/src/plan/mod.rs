@@ -262,7 +262,7 @@ impl<'a> Sidecar<'a> {
     }
 
     fn finish(mut self, has_inbounds: bool) -> ProxyPlan {
-        self.skip_unwritable_health_logs();
+        self.plan.skip_unwritable_health_logs(self.world, self.proxy);
         let (mtls, plan) = (&self.mesh.mtls, &mut self.plan);
         let needs_identity = mtls.sends_tls && has_inbounds
             || plan.clusters.iter().any(|cluster| cluster.tls.is_some())

@@ -163,7 +163,10 @@ impl MeshWorld {
                 .cloned()
                 .ok_or_else(|| format!("the Secret {name} does not exist")),
         })?;
-        if tls.ca.as_ref().is_some_and(|ca| certificates(ca).is_none()) {
+        // Envoy also parses the other sections of a bundle.
+        let sections = |Pem(pem): &Pem| String::from_utf8_lossy(pem).matches("-----BEGIN").count();
+        let is_bundle = |ca: &Pem| certificates(ca).is_some_and(|all| all.len() == sections(ca));
+        if !tls.ca.iter().all(is_bundle) {
             return Err("caCert is not a list of certificates in PEM".to_owned());
         }
         if let Some([chain, key]) = &tls.client {

@@ -40,3 +40,22 @@
         - virtualHost: *header
   problem: Only a single wildcard domain is permitted
   changes: *patched
+
+- name: a patch is not blamed for another rejection
+  policies:
+  - type: MeshProxyPatch
+    spec:
+      targetRef: *web
+      default:
+        appendModifications:
+        - networkFilter:
+            operation: Patch
+            match: {name: envoy.filters.network.http_connection_manager, origin: outbound}
+            jsonPatches: [{op: add, path: /serverName, value: patched}, {op: add, path: /serverHeaderTransformation, value: OVERWRITE}]
+  - type: MeshAccessLog
+    spec:
+      targetRef: *web
+      to: [{targetRef: {kind: Mesh}, default: {backends: [{type: File, file: {path: /absent/patched.log}}]}}]
+  problem: /absent/patched.log is skipped
+  changes:
+  - {call: web admin, expect: response.server=patched}

@@ -103,7 +103,7 @@ async fn wait_status(lab: &Lab, client: &str, service: &str, status: u16) -> Res
     eventually(&format!("{client} gets {status} from {service}"), || async {
         // 0 stands for a closed connection.
         let response = lab.upstream(client, service)?.get("/").await;
-        ensure!(response.as_ref().map_or(0, |it| it.status.into()) == status, "{response:?}");
+        ensure!(response.as_ref().map_or(0, |it| it.status) == status, "{response:?}");
         Ok(())
     })
     .await
@@ -118,7 +118,7 @@ async fn has_key(lab: &Lab, node: &str) -> Result<bool> {
 async fn wait_secret(lab: &Lab, zone: &str, name: &str, status: u16) -> Result<()> {
     let path = format!("/meshes/default/secrets/{name}");
     crate::support::wait_eq(&format!("{path} in {zone}"), status, async || {
-        Ok(u16::from(lab.rest(zone)?.get(&path).await?.status))
+        Ok(lab.rest(zone)?.get(&path).await?.status)
     })
     .await
 }

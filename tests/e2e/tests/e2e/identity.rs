@@ -70,6 +70,7 @@ async fn check_trust(lab: &Lab, manifest: &str) -> Result<()> {
     for (uris, status) in [
         (&[&*reports][..], "200"),
         (&[&*other], "403"),
+        (&[&*other, "DNS:spiffe://default/web"], "000"),
         (&[ID], "000"),
         (&[&*other, "spiffe://default/web"], "000"),
         (&[&*other, "kuma://version/v1"], "000"),

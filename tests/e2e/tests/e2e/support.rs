@@ -160,9 +160,9 @@ impl Authority {
     pub(crate) fn issue(&self, names: &[&str]) -> Result<(rcgen::Certificate, rcgen::KeyPair)> {
         let (mut params, key) = (rcgen::CertificateParams::default(), rcgen::KeyPair::generate()?);
         for name in names {
-            let san =
-                if name.contains("://") { rcgen::SanType::URI } else { rcgen::SanType::DnsName };
-            params.subject_alt_names.push(san((*name).try_into()?));
+            let is_uri = name.contains("://") && !name.starts_with("DNS:");
+            let san = if is_uri { rcgen::SanType::URI } else { rcgen::SanType::DnsName };
+            params.subject_alt_names.push(san(name.trim_start_matches("DNS:").try_into()?));
         }
         Ok((params.signed_by(&key, &self.0)?, key))
     }

@@ -55,7 +55,7 @@ impl Traffic {
         for (load, instance) in &self.0 {
             load.wait_for("client", instance, 50)
                 .await
-                .and(load.check())
+                .and_then(|_| load.check())
                 .context(after.to_owned())?;
         }
         Ok(())
