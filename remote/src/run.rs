@@ -118,11 +118,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     hosts::wait_for_initial_lookups(&zone.views).await;
     tasks.spawn("registrar", registrar::run(zone.clone()));
     dns::serve(&zone, dns, &metrics, &mut tasks)?;
-    let routes = ads::router(zone.clone()).merge(bootstrap::router(zone.clone()));
-    let server =
-        HttpServer::new(proxies, routes).tls(transport.rustls_server(ClientAuth::Optional));
-    let server = server.primary().small_buffers().inline_streams();
-    tasks.spawn("ADS", server.pings(PING_INTERVAL, PING_TIMEOUT).run(tasks.token()));
+    tasks.spawn("ADS", proxy_server(&zone, proxies, &transport).run(tasks.token()));
     let (sync_state_tx, sync_state) = watch::channel(None);
     let api = api(&zone, sync_state, &args, (roles, credentials), (&metrics, &mut tasks));
     tasks.spawn("REST", rest.run(api, tasks.token()));
@@ -142,6 +138,13 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     tasks.spawn("leader", Leader { zone, leader_since: leader_since_tx, global }.run());
     tasks.spawn("store", supervise_store(store, tasks.token()));
     tasks.run_until_signal(SHUTDOWN_TIMEOUT).await
+}
+
+fn proxy_server(zone: &Arc<Zone>, listener: TcpListener, transport: &Transport) -> HttpServer {
+    let routes = ads::router(zone.clone()).merge(bootstrap::router(zone.clone()));
+    let server =
+        HttpServer::new(listener, routes).tls(transport.rustls_server(ClientAuth::Optional));
+    server.primary().small_buffers().inline_streams().pings(PING_INTERVAL, PING_TIMEOUT)
 }
 
 /// Marks the store as ready, and reports whether proxies are being served.

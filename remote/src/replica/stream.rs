@@ -10,10 +10,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use envoy_types::pb::envoy::config::core::v3::Node;
 use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
-use higuma_model::Rejection;
+use higuma_model::{Key, Rejection};
 use higuma_xds::{Dependencies, PlanState, Proxy, Session, Versions, unwritable_log};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
@@ -109,12 +110,6 @@ impl ProxyStream {
         let node = node.ok_or_else(|| Status::invalid_argument("the first request has no node"))?;
         let (document, instance) = parse_node(node)?;
         inbound.caller().record_rejection(&zone, &document);
-        let [bind_outbounds, forwards_logs] = [BIND_OUTBOUNDS_KEY, ACCESS_LOGS_KEY]
-            .map(|key| metadata_str(node, key) == Some("true"));
-        // Envoy connects to this address, so it must be on the proxy's own host.
-        let metrics =
-            metadata_str(node, METRICS_KEY).and_then(|address| address.parse::<SocketAddr>().ok());
-        let metrics = metrics.filter(|address| address.ip().is_loopback());
         let key = document.key();
         let verified =
             VerifiedProxy::verify(&zone, &auth, &document).map_err(|error| match error {
@@ -136,16 +131,7 @@ impl ProxyStream {
         inbound.connected(&key);
         let mut stream = Self {
             mailbox: zone.fanout.join(&key, connection.stream()),
-            proxy: Proxy {
-                bind_outbounds,
-                metrics,
-                forwards_logs,
-                system_roots: metadata_str(node, SYSTEM_ROOTS_KEY)
-                    .filter(|it| it.len() <= MAX_LOG_PATH_BYTES)
-                    .map(Into::into),
-                node_address: metadata_str(node, NODE_ADDRESS_KEY).and_then(|it| it.parse().ok()),
-                ..Proxy::new(key, zone.name.clone())
-            },
+            proxy: describe(node, key, &zone),
             zone,
             connection,
             inbound,
@@ -369,6 +355,26 @@ impl Drop for ProxyStream {
         self.zone.fanout.leave(key, stream);
         self.zone.acks.remove(key, stream);
         tracing::info!(proxy = %self.proxy.key, "proxy disconnected");
+    }
+}
+
+/// Describes a proxy with the features of its host.
+fn describe(node: &Node, key: Key, zone: &Zone) -> Proxy {
+    let [bind_outbounds, forwards_logs] =
+        [BIND_OUTBOUNDS_KEY, ACCESS_LOGS_KEY].map(|key| metadata_str(node, key) == Some("true"));
+    // Envoy connects to this address, so it must be on the proxy's own host.
+    let metrics =
+        metadata_str(node, METRICS_KEY).and_then(|address| address.parse::<SocketAddr>().ok());
+    let metrics = metrics.filter(|address| address.ip().is_loopback());
+    Proxy {
+        bind_outbounds,
+        metrics,
+        forwards_logs,
+        system_roots: metadata_str(node, SYSTEM_ROOTS_KEY)
+            .filter(|it| it.len() <= MAX_LOG_PATH_BYTES)
+            .map(Into::into),
+        node_address: metadata_str(node, NODE_ADDRESS_KEY).and_then(|it| it.parse().ok()),
+        ..Proxy::new(key, zone.name.clone())
     }
 }
 

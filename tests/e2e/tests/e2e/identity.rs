@@ -2,7 +2,7 @@
 
 use higuma_e2e::*;
 
-use crate::support::{Authority, ExecExt as _, assert_contains};
+use crate::support::{Authority, ExecExt as _};
 
 const ID: &str = "spiffe://default.east.mesh.local/workload/web";
 
@@ -34,7 +34,13 @@ async fn mesh_moves_to_identities_under_load() -> Result<()> {
         lab.apply(create).await?;
         ensure!(!client_certificate(&lab).await?.contains(ID));
         lab.apply(select).await?;
-        assert_contains(&client_certificate(&lab).await?, ID);
+        // Open connections keep their certificates for a while.
+        eventually("web presents its ID", || async {
+            let certificate = client_certificate(&lab).await?;
+            ensure!(certificate.contains(ID), "{certificate}");
+            Ok(())
+        })
+        .await?;
         lab.apply(remove_mtls).await?;
         lab.apply(permission).await?;
         load.wait_for("web", "billing", 50).await
