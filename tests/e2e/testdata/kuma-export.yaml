@@ -18,7 +18,7 @@ name: all
 sources: [{match: {kuma.io/service: '*'}}]
 destinations: [{match: {kuma.io/service: '*'}}]
 ---
-type: MeshProxyPatch
+type: MeshGatewayRoute
 mesh: shop
 name: all
 spec: {}

@@ -113,8 +113,22 @@ fn content(element: &[u8]) -> Option<&[u8]> {
 
 fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let content = parts.concat();
-    let bytes = content.len().to_be_bytes().into_iter().skip_while(|byte| *byte == 0);
-    let length: Vec<_> = bytes.collect();
+    let bytes = content.len().to_be_bytes();
+    let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
+    let length = &bytes[zeros.min(bytes.len() - 1)..];
     let long_form = (content.len() > 0x7f).then_some(0x80 | length.len() as u8);
-    [tag].into_iter().chain(long_form).chain(length).chain(content).collect()
+    [&[tag], long_form.as_slice(), length, &content].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn elements_of_any_length_are_valid_der() {
+        for length in [0, 1, 0x7f, 0x80, 0x100, 0x1_0000] {
+            let data = vec![7; length];
+            assert_eq!(content(&element(OCTET_STRING, &[&data])), Some(&data[..]), "{length}");
+        }
+    }
 }

@@ -100,7 +100,7 @@ async fn explain_describes_kinds_and_fields() -> Result<()> {
         ("meshes", "  mtls <object>\n    Mutual TLS between"),
         ("MESH.mtls.backends[0]", "  name <string> -required-"),
         ("mesh.mtls.backends.mode", "Values: `STRICT`, `PERMISSIVE`."),
-        ("mesh.routing", "zoneEgress <boolean> -unsupported-"),
+        ("mesh.mtls.backends", "rootChain <object> -unsupported-"),
         ("meshtimeouts.spec.to.default", "  idleTimeout <duration>"),
         ("traffic-routes.conf", "  split <[]object>"),
         (
