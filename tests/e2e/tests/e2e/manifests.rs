@@ -156,7 +156,7 @@ async fn imports_kuma_export() -> Result<()> {
     let report: Value = lab.cli("import kuma.yaml --yes -o json").exits(1).await?.stdout.parse()?;
     let resources = report["resources"].as_array().into_iter().flatten();
     let results: Vec<_> = resources.filter_map(|resource| resource["result"].as_str()).collect();
-    let expected = "changed imported imported imported imported rejected skipped";
+    let expected = "imported imported imported imported imported rejected skipped";
     assert_eq!(results.join(" "), expected, "{report}");
     assert_eq!(lab.cli("get mesh shop").json().await?["mtls"]["enabledBackend"], "own");
     lab.cli("get traffic-permissions -m shop").ok().await?.assert_stdout("all");
