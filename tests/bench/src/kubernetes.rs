@@ -93,17 +93,17 @@ impl<'a> Bench<'a> {
     }
 
     /// Returns the time from the API server's response until all proxies have acknowledged the
-    /// zone's resource at `path` with `expected` at `pointer`.
+    /// zone's resource at `path` with a value at `pointer` that `is_expected`.
     async fn until_acknowledged(
         &self,
         path: &str,
         pointer: &str,
-        expected: &Value,
+        is_expected: impl Fn(&Value) -> bool,
     ) -> Result<Duration> {
         let started = Instant::now();
         poll(1, "the zone has the change", async || {
             let stored = self.zone.get(path).await?.ok()?.json()?;
-            ensure!(stored.pointer(pointer).unwrap_or(&Value::Null) == expected, "{stored}");
+            ensure!(is_expected(stored.pointer(pointer).unwrap_or(&Value::Null)), "{stored}");
             Ok(())
         })
         .await?;
@@ -127,7 +127,7 @@ impl<'a> Bench<'a> {
             self.put(TIMEOUTS, &policy).await?;
             let (path, pointer) =
                 ("/meshes/default/meshtimeouts/bench", "/spec/to/0/default/connectionTimeout");
-            times.push(self.until_acknowledged(path, pointer, &timeout).await?);
+            times.push(self.until_acknowledged(path, pointer, |value| *value == timeout).await?);
         }
         Ok(("policy stored to last ACK, p99, ms", percentile(&times, 99), Some(250.0)))
     }
@@ -151,9 +151,11 @@ impl<'a> Bench<'a> {
                 "metadata": {"name": "api", "labels": {"kubernetes.io/service-name": "api"}},
                 "addressType": "IPv4", "endpoints": [endpoint], "ports": [{"name": "http", "port": 8080}]});
             self.put(SLICES, &slice).await?;
-            let health = if is_ready { Value::Null } else { json!({"ready": false}) };
+            // In JSON, `ready: false` is omitted.
+            let is_expected =
+                |health: &Value| (health.is_null() || health["ready"] == true) == is_ready;
             times.push(
-                self.until_acknowledged(&path, "/networking/inbound/0/health", &health).await?,
+                self.until_acknowledged(&path, "/networking/inbound/0/health", is_expected).await?,
             );
         }
         Ok(("EndpointSlice stored to last ACK, p99, ms", percentile(&times, 99), Some(250.0)))

@@ -30,10 +30,15 @@ pub(crate) async fn poll<T>(
 ) -> Result<T> {
     let deadline = tokio::time::Instant::now() + HANG_TIMEOUT;
     let context = || format!("timed out waiting until {condition}");
+    let mut last = anyhow::anyhow!("no response");
     loop {
-        let result = tokio::time::timeout_at(deadline, check()).await.with_context(context)?;
-        if result.is_ok() || !deadline.elapsed().is_zero() {
-            return result.with_context(context);
+        match tokio::time::timeout_at(deadline, check()).await {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(error)) => last = error,
+            Err(_) => {}
+        }
+        if !deadline.elapsed().is_zero() {
+            return Err(last.context(context()));
         }
         if interval_ms > 0 {
             tokio::time::sleep(Duration::from_millis(interval_ms)).await;
