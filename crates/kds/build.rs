@@ -15,6 +15,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "kuma/system/v1alpha1/system.proto",
             "higuma/commit.proto",
             "higuma/owned.proto",
+            "higuma/query.proto",
             "higuma/report.proto",
         ],
         ["proto"],

@@ -21,9 +21,9 @@ use crate::authn::{self, ZoneAuthenticator};
 /// Maximum concurrent HTTP/2 streams per connection. A zone uses two, plus one per other RPC.
 const MAX_STREAMS: u32 = 64;
 
-/// Maximum concurrent calls per zone and node, across connections. A zone needs three, plus three
+/// Maximum concurrent calls per zone and node, across connections. A zone needs four, plus four
 /// more while those of its previous leader time out. Each call has its own size limit.
-pub(crate) const MAX_CALLS: usize = 8;
+pub(crate) const MAX_CALLS: usize = 10;
 
 /// Open calls by zone and certificate; each holds a reference. The certificate is part of the key
 /// so that the holder of a revoked one cannot use up the zone's share.

@@ -13,6 +13,7 @@ mod insights;
 mod leases;
 mod metrics;
 mod peers;
+mod query;
 mod reports;
 mod revocations;
 mod routes;
@@ -30,7 +31,7 @@ use higuma_kds::batch::{Batch, MAX_VERDICTS};
 use higuma_kds::inbox::{
     AdmissionError, Flow, Inbox, InboxError, StreamEvent, ZoneEvent, ZoneReport, Zones,
 };
-use higuma_kds::{Hello, StreamState};
+use higuma_kds::{Hello, StreamState, ZoneQueries};
 use higuma_model::spec::Zone;
 use higuma_model::{
     Admission, ApplyRejection, Check, ClusterId, DEFAULT_QUOTA_BYTES, Document, Key, Kind, Labels,
@@ -298,6 +299,10 @@ impl Zones for ZoneRegistry {
 
     fn report(&self, report: ZoneReport) {
         self.reports.record(report);
+    }
+
+    fn queries(&self) -> ZoneQueries {
+        self.reports.queries.clone()
     }
 }
 

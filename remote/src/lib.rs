@@ -17,6 +17,7 @@ mod flags;
 mod leader;
 mod mutant;
 mod progress;
+mod query;
 mod replica;
 mod run;
 #[cfg(feature = "simulation")]

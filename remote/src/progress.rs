@@ -7,12 +7,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{BoxFuture, FutureExt as _};
+use higuma_api::progress::{self as api, Notice, ZoneProgress};
+use higuma_api::query::{Query, QueryError, Reply};
 use higuma_kds::ClientState;
 use higuma_kds::inbox::{CredentialNotice, Laggard, ZoneReport};
 use higuma_model::spec::Presence;
 use higuma_model::{Key, Role, Snapshot};
-use higuma_rest::expiry::{Expiry, Notice};
-use higuma_rest::{self as rest, ProxyProgress, ZoneProgress};
+use higuma_rest::expiry::Expiry;
+use higuma_rest::{self as rest, ProxyProgress};
 use higuma_xds::Versions;
 use tokio::sync::watch;
 
@@ -40,18 +43,32 @@ pub(crate) struct LocalProgress {
 }
 
 impl rest::Progress for LocalProgress {
+    fn query<'a>(&'a self, zone: &'a str, query: &'a Query) -> BoxFuture<'a, Reply> {
+        match *self.zone.name == *zone {
+            true => crate::query::answer(&self.zone, query).boxed(),
+            false => std::future::ready(Err(QueryError::ZoneUnavailable)).boxed(),
+        }
+    }
+
+    fn global_problem(&self) -> Option<String> {
+        match self.sync_state.borrow().as_ref()?.state() {
+            ClientState::Connecting { last_error } => last_error,
+            _ => None,
+        }
+    }
+
     fn zone(&self, zone: &str) -> Option<ZoneProgress> {
         if *self.zone.name != *zone {
             return None;
         }
         let Delivery { report, local_version, .. } = Delivery::from_zone(&self.zone);
-        let replicas = report.replicas.iter().map(|replica| rest::ReplicaProgress {
+        let replicas = report.replicas.iter().map(|replica| api::ReplicaProgress {
             id: replica.id,
             silent: replica.silent,
             received: replica.received,
             in_sync: replica.in_sync,
         });
-        let laggards = report.laggards.into_iter().map(|laggard| rest::Laggard {
+        let laggards = report.laggards.into_iter().map(|laggard| api::Laggard {
             mesh: laggard.mesh,
             name: laggard.name,
             version: laggard.version,
@@ -72,6 +89,7 @@ impl rest::Progress for LocalProgress {
             behind: report.behind,
             laggards: laggards.collect(),
             age_ms: 0,
+            updates: (0, 0),
             up_to_date: report.version == report.received,
             fenced: match self.sync_state.borrow().as_ref().map(|adoption| adoption.state()) {
                 Some(ClientState::Fenced { reason }) => Some(reason),

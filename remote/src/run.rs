@@ -114,6 +114,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     metrics.register(|registry| registry.register_collector(Box::new(zone.connected.clone())));
     if let Some(status_handler) = spawn_peer_tasks(&zone, &ready, &mut tasks) {
         store.set_query_handler(status_handler);
+        crate::query::serve_peers(&zone);
     }
     hosts::wait_for_initial_lookups(&zone.views).await;
     tasks.spawn("registrar", registrar::run(zone.clone()));
@@ -338,6 +339,7 @@ pub(crate) fn assemble(
         connected: ConnectedProxies::new(http::max_authenticated_connections()),
         limits: Limits::new(http::max_authenticated_connections()),
         expiries: Expiries::default(),
+        agents: Default::default(),
         rejected: watch::Sender::default(),
         metrics: XdsMetrics::default(),
         fanout,

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::progress::Rejected;
 use crate::replica::acks::Acks;
 use crate::replica::admission::AddressIndex;
+use crate::replica::agents::Agents;
 use crate::replica::authn::DataplaneAuth;
 use crate::replica::connected::ConnectedProxies;
 use crate::replica::expiries::Expiries;
@@ -58,6 +59,8 @@ pub(crate) struct Zone {
     pub(crate) views: watch::Receiver<Arc<View>>,
     /// The proxies whose streams are open.
     pub(crate) connected: ConnectedProxies,
+    /// Their agents, with what each has reported.
+    pub(crate) agents: Agents,
     /// Routing of changes to the affected streams.
     pub(crate) fanout: Fanout,
     /// The versions that each proxy has acknowledged.

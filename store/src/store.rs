@@ -288,6 +288,28 @@ impl Store {
             .collect()
     }
 
+    /// Sets the handler for [`call_peer`](Self::call_peer). It can be set only once.
+    pub fn set_call_handler<F>(&self, handler: impl Fn(Bytes) -> F + Send + Sync + 'static)
+    where
+        F: Future<Output = Bytes> + Send + 'static,
+    {
+        if self
+            .raft_node()
+            .call_handler
+            .set(Box::new(move |query| Box::pin(handler(query))))
+            .is_err()
+        {
+            tracing::error!("call handler was set twice; keeping the first");
+        }
+    }
+
+    /// Sends a query that may take a while to one peer. Returns `None` if the peer is unreachable or
+    /// older. The caller must apply a timeout.
+    pub async fn call_peer(&self, peer: NodeId, query: Bytes) -> Option<Bytes> {
+        let mut client = self.raft_node().membership.client(peer)?;
+        Some(client.call(crate::proto::AskRequest { query }).await.ok()?.into_inner().response)
+    }
+
     /// Transfers leadership if this node is the leader, then stops the store.
     pub async fn shutdown(&self) {
         self.step_down().await;

@@ -1,7 +1,10 @@
 //! Command-line definitions.
 
+mod client;
 mod cluster;
+mod help;
 mod history;
+mod inspection;
 mod offline;
 mod recovery;
 mod resources;
@@ -9,21 +12,25 @@ mod token;
 mod wait;
 mod zone;
 
-use std::path::PathBuf;
+use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 
 use crate::{demo_app, dev, generate, lab};
+pub(crate) use client::{
+    CompletionArgs, ConfigArgs, ConfigCommand, Connection, ManArgs, VersionArgs,
+};
 pub(crate) use cluster::{
     AddArgs, ClusterCommand, RemoveArgs, ReplaceArgs, RotateArgs, StatusArgs, TransferArgs,
 };
 pub(crate) use history::{DiffArgs, HistoryArgs, ReasonFlag, RollbackArgs, WatchArgs};
+pub(crate) use inspection::{
+    CheckArgs, DiagnoseArgs, InspectArgs, InspectTarget, PlanArgs, ProxyView,
+};
 pub(crate) use offline::{ExplainArgs, ValidateArgs};
 pub(crate) use recovery::{BackupArgs, ForceNewArgs, RestoreArgs};
-pub(crate) use resources::{
-    ApplyArgs, DeleteArgs, GetArgs, ImportArgs, InspectArgs, InspectTarget,
-};
+pub(crate) use resources::{ApplyArgs, DeleteArgs, DescribeArgs, EditArgs, GetArgs, ImportArgs};
 pub(crate) use token::{
     DataplaneTokenArgs, OfflineKey, TokenArgs, TokenCommand, TokenKindFlags, UserTokenArgs,
     ZoneTokenArgs, parse_tag,
@@ -48,12 +55,12 @@ Examples:
 
 Exit codes:
   0  Success
-  1  Request rejected, invalid input, or resource not found
+  1  Request rejected, invalid input, resource not found, or a failed check
   2  Invalid command line
   3  Control plane unavailable
   4  Outcome of a write unknown
   5  Change committed, but not yet fully propagated
-  6  Propagation unconfirmed: a proxy, replica or zone is not responding";
+  6  Unconfirmed: a proxy, replica or zone is not responding";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -69,11 +76,15 @@ pub(crate) enum Command {
     Import(ImportArgs),
     /// Display one or more resources
     Get(GetArgs),
-    /// Delete a resource
+    /// Show a resource with its status and recent changes
+    Describe(DescribeArgs),
+    /// Edit a resource in your editor
+    Edit(EditArgs),
+    /// Delete resources
     Delete(DeleteArgs),
     /// Show the change history
     History(HistoryArgs),
-    /// Show the differences between two versions
+    /// Compare two versions, or manifests with the current state
     Diff(DiffArgs),
     /// Roll back to an earlier version
     Rollback(RollbackArgs),
@@ -81,8 +92,14 @@ pub(crate) enum Command {
     Watch(WatchArgs),
     /// Wait for a change to propagate
     Wait(WaitArgs),
-    /// Show the status of the cluster, zones or proxies
+    /// Show the status of the cluster, zones, services, proxies or policies
     Inspect(InspectArgs),
+    /// Follow a call through the mesh and find the hop that fails it
+    Diagnose(DiagnoseArgs),
+    /// Show how a change would affect proxies and calls
+    Plan(PlanArgs),
+    /// Check the health of the deployment
+    Check(CheckArgs),
     /// Back up the global control plane to a file
     Backup(BackupArgs),
     /// Restore a global cluster from a backup, or verify one
@@ -150,6 +167,8 @@ pub(crate) enum Command {
     Lab(lab::LabArgs),
     /// Print a shell completion script
     Completion(CompletionArgs),
+    /// Generate man pages
+    Man(ManArgs),
     /// Run the demo HTTP service used by the lab
     #[command(hide = true)]
     DemoApp(demo_app::DemoAppArgs),
@@ -236,121 +255,43 @@ pub(crate) enum UninstallCommand {
     },
 }
 
-/// Flags for connecting to the control plane.
-#[derive(Debug, Args)]
-#[command(next_help_heading = "Connection options")]
-pub(crate) struct Connection {
-    /// Control plane addresses, tried in order
-    ///
-    /// Each address is host:port or https://host:port. [env: HIGUMA_SERVER] [default:
-    /// 127.0.0.1:5681]
-    #[arg(long, value_name = "ADDR,ADDR", value_delimiter = ',')]
-    pub(crate) server: Vec<String>,
-    /// Context to use [env: HIGUMA_CONTEXT]
-    #[arg(long, value_name = "NAME")]
-    pub(crate) context: Option<String>,
-    /// Path to the client configuration file
-    ///
-    /// [env: HIGUMA_CONFIG] [default: ~/.config/higuma/config.yaml]
-    #[arg(long, value_name = "FILE", hide_short_help = true)]
-    pub(crate) config: Option<PathBuf>,
-    /// CA certificate (PEM) for verifying HTTPS servers
-    ///
-    /// Defaults to the CA of the context, or the system trust store.
-    #[arg(long, value_name = "FILE", env = "HIGUMA_CA_FILE")]
-    pub(crate) ca_file: Option<PathBuf>,
-    /// File containing the user token
-    ///
-    /// Alternatively, set HIGUMA_TOKEN to the token itself. Defaults to the token of the context.
-    #[arg(long, value_name = "FILE", env = "HIGUMA_TOKEN_FILE")]
-    pub(crate) token_file: Option<PathBuf>,
-    /// Request timeout across all servers (90s, 5m, 1h)
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration,
-        hide_short_help = true)]
-    pub(crate) api_timeout: Duration,
+/// Returns the definitions of all commands.
+pub(crate) fn command() -> clap::Command {
+    help::with_groups(crate::config_file::with_flag(Arguments::command()))
 }
 
-#[derive(Debug, Args)]
-#[command(after_long_help = "\
-Examples:
-  higuma version
-  higuma version --client")]
-pub(crate) struct VersionArgs {
-    /// Print only the client version
-    #[arg(long)]
-    pub(crate) client: bool,
-    #[command(flatten)]
-    pub(crate) connection: Connection,
-}
-
-#[derive(Debug, Args)]
-#[command(after_long_help = "\
-Examples:
-  higuma config set-context lab --server 127.77.0.1,127.77.0.2,127.77.0.3
-  higuma config use-context lab
-  higuma config view")]
-pub(crate) struct ConfigArgs {
-    /// Path to the client configuration file
-    ///
-    /// [env: HIGUMA_CONFIG] [default: ~/.config/higuma/config.yaml]
-    #[arg(long, value_name = "FILE", global = true)]
-    pub(crate) config: Option<PathBuf>,
-    #[command(subcommand)]
-    pub(crate) command: ConfigCommand,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum ConfigCommand {
-    /// Create or replace a context
-    #[command(after_long_help = "Examples:\n  higuma config set-context lab --server \
-        127.77.0.1,127.77.0.2\n  higuma config set-context prod --server \
-        https://10.0.0.1,https://10.0.0.2 \\\n    --ca-file ca.pem --token-file token")]
-    SetContext {
-        /// Context name
-        name: String,
-        /// Control plane addresses, tried in order
-        #[arg(long, value_name = "ADDR,ADDR", value_delimiter = ',', required = true)]
-        server: Vec<String>,
-        /// CA certificate (PEM) for verifying HTTPS servers
-        #[arg(long, value_name = "FILE")]
-        ca_file: Option<PathBuf>,
-        /// File containing the user token
-        ///
-        /// The token is copied into the configuration file.
-        #[arg(long, value_name = "FILE")]
-        token_file: Option<PathBuf>,
-        /// Default mesh for this context
-        #[arg(short, long)]
-        mesh: Option<String>,
-    },
-    /// Set the current context
-    #[command(after_long_help = "Examples:\n  higuma config use-context lab")]
-    UseContext {
-        /// Context name
-        name: String,
-    },
-    /// Delete a context
-    #[command(after_long_help = "Examples:\n  higuma config delete-context lab")]
-    DeleteContext {
-        /// Context name
-        name: String,
-    },
-    /// Print the configuration file and its path
-    #[command(after_long_help = "Examples:\n  higuma config view")]
-    View,
-}
-
-#[derive(Debug, Args)]
-#[command(after_long_help = "\
-Examples:
-  higuma completion bash > ~/.local/share/bash-completion/completions/higuma
-  higuma completion zsh > \"${fpath[1]}/_higuma\"   # then start a new shell
-  higuma completion fish > ~/.config/fish/completions/higuma.fish
-  source <(higuma completion bash)                # current shell only")]
-pub(crate) struct CompletionArgs {
-    /// Shell to generate the script for
-    #[arg(value_enum)]
-    pub(crate) shell: clap_complete::Shell,
+/// Moves the client flags that precede the command behind it, as in `higuma --mesh shop get mtp`.
+pub(crate) fn with_command_first(mut argv: Vec<OsString>) -> Vec<OsString> {
+    const WITH_VALUE: [&str; 10] = [
+        "-m",
+        "--mesh",
+        "-o",
+        "--output",
+        "--server",
+        "--context",
+        "--config",
+        "--ca-file",
+        "--token-file",
+        "--api-timeout",
+    ];
+    let mut end = 1;
+    while let Some(argument) = argv.get(end).and_then(|argument| argument.to_str()) {
+        end += match argument.split_once('=') {
+            None if matches!(argument, "-v" | "--verbose") => 1,
+            None if WITH_VALUE.contains(&argument) => 2,
+            Some((flag, _)) if WITH_VALUE.contains(&flag) => 1,
+            _ => break,
+        };
+    }
+    match &mut argv[..] {
+        [_, only] if only == "-v" => *only = "--version".into(),
+        [_, rest @ ..] if end <= rest.len() => {
+            let length = rest.iter().position(|argument| argument == "--").unwrap_or(rest.len());
+            rest[..length].rotate_left((end - 1).min(length));
+        }
+        _ => {}
+    }
+    argv
 }
 
 /// Parses a timeout flag.
@@ -360,17 +301,32 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
 
     const SCREEN_LINES: usize = 40;
     const SCREEN_COLUMNS: usize = 100;
 
     #[test]
+    fn flags_may_precede_the_command() {
+        for (given, expected) in [
+            (
+                "higuma -m shop --server=a -v get mtp -o yaml",
+                "higuma get mtp -o yaml -m shop --server=a -v",
+            ),
+            ("higuma -m shop get mtp -- -x", "higuma get mtp -m shop -- -x"),
+            ("higuma get -m shop mtp", "higuma get -m shop mtp"),
+            ("higuma -v", "higuma --version"),
+            ("higuma -m -- get", "higuma -m -- get"),
+            ("higuma -m", "higuma -m"),
+        ] {
+            let argv = with_command_first(given.split(' ').map(OsString::from).collect());
+            assert_eq!(argv.join(" ".as_ref()), expected);
+        }
+    }
+
+    #[test]
     fn help_is_complete_and_fits_one_screen() {
-        let mut root =
-            crate::config_file::with_flag(Arguments::command()).term_width(SCREEN_COLUMNS);
+        let mut root = command().term_width(SCREEN_COLUMNS);
         root.build();
         let (mut pending, mut problems) = (vec![root], Vec::new());
         while let Some(mut command) = pending.pop() {

@@ -159,6 +159,7 @@ fn print_next_steps(rest: SocketAddr, dir: &StateDir) -> Result<()> {
 The development zone is ready. Press Ctrl-C to stop it.
 
   API:    http://{rest}
+  GUI:    http://{rest}/gui/
   State:  {}
 
 Add an application that listens on port 8080, and a client, in other terminals:

@@ -1,12 +1,54 @@
 //! Parser for resource type arguments: `mesh`, `meshes`, `TrafficPermission`,
 //! `traffic-permissions`.
 
-use higuma_model::{Kind, UnknownKind};
+use std::str::FromStr;
 
-/// Parses a kind from its name or REST path, singular or plural, ignoring case and hyphens.
+use higuma_model::{Author, Key, Kind, Scope, UnknownKind};
+
+use crate::failure::Failure;
+
+/// `TYPE`, `TYPE,TYPE`, `TYPE/NAME` or `all`.
+#[derive(Debug, Clone)]
+pub(crate) struct Selection {
+    pub(crate) kinds: Vec<Kind>,
+    pub(crate) name: Option<String>,
+}
+
+impl FromStr for Selection {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let is_listed = |kind: &Kind| {
+            kind.scope() == Scope::Mesh && matches!(kind.info().author, Author::Operator)
+                || matches!(kind, Kind::Dataplane | Kind::MeshService)
+        };
+        let (types, name) = text.split_once('/').map_or((text, None), |(a, b)| (a, Some(b)));
+        let kinds = match types {
+            "all" => Kind::ALL.into_iter().filter(is_listed).collect(),
+            _ => types.split(',').map(parse).collect::<Result<_, _>>()?,
+        };
+        Ok(Self { kinds, name: name.map(str::to_owned) })
+    }
+}
+
+impl Selection {
+    /// Returns the one resource that this and the `NAME` argument select.
+    pub(crate) fn key(&self, name: Option<&String>, mesh: &str) -> Result<Key, Failure> {
+        match (&self.kinds[..], self.name.as_ref().xor(name)) {
+            ([kind], Some(name)) if !name.is_empty() => {
+                Ok(Key::new(*kind, if kind.scope() == Scope::Mesh { mesh } else { "" }, name))
+            }
+            _ => Err(Failure::usage("specify one resource, as TYPE NAME or TYPE/NAME")),
+        }
+    }
+}
+
+/// Parses a kind from its name, short name or REST path, singular or plural, ignoring case and hyphens.
 pub(crate) fn parse(input: &str) -> Result<Kind, String> {
     let normalized = normalize(input);
-    let matches = |kind: &Kind| spellings(*kind).contains(&normalized);
+    let matches = |kind: &Kind| {
+        spellings(*kind).contains(&normalized) || kind.short_name() == Some(&normalized)
+    };
     if let Some(kind) = Kind::ALL.into_iter().find(matches) {
         return Ok(kind);
     }
@@ -49,6 +91,7 @@ mod tests {
             ("traffic_routes", Kind::TrafficRoute),
             ("zone-ingresses", Kind::ZoneIngress),
             ("zoneingress", Kind::ZoneIngress),
+            ("tr", Kind::TrafficRoute),
             ("dataplane", Kind::Dataplane),
             ("DataplaneInsights", Kind::DataplaneInsight),
         ] {

@@ -163,9 +163,10 @@ async fn up(dir: &Path, base: u8, topology: Topology) -> Result<()> {
     let status = status(&lab)?;
     lab.detach();
     Ok(print(format!(
-        "{}\n\n{summary} Try:\n  export HIGUMA_SERVER={servers}\n  higuma inspect cluster\n\
+        "{}\n\n{summary}\n\nGUI: http://127.{base}.0.1:{}/gui/\n\nTry:\n  export HIGUMA_SERVER={servers}\n  higuma inspect cluster\n\
          {mesh_steps}  higuma lab kill global-1{flag}\n  higuma lab down{flag}",
-        status.trim_end()
+        status.trim_end(),
+        port::REST
     ))?)
 }
 

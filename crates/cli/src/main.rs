@@ -21,15 +21,15 @@ mod run;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, FromArgMatches as _};
+use clap::FromArgMatches as _;
 use tokio::runtime::Builder;
 
 use crate::args::{Arguments, Command, DpCommand};
 use crate::failure::{Exit, Failure};
 
 fn main() -> ExitCode {
-    let mut command = config_file::with_flag(Arguments::command());
-    let argv = std::env::args_os().collect();
+    let mut command = args::command();
+    let argv = args::with_command_first(std::env::args_os().collect());
     let parsed = config_file::matches(command.clone(), argv).and_then(|matches| {
         Arguments::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
     });

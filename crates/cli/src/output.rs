@@ -25,6 +25,10 @@ pub(crate) enum Format {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum DocumentFormat {
     Table,
+    /// A table with labels
+    Wide,
+    /// TYPE/NAME of each resource
+    Name,
     Yaml,
     Json,
     /// YAML in Kuma's Kubernetes format
@@ -115,6 +119,43 @@ pub(crate) fn value(value: &Value, format: Format) -> Result<String, Failure> {
     let text =
         serde_json::to_string_pretty(value).map_err(|error| to_failure(error.to_string()))?;
     Ok(escape_json(&text))
+}
+
+/// Prints a report as YAML or JSON, or else as the text that `render` returns.
+pub(crate) fn report<T: serde::Serialize>(
+    report: &T,
+    format: Format,
+    render: impl FnOnce(&T) -> String,
+) -> Result<(), Failure> {
+    match format {
+        Format::Table => print(render(report)),
+        format => print(value(&serde_json::json!(report), format)?),
+    }
+}
+
+/// Formats a value on one line, like YAML's flow style without quotes.
+pub(crate) fn flow(value: &Value) -> String {
+    match value {
+        Value::String(text) => printable(text).to_string(),
+        Value::Array(items) => {
+            format!("[{}]", items.iter().map(flow).collect::<Vec<_>>().join(", "))
+        }
+        Value::Object(fields) => {
+            let field = |(key, value): (&String, _)| format!("{}: {}", printable(key), flow(value));
+            format!("{{{}}}", fields.iter().map(field).collect::<Vec<_>>().join(", "))
+        }
+        other => other.to_string(),
+    }
+}
+
+/// Formats `1 proxy` or `2 proxies`.
+pub(crate) fn count(number: usize, singular: &str, plural: &str) -> String {
+    format!("{number} {}", if number == 1 { singular } else { plural })
+}
+
+/// Indents each line by two spaces.
+pub(crate) fn indent(text: &str) -> String {
+    text.lines().map(|line| format!("  {line}")).collect::<Vec<_>>().join("\n")
 }
 
 /// Serializes a value as one line of JSON.

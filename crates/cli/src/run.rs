@@ -17,6 +17,8 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
         Command::Explain(args) => commands::explain(&args),
         Command::Import(args) => commands::import(&args).await,
         Command::Get(args) => commands::get(&args).await,
+        Command::Describe(args) => commands::describe(&args).await,
+        Command::Edit(args) => commands::edit(&args).await,
         Command::Delete(args) => commands::delete(&args).await,
         Command::History(args) => commands::history(&args).await,
         Command::Diff(args) => commands::diff(&args).await,
@@ -24,21 +26,14 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
         Command::Watch(args) => commands::watch(&args).await,
         Command::Wait(args) => commands::wait(&args).await,
         Command::Inspect(args) => commands::inspect(&args).await,
+        Command::Diagnose(args) => commands::diagnose(&args).await,
+        Command::Plan(args) => commands::plan(&args).await,
+        Command::Check(args) => commands::check(&args).await,
         Command::Backup(args) => commands::backup(&args).await,
         Command::Restore(args) => commands::restore(&args),
         Command::Cluster { command } => commands::cluster(&command).await,
-        Command::Zone { command: ZoneCommand::Adopt(args) } => commands::adopt(&args).await,
-        Command::Zone { command: ZoneCommand::Drain(args) } => commands::drain_zone(&args).await,
-        Command::Zone { command: ZoneCommand::Undrain(args) } => {
-            commands::undrain_zone(&args).await
-        }
-        Command::Zone { command: ZoneCommand::Replace(args) } => {
-            commands::replace_zone(&args).await
-        }
-        Command::Zone { command: ZoneCommand::Revoke(args) } => commands::revoke_zone(&args).await,
-        Command::Zone { command: ZoneCommand::RotateCas(args) } => {
-            commands::rotate_cas(&args).await
-        }
+        Command::Zone { command } => zone(command).await,
+        Command::Man(args) => commands::man(&args),
         Command::Completion(args) => commands::completion(&args),
         Command::Version(args) => commands::version(&args).await,
         Command::Config(args) => commands::config(&args),
@@ -73,6 +68,17 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
             report(redirect::uninstall(dry_run)?)
         }
         Command::DemoApp(args) => Ok(demo_app::run(args).await?),
+    }
+}
+
+async fn zone(command: ZoneCommand) -> Result<(), Failure> {
+    match command {
+        ZoneCommand::Adopt(args) => commands::adopt(&args).await,
+        ZoneCommand::Drain(args) => commands::drain_zone(&args).await,
+        ZoneCommand::Undrain(args) => commands::undrain_zone(&args).await,
+        ZoneCommand::Replace(args) => commands::replace_zone(&args).await,
+        ZoneCommand::Revoke(args) => commands::revoke_zone(&args).await,
+        ZoneCommand::RotateCas(args) => commands::rotate_cas(&args).await,
     }
 }
 

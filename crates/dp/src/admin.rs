@@ -135,6 +135,12 @@ impl Admin {
         Ok(self.client.get(url).timeout(METRICS_TIMEOUT).send().await?.error_for_status()?)
     }
 
+    /// Returns the body of a page, of at most `limit` bytes.
+    pub(crate) async fn page(&self, path: &str, limit: usize) -> Result<String, CallError> {
+        let body = call::read_body(self.get(path).await?.error_for_status()?, limit).await?;
+        Ok(String::from_utf8_lossy(&body).into_owned())
+    }
+
     async fn get(&self, path: &str) -> Result<Response, CallError> {
         Ok(self.client.get(self.url(path)).send().await?)
     }

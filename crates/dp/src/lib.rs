@@ -27,6 +27,7 @@ mod kubelet;
 mod lifecycle;
 mod outbounds;
 mod ports;
+mod query;
 pub mod redirect;
 mod relay;
 mod reload;

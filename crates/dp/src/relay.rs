@@ -6,6 +6,7 @@
 
 mod accepted;
 mod listeners;
+mod queries;
 mod socket;
 mod wire;
 
@@ -27,7 +28,7 @@ use crate::bootstrap::{self, Request, SelectError};
 use crate::control_plane::{Body, Client, Connection};
 use crate::ports::Ports;
 use crate::status::{Link, Status};
-use crate::{ControlPlane, lock};
+use crate::{AdminAddress, ControlPlane, lock};
 pub(crate) use accepted::{AckTracker, Resources};
 use socket::Downstream;
 pub(crate) use socket::Sockets;
@@ -49,6 +50,7 @@ pub(crate) struct Relay<'a> {
     pub(crate) status: &'a Status,
     pub(crate) accepted: &'a Mutex<AckTracker>,
     pub(crate) ports: &'a Ports,
+    pub(crate) admin: &'a AdminAddress,
     /// Once cancelled, no new stream is opened: it could register a proxy that has left.
     pub(crate) leaving: &'a CancellationToken,
 }
@@ -195,10 +197,16 @@ impl Relay<'_> {
         let mut upstream = Upstream { connection, requests, responses: None };
         let Upstream { connection, requests, responses } = &mut upstream;
         let (connection, requests) = (&*connection, &*requests);
+        let (queries, answers) = queries::serve(self.admin, requests);
         let to_envoy = async {
             let responses = responses.insert(open(connection, body).await?);
-            self.forward_responses((responses, requests), &envoy.responses, connection, session)
-                .await
+            self.forward_responses(
+                (responses, requests),
+                (&envoy.responses, queries),
+                connection,
+                session,
+            )
+            .await
         };
         let handover = self.leaving.run_until_cancelled(async {
             tokio::select! {
@@ -213,6 +221,7 @@ impl Relay<'_> {
             Some(closed) = handover => closed,
             Err(closed) = self.forward_requests(&mut envoy.requests, requests) => closed,
             Err(closed) = to_envoy => closed,
+            never = answers => match never {},
         };
         if matches!(closed, CloseReason::Handover(_)) {
             *lock(&session.replaced) = Some(upstream);
@@ -239,13 +248,18 @@ impl Relay<'_> {
     async fn forward_responses(
         &self,
         (from, replies): (&mut Reader, &mpsc::Sender<Bytes>),
-        to: &mpsc::Sender<Bytes>,
+        (to, queries): (&mpsc::Sender<Bytes>, mpsc::Sender<wire::Response>),
         connection: &Connection,
         session: &Session,
     ) -> Result<Infallible, CloseReason> {
         loop {
             let message = from.next().await?;
             let mut response = wire::Response::decode(message.clone())?;
+            if response.type_url == higuma_api::query::AGENT_TYPE_URL {
+                // If too many are waiting, this one times out at the zone.
+                drop(queries.try_send(response));
+                continue;
+            }
             if response.type_url == higuma_model::hostname::TYPE_URL {
                 let ack = lock(self.accepted).accept_names(response)?;
                 drop(replies.send(ack).await);

@@ -24,7 +24,7 @@ use tonic::transport::Channel;
 use crate::inbox::{ClientInbox, ZoneReport};
 use crate::proto::kuma::mesh::v1alpha1::kds_sync_service_client::KdsSyncServiceClient;
 use crate::server::MAX_MESSAGE_BYTES;
-use crate::{Fence, Mutant};
+use crate::{Fence, Mutant, query};
 pub use adopt::{AdoptError, Adoption, PreviewError};
 use adopt::{AdoptRequest, Previewer};
 pub use dial::AddressError;
@@ -249,9 +249,9 @@ impl Session {
         *caught_up = false;
         let channel: Channel = dialer.connect().await?;
         let local = self.previewer.snapshots.borrow().clone();
+        let store = local.cluster();
         if local.upstream().is_none() {
-            let (zone, store) = (&self.previewer.zone, local.cluster());
-            owned::recover(zone, store, &*self.inbox, channel.clone()).await?;
+            owned::recover(&self.previewer.zone, store, &*self.inbox, channel.clone()).await?;
         }
         let progress = CancellationToken::new();
         let (accepted, mut acceptance) = watch::channel(false);
@@ -286,7 +286,10 @@ impl Session {
             if report_acceptance.wait_for(|accepted| *accepted).await.is_err() {
                 return futures::future::pending().await;
             }
-            report::run(zone, self.reports.clone(), channel.clone()).await
+            tokio::select! {
+                never = report::run(zone, self.reports.clone(), channel.clone()) => never,
+                never = query::serve((zone, store), &*self.inbox, channel.clone()) => never,
+            }
         };
         tokio::select! {
             result = down => result,

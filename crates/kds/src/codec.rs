@@ -13,7 +13,7 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstEncoder;
 
 use crate::messages::{Request, Response};
-use crate::proto::higuma::kds::v1::{OwnedRequest, ReportReceived, ZoneReport};
+use crate::proto::higuma::kds::v1::{Envelope, OwnedRequest, ReportReceived, ZoneReport};
 
 /// Maximum estimated size of a decoded message. The largest valid batch needs about half of this.
 const MAX_DECODED_BYTES: usize = 128 << 20;
@@ -56,6 +56,10 @@ impl Bounded for Response {
 
 impl Bounded for ZoneReport {
     const LAYOUT: Layout = Layout::Fields(&[]);
+}
+
+impl Bounded for Envelope {
+    const LAYOUT: Layout = Layout::Flat;
 }
 
 impl Bounded for OwnedRequest {

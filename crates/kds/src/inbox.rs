@@ -11,7 +11,7 @@ use crate::hello::Hello;
 pub use crate::proto::higuma::kds::v1::{
     CredentialNotice, KnownZone, KnownZones, Laggard, Replica, Verified, Verify, ZoneReport,
 };
-use crate::{ComparisonResult, StreamState};
+use crate::{ComparisonResult, StreamState, ZoneQueries};
 
 /// An error from writing a batch. It closes the stream, which reconnects with backoff and resumes
 /// from the persisted position.
@@ -48,6 +48,11 @@ pub trait ClientInbox: Inbox {
     /// Durably adds to the zone's revoked certificates. Called when a stream opens and before any
     /// batch of it is applied, so that the holder of a revoked certificate never sees that batch.
     async fn revoke(&self, revoked: ZoneRevocations) -> Result<(), InboxError>;
+
+    /// Answers a query from [`ZoneQueries::send`]. Must complete within a few seconds.
+    async fn answer(&self, _query: Vec<u8>) -> Vec<u8> {
+        Vec::new()
+    }
 }
 
 /// The global control plane's registry of zones.
@@ -67,6 +72,11 @@ pub trait Zones: Inbox {
     /// Records a progress report in memory without blocking. Reports do not go through `admit`, so
     /// those from unknown zones must be ignored.
     fn report(&self, report: ZoneReport);
+
+    /// Returns the registry in which the server keeps each zone's query stream.
+    fn queries(&self) -> ZoneQueries {
+        ZoneQueries::default()
+    }
 }
 
 /// The reason a zone was rejected, shown to its operator.

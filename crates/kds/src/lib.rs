@@ -18,6 +18,7 @@ mod hello;
 pub mod inbox;
 mod messages;
 mod mutant;
+mod query;
 mod receiver;
 mod sender;
 mod server;
@@ -37,6 +38,7 @@ pub use adoption::{AdoptionPlan, ResourceRef};
 pub use client::{AddressError, AdoptError, Adoption, Client, ClientState, PreviewError, client};
 pub use hello::{CERTIFICATE, CLIENT_ID, Certificate, Hello};
 pub use mutant::Mutant;
+pub use query::ZoneQueries;
 pub use receiver::{Action, Fence, ReceiveError, Receiver};
 pub use sender::{ComparisonResult, SendError, Sender, StreamState};
 pub use server::{

@@ -65,6 +65,7 @@ pub fn server(
         .max_decoding_message_size(MAX_UNARY_BYTES)
         .send_compressed(CompressionEncoding::Gzip)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
+    let queries = crate::query::server(snapshots.clone(), zones.clone(), stop.clone());
     let global = SyncService { snapshots, zones, stop, next_stream_id, log_limiter };
     let sync = KdsSyncServiceServer::new(global)
         .accept_compressed(CompressionEncoding::Gzip)
@@ -74,7 +75,7 @@ pub fn server(
     let report = ReportServer::new(reports)
         .max_decoding_message_size(MAX_UNARY_BYTES)
         .accept_compressed(CompressionEncoding::Gzip);
-    Routes::new(sync).add_service(report).add_service(owned)
+    Routes::new(sync).add_service(report).add_service(owned).add_service(queries)
 }
 
 /// Applies the KDS keepalive settings to a gRPC server.

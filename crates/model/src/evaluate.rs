@@ -31,7 +31,8 @@ impl Resource {
         Policy::new(kind, meta, spec).map(Some)
     }
 
-    pub(crate) fn has_shadow_label(&self) -> bool {
+    /// Returns whether the resource has the label `kuma.io/effect: shadow`.
+    pub fn has_shadow_label(&self) -> bool {
         self.labels.get(labels::EFFECT).is_some_and(|effect| effect == "shadow")
     }
 

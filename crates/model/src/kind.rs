@@ -72,6 +72,42 @@ pub struct KindInfo {
     pub spec: Option<&'static SpecType>,
 }
 
+impl Kind {
+    /// Returns the abbreviation that the CLI accepts, if there is one. They are Kuma's where it has one.
+    pub const fn short_name(self) -> Option<&'static str> {
+        Some(match self {
+            Self::Mesh => "m",
+            Self::Zone => "z",
+            Self::Dataplane => "dp",
+            Self::ZoneIngress => "zi",
+            Self::ZoneEgress => "ze",
+            Self::TrafficPermission => "tp",
+            Self::TrafficRoute => "tr",
+            Self::MeshService => "msvc",
+            Self::MeshMultiZoneService => "mzsvc",
+            Self::MeshExternalService => "extsvc",
+            Self::HostnameGenerator => "hg",
+            Self::MeshAccessLog => "mal",
+            Self::MeshCircuitBreaker => "mcb",
+            Self::MeshFaultInjection => "mfi",
+            Self::MeshHealthCheck => "mhc",
+            Self::MeshHTTPRoute => "mhttpr",
+            Self::MeshLoadBalancingStrategy => "mlbs",
+            Self::MeshMetric => "mm",
+            Self::MeshPassthrough => "mp",
+            Self::MeshProxyPatch => "mpp",
+            Self::MeshRateLimit => "mrl",
+            Self::MeshRetry => "mr",
+            Self::MeshTCPRoute => "mtcpr",
+            Self::MeshTimeout => "mt",
+            Self::MeshTLS => "mtls",
+            Self::MeshTrace => "mtr",
+            Self::MeshTrafficPermission => "mtp",
+            _ => return None,
+        })
+    }
+}
+
 impl KindInfo {
     /// Returns whether the kind's manifest has its fields under `spec`.
     pub const fn has_envelope(&self) -> bool {

@@ -87,4 +87,4 @@ pub use transaction::{
 };
 pub use validate::{ValidatedSpec, check};
 pub use violation::{MAX_VIOLATIONS, Violation};
-pub use warnings::change_warnings;
+pub use warnings::{change_warnings, plan_warnings, unmatched_references};

@@ -7,7 +7,6 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{any, get};
 use higuma_model::spec::CaParams;
 use higuma_model::{Loopback, Role, Timestamp};
 use higuma_serve::Budget;
@@ -17,14 +16,12 @@ use http::HeaderValue;
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
 
-use crate::error::ApiError;
+use crate::index::{self, Indexes};
 use crate::mutant::Mutant;
-use crate::progress::{self, Progress};
+use crate::progress::Progress;
 use crate::response::VERSION_HEADER;
 use crate::roles::Roles;
-use crate::{
-    admin, backup, cluster, expiry, guard, history, path, rules, tokens, transaction, watch,
-};
+use crate::{backup, expiry, guard, routes, tokens, watch};
 
 /// Generator of the keys that admission requires. It keeps randomness out of the model.
 pub trait Authority: Send + Sync {
@@ -84,6 +81,7 @@ pub struct Api {
 pub struct Slots {
     pub(crate) backups: Arc<Semaphore>,
     pub(crate) evaluations: Arc<Semaphore>,
+    pub(crate) indexes: Indexes,
     pub(crate) watches: Budget,
     /// Bytes of requests in progress.
     pub(crate) requests: Budget,
@@ -93,7 +91,8 @@ impl Default for Slots {
     fn default() -> Self {
         Self {
             backups: Arc::new(Semaphore::new(backup::MAX_BACKUPS)),
-            evaluations: Arc::new(Semaphore::new(rules::MAX_EVALUATIONS)),
+            evaluations: Arc::new(Semaphore::new(index::MAX_EVALUATIONS)),
+            indexes: Indexes::default(),
             watches: Budget::new(watch::MAX_WATCHES),
             requests: Budget::new(guard::REQUEST_BUDGET),
         }
@@ -105,34 +104,31 @@ pub(crate) type Shared = State<Arc<Api>>;
 /// Builds the common routes, merged with those specific to this kind of control plane.
 pub fn router(api: Arc<Api>, extra_routes: Router) -> Router {
     Router::new()
-        .route("/", get(cluster::index))
-        .route("/who-am-i", get(guard::who_am_i))
-        .route("/_backup", any(backup::backup))
-        .route("/_cluster", get(cluster::cluster))
-        .route("/_cluster/leader", any(admin::leader))
-        .route("/_cluster/secrets-key", any(admin::secrets_key))
-        .route("/_cluster/members", any(admin::members))
-        .route("/_cluster/members/{id}", any(admin::member))
-        .route("/_cluster/members/{id}/vote", any(admin::vote))
-        .route("/_credentials", get(expiry::list))
-        .route("/_diff", get(history::diff))
-        .route("/_watch", any(watch::watch))
-        .route("/_progress", get(progress::progress))
-        .route("/_transactions", any(transaction::transactions))
-        .route("/{*path}", any(path::resource))
-        .fallback(|request: Request| async move { ApiError::no_route(request.uri().path()) })
+        .fallback(routes::dispatch)
         .with_state(api.clone())
         .merge(extra_routes)
         .merge(tokens::router(api.clone()))
         .layer(middleware::from_fn_with_state(api.clone(), guard::guard))
-        .layer(middleware::from_fn_with_state(api, stamp_version))
+        .layer(middleware::from_fn_with_state(api, add_headers))
 }
 
-/// Adds the current state version to responses that have no version header.
-async fn stamp_version(State(api): Shared, request: Request, next: Next) -> Response {
+/// Keep a browser from rendering a response, which may have text from any proxy, or from giving it to
+/// another site.
+const BROWSER_HEADERS: [(&str, &str); 4] = [
+    ("content-security-policy", "default-src 'none'; frame-ancestors 'none'; sandbox"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "no-referrer"),
+    ("x-content-type-options", "nosniff"),
+];
+
+/// Adds the current state version and the [`BROWSER_HEADERS`], unless the response has its own.
+async fn add_headers(State(api): Shared, request: Request, next: Next) -> Response {
     let mut response = next.run(request).await.into_response();
     let version = api.store.snapshot().version();
     response.headers_mut().entry(VERSION_HEADER).or_insert_with(|| HeaderValue::from(version));
+    for (name, value) in BROWSER_HEADERS {
+        response.headers_mut().entry(name).or_insert_with(|| HeaderValue::from_static(value));
+    }
     response
 }
 

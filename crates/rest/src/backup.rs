@@ -5,20 +5,20 @@ use std::io;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use futures::stream;
 use higuma_model::{Role, Violation};
 use higuma_store::{BackupMetadata, write_backup};
-use http::{HeaderValue, Method, StatusCode, Uri, header};
+use http::{HeaderValue, StatusCode, Uri, header};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 
-use crate::api::{Api, Shared, now};
+use crate::api::now;
 use crate::error::{Action, ApiError};
 use crate::query::Query;
 use crate::response::VERSION_HEADER;
+use crate::routes::Call;
 
 /// Maximum concurrent backups per node. Each holds a thread and pins a snapshot.
 pub(crate) const MAX_BACKUPS: usize = 2;
@@ -28,23 +28,13 @@ const MAX_QUEUED_CHUNKS: usize = 8;
 /// Timeout for a client that stops reading.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) async fn backup(State(api): Shared, request: Request) -> Response {
-    match start(&api, request.method(), request.uri()).await {
-        Ok(response) => response,
-        Err(error) => error.into_response(),
-    }
-}
-
-async fn start(api: &Api, method: &Method, uri: &Uri) -> Result<Response, ApiError> {
-    if method != Method::GET {
-        return Err(ApiError::not_allowed("backups are read-only: use GET"));
-    }
+pub(crate) async fn backup(Call { api, parts, .. }: Call) -> Result<Response, ApiError> {
     if api.role != Role::Global {
         let detail = "a zone recovers its state from the global and from its proxies: back up the \
              global instead";
         return Err(ApiError::not_allowed(detail));
     }
-    let query = parse_query(uri)?;
+    let query = parse_query(&parts.uri)?;
     let permit = api.slots.backups.clone().try_acquire_owned().map_err(|_| {
         let detail =
             format!("{MAX_BACKUPS} backups are already in progress on this node; use another node");

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use higuma_model::{MAX_TRANSACTION_BYTES, Precondition, UniqueKeys, Violation};
+use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -37,6 +39,14 @@ pub(crate) async fn read(body: Body) -> Result<Bytes, ApiError> {
 pub(crate) fn json(body: &Bytes) -> Result<Value, ApiError> {
     let read = serde_json::from_slice(body).map(|UniqueKeys(value)| value);
     read.map_err(|error| ApiError::bad_request(format!("the body is not JSON: {error}")))
+}
+
+/// Reads and decodes a JSON request body.
+pub(crate) async fn parse<T: DeserializeOwned>(request: &Parts, body: Body) -> Result<T, ApiError> {
+    require_json(&request.headers)?;
+    let value = json(&read(body).await?)?;
+    serde_json::from_value(value)
+        .map_err(|error| ApiError::bad_request(format!("invalid request body: {error}")))
 }
 
 pub(crate) fn require_json(headers: &HeaderMap) -> Result<(), ApiError> {

@@ -2,112 +2,130 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
-use higuma_model::{Resource, Snapshot};
-use higuma_store::{Cluster, Member};
-use http::StatusCode;
-use serde_json::{Value, json};
+use higuma_api::cluster::{
+    Cluster, Disk, Divergence, FormerSecrets, Member, MemberRole, MemberState, Secrets,
+    SnapshotFile, SupportedVersions,
+};
+use higuma_api::{PolicyType, ResourceType, ResourceTypes, Server};
+use higuma_model::{Author, Kind, Resource, Snapshot};
+use serde::Serialize;
 
-use crate::api::Shared;
-use crate::caller::Caller;
+use crate::api::Api;
+use crate::path::read_only_reason;
 use crate::response::ApiResponse;
+use crate::routes::Call;
 
-/// `GET /`: server information with Kuma's fields. Unauthenticated clients get only the product
-/// name.
-pub(crate) async fn index(State(api): Shared, request: Request) -> ApiResponse {
-    if Caller::from_request(&request.into_parts().0).is_anonymous() {
-        return respond(&api, json!({"product": "Higuma"}));
+/// Returns server information with Kuma's fields. Unauthenticated clients get only the product name.
+pub(crate) async fn index(call: Call) -> ApiResponse {
+    let (api, product) = (&call.api, "Higuma".to_owned());
+    if call.caller().is_anonymous() {
+        return respond(api, Server { product, ..Server::default() });
     }
-    let body = json!({
-        "product": "Higuma",
-        "version": api.version,
-        "instanceId": api.store.node().to_string(),
-        "clusterId": api.store.cluster_id().to_string(),
-        "basedOnKuma": "2.13.10",
-    });
-    respond(&api, body)
+    let server = Server {
+        product,
+        version: api.version.to_owned(),
+        instance_id: api.store.node().to_string(),
+        cluster_id: api.store.cluster_id().to_string(),
+        based_on_kuma: "2.13.10".to_owned(),
+        gui: "/gui".to_owned(),
+        zone: api.role.zone().map(ToString::to_string),
+    };
+    respond(api, server)
 }
 
-/// `GET /_cluster`: the status that each member reports.
-pub(crate) async fn cluster(State(api): Shared) -> ApiResponse {
-    let cluster = api.store.cluster().await;
-    let last_index = cluster.last_index();
-    let members: Vec<Value> =
-        cluster.members.iter().map(|member| member_json(&cluster, member, last_index)).collect();
-    let diverged = cluster.divergences();
-    let diverged: Vec<Value> =
-        diverged.iter().map(|d| json!({"version": d.version, "members": d.members})).collect();
-    let snapshot = api.store.snapshot();
-    let body = json!({
-        "clusterId": cluster.id.to_string(),
-        "node": cluster.node,
-        "leader": cluster.leader,
-        "term": cluster.term,
-        "version": snapshot.version(),
-        "epoch": format!("{:016x}", api.store.local_state().epoch),
-        "clusterVersion": snapshot.cluster_version().0,
-        "members": members,
-        "secrets": secrets(&snapshot),
-        "diverged": diverged,
-    });
-    respond(&api, body)
+/// Lists the kinds that users and proxies write.
+pub(crate) async fn resource_types(Call { api, .. }: Call) -> ApiResponse {
+    let describe = |kind: Kind| ResourceType {
+        name: kind.to_string(),
+        path: kind.path().to_owned(),
+        scope: format!("{:?}", kind.scope()),
+        short_name: kind.short_name().unwrap_or_default().to_owned(),
+        singular_display_name: kind.to_string(),
+        plural_display_name: kind.path().to_owned(),
+        read_only: read_only_reason(kind).is_some() || api.role.check_writable(kind).is_err(),
+        include_in_federation: kind != Kind::Zone && kind.info().author != Author::Zone,
+        policy: kind.info().policy.map(|policy| PolicyType { is_target_ref: !policy.is_legacy() }),
+    };
+    let kinds = Kind::ALL.into_iter().filter(|kind| kind.info().author != Author::ControlPlane);
+    respond(&api, ResourceTypes { resources: kinds.map(describe).collect() })
+}
+
+pub(crate) async fn cluster(Call { api, .. }: Call) -> ApiResponse {
+    respond(&api, status(&api).await)
+}
+
+/// Returns the status that each member reports.
+pub(crate) async fn status(api: &Api) -> Cluster {
+    let (cluster, snapshot) = (api.store.cluster().await, api.store.snapshot());
+    let diverged = cluster.divergences().into_iter();
+    Cluster {
+        cluster_id: cluster.id.to_string(),
+        node: cluster.node,
+        leader: cluster.leader,
+        term: cluster.term,
+        version: snapshot.version(),
+        epoch: format!("{:016x}", api.store.local_state().epoch),
+        cluster_version: snapshot.cluster_version().0,
+        members: cluster.members.iter().map(|it| member(&cluster, it)).collect(),
+        secrets: secrets(&snapshot),
+        diverged: diverged
+            .map(|it| Divergence { version: it.version, members: it.members.into_iter().collect() })
+            .collect(),
+    }
 }
 
 /// Summarizes the encryption of stored secrets.
-fn secrets(snapshot: &Snapshot) -> Value {
+fn secrets(snapshot: &Snapshot) -> Secrets {
     let key = snapshot.encryption().map(|encryption| encryption.key);
     let uses_other_key =
         |resource: &&Arc<Resource>| resource.secret().is_some_and(|s| s.key() != key);
-    json!({
-        "key": key.map(|key| key.to_string()),
-        "number": snapshot.secrets().count(),
-        "otherwise": snapshot.secrets().filter(uses_other_key).count(),
-    })
-}
-
-fn member_json(cluster: &Cluster, member: &Member, last_index: u64) -> Value {
-    match &member.state {
-        Ok(state) => json!({
-            "id": member.id,
-            "address": member.address,
-            "votes": member.is_voter,
-            "role": role(cluster, member),
-            "term": state.term,
-            "version": state.version,
-            "epoch": format!("{:016x}", state.epoch),
-            "lag": last_index.saturating_sub(state.applied_index),
-            "resources": state.resources,
-            "hash": state.content_hash.map(|content| format!("{content:032x}")),
-            "snapshot": (state.snapshot_bytes > 0)
-                .then(|| json!({"version": state.snapshot_version, "bytes": state.snapshot_bytes})),
-            "disk": {"free": state.disk_free, "low": state.disk_low},
-            "secretsKeys": state.secrets_keys.iter().map(ToString::to_string).collect::<Vec<_>>(),
-            "formerSecrets": {
-                "log": state.stale_secrets_in_log,
-                "snapshots": state.stale_secrets_in_snapshots,
-            },
-            "supports": {"oldest": state.supported_versions.oldest.0, "newest": state.supported_versions.newest.0},
-            "error": null,
-        }),
-        Err(error) => json!({
-            "id": member.id,
-            "address": member.address,
-            "votes": member.is_voter,
-            "role": "unreachable",
-            "error": error.to_string(),
-        }),
+    Secrets {
+        key: key.map(|key| key.to_string()),
+        number: snapshot.secrets().count(),
+        otherwise: snapshot.secrets().filter(uses_other_key).count(),
     }
 }
 
-fn role(cluster: &Cluster, member: &Member) -> &'static str {
-    match member {
-        _ if cluster.leader == Some(member.id) => "leader",
-        Member { is_voter: true, .. } => "follower",
-        Member { is_voter: false, .. } => "learner",
+fn member(cluster: &higuma_store::Cluster, member: &higuma_store::Member) -> Member {
+    let state = member.state.as_ref().ok().map(|state| MemberState {
+        term: state.term,
+        version: state.version,
+        epoch: format!("{:016x}", state.epoch),
+        lag: cluster.last_index().saturating_sub(state.applied_index),
+        resources: state.resources,
+        hash: state.content_hash.map(|content| format!("{content:032x}")),
+        snapshot: (state.snapshot_bytes > 0).then_some(SnapshotFile {
+            version: state.snapshot_version,
+            bytes: state.snapshot_bytes,
+        }),
+        disk: Disk { free: state.disk_free, low: state.disk_low },
+        secrets_keys: state.secrets_keys.iter().map(ToString::to_string).collect(),
+        former_secrets: FormerSecrets {
+            log: state.stale_secrets_in_log,
+            snapshots: state.stale_secrets_in_snapshots,
+        },
+        supports: SupportedVersions {
+            oldest: state.supported_versions.oldest.0,
+            newest: state.supported_versions.newest.0,
+        },
+    });
+    let role = match member.is_voter {
+        _ if state.is_none() => MemberRole::Unreachable,
+        _ if cluster.leader == Some(member.id) => MemberRole::Leader,
+        true => MemberRole::Follower,
+        false => MemberRole::Learner,
+    };
+    let error = member.state.as_ref().err().map(ToString::to_string);
+    Member {
+        id: member.id,
+        address: member.address.clone(),
+        votes: member.is_voter,
+        role,
+        state,
+        error,
     }
 }
 
-pub(crate) fn respond(api: &crate::Api, body: Value) -> ApiResponse {
-    let version = api.store.snapshot().version();
-    ApiResponse { status: StatusCode::OK, version, modified_at: None, body, replayed: false }
+pub(crate) fn respond(api: &Api, body: impl Serialize) -> ApiResponse {
+    ApiResponse::ok(api.store.snapshot().version(), body)
 }

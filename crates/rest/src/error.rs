@@ -3,10 +3,10 @@
 use std::fmt;
 
 use axum::response::{IntoResponse, Response};
+use higuma_api::{ErrorCause, ErrorResponse, InvalidParameter};
 use higuma_model::{ApplyRejection, Rejection, Violation};
 use higuma_store::{HistoryError, ReadError, WriteError};
 use http::{HeaderValue, StatusCode, header};
-use serde_json::{Value, json};
 
 use crate::caller::Caller;
 use crate::response::{self, VERSION_HEADER};
@@ -47,6 +47,8 @@ pub enum Action {
     RevokeZone,
     DrainZone,
     VerifyZone,
+    Diagnose,
+    Inspect,
 }
 
 impl Action {
@@ -64,6 +66,8 @@ impl Action {
             Self::ReplaceZone => "Could not replace a zone's control plane",
             Self::RotateCas => "Could not rotate a zone's CAs",
             Self::RevokeZone => "Could not revoke a zone's certificates",
+            Self::Diagnose => "Could not diagnose the call",
+            Self::Inspect => "Could not inspect the proxy",
             Self::VerifyZone => "Could not verify the zone",
             Self::DrainZone => "Could not change a zone's drain state",
         }
@@ -124,7 +128,9 @@ impl ApiError {
 
     /// Creates a 400 error that lists the violations of a resource or query.
     pub fn invalid(action: Action, violations: Vec<Violation>) -> Self {
-        let mut error = Self::new(StatusCode::BAD_REQUEST, action.title(), "Resource is not valid");
+        let is_resource = matches!(action, Action::Put | Action::Transact);
+        let detail = if is_resource { "Resource is not valid" } else { "Request is not valid" };
+        let mut error = Self::new(StatusCode::BAD_REQUEST, action.title(), detail);
         error.violations = violations;
         error
     }
@@ -266,24 +272,21 @@ impl From<HistoryError> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let mut body = json!({
-            "type": "/std-errors",
-            "status": self.status.as_u16(),
-            "title": self.title,
-            "detail": self.detail,
-            "details": self.detail,
-        });
-        if !self.violations.is_empty() {
-            let violations_json = |name: &str| -> Value {
-                let to_json = |v: &Violation| json!({"field": v.field, name: v.reason});
-                self.violations.iter().map(to_json).collect()
-            };
-            body["invalid_parameters"] = violations_json("reason");
-            body["causes"] = violations_json("message");
-        }
-        if let Some(compacted) = self.compacted {
-            body["compacted"] = compacted.into();
-        }
+        let violations = || self.violations.iter().cloned();
+        let body = ErrorResponse {
+            r#type: "/std-errors".to_owned(),
+            status: self.status.as_u16(),
+            title: self.title.clone(),
+            detail: self.detail.clone(),
+            details: self.detail.clone(),
+            invalid_parameters: violations()
+                .map(|it| InvalidParameter { field: it.field, reason: it.reason })
+                .collect(),
+            causes: violations()
+                .map(|it| ErrorCause { field: it.field, message: it.reason })
+                .collect(),
+            compacted: self.compacted,
+        };
         let mut response = response::json(self.status, &body);
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER);

@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::extract::{Request, State};
+use higuma_api::progress::{Notice, Notices};
 use higuma_model::spec::Mesh;
 use higuma_model::{Key, Kind, Snapshot, Timestamp, ca_certificate_key, rfc3339, zone_ca_key};
 use higuma_serve::Transport;
 use higuma_serve::pki::CertInfo;
 use higuma_tokens::VerifiedCredential;
-use serde::Serialize;
-use serde_json::json;
 
 use crate::api::{Api, Shared, now};
 use crate::caller::Caller;
@@ -128,19 +127,6 @@ impl Expiry {
     }
 }
 
-/// An item of `GET /_credentials`. Fields that do not apply are empty.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Notice {
-    /// The zone that reported it.
-    pub zone: String,
-    pub mesh: String,
-    /// The name of a proxy. `mesh` is then its [`Key::proxy_scope`].
-    pub proxy: String,
-    pub message: String,
-    /// The proxy cannot connect with this credential.
-    pub rejected: bool,
-}
-
 /// The credentials of a control plane that are not in its store. Clones share state.
 #[derive(Clone, Default)]
 pub struct Credentials {
@@ -220,7 +206,7 @@ pub(crate) fn mesh_warnings(snapshot: &Snapshot, key: &Key) -> Vec<String> {
     authorities(snapshot, key, &[]).iter().filter_map(|ca| ca.warning(now())).collect()
 }
 
-fn zones(api: &Api, snapshot: &Snapshot) -> Vec<String> {
+pub(crate) fn zones(api: &Api, snapshot: &Snapshot) -> Vec<String> {
     match api.role.zone() {
         Some(own) => vec![own.to_string()],
         None => snapshot.of_kind(Kind::Zone).map(|zone| zone.key.name().to_owned()).collect(),
@@ -246,8 +232,12 @@ fn all(api: &Api) -> Vec<Expiry> {
 pub(crate) async fn list(State(api): Shared, request: Request) -> ApiResponse {
     let caller = Caller::from_request(&request.into_parts().0);
     api.progress.refresh().await;
+    cluster::respond(&api, Notices { items: notices(&api, &caller) })
+}
+
+pub(crate) fn notices(api: &Api, caller: &Caller) -> Vec<Notice> {
     let snapshot = api.store.snapshot();
-    let zones = zones(&api, &snapshot);
+    let zones = zones(api, &snapshot);
     let notice = |mesh: &str, expiry: &Expiry| {
         Some(Notice { mesh: mesh.to_owned(), message: expiry.warning(now())?, ..Notice::default() })
     };
@@ -270,7 +260,7 @@ pub(crate) async fn list(State(api): Shared, request: Request) -> ApiResponse {
     let mut users = api.credentials.user_tokens(&snapshot);
     users.retain(|token| caller.is_admin() || token.name == caller.name);
     items.extend(users.iter().filter_map(|token| notice("", token)));
-    cluster::respond(&api, json!({"items": items}))
+    items
 }
 
 #[cfg(test)]

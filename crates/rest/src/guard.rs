@@ -4,10 +4,10 @@ use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use higuma_api::User;
 use higuma_serve::Permit;
 use http::StatusCode;
 use http::request::Parts;
-use serde_json::json;
 
 use crate::api::{Api, Shared, now};
 use crate::caller::Caller;
@@ -114,6 +114,6 @@ fn authorize(caller: &Caller, parts: &Parts) -> Result<(), ApiError> {
 /// `GET /who-am-i`, as in Kuma.
 pub(crate) async fn who_am_i(State(api): Shared, request: Request) -> ApiResponse {
     let caller = Caller::from_request(&request.into_parts().0);
-    let groups: Vec<&str> = caller.groups.iter().map(|group| &**group).collect();
-    cluster::respond(&api, json!({"name": *caller.name, "groups": groups}))
+    let groups = caller.groups.iter().map(ToString::to_string).collect();
+    cluster::respond(&api, User { name: caller.name.to_string(), groups })
 }

@@ -1,59 +1,32 @@
 //! History routes: change lists, past versions of a resource, and diffs.
 
-use axum::extract::{Request, State};
-use axum::response::{IntoResponse, Response};
+use higuma_api::history as api;
 use higuma_model::{
     Key, Kind, Resource, Scope, Timestamp, Violation, parse_rfc3339, render, rfc3339,
 };
 use higuma_serve::Peer;
 use higuma_store::{Change, Consistency, Edit, Filter, History, HistoryError};
 use http::request::Parts;
-use http::{Method, StatusCode, Uri, header};
-use serde_json::{Value, json};
+use http::{StatusCode, Uri, header};
 
-use crate::api::{Api, Shared};
+use crate::api::{Api, now};
 use crate::error::{Action, ApiError};
-use crate::path::Target;
 use crate::response::ApiResponse;
+use crate::routes::Call;
 
-/// Path suffix of history requests.
-const SUFFIX: &str = "/_history";
 /// Default and maximum number of changes per page.
 const DEFAULT_SIZE: usize = 100;
 const MAX_SIZE: usize = 1000;
 
-/// Parses a history path into a filter. Returns `None` for other paths.
-pub(crate) fn target(path: &str) -> Option<Filter> {
-    let path = path.trim_end_matches('/').strip_suffix(SUFFIX)?;
-    let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
-    match parts[..] {
-        [""] => Some(Filter::default()),
-        ["meshes", mesh] => Some(Filter { mesh: Some(mesh.to_owned()), ..Filter::default() }),
-        _ => match Target::parse(path)? {
-            Target::One(key) => Some(Filter::for_key(&key)),
-            Target::All { kind, mesh } => Some(Filter { kind: Some(kind), mesh, name: None }),
-        },
-    }
-}
-
-/// Handles a history request.
-pub(crate) async fn handle(
-    api: &Api,
-    filter: Filter,
-    request: &Parts,
-) -> Result<ApiResponse, ApiError> {
-    if request.method != Method::GET {
-        return Err(ApiError::not_allowed("the history is read-only: use GET"));
-    }
-    let mut query = HistoryQuery::parse(&request.uri, &["type", "size", "before"])?;
-    query.filter.kind = query.filter.kind.or(filter.kind);
-    let filter = Filter { kind: query.filter.kind, ..filter };
-    let version = current_version(api, query.consistency).await?;
+pub(crate) async fn list(Call { api, params, parts, .. }: Call) -> Result<ApiResponse, ApiError> {
+    let (query, filter) =
+        (HistoryQuery::parse(&parts.uri, &["type", "size", "before"])?, params.filter());
+    let filter = Filter { kind: query.filter.kind.or(filter.kind), ..filter };
+    let version = current_version(&api, query.consistency).await?;
     let page = api.store.history().page(filter, query.before, query.size).await?;
-    let items: Vec<Value> = page.changes.iter().map(change).collect();
-    let next = page.before.map(|before| next_page(request, before));
-    let body = json!({"items": items, "next": next, "compacted": page.compacted});
-    Ok(ApiResponse { status: StatusCode::OK, version, modified_at: None, body, replayed: false })
+    let (items, next) =
+        (page.changes.iter().map(change).collect(), page.before.map(|it| next_page(&parts, it)));
+    Ok(ApiResponse::ok(version, api::History { items, next, compacted: page.compacted }))
 }
 
 /// Returns whether the query requests a past version.
@@ -73,44 +46,27 @@ pub(crate) async fn at(api: &Api, key: &Key, request: &Parts) -> Result<ApiRespo
         let detail = format!("{key} did not exist at version {version}");
         ApiError::new(StatusCode::NOT_FOUND, Action::Get.title(), detail)
     })?;
-    Ok(ApiResponse {
-        status: StatusCode::OK,
-        version,
-        modified_at: None,
-        body: render(&resource),
-        replayed: false,
-    })
+    Ok(ApiResponse::ok(version, render(&resource)))
 }
 
 /// `GET /_diff?from=&to=`: the changes between two versions.
-pub(crate) async fn diff(State(api): Shared, request: Request) -> Response {
-    difference(&api, &request.into_parts().0).await.into_response()
-}
-
-async fn difference(api: &Api, request: &Parts) -> Result<ApiResponse, ApiError> {
-    let query = HistoryQuery::parse(&request.uri, &["from", "to", "type", "mesh", "name"])?;
-    let now = current_version(api, query.consistency).await?;
+pub(crate) async fn diff(Call { api, parts, .. }: Call) -> Result<ApiResponse, ApiError> {
+    let query = HistoryQuery::parse(&parts.uri, &["from", "to", "type", "mesh", "name"])?;
+    let now = current_version(&api, query.consistency).await?;
     let history = api.store.history();
     let from = query.from.unwrap_or(PointInTime::Version(now)).version(history).await?;
     let to = query.to.unwrap_or(PointInTime::Version(now)).version(history).await?;
     let edits = history.diff(from, to, query.filter).await?;
     let local = api.role.owner();
-    let render = |change: &Edit| {
-        let mut body = edit(change);
-        if change.before.iter().chain(&change.after).any(|resource| resource.owner != local) {
-            body["readOnly"] = true.into();
-        }
-        body
+    let render = |change: &Edit| api::Edit {
+        read_only: change
+            .before
+            .iter()
+            .chain(&change.after)
+            .any(|resource| resource.owner != local),
+        ..edit(change)
     };
-    let changes: Vec<Value> = edits.iter().map(render).collect();
-    let body = json!({"from": from, "to": to, "changes": changes});
-    Ok(ApiResponse {
-        status: StatusCode::OK,
-        version: now,
-        modified_at: None,
-        body,
-        replayed: false,
-    })
+    Ok(ApiResponse::ok(now, api::Diff { from, to, changes: edits.iter().map(render).collect() }))
 }
 
 /// Returns the current version once the history has caught up with it.
@@ -121,38 +77,35 @@ async fn current_version(api: &Api, consistency: Consistency) -> Result<u64, Api
     Ok(version)
 }
 
-/// Renders one version as JSON, with its edits, author, time, source and reason.
-pub(crate) fn change(change: &Change) -> Value {
+pub(crate) fn change(change: &Change) -> api::Change {
     let origin = &change.origin;
-    json!({
-        "version": change.version,
-        "at": rfc3339(change.at),
-        "who": origin.actor.as_deref(),
-        "from": origin.address.as_deref(),
-        "node": (origin.node != 0).then_some(origin.node),
-        "reason": origin.reason.as_deref(),
-        "changes": change.edits.iter().map(edit).collect::<Vec<_>>(),
-    })
+    api::Change {
+        version: change.version,
+        at: rfc3339(change.at),
+        who: origin.actor.as_deref().map(Into::into),
+        from: origin.address.as_deref().map(Into::into),
+        node: (origin.node != 0).then_some(origin.node),
+        reason: origin.reason.as_deref().map(Into::into),
+        changes: change.edits.iter().map(edit).collect(),
+    }
 }
 
-fn edit(edit: &Edit) -> Value {
-    let operation = match (&edit.before, &edit.after) {
-        (None, _) => "created",
-        (Some(_), Some(_)) => "updated",
-        (Some(_), None) => "deleted",
-    };
-    let value = |resource: &Option<std::sync::Arc<Resource>>| {
-        resource.as_ref().map(|resource| render(resource))
-    };
-    let mut body = json!({"operation": operation, "type": edit.key.kind().name()});
-    if edit.key.kind().scope() == Scope::Mesh {
-        body["mesh"] = edit.key.mesh().into();
+fn edit(Edit { key, before, after }: &Edit) -> api::Edit {
+    let value = |resource: Option<&Resource>| resource.map(render).unwrap_or_default();
+    api::Edit {
+        operation: match (before, after) {
+            (None, _) => api::Operation::Created,
+            (Some(_), Some(_)) => api::Operation::Updated,
+            (Some(_), None) => api::Operation::Deleted,
+        },
+        r#type: key.kind().to_string(),
+        mesh: (key.kind().scope() == Scope::Mesh).then(|| key.mesh().to_owned()),
+        name: key.name().to_owned(),
+        value: value(after.as_deref()),
+        previous: value(before.as_deref()),
+        previous_version: before.as_ref().map(|before| before.modified_at),
+        read_only: false,
     }
-    body["name"] = edit.key.name().into();
-    body["value"] = value(&edit.after).into();
-    body["previous"] = value(&edit.before).into();
-    body["previousVersion"] = edit.before.as_ref().map(|before| before.modified_at).into();
-    body
 }
 
 /// A version, specified directly or by timestamp.
@@ -165,7 +118,12 @@ enum PointInTime {
 impl PointInTime {
     fn parse(text: &str) -> Option<Self> {
         let version = text.parse().ok().map(Self::Version);
-        version.or_else(|| parse_rfc3339(text).map(Self::Time))
+        let ago = if text == "yesterday" { "1d" } else { text.trim_end_matches(" ago") };
+        let relative = || {
+            let millis = i64::try_from(humantime::parse_duration(ago).ok()?.as_millis()).ok()?;
+            Some(Timestamp(now().0.saturating_sub(millis).max(0)))
+        };
+        version.or_else(|| parse_rfc3339(text).or_else(relative).map(Self::Time))
     }
 
     async fn version(self, history: &History) -> Result<u64, HistoryError> {
@@ -216,7 +174,7 @@ impl HistoryQuery {
     fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         let point = || {
             PointInTime::parse(value).map(Some).ok_or_else(|| {
-                "must be a version, or a time such as 2026-01-31T14:00:00Z".to_owned()
+                "must be a version, a time such as 2026-01-31T14:00:00Z, or an age such as 2h or 30d".to_owned()
             })
         };
         match key {
@@ -296,7 +254,9 @@ mod tests {
             ("/meshes/m/traffic-routes/r", None),
             ("/nothing/_history", None),
         ] {
-            assert_eq!(target(path), expected, "{path}");
+            let found = crate::routes::find(&http::Method::GET, path);
+            let found = found.filter(|(route, _)| route.path.ends_with("/_history"));
+            assert_eq!(found.map(|(_, params)| params.filter()), expected, "{path}");
         }
     }
 
@@ -305,7 +265,7 @@ mod tests {
         assert_eq!(PointInTime::parse("12"), Some(PointInTime::Version(12)));
         let time = PointInTime::parse("1970-01-01T00:00:01.5Z");
         assert_eq!(time, Some(PointInTime::Time(Timestamp(1_500))));
-        for invalid in ["", "-1", "yesterday", "2026-01-31"] {
+        for invalid in ["", "-1", "tomorrow", "2026-01-31"] {
             assert_eq!(PointInTime::parse(invalid), None, "{invalid}");
         }
     }

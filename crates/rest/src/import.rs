@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt as _};
+use higuma_api::progress::ZoneProgress;
 use higuma_kubernetes::{Target, WriteError};
 use higuma_model::{
     Admission, Document, Kind, Origin, Precondition, Resource, Snapshot, Transaction,
@@ -13,7 +14,7 @@ use higuma_store::{Consistency, preview};
 use tokio::sync::watch;
 
 use crate::api::{Api, now};
-use crate::progress::{ZoneProgress, exclusion};
+use crate::progress::exclusion;
 use crate::write::{provide_cas, random};
 
 /// The actor in the history.

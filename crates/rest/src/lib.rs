@@ -1,22 +1,28 @@
 //! Kuma's REST API over a store, for the global and the zone control planes.
 //!
-//! A write request is parsed into a [`Document`](higuma_model::Document), admitted as a transaction
+//! `routes` declares every operation with its authorization and its types. A write request is parsed into a [`Document`](higuma_model::Document), admitted as a transaction
 //! and applied by the store. Reads use a snapshot with the requested consistency. Resource
 //! semantics belong to `model`, not to this crate.
 
 mod admin;
+mod agent;
 mod api;
 mod authority;
 mod backup;
 mod body;
 mod caller;
+mod check;
 mod cluster;
+mod diagnose;
 mod error;
 pub mod expiry;
 mod guard;
+mod gui;
 mod history;
 mod idempotency;
 mod import;
+mod index;
+mod insight;
 mod members;
 mod mutant;
 mod origin;
@@ -28,6 +34,7 @@ mod query;
 mod read;
 mod response;
 mod roles;
+mod routes;
 mod rules;
 pub mod stateful_set;
 mod tokens;
@@ -40,5 +47,5 @@ pub use authority::BuiltinAuthority;
 pub use error::{Action, ApiError};
 pub use members::{MemberFlag, MembersError, member_list, members_tls};
 pub use mutant::Mutant;
-pub use progress::{Laggard, NoProgress, Progress, ProxyProgress, ReplicaProgress, ZoneProgress};
+pub use progress::{NoProgress, Progress, ProxyProgress};
 pub use roles::{BindingError, Roles, RolesError, RolesFileError, roles};

@@ -1,70 +1,49 @@
 //! Overviews: a zone or proxy with its insight, as in Kuma, plus its delivery status in the
 //! `higuma` field.
 
+mod live;
+
 use std::sync::Arc;
 
+use higuma_api::progress::{Laggard, ZoneProgress};
 use higuma_model::resource::labels;
 use higuma_model::spec::{Dataplane, DataplaneInsight, Inbound, Mesh, Zone, ZoneInsight};
 use higuma_model::{
     ClusterVersion, Key, Kind, KindSpec, Resource, Snapshot, Spec, ca_private_key_key, render,
 };
-use http::request::Parts;
-use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 
 use crate::api::Api;
 use crate::error::{Action, ApiError};
-use crate::path::Target;
-use crate::progress::{Laggard, ProxyProgress, ZoneProgress};
+use crate::progress::ProxyProgress;
 use crate::read;
 use crate::response::ApiResponse;
+use crate::routes::Call;
 
-/// Path suffix of overviews, and Kuma's legacy form.
-const SUFFIX: &str = "/_overview";
-const OLD_SUFFIX: &str = "+insights";
-
-/// Parses an overview path into its resource or list. Returns `None` for other paths.
-pub(crate) fn target(path: &str) -> Option<Target> {
-    let path = path.trim_end_matches('/');
-    let base = match path.strip_suffix(SUFFIX) {
-        Some(base) => base.to_owned(),
-        None if path.contains(OLD_SUFFIX) => path.replacen(OLD_SUFFIX, "", 1),
-        None => return None,
-    };
-    Target::parse(&base).filter(|target| field_names(target.kind()).is_some())
+pub(crate) async fn list(Call { api, params, parts, .. }: Call) -> Result<ApiResponse, ApiError> {
+    api.progress.refresh().await;
+    let show = |snapshot: &Snapshot, resource: &Resource| view(&api, snapshot, resource);
+    let mut response =
+        read::list(&api, params.kind(), params.mesh.as_deref(), &parts, show).await?;
+    let items = response.body["items"].as_array_mut().map_or(&mut [][..], Vec::as_mut_slice);
+    live::add(&api, params.kind(), items).await;
+    Ok(response)
 }
 
-/// Handles an overview request.
-pub(crate) async fn handle(
-    api: &Api,
-    target: Target,
-    request: &Parts,
-) -> Result<ApiResponse, ApiError> {
-    if request.method != Method::GET {
-        return Err(ApiError::not_allowed("overviews are read-only: use GET"));
-    }
+pub(crate) async fn get(Call { api, params, parts, .. }: Call) -> Result<ApiResponse, ApiError> {
     api.progress.refresh().await;
-    match target {
-        Target::All { kind, mesh } => {
-            let show = |snapshot: &Snapshot, resource: &Resource| view(api, snapshot, resource);
-            read::list(api, kind, mesh.as_deref(), request, show).await
-        }
-        Target::One(key) => {
-            let snapshot = read::snapshot(api, Action::Get, &request.uri).await?.0;
-            let resource = read::find(&snapshot, &key)?;
-            Ok(ApiResponse {
-                status: StatusCode::OK,
-                version: snapshot.version(),
-                modified_at: Some(resource.modified_at),
-                body: view(api, &snapshot, resource),
-                replayed: false,
-            })
-        }
-    }
+    let (snapshot, key) = (read::snapshot(&api, Action::Get, &parts.uri).await?.0, params.key());
+    let resource = read::find_by_name(&snapshot, &key)?;
+    let mut body = view(&api, &snapshot, resource);
+    live::add(&api, key.kind(), std::slice::from_mut(&mut body)).await;
+    Ok(ApiResponse {
+        modified_at: Some(resource.modified_at),
+        ..ApiResponse::ok(snapshot.version(), body)
+    })
 }
 
 /// Returns Kuma's names for a kind's overview type, spec field and insight field.
-fn field_names(kind: Kind) -> Option<[&'static str; 3]> {
+pub(crate) fn field_names(kind: Kind) -> Option<[&'static str; 3]> {
     match kind {
         Kind::Zone => Some(["ZoneOverview", "zone", "zoneInsight"]),
         Kind::Dataplane => Some(["DataplaneOverview", "dataplane", "dataplaneInsight"]),
@@ -286,7 +265,7 @@ pub(crate) fn unreported(api: &Api, snapshot: &Snapshot, zone: &str) -> Option<(
 }
 
 /// Returns the global node that holds a zone's stream, or `None` if the zone is offline.
-fn holder(snapshot: &Snapshot, zone: &str) -> Option<String> {
+pub(crate) fn holder(snapshot: &Snapshot, zone: &str) -> Option<String> {
     let insight = snapshot.get(&Key::new(Kind::ZoneInsight, "", zone))?;
     let insight: ZoneInsight = insight.decode().ok()?;
     let open = insight.subscriptions.into_iter().rev().find(|s| s.is_open())?;

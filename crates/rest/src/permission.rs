@@ -1,16 +1,56 @@
-//! The permission that a request requires, derived from its method and URL.
+//! The permission that a request requires. Each route declares its own.
 //!
-//! Routes that are not listed here require an administrator, so new routes are denied by default.
+//! A request that matches no route requires an administrator.
 
 use higuma_model::{Author, Key, Kind, Scope};
 use higuma_store::Filter;
 use http::{Method, Uri};
 
 use crate::caller::Caller;
-use crate::history::{self, HistoryQuery};
-use crate::path::Target;
+use crate::history::HistoryQuery;
 use crate::roles::{Access, MeshScope};
-use crate::{overview, rules};
+use crate::routes::{self, Params};
+
+/// The authorization of a route, as a function of its parameters.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Rule {
+    Public,
+    Admin,
+    AnyRead,
+    AnyWrite,
+    DataplaneTokens,
+    /// Reading the path's resource or list.
+    Read,
+    Put,
+    Delete,
+    History,
+    /// Reading these kinds, in the path's mesh if it has one.
+    ReadKinds(&'static [Kind]),
+    /// Reading the proxies and all policies, in the path's mesh if it has one.
+    Inspect,
+    WriteZones,
+}
+
+impl Rule {
+    /// Describes who may call the route, for the OpenAPI document.
+    pub(crate) fn describe(self) -> String {
+        match self {
+            Self::Public => "no authentication".to_owned(),
+            Self::Admin => "the group mesh-system:admin".to_owned(),
+            Self::AnyRead => "read access to anything".to_owned(),
+            Self::AnyWrite => "write access to each resource".to_owned(),
+            Self::DataplaneTokens => "write access to DataplaneToken in the mesh".to_owned(),
+            Self::Read => {
+                "read access to the type, or for Secrets the group mesh-system:admin".to_owned()
+            }
+            Self::Put | Self::Delete => "write access to the type".to_owned(),
+            Self::History => "read access to every type that the response can contain".to_owned(),
+            Self::ReadKinds(kinds) => format!("read access to {kinds:?}"),
+            Self::Inspect => "read access to the proxies and all policies".to_owned(),
+            Self::WriteZones => "write access to Zone".to_owned(),
+        }
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RequiredPermission {
@@ -29,59 +69,47 @@ pub(crate) enum RequiredPermission {
 
 impl RequiredPermission {
     pub(crate) fn for_request(method: &Method, uri: &Uri) -> Self {
-        let path = uri.path();
-        let is_read = *method == Method::GET;
-        match path {
-            "/" | "/who-am-i" if is_read => return Self::Public,
-            // These routes describe nodes and zones, which are not mesh-scoped.
-            "/_cluster" | "/_progress" if is_read => return Self::read(Kind::Zone, MeshScope::All),
-            "/_credentials" if is_read => return Self::AnyRead,
-            "/_transactions" => return Self::AnyWrite,
-            "/tokens/dataplane" if *method == Method::POST => return Self::DataplaneTokens,
-            "/_diff" | "/_watch" if is_read => return Self::for_history(Filter::default(), uri),
-            _ => {}
-        }
-        if is_read && is_zone_owned_path(path) {
-            let all = |kind| (Access::Read, kind, MeshScope::All);
-            return Self::All(vec![all(Kind::Zone), all(Kind::Dataplane)]);
-        }
-        if *method == Method::POST && is_zone_write_path(path) {
-            return Self::All(vec![(Access::Write, Kind::Zone, MeshScope::All)]);
-        }
-        if let Some(target) = overview::target(path) {
-            return Self::for_target(method, target);
-        }
-        if let Some(filter) = history::target(path) {
-            return if is_read { Self::for_history(filter, uri) } else { Self::Admin };
-        }
-        if let Some(key) = rules::target(path).filter(|_| is_read) {
-            // A policy of any kind can appear in the response, if only as the cause of an override.
-            let policies = Kind::ALL.into_iter().filter(|kind| kind.info().policy.is_some());
-            let kinds = [Kind::Dataplane].into_iter().chain(policies);
-            let read = |kind| (Access::Read, kind, MeshScope::from_key(&key));
-            return Self::All(kinds.map(read).collect());
-        }
-        Target::parse(path).map_or(Self::Admin, |target| Self::for_target(method, target))
+        routes::find(method, uri.path())
+            .map_or(Self::Admin, |(route, params)| Self::new(route.rule, &params, uri))
     }
 
-    fn read(kind: Kind, scope: MeshScope) -> Self {
-        Self::All(vec![(Access::Read, kind, scope)])
-    }
-
-    fn for_target(method: &Method, target: Target) -> Self {
-        match (method.clone(), target) {
-            (_, target) if target.kind() == Kind::GlobalSecret => Self::Admin,
+    fn new(rule: Rule, params: &Params, uri: &Uri) -> Self {
+        let scope = params.mesh.clone().map_or(MeshScope::All, MeshScope::Mesh);
+        let read = |kind, scope| Self::All(vec![(Access::Read, kind, scope)]);
+        match rule {
+            _ if params.kind == Some(Kind::GlobalSecret) => Self::Admin,
+            Rule::Public => Self::Public,
+            Rule::Admin => Self::Admin,
+            Rule::AnyRead => Self::AnyRead,
+            Rule::AnyWrite => Self::AnyWrite,
+            Rule::DataplaneTokens => Self::DataplaneTokens,
             // Write access to Secrets does not grant read access.
-            (Method::GET, target) if target.kind() == Kind::Secret => Self::Admin,
-            (Method::GET, Target::One(key)) => Self::read(key.kind(), MeshScope::from_key(&key)),
-            (Method::GET, Target::All { kind, mesh: Some(mesh) }) => {
-                Self::read(kind, MeshScope::Mesh(mesh))
+            Rule::Read if params.kind() == Kind::Secret => Self::Admin,
+            Rule::Read if params.name.is_some() => {
+                read(params.kind(), MeshScope::from_key(&params.key()))
             }
-            (Method::GET, Target::All { kind, mesh: None }) => Self::read(kind, list_scope(kind)),
-            (Method::PUT, Target::One(key)) => Self::All(write_permissions(&key, false)),
-            (Method::DELETE, Target::One(key)) => Self::All(write_permissions(&key, true)),
-            _ => Self::Admin,
+            Rule::Read if params.mesh.is_some() => read(params.kind(), scope),
+            Rule::Read => read(params.kind(), list_scope(params.kind())),
+            Rule::Put => Self::All(write_permissions(&params.key(), false)),
+            Rule::Delete => Self::All(write_permissions(&params.key(), true)),
+            Rule::History => Self::for_history(params.filter(), uri),
+            Rule::ReadKinds(kinds) => {
+                Self::All(kinds.iter().map(|kind| (Access::Read, *kind, scope.clone())).collect())
+            }
+            Rule::Inspect => Self::inspect(&scope),
+            Rule::WriteZones => Self::All(vec![(Access::Write, Kind::Zone, MeshScope::All)]),
         }
+    }
+
+    /// Requires read access to everything that a proxy's configuration is derived from. A policy of any
+    /// kind can appear in a response, if only as the cause of an override.
+    pub(crate) fn inspect(scope: &MeshScope) -> Self {
+        let policies = Kind::ALL.into_iter().filter(|kind| kind.info().policy.is_some());
+        let zones = [Kind::Zone, Kind::ZoneIngress, Kind::ZoneEgress]
+            .into_iter()
+            .filter(|_| *scope == MeshScope::All);
+        let kinds = [Kind::Dataplane].into_iter().chain(policies).chain(zones);
+        Self::All(kinds.map(|kind| (Access::Read, kind, scope.clone())).collect())
     }
 
     /// Requires read access to everything that a history, diff or watch could return.
@@ -131,21 +159,6 @@ impl RequiredPermission {
             Self::AnyWrite => Some("may not write anything".to_owned()),
         }
     }
-}
-
-/// Matches `/zones/NAME/_owned`, which covers a zone's resources in all meshes.
-fn is_zone_owned_path(path: &str) -> bool {
-    is_zone_path(path, "_owned")
-}
-
-/// Matches draining and verifying a zone, which need the same permission as disabling it.
-fn is_zone_write_path(path: &str) -> bool {
-    ["_drain", "_undrain", "_verify"].iter().any(|suffix| is_zone_path(path, suffix))
-}
-
-fn is_zone_path(path: &str, suffix: &str) -> bool {
-    let name = path.strip_prefix("/zones/").and_then(|rest| rest.strip_suffix(suffix));
-    name.and_then(|name| name.strip_suffix('/')).is_some_and(|name| !name.contains('/'))
 }
 
 /// Returns the scope of a list request without a mesh.
@@ -265,6 +278,12 @@ mod tests {
             ("POST", "/tokens/dataplane/m/signing-keys", RequiredPermission::Admin),
             ("POST", "/tokens/zone", RequiredPermission::Admin),
             ("GET", "/tokens/user/signing-keys", RequiredPermission::Admin),
+            ("GET", "/gui/", RequiredPermission::Public),
+            ("GET", "/_check", RequiredPermission::inspect(&MeshScope::All)),
+            ("GET", "/zoneingresses/i/xds", RequiredPermission::inspect(&MeshScope::All)),
+            ("GET", "/meshes/m/dataplanes/d/xds", RequiredPermission::inspect(&mesh("m"))),
+            ("GET", "/meshes/m/_diagnose", RequiredPermission::inspect(&mesh("m"))),
+            ("GET", "/meshes/m/_graph", read(Kind::Dataplane, mesh("m"))),
             ("GET", "/_kds", RequiredPermission::Admin),
             ("POST", "/_kds/adopt", RequiredPermission::Admin),
             ("GET", "/what-ever", RequiredPermission::Admin),

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 
 use axum::extract::State;
 use futures::future::{self, BoxFuture, FutureExt as _};
+use higuma_api::progress::{Notice, Propagation, UnreportedZone, ZoneProgress};
+use higuma_api::query::{Query, QueryError, Reply, parse};
 use higuma_model::{Key, Kind, Snapshot};
-use http::StatusCode;
-use serde::Serialize;
-use serde_json::{Map, json};
+use serde::de::DeserializeOwned;
 
-use crate::api::Shared;
-use crate::expiry::{Expiry, Notice};
+use crate::api::{Api, Shared};
+use crate::expiry::Expiry;
 use crate::overview;
 use crate::response::ApiResponse;
 
@@ -23,6 +23,16 @@ pub trait Progress: Send + Sync {
     /// Fetches progress from the other nodes.
     fn refresh(&self) -> BoxFuture<'_, ()> {
         future::ready(()).boxed()
+    }
+
+    /// Sends a query to a zone. The caller applies the timeout.
+    fn query<'a>(&'a self, _zone: &'a str, _query: &'a Query) -> BoxFuture<'a, Reply> {
+        future::ready(Err(QueryError::ZoneUnavailable)).boxed()
+    }
+
+    /// Returns the reason this zone cannot reach its global control plane, if this node knows of one.
+    fn global_problem(&self) -> Option<String> {
+        None
     }
 
     /// Returns a zone's progress, or `None` if no reachable node holds its streams.
@@ -45,70 +55,6 @@ pub trait Progress: Send + Sync {
     fn ingress_problem(&self, _ingress: &Key) -> Option<String> {
         None
     }
-}
-
-/// Delivery progress of a zone, in versions of the global.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct ZoneProgress {
-    /// The zone's control plane has every change up to here, except `rejected`.
-    pub received: u64,
-    /// Every change up to here is in effect at every registered proxy. 0 while a proxy is silent or a
-    /// change is pending.
-    pub version: u64,
-    /// Like `version`, over the connected proxies only.
-    pub connected_version: u64,
-    /// Like `connected_version`, in versions of the zone's own store. Set only by a zone that has a global.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub local_version: Option<u64>,
-    /// Registered proxies without a stream. Their configuration is unknown.
-    pub silent: u32,
-    /// The proxies most recently removed while silent, as `NAME of mesh MESH`, or `NAME` for an ingress.
-    pub removed: Vec<String>,
-    /// Describes a change that the zone has received but that is not in effect yet.
-    pub pending: Option<String>,
-    /// Describes the resources that the zone received but rejects. Set only by a global.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub rejected: Option<String>,
-    /// Empty if the zone runs an older release.
-    pub replicas: Vec<ReplicaProgress>,
-    /// Proxies whose streams are open.
-    pub proxies: u32,
-    /// Connected proxies that have not applied `received` yet.
-    pub behind: u32,
-    /// The proxies furthest behind, and others with faults. The reporter limits the length.
-    pub laggards: Vec<Laggard>,
-    /// Age of this report.
-    pub age_ms: u64,
-    /// Whether no later write affects the zone's proxies.
-    pub up_to_date: bool,
-    /// The reason the zone is fenced, if it is.
-    pub fenced: Option<String>,
-}
-
-/// A replica of a zone's control plane.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct ReplicaProgress {
-    pub id: u64,
-    /// Whether the reporting replica cannot reach this one.
-    pub silent: bool,
-    /// The version up to which this replica has received every change.
-    pub received: u64,
-    /// Whether its resources from the global match the reporting replica's.
-    pub in_sync: bool,
-}
-
-/// A proxy that has not confirmed the latest version, or that has a fault.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Laggard {
-    pub mesh: String,
-    /// The proxy's name in its zone.
-    pub name: String,
-    pub version: u64,
-    /// The fault; empty if the proxy is only slow.
-    pub reason: String,
 }
 
 /// Delivery progress of a proxy.
@@ -134,27 +80,42 @@ impl Progress for NoProgress {
     }
 }
 
-/// `GET /_progress`: the progress of each zone, or the reason it is unknown. Any global node
-/// reports on all zones.
+impl Api {
+    /// Queries a zone, within the query's timeout.
+    pub(crate) async fn query<T: DeserializeOwned>(
+        &self,
+        zone: &str,
+        query: &Query,
+    ) -> Result<T, QueryError> {
+        let reply = tokio::time::timeout(query.timeout(), self.progress.query(zone, query)).await;
+        parse(reply.unwrap_or(Err(QueryError::Timeout)))
+    }
+}
+
+/// `GET /_progress`. Any global node reports on all zones.
 pub(crate) async fn progress(State(api): Shared) -> ApiResponse {
     api.progress.refresh().await;
+    let propagation = propagation(&api);
+    ApiResponse::ok(propagation.version, propagation)
+}
+
+pub(crate) fn propagation(api: &Api) -> Propagation {
     let snapshot = api.store.snapshot();
     let own_zone = api.role.zone().map(ToString::to_string);
     let stored = snapshot.of_kind(Kind::Zone).map(|zone| zone.key.name().to_owned());
-    let (mut zones, mut unreported) = (Map::new(), Map::new());
+    let (zones, unreported) = Default::default();
+    let mut all = Propagation { version: snapshot.version(), zones, unreported };
     for zone in stored.chain(own_zone).collect::<BTreeSet<_>>() {
         if let Some(progress) = api.progress.zone(&zone) {
-            zones.insert(zone, json!(progress));
-        } else if let Some((online, reason)) = overview::unreported(&api, &snapshot, &zone) {
+            all.zones.insert(zone, progress);
+        } else if let Some((online, reason)) = overview::unreported(api, &snapshot, &zone) {
             let excluded = exclusion(&snapshot, &zone);
             let reason = excluded.map_or(reason, str::to_owned);
-            let state = json!({"online": online, "excluded": excluded.is_some(), "reason": reason});
-            unreported.insert(zone, state);
+            all.unreported
+                .insert(zone, UnreportedZone { online, excluded: excluded.is_some(), reason });
         }
     }
-    let version = snapshot.version();
-    let body = json!({"version": version, "zones": zones, "unreported": unreported});
-    ApiResponse { status: StatusCode::OK, version, modified_at: None, body, replayed: false }
+    all
 }
 
 /// Returns the reason if a zone is not expected to receive changes.

@@ -1,6 +1,7 @@
 //! The query string of a request.
 
-use higuma_model::Violation;
+use higuma_model::spec::{Dataplane, SERVICE_TAG, Tags};
+use higuma_model::{Resource, Violation};
 use higuma_store::Consistency;
 use http::Uri;
 
@@ -22,6 +23,13 @@ pub(crate) struct Query {
     pub(crate) offset: usize,
     /// Substring filter on the display name.
     pub(crate) name: String,
+    /// Labels that a listed resource must have.
+    pub(crate) labels: Vec<(String, String)>,
+    /// Tags that an inbound or gateway must have. As in Kuma, values match as substrings.
+    pub(crate) tags: Vec<(String, String)>,
+    /// A service that a listed Dataplane must offer.
+    pub(crate) service: Option<String>,
+    pub(crate) is_gateway: Option<bool>,
 }
 
 impl Query {
@@ -34,6 +42,10 @@ impl Query {
             size: DEFAULT_SIZE,
             offset: 0,
             name: String::new(),
+            labels: Vec::new(),
+            tags: Vec::new(),
+            service: None,
+            is_gateway: None,
         };
         let pairs = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(uri)
             .map_err(|error| vec![violation("", error.to_string())])?;
@@ -69,9 +81,50 @@ impl Query {
             }
             ("name", _) => value.clone_into(&mut self.name),
             ("format", "universal") => {}
-            _ => return Err(violation(key, "is not supported here")),
+            ("tag", _) => {
+                let (tag, value) =
+                    value.split_once(':').ok_or_else(|| violation(key, "must be KEY:VALUE"))?;
+                self.tags.push((tag.to_owned(), value.to_owned()));
+            }
+            ("service", _) => self.service = Some(value.to_owned()),
+            ("gateway", "true" | "delegated" | "false") => self.is_gateway = Some(value != "false"),
+            ("gateway", _) => return Err(violation(key, "must be true, delegated or false")),
+            _ => {
+                let label = key.strip_prefix("filter[labels.").and_then(|it| it.strip_suffix(']'));
+                let label = label.ok_or_else(|| violation(key, "is not supported here"))?;
+                self.labels.push((label.to_owned(), value.to_owned()));
+            }
         }
         Ok(())
+    }
+
+    /// Returns whether a resource passes the filters of a list.
+    pub(crate) fn matches(&self, resource: &Resource) -> bool {
+        let is_match = resource.display_name().contains(&self.name)
+            && self.labels.iter().all(|(key, value)| resource.labels.get(key) == Some(value));
+        if !is_match || self.tags.is_empty() && self.service.is_none() && self.is_gateway.is_none()
+        {
+            return is_match;
+        }
+        let has_tags = |own: &Tags| {
+            self.tags.iter().all(|(key, value)| own.get(key).is_some_and(|own| own.contains(value)))
+                && self.service.as_ref().is_none_or(|service| own.get(SERVICE_TAG) == Some(service))
+        };
+        // Searching the text is much cheaper than decoding it.
+        let may_offer = self
+            .service
+            .as_ref()
+            .is_none_or(|it| resource.spec.json().is_some_and(|json| json.contains(it)));
+        let Some(Ok(Dataplane { networking, .. })) = may_offer.then(|| resource.decode()) else {
+            return false;
+        };
+        let mut sets = networking
+            .inbound
+            .iter()
+            .map(|it| &it.tags)
+            .chain(networking.gateway.iter().map(|it| &it.tags));
+        self.is_gateway.is_none_or(|is_gateway| is_gateway == networking.gateway.is_some())
+            && (has_tags(&Tags::new()) || sets.any(has_tags))
     }
 }
 

@@ -2,18 +2,21 @@
 
 use std::sync::Arc;
 
-use higuma_model::{Key, Kind, Resource, Scope, Snapshot, is_internal_secret, render_secret};
+use higuma_api::List;
+use higuma_model::{
+    Key, Kind, Owner, Resource, Scope, Snapshot, is_internal_secret, render_secret,
+};
 use higuma_serve::Peer;
 use http::request::Parts;
 use http::{StatusCode, Uri, header};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::api::Api;
 use crate::caller::Caller;
 use crate::error::{Action, ApiError};
+use crate::index;
 use crate::query::Query;
 use crate::response::ApiResponse;
-use crate::rules;
 
 pub(crate) async fn get(api: &Api, key: &Key, uri: &Uri) -> Result<ApiResponse, ApiError> {
     let (snapshot, _) = snapshot(api, Action::Get, uri).await?;
@@ -38,7 +41,7 @@ async fn add_statuses(
     let (state, zone) = (snapshot.clone(), api.role.zone().cloned());
     let resources: Vec<_> = resources.iter().copied().cloned().collect();
     let statuses = move || higuma_xds::statuses(&state, zone.as_deref(), &resources);
-    let statuses = rules::evaluate(api, statuses).await?;
+    let statuses = index::evaluate(api, statuses).await?;
     items.iter_mut().zip(statuses).for_each(|(item, status)| item["status"] = status);
     Ok(())
 }
@@ -49,6 +52,35 @@ pub(crate) fn find<'a>(snapshot: &'a Snapshot, key: &Key) -> Result<&'a Arc<Reso
             .at(snapshot.version())
     };
     snapshot.get(key).filter(|_| is_visible(key)).ok_or_else(missing)
+}
+
+/// Finds a resource by its stored name or, if it is a synced copy, by its name at its owner.
+pub(crate) fn find_by_name<'a>(
+    state: &'a Snapshot,
+    key: &'a Key,
+) -> Result<&'a Arc<Resource>, ApiError> {
+    let stored = find(state, key);
+    if stored.is_ok() {
+        return stored;
+    }
+    /// Maximum number of candidates listed for an ambiguous name.
+    const MAX_CANDIDATES: usize = 10;
+    let named = state.in_mesh(key.kind(), key.mesh());
+    let named = named.filter(|it| it.name_at_owner() == key.name() && is_visible(&it.key));
+    match named.take(MAX_CANDIDATES).collect::<Vec<_>>()[..] {
+        [] => stored,
+        [only] => Ok(only),
+        ref several => {
+            let describe = |resource: &&Arc<Resource>| match &resource.owner {
+                Owner::Zone(zone) => format!("{} (zone {zone})", resource.key.name()),
+                Owner::Global => resource.key.name().to_owned(),
+            };
+            let names = several.iter().map(describe).collect::<Vec<_>>().join(", ");
+            let detail =
+                format!("several {}s are named {:?}; use one of {names}", key.kind(), key.name());
+            Err(ApiError::bad_request(detail).at(state.version()))
+        }
+    }
 }
 
 /// Returns false for internal secrets, which the API hides.
@@ -65,33 +97,38 @@ pub(crate) async fn list(
     show: impl Fn(&Snapshot, &Resource) -> Value,
 ) -> Result<ApiResponse, ApiError> {
     let (snapshot, query) = snapshot(api, Action::List, &request.uri).await?;
-    if let Some(mesh) = mesh
-        && kind.scope() == Scope::Mesh
-        && snapshot.get(&Key::mesh_resource(mesh)).is_none()
-    {
-        let detail = format!("mesh {mesh:?} not found");
-        let missing = ApiError::new(StatusCode::NOT_FOUND, "Failed to retrieve Mesh", detail);
-        return Err(missing.at(snapshot.version()));
-    }
+    mesh.filter(|_| kind.scope() == Scope::Mesh)
+        .map(|mesh| require_mesh(&snapshot, mesh))
+        .transpose()?;
     let caller = Caller::from_request(request);
     let matching: Vec<&Arc<Resource>> = snapshot
         .of_kind(kind)
-        .filter(|resource| caller.can_read(&resource.key) && is_visible(&resource.key))
         .filter(|resource| mesh.is_none_or(|mesh| resource.key.mesh() == mesh))
-        .filter(|resource| resource.display_name().contains(&query.name))
+        .filter(|resource| caller.can_read(&resource.key) && is_visible(&resource.key))
+        .filter(|resource| query.matches(resource))
         .collect();
-    let total = matching.len();
-    let page = matching.into_iter().skip(query.offset).take(query.size).collect::<Vec<_>>();
+    let List { total, items: page, next } = page(request, &query, matching);
     let mut items: Vec<Value> = page.iter().map(|resource| show(&snapshot, resource)).collect();
     add_statuses(api, &snapshot, &page, &mut items).await?;
-    let after = query.offset + items.len();
-    let next = (after < total).then(|| next_page(request, &query, after));
-    Ok(ApiResponse {
-        status: StatusCode::OK,
-        version: snapshot.version(),
-        modified_at: None,
-        body: json!({"total": total, "items": items, "next": next}),
-        replayed: false,
+    Ok(ApiResponse::ok(snapshot.version(), List { total, items, next }))
+}
+
+/// Returns the requested page of `all`.
+pub(crate) fn page<T>(request: &Parts, query: &Query, all: Vec<T>) -> List<T> {
+    let total = all.len();
+    let items: Vec<T> = all.into_iter().skip(query.offset).take(query.size).collect();
+    let after = query.offset.saturating_add(items.len());
+    List { total, items, next: (after < total).then(|| next_page(request, query, after)) }
+}
+
+pub(crate) fn require_mesh<'a>(
+    snapshot: &'a Snapshot,
+    mesh: &str,
+) -> Result<&'a Arc<Resource>, ApiError> {
+    snapshot.get(&Key::mesh_resource(mesh)).ok_or_else(|| {
+        let detail = format!("mesh {mesh:?} not found");
+        ApiError::new(StatusCode::NOT_FOUND, "Failed to retrieve Mesh", detail)
+            .at(snapshot.version())
     })
 }
 

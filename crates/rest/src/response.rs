@@ -2,6 +2,7 @@
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderName, HeaderValue, StatusCode, header};
+use serde::Serialize;
 use serde_json::Value;
 
 /// Header with the state version that a response reflects.
@@ -17,6 +18,14 @@ pub(crate) struct ApiResponse {
     pub(crate) body: Value,
     /// Whether this replays the response to an earlier request.
     pub(crate) replayed: bool,
+}
+
+impl ApiResponse {
+    /// Creates a response with status 200, for the state at `version`.
+    pub(crate) fn ok(version: u64, body: impl Serialize) -> Self {
+        let body = serde_json::to_value(body).expect("invariant: responses have only string keys");
+        Self { status: StatusCode::OK, version, modified_at: None, body, replayed: false }
+    }
 }
 
 /// Header that marks a response as replayed for a repeated `Idempotency-Key`.
@@ -39,12 +48,11 @@ impl IntoResponse for ApiResponse {
 }
 
 /// Builds a JSON response, indented by one space as in Kuma.
-pub(crate) fn json(status: StatusCode, body: &Value) -> Response {
+pub(crate) fn json(status: StatusCode, body: &impl Serialize) -> Response {
     let mut text = Vec::new();
     let format = serde_json::ser::PrettyFormatter::with_indent(b" ");
     let mut serializer = serde_json::Serializer::with_formatter(&mut text, format);
-    serde::Serialize::serialize(body, &mut serializer)
-        .expect("invariant: a JSON value serializes into memory");
+    body.serialize(&mut serializer).expect("invariant: a JSON value serializes into memory");
     text.push(b'\n');
     let content = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
     (status, content, text).into_response()

@@ -1,85 +1,120 @@
-//! `GET /meshes/{mesh}/dataplanes/{name}/_rules`: the effect of policies on one proxy.
+//! The effect of policies on one proxy, and the proxies that one policy selects.
 
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
-use higuma_model::{Key, Kind, Owner, Resource, Snapshot};
-use http::request::Parts;
-use http::{Method, StatusCode};
-use tokio::task::spawn_blocking;
+use higuma_api::List;
+use higuma_api::insight::{AffectedProxy, MatchedAttachment, MatchedPolicies};
+use higuma_api::plan::ProxyRef;
+use higuma_model::{Key, Kind, Resource, rfc3339};
+use http::StatusCode;
+use serde_json::{Value, json};
 
-use crate::api::Api;
 use crate::error::{Action, ApiError};
-use crate::path::Target;
-use crate::read;
+use crate::index::{TITLE, evaluate, with_index, zone_of};
+use crate::read::{self, find_by_name};
 use crate::response::ApiResponse;
+use crate::routes::Call;
 
-/// Maximum number of concurrent evaluations. Each indexes a whole mesh on a thread of its own.
-pub(crate) const MAX_EVALUATIONS: usize = 2;
-/// Maximum number of candidates listed for an ambiguous name.
-const MAX_CANDIDATES: usize = 10;
+/// Kuma's name for a Dataplane that is not a built-in gateway.
+const SIDECAR: &str = "SidecarDataplane";
 
-const TITLE: &str = "Could not evaluate the policies";
-
-/// Returns the Dataplane that a `_rules` path refers to.
-pub(crate) fn target(path: &str) -> Option<Key> {
-    match Target::parse(path.strip_suffix("/_rules")?)? {
-        Target::One(key) if key.kind() == Kind::Dataplane => Some(key),
-        _ => None,
-    }
-}
-
-pub(crate) async fn handle(api: &Api, key: &Key, request: &Parts) -> Result<ApiResponse, ApiError> {
-    if request.method != Method::GET {
-        return Err(ApiError::not_allowed(format!(
-            "{} is not supported for _rules",
-            request.method
-        )));
-    }
-    let (state, _) = read::snapshot(api, Action::Get, &request.uri).await?;
-    let (dataplane, version) = (find(&state, key)?.clone(), state.version());
-    let body = evaluate(api, move || higuma_xds::rules(&state, &dataplane)).await?;
-    let body = body.map_err(|problem| {
-        ApiError::new(StatusCode::CONFLICT, TITLE, problem.to_string()).at(version)
-    })?;
-    Ok(ApiResponse { status: StatusCode::OK, version, modified_at: None, body, replayed: false })
-}
-
-/// Runs `task`, which indexes a mesh, as one of the [`MAX_EVALUATIONS`].
-pub(crate) async fn evaluate<T: Send + 'static>(
-    api: &Api,
-    task: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, ApiError> {
-    let failed = |error: &dyn std::error::Error| {
-        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, TITLE, error.to_string())
+/// `GET …/dataplanes/{name}/_rules`
+pub(crate) async fn rules(Call { api, params, parts, .. }: Call) -> Result<ApiResponse, ApiError> {
+    let (state, _) = read::snapshot(&api, Action::Get, &parts.uri).await?;
+    let dataplane = find_by_name(&state, &params.key())?.clone();
+    let zone = zone_of(&dataplane).to_owned();
+    let body = with_index(&api, (&state, &zone), move |index| higuma_xds::rules(index, &dataplane))
+        .await?;
+    let conflict = |problem| {
+        ApiError::new(StatusCode::CONFLICT, TITLE, format!("{problem}")).at(state.version())
     };
-    let slot = api.slots.evaluations.clone().acquire_owned().await.map_err(|e| failed(&e))?;
-    let task = spawn_blocking(move || {
-        let _slot = slot;
-        task()
-    });
-    task.await.map_err(|error| failed(&error))
+    Ok(ApiResponse { body: body.map_err(conflict)?, ..ApiResponse::ok(state.version(), ()) })
 }
 
-/// Finds a Dataplane by its stored name or, if it is a synced copy, by its name in its zone.
-fn find<'a>(state: &'a Snapshot, key: &'a Key) -> Result<&'a Arc<Resource>, ApiError> {
-    let stored = read::find(state, key);
-    if stored.is_ok() {
-        return stored;
-    }
-    let named = state.in_mesh(Kind::Dataplane, key.mesh());
-    let named = named.filter(|proxy| proxy.display_name() == key.name());
-    match named.take(MAX_CANDIDATES).collect::<Vec<_>>()[..] {
-        [] => stored,
-        [only] => Ok(only),
-        ref several => {
-            let describe = |proxy: &&Arc<Resource>| match &proxy.owner {
-                Owner::Zone(zone) => format!("{} (zone {zone})", proxy.key.name()),
-                Owner::Global => proxy.key.name().to_owned(),
-            };
-            let names = several.iter().map(describe).collect::<Vec<_>>().join(", ");
-            let detail =
-                format!("several Dataplanes are named {:?}; use one of {names}", key.name());
-            Err(ApiError::bad_request(detail).at(state.version()))
+fn meta(resource: &Resource) -> Value {
+    let key = &resource.key;
+    json!({"type": key.kind(), "mesh": key.mesh(), "name": key.name(), "labels": resource.labels,
+        "creationTime": rfc3339(resource.created), "modificationTime": rfc3339(resource.modified)})
+}
+
+/// `GET …/dataplanes/{name}/policies`
+pub(crate) async fn policies(
+    Call { api, params, parts, .. }: Call,
+) -> Result<ApiResponse, ApiError> {
+    let (state, _) = read::snapshot(&api, Action::Get, &parts.uri).await?;
+    let dataplane = find_by_name(&state, &params.key())?.clone();
+    let key = dataplane.key.clone();
+    let found =
+        with_index(&api, (&state, zone_of(&dataplane)), move |it| it.world().attachments(&key))
+            .await?;
+    let items = found.into_iter().map(|(attachment, keys)| {
+        let mut matched_policies = BTreeMap::<_, Vec<_>>::new();
+        for policy in keys.iter().filter_map(|key| state.get(key)) {
+            matched_policies.entry(policy.key.kind().to_string()).or_default().push(meta(policy));
         }
-    }
+        MatchedAttachment { attachment, matched_policies }
+    });
+    let items: Vec<_> = items.collect();
+    Ok(ApiResponse::ok(
+        state.version(),
+        MatchedPolicies { kind: SIDECAR.to_owned(), total: items.len(), items },
+    ))
+}
+
+/// `GET …/{policy}/{name}/dataplanes`
+pub(crate) async fn dataplanes(call: Call) -> Result<ApiResponse, ApiError> {
+    let (version, List { total, items, next }) = selected(call).await?;
+    Ok(ApiResponse::ok(
+        version,
+        List { total, items: items.into_iter().map(|(it, _)| it).collect(), next },
+    ))
+}
+
+/// `GET …/{policy}/{name}/_resources/dataplanes`
+pub(crate) async fn dataplane_resources(call: Call) -> Result<ApiResponse, ApiError> {
+    let (version, List { total, items, next }) = selected(call).await?;
+    Ok(ApiResponse::ok(
+        version,
+        List { total, items: items.into_iter().map(|(_, it)| it).collect(), next },
+    ))
+}
+
+/// Returns a page of the Dataplanes that a policy selects, each also with its metadata.
+async fn selected(
+    Call { api, params, parts, .. }: Call,
+) -> Result<(u64, List<(AffectedProxy, Value)>), ApiError> {
+    let (state, query) = read::snapshot(&api, Action::List, &parts.uri).await?;
+    let (policy, indexes) =
+        (find_by_name(&state, &params.key())?.key.clone(), api.slots.indexes.clone());
+    evaluate(&api, move || {
+        let zones: BTreeSet<_> =
+            state.in_mesh(Kind::Dataplane, policy.mesh()).map(|it| zone_of(it)).collect();
+        let indexes: BTreeMap<_, _> =
+            zones.into_iter().map(|zone| (zone, indexes.get(&state, zone))).collect();
+        let keys: Vec<Key> =
+            indexes.values().flat_map(|index| index.world().selected_by(&policy)).collect();
+        let proxies =
+            keys.iter().filter_map(|key| state.get(key)).filter(|proxy| query.matches(proxy));
+        let List { total, items, next } = read::page(&parts, &query, proxies.collect());
+        let items = items.into_iter().map(|proxy| {
+            let (key, zone) = (&proxy.key, zone_of(proxy));
+            let all = indexes[zone].world().attachments(key).into_iter();
+            let affected = AffectedProxy {
+                kind: SIDECAR.to_owned(),
+                dataplane: ProxyRef {
+                    mesh: key.mesh().to_owned(),
+                    zone: zone.to_owned(),
+                    name: key.name().to_owned(),
+                },
+                display_name: proxy.name_at_owner().to_owned(),
+                attachments: all
+                    .filter(|(_, policies)| policies.contains(&policy))
+                    .map(|(it, _)| it)
+                    .collect(),
+            };
+            (affected, meta(proxy))
+        });
+        (state.version(), List { total, items: items.collect(), next })
+    })
+    .await
 }

@@ -1,25 +1,22 @@
 //! `POST /_transactions`: several changes applied atomically as one log entry. Each is admitted
 //! against the state that the preceding ones produce.
 
+mod impact;
 mod request;
 
 use std::sync::Arc;
 
-use axum::body::Body;
-use axum::extract::{Request, State};
-use axum::response::{IntoResponse, Response};
+use higuma_api::plan::{OperationResult, Outcome, Preview, ResourceRef, TransactionResult};
 use higuma_model::{
     Admission, ApplyRejection, Effect, Key, MAX_BULK_OPERATIONS, MAX_OPERATIONS, Origin, Rejection,
     Scope, Snapshot, Timestamp, Transaction, TransactionBuilder, Violation, WriteOptions,
     change_warnings, render,
 };
 use higuma_store::{Consistency, WriteError, preview};
-use http::request::Parts;
-use http::{Method, StatusCode, Uri, header};
-use serde_json::{Value, json};
+use http::{Uri, header};
 use tokio::task::spawn_blocking;
 
-use crate::api::{Api, Shared, now};
+use crate::api::{Api, now};
 use crate::body;
 use crate::caller::Caller;
 use crate::error::{Action, ApiError};
@@ -29,21 +26,17 @@ use crate::mutant::Mutant;
 use crate::origin;
 use crate::permission::write_permissions;
 use crate::response::ApiResponse;
+use crate::routes::Call;
 use crate::write::{MAX_ATTEMPTS, provide_cas, random};
+pub(crate) use impact::plan;
 use request::{Change, RequestOp};
 
 const ACTION: Action = Action::Transact;
 
-pub(crate) async fn transactions(State(api): Shared, request: Request) -> Response {
-    if request.method() != Method::POST {
-        let reason = format!("{} is not supported for /_transactions; use POST", request.method());
-        return ApiError::not_allowed(reason).into_response();
-    }
-    let (parts, body) = request.into_parts();
-    post(&api, &parts, body).await.into_response()
-}
-
-async fn post(api: &Api, parts: &Parts, body: Body) -> Result<ApiResponse, ApiError> {
+pub(crate) async fn transactions(
+    Call { api, parts, body, .. }: Call,
+) -> Result<ApiResponse, ApiError> {
+    let (api, parts) = (&*api, &parts);
     let query =
         Query::parse(&parts.uri).map_err(|violations| ApiError::invalid(ACTION, violations))?;
     for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
@@ -109,12 +102,16 @@ async fn apply(api: &Api, request: &TransactionRequest) -> Result<ApiResponse, A
         let now = now();
         let plan = request.plan(api, &snapshot, now).await?;
         if request.query.dry_run {
-            let mut response = plan.dry_run_response(request, &snapshot)?;
+            let (version, (operations, also_deleted)) =
+                (snapshot.version(), plan.preview(request, &snapshot)?);
             let expiring = request.ops.iter().flat_map(|op| mesh_warnings(&plan.after, &op.key));
             let mut warnings: Vec<_> = expiring.collect();
             warnings.extend(plan.collect_warnings(request, snapshot).await);
-            response.body["advice"] = json!(warnings);
-            return Ok(response);
+            let preview = Some(Preview { dry_run: true, also_deleted, advice: warnings });
+            return Ok(ApiResponse::ok(
+                version,
+                TransactionResult { version, operations, preview },
+            ));
         }
         if plan.transaction.operations.is_empty() && request.idempotency_key.is_none() {
             return Ok(request.response(&plan.effects, snapshot.version()));
@@ -220,12 +217,17 @@ impl TransactionRequest {
         Ok(Plan { transaction, effects, after: state, warnings })
     }
 
+    fn results(&self, effects: &[Effect], version: u64) -> Vec<OperationResult> {
+        self.ops
+            .iter()
+            .zip(effects)
+            .map(|(op, effect)| operation_result(op, *effect, version))
+            .collect()
+    }
+
     fn response(&self, effects: &[Effect], version: u64) -> ApiResponse {
-        let pairs = self.ops.iter().zip(effects);
-        let operations: Vec<Value> =
-            pairs.map(|(op, effect)| operation_json(op, *effect, version)).collect();
-        let body = json!({"version": version, "operations": operations});
-        ApiResponse { status: StatusCode::OK, version, modified_at: None, body, replayed: false }
+        let operations = self.results(effects, version);
+        ApiResponse::ok(version, TransactionResult { version, operations, preview: None })
     }
 
     /// Converts a rejection by the store, attributing it to an operation if possible.
@@ -244,35 +246,27 @@ impl TransactionRequest {
 }
 
 impl Plan {
-    /// Builds the response to a dry run, with each resource before and after.
-    fn dry_run_response(
+    /// Returns each resource before and after, and the number of other resources that are deleted.
+    fn preview(
         &self,
         request: &TransactionRequest,
         before: &Snapshot,
-    ) -> Result<ApiResponse, ApiError> {
+    ) -> Result<(Vec<OperationResult>, usize), ApiError> {
         // Preview the entire transaction, so that a dry run also reports rejections at apply time.
         let after = preview(before, &self.transaction)
             .map_err(|rejection| request.rejection_error(&rejection))?;
-        let mut response = request.response(&self.effects, before.version());
-        let operations = response.body["operations"].as_array_mut().into_iter().flatten();
-        for (item, (op, effect)) in operations.zip(request.ops.iter().zip(&self.effects)) {
-            let old = before.get(&op.key);
+        let mut results = request.results(&self.effects, before.version());
+        for (item, op) in results.iter_mut().zip(&request.ops) {
+            let [old, new] = [before, &self.after].map(|state| state.get(&op.key));
             // The version to pass as `ifMatch` to apply exactly what was previewed.
-            item["modifiedAt"] = json!(old.map(|resource| resource.modified_at));
-            if matches!(effect, Effect::Updated | Effect::Deleted) {
-                item["before"] = old.map_or(Value::Null, |resource| render(resource));
-            }
-            if matches!(effect, Effect::Updated | Effect::Created) {
-                let new = self.after.get(&op.key);
-                item["after"] = new.map_or(Value::Null, |resource| render(resource));
+            item.modified_at = old.map(|resource| resource.modified_at);
+            if item.result != Outcome::Unchanged {
+                (item.before, item.after) = (old.map(|it| render(it)), new.map(|it| render(it)));
             }
         }
         let is_requested = |key: &Key| request.ops.iter().any(|op| op.key == *key);
         let removed = after.since(before).removed;
-        let also_deleted = removed.iter().filter(|resource| !is_requested(&resource.key)).count();
-        response.body["dryRun"] = json!(true);
-        response.body["alsoDeleted"] = json!(also_deleted);
-        Ok(response)
+        Ok((results, removed.iter().filter(|resource| !is_requested(&resource.key)).count()))
     }
 
     /// Computes the warnings on a blocking thread, because this scans all proxies of a mesh.
@@ -294,25 +288,32 @@ impl Plan {
     }
 }
 
-fn operation_json(op: &RequestOp, effect: Effect, version: u64) -> Value {
-    let result = match effect {
-        Effect::Created => "created",
-        Effect::Updated => "updated",
-        Effect::Unchanged { .. } => "unchanged",
-        Effect::Deleted => "deleted",
-    };
-    let mut item = json!({"result": result, "type": op.key.kind().name()});
-    if op.key.kind().scope() == Scope::Mesh {
-        item["mesh"] = op.key.mesh().into();
+fn operation_result(
+    RequestOp { key, change, .. }: &RequestOp,
+    effect: Effect,
+    version: u64,
+) -> OperationResult {
+    OperationResult {
+        result: match effect {
+            Effect::Created => Outcome::Created,
+            Effect::Updated => Outcome::Updated,
+            Effect::Unchanged { .. } => Outcome::Unchanged,
+            Effect::Deleted => Outcome::Deleted,
+        },
+        resource: ResourceRef {
+            r#type: key.kind().to_string(),
+            mesh: (key.kind().scope() == Scope::Mesh).then(|| key.mesh().to_owned()),
+            name: key.name().to_owned(),
+        },
+        modified_at: modified_at(effect, version),
+        warnings: if let Change::Put { warnings, .. } = change {
+            warnings.clone()
+        } else {
+            Vec::new()
+        },
+        before: None,
+        after: None,
     }
-    item["name"] = op.key.name().into();
-    item["modifiedAt"] = json!(modified_at(effect, version));
-    if let Change::Put { warnings, .. } = &op.change
-        && !warnings.is_empty()
-    {
-        item["warnings"] = json!(warnings);
-    }
-    item
 }
 
 /// Query parameters of a transaction. Unknown parameters are rejected.

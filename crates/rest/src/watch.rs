@@ -30,7 +30,7 @@ use higuma_model::Violation;
 use higuma_serve::Permit;
 use higuma_store::{Change, HistoryError, WatchEvent, Watcher};
 use http::request::Parts;
-use http::{HeaderValue, Method, StatusCode, header};
+use http::{HeaderValue, StatusCode, header};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -75,9 +75,6 @@ pub(crate) async fn watch(State(api): Shared, request: Request) -> Response {
 }
 
 fn open(api: Arc<Api>, request: &Parts) -> Result<WatchStream, ApiError> {
-    if request.method != Method::GET {
-        return Err(ApiError::not_allowed("watches are read-only: use GET"));
-    }
     let query = HistoryQuery::parse(&request.uri, &["from", "type", "mesh", "name"])?;
     // Browsers send this header on reconnect. It is newer than the version in the URL.
     let last = match request.headers.get("last-event-id") {
@@ -143,7 +140,7 @@ fn is_skipped(change: &Change) -> bool {
 }
 
 fn change_event(change: &Change) -> String {
-    event(Some(change.version), "change", &history::change(change))
+    event(Some(change.version), "change", &json!(history::change(change)))
 }
 
 /// Formats an event. Compact JSON has no newlines, so it fits in one data line.

@@ -2,13 +2,13 @@
 //! comparing the plans of the affected proxies.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use higuma_model::spec::Tags;
-use higuma_model::{ClusterId, Key, Kind, Loopback, Owner, Resource, Snapshot, labels};
+use higuma_model::{Key, Kind, Loopback, Owner, Resource, Snapshot, labels};
 
 use crate::envoy::chains::{self, CloseReason};
+use crate::index::{resolve, visible};
 use crate::plan;
 use crate::{Affected, Problem, Proxy, World, envoy};
 
@@ -16,8 +16,6 @@ use crate::{Affected, Problem, Proxy, World, envoy};
 const MAX_LISTENERS: usize = 50_000;
 /// Maximum number of services listed in a warning.
 const MAX_SERVICES: usize = 50;
-/// Placeholder address (RFC 5737) for DNS names, which only the zone can resolve.
-const UNRESOLVED: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
 /// Maximum number of warnings about policies without effect.
 const MAX_PROBLEMS: usize = 10;
@@ -102,38 +100,6 @@ fn selectable<'a>(world: &World, proxy: &'a Resource) -> Option<Selectable<'a>> 
     let tags = networking.inbound.iter().map(|inbound| inbound.tags.clone());
     let tags = tags.chain(networking.gateway.iter().map(|gateway| gateway.tags.clone()));
     mesh.outbounds(&proxy.key).is_empty().then(|| (labels.collect(), tags.collect()))
-}
-
-/// Returns those `resources` of the state that a zone sees, with all mTLS transitions completed.
-pub(crate) fn visible<'a>(
-    state: &Snapshot,
-    zone: &str,
-    resources: impl Iterator<Item = &'a Arc<Resource>>,
-) -> Snapshot {
-    let (mut visible, owner) = (Snapshot::new(ClusterId(0)), Owner::zone(zone));
-    for resource in resources {
-        let is_visible = match resource.key.kind() {
-            Kind::MtlsProgress => false,
-            Kind::ZoneIngress | Kind::MeshService => true,
-            _ if resource.is_zone_policy() && resource.owner != owner => {
-                // A zone stores only the copies that it was sent.
-                state.upstream().is_some() || resource.audience.includes(zone)
-            }
-            _ => resource.owner == owner || resource.owner == Owner::Global,
-        };
-        if is_visible {
-            visible.put(resource.clone());
-        }
-    }
-    while visible.cluster_version() < state.cluster_version() {
-        visible.upgrade(visible.cluster_version().next());
-    }
-    visible
-}
-
-pub(crate) fn resolve(world: &mut World, state: &Snapshot) {
-    let hosts = world.dns_names().into_iter().map(|name| (name, vec![UNRESOLVED]));
-    world.resolve(Arc::new(hosts.collect()), state);
 }
 
 fn is_affected(affected: &Affected, proxy: &Key) -> bool {

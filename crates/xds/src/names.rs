@@ -44,6 +44,12 @@ pub(crate) fn cluster(service: &str, tags: &Tags) -> String {
     format!("{service}{SEPARATOR}{}", hex::encode(&hash.finalize()[..CLUSTER_HASH_BYTES]))
 }
 
+/// Removes the hash from the [`stat`] name of a subset's [`cluster`].
+pub(crate) fn without_subset(stat: &str) -> Option<&str> {
+    let (service, hash) = stat.rsplit_once('_')?;
+    (hash.len() == 2 * CLUSTER_HASH_BYTES).then_some(service)
+}
+
 /// Returns the cluster name of a local application.
 pub(crate) fn application(host: IpAddr, port: u16, protocol: Protocol) -> String {
     let protocol = format!("{protocol:?}").to_lowercase();

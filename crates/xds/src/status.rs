@@ -8,7 +8,7 @@ use higuma_model::spec::DataplaneInsight;
 use higuma_model::{Backing, Key, Kind, Loopback, Owner, Resource, ServiceResource, Snapshot};
 use serde_json::{Value, json};
 
-use crate::disruption::{resolve, visible};
+use crate::index::{resolve, visible};
 use crate::world::{MeshWorld, VipClaim, World};
 
 /// Returns the status of each of `resources`, in Kuma's format. `zone` is the zone whose `state` this

@@ -6,17 +6,20 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use higuma_api::progress::{Laggard, Notice, ReplicaProgress, ZoneProgress};
+use higuma_api::query::{Query, Reply};
+use higuma_kds::ZoneQueries;
 use higuma_kds::inbox::{CredentialNotice, ZoneReport};
 use higuma_kds::wire::Direction;
 use higuma_model::{Key, Kind, Snapshot};
-use higuma_rest::expiry::Notice;
-use higuma_rest::{Laggard, Progress, ProxyProgress, ReplicaProgress, ZoneProgress};
+use higuma_rest::{Progress, ProxyProgress};
 use higuma_store::Store;
 use prost::bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::peers::{LocalZones, MAX_REPORT_AGE, ReceivedReport, ZoneState, merge_states};
+use super::query;
 use super::streams::Streams;
 
 /// Maximum number of proxies listed in a report. Lagging proxies come first.
@@ -27,6 +30,7 @@ const MAX_LAGGARDS: usize = 16;
 pub(crate) struct Reports {
     store: Store,
     local: LocalZones,
+    pub(super) queries: ZoneQueries,
     remote: Arc<watch::Sender<BTreeMap<String, ZoneState>>>,
 }
 
@@ -37,7 +41,8 @@ impl Reports {
         // store.
         let handler = local.clone();
         store.set_query_handler(move |query| handler.handle_query(query));
-        Self { store, local, remote: Arc::default() }
+        let queries = query::serve_peers(&store);
+        Self { store, local, queries, remote: Arc::default() }
     }
 
     /// Records a report, unless the zone is unknown or its versions belong to another cluster.
@@ -98,6 +103,10 @@ impl Progress for Reports {
         .boxed()
     }
 
+    fn query<'a>(&'a self, zone: &'a str, query: &'a Query) -> BoxFuture<'a, Reply> {
+        query::send(&self.store, &self.queries, zone, query).boxed()
+    }
+
     fn zone(&self, zone: &str) -> Option<ZoneProgress> {
         let snapshot = self.store.snapshot();
         let reported = match self.current_state(zone, &snapshot)? {
@@ -137,6 +146,7 @@ impl Progress for Reports {
             age_ms: reported.age_ms(),
             up_to_date: lowest >= snapshot.version(),
             fenced: None,
+            updates: (report.updates, report.updated_ms),
         })
     }
 

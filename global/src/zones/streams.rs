@@ -35,6 +35,8 @@ pub(crate) struct Stream {
 pub(super) struct Receipt {
     /// The acknowledged version, initially 0.
     pub(super) version: u64,
+    /// The number of acknowledgments, and the time of the last one in Unix milliseconds.
+    pub(super) updates: (u64, i64),
     /// A summary of the rejected resources.
     pub(super) rejected: Option<String>,
 }
@@ -138,7 +140,10 @@ impl Streams {
                 return false;
             }
             StreamEvent::Acknowledged(version) => {
-                self.update_silently(&zone, stream, |stream| stream.receipt.version = version);
+                self.update_silently(&zone, stream, |Stream { receipt, .. }| {
+                    (receipt.version, receipt.updates) =
+                        (version, (receipt.updates.0 + 1, now().0));
+                });
                 return false;
             }
             StreamEvent::State(_) => return false,

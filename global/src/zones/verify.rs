@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use higuma_api::progress::ReplicaProgress;
 use higuma_kds::inbox::{KnownZones, Verified, Verify};
 use higuma_model::{Key, Kind, Rejection};
-use higuma_rest::{Action, ApiError, Progress as _, ReplicaProgress};
+use higuma_rest::{Action, ApiError, Progress as _};
 use higuma_serve::axum::extract::{Json, Path, State};
 use higuma_serve::axum::http::StatusCode;
 use higuma_store::Consistency;

@@ -64,6 +64,10 @@ impl Inbox for ZoneInbox {
 
 #[tonic::async_trait]
 impl ClientInbox for ZoneInbox {
+    async fn answer(&self, query: Vec<u8>) -> Vec<u8> {
+        crate::query::answer_global(&self.0, &query).await
+    }
+
     async fn revoke(&self, revocations: ZoneRevocations) -> Result<(), InboxError> {
         revoked::store(&self.0, revocations).await.map_err(inbox_error)
     }

@@ -1,8 +1,11 @@
 //! Parsing and admission of the node metadata that a proxy sends when it connects.
 
+use std::net::SocketAddr;
+
 use envoy_types::pb::envoy::config::core::v3::Node;
 use envoy_types::pb::google::protobuf::value::Kind as ValueKind;
-use higuma_model::{Admission, ApplyRejection, Document, Rejection, RequestId, UniqueKeys};
+use higuma_model::{Admission, ApplyRejection, Document, Key, Rejection, RequestId, UniqueKeys};
+use higuma_xds::Proxy;
 use tonic::Status;
 
 use crate::replica::connected::check_instance;
@@ -22,6 +25,9 @@ pub(crate) const ACCESS_LOGS_KEY: &str = "higuma.access-logs";
 /// The file with the CAs that the proxy's host trusts, and the address of its Kubernetes node.
 pub(crate) const SYSTEM_ROOTS_KEY: &str = "higuma.system-roots";
 pub(crate) const NODE_ADDRESS_KEY: &str = "higuma.node-address";
+
+/// No policy can have a longer path.
+pub(super) const MAX_LOG_PATH_BYTES: usize = 1024;
 
 /// Extracts the document and the instance ID from a node's metadata.
 pub(crate) fn parse_node(node: &Node) -> Result<(Document, String), Status> {
@@ -89,4 +95,24 @@ pub(crate) fn admit(zone: &Zone, document: &Document) -> Result<(), Status> {
         AdmissionError::Rejected(_) => Status::invalid_argument(error.to_string()),
         AdmissionError::Full(_) => Status::resource_exhausted(error.to_string()),
     })
+}
+
+/// Describes a proxy with the features of its host.
+pub(super) fn describe(node: &Node, key: Key, zone: &Zone) -> Proxy {
+    let [bind_outbounds, forwards_logs] =
+        [BIND_OUTBOUNDS_KEY, ACCESS_LOGS_KEY].map(|key| metadata_str(node, key) == Some("true"));
+    // Envoy connects to this address, so it must be on the proxy's own host.
+    let metrics =
+        metadata_str(node, METRICS_KEY).and_then(|address| address.parse::<SocketAddr>().ok());
+    let metrics = metrics.filter(|address| address.ip().is_loopback());
+    Proxy {
+        bind_outbounds,
+        metrics,
+        forwards_logs,
+        system_roots: metadata_str(node, SYSTEM_ROOTS_KEY)
+            .filter(|it| it.len() <= MAX_LOG_PATH_BYTES)
+            .map(Into::into),
+        node_address: metadata_str(node, NODE_ADDRESS_KEY).and_then(|it| it.parse().ok()),
+        ..Proxy::new(key, zone.name.clone())
+    }
 }

@@ -5,6 +5,7 @@ pub(crate) mod acks;
 mod addresses;
 pub(crate) mod admission;
 pub(crate) mod ads;
+pub(crate) mod agents;
 pub(crate) mod authn;
 pub(crate) mod bootstrap;
 mod clock;

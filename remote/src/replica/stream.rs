@@ -6,27 +6,23 @@
 mod certificate;
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use envoy_types::pb::envoy::config::core::v3::Node;
 use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse,
 };
-use higuma_model::{Key, Rejection};
+use higuma_model::Rejection;
 use higuma_xds::{Dependencies, PlanState, Proxy, Session, Versions, unwritable_log};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
+use crate::replica::agents::Agent;
 use crate::replica::authn::{AuthnError, DataplaneAuth, RequestAuth};
 use crate::replica::connected::{ConnectedProxy, ConnectionGuard, RegisterError};
 use crate::replica::credential::Credential;
 use crate::replica::fanout::{Interest, Mailbox, Work, interest};
-use crate::replica::handshake::{
-    ACCESS_LOGS_KEY, BIND_OUTBOUNDS_KEY, METRICS_KEY, NODE_ADDRESS_KEY, SYSTEM_ROOTS_KEY, admit,
-    metadata_str, parse_node,
-};
+use crate::replica::handshake::{MAX_LOG_PATH_BYTES, admit, describe, parse_node};
 use crate::replica::limits::Requests;
 use crate::replica::pods;
 use crate::replica::verified::{VerifiedProxy, VerifyError};
@@ -36,9 +32,8 @@ use crate::zone::{PARTITIONED, Zone, now, random};
 /// Maximum faults kept per proxy. The first few are enough to diagnose it.
 const MAX_FAULTS: usize = 8;
 
-/// Limits for the log files that a proxy reports as unwritable. No policy can have a longer path.
+/// Maximum number of log files that a proxy can report as unwritable.
 const MAX_UNWRITABLE_LOGS: usize = 64;
-const MAX_LOG_PATH_BYTES: usize = 1024;
 
 /// Timeout for the request that identifies the proxy. Envoy sends it when it opens the stream.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,6 +57,7 @@ pub(crate) struct ProxyStream {
     zone: Arc<Zone>,
     connection: ConnectionGuard,
     proxy: Proxy,
+    agent: Arc<Agent>,
     inbound: Requests,
     mailbox: Arc<Mailbox>,
     session: Session,
@@ -129,9 +125,11 @@ impl ProxyStream {
         let connection = zone.connected.register(proxy, &addresses).map_err(register_status)?;
         tracing::info!(proxy = %key, "proxy connected");
         inbound.connected(&key);
+        let proxy = describe(node, key, &zone);
         let mut stream = Self {
-            mailbox: zone.fanout.join(&key, connection.stream()),
-            proxy: describe(node, key, &zone),
+            mailbox: zone.fanout.join(&proxy.key, connection.stream()),
+            agent: zone.agents.join(&proxy, node),
+            proxy,
             zone,
             connection,
             inbound,
@@ -161,6 +159,7 @@ impl ProxyStream {
         loop {
             if let Some(response) = self.out.pop_front() {
                 self.zone.metrics.sent(&response.type_url);
+                self.agent.on_response();
                 return Some(Ok(response));
             }
             tokio::select! {
@@ -188,6 +187,7 @@ impl ProxyStream {
                         tokio::task::yield_now().await;
                     }
                 }
+                query = self.agent.next_query() => return Some(Ok(query)),
                 _ = self.credential_timer.tick() => {
                     if let Err(status) = self.reauthenticate().and_then(|()| self.renew()) {
                         return Some(Err(status));
@@ -222,6 +222,9 @@ impl ProxyStream {
     }
 
     fn handle_request(&mut self, request: &DeltaDiscoveryRequest) -> Result<(), Status> {
+        if self.agent.on_request(request) {
+            return Ok(());
+        }
         if let Some(error) = &request.error_detail {
             self.zone.metrics.rejected(&request.type_url);
             self.skip_unwritable_log(&error.message);
@@ -333,6 +336,7 @@ impl ProxyStream {
             return;
         }
         let nacks = self.session.nacks();
+        self.agent.set_delivery(self.session.is_current(), &nacks, &self.faults);
         let faults = if nacks.is_empty() {
             self.faults.clone()
         } else {
@@ -354,27 +358,8 @@ impl Drop for ProxyStream {
         let (key, stream) = (self.connection.key(), self.connection.stream());
         self.zone.fanout.leave(key, stream);
         self.zone.acks.remove(key, stream);
+        self.zone.agents.leave(&self.agent);
         tracing::info!(proxy = %self.proxy.key, "proxy disconnected");
-    }
-}
-
-/// Describes a proxy with the features of its host.
-fn describe(node: &Node, key: Key, zone: &Zone) -> Proxy {
-    let [bind_outbounds, forwards_logs] =
-        [BIND_OUTBOUNDS_KEY, ACCESS_LOGS_KEY].map(|key| metadata_str(node, key) == Some("true"));
-    // Envoy connects to this address, so it must be on the proxy's own host.
-    let metrics =
-        metadata_str(node, METRICS_KEY).and_then(|address| address.parse::<SocketAddr>().ok());
-    let metrics = metrics.filter(|address| address.ip().is_loopback());
-    Proxy {
-        bind_outbounds,
-        metrics,
-        forwards_logs,
-        system_roots: metadata_str(node, SYSTEM_ROOTS_KEY)
-            .filter(|it| it.len() <= MAX_LOG_PATH_BYTES)
-            .map(Into::into),
-        node_address: metadata_str(node, NODE_ADDRESS_KEY).and_then(|it| it.parse().ok()),
-        ..Proxy::new(key, zone.name.clone())
     }
 }
 

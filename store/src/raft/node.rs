@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::future::{self, FutureExt as _};
 use futures::stream::{self, Stream, StreamExt as _};
 use higuma_model::{ClusterId, Outcome};
@@ -109,12 +110,15 @@ pub(crate) struct RaftNode {
     follower_reads: ReadBatcher,
     /// The control plane's handler for peer queries.
     pub(crate) query_handler: OnceLock<QueryHandler>,
+    pub(crate) call_handler: OnceLock<CallHandler>,
     /// A deliberate defect to inject. `None` outside mutation tests.
     pub(crate) mutant: Option<Mutant>,
 }
 
 /// A handler for queries about control plane state that is not replicated.
 pub(crate) type QueryHandler = Box<dyn Fn(&[u8]) -> Bytes + Send + Sync>;
+/// Like [`QueryHandler`], but it may wait.
+pub(crate) type CallHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
 impl RaftNode {
     /// Creates the node and spawns its background tasks, which run until `stop` is cancelled.
@@ -160,6 +164,7 @@ impl RaftNode {
             disk_status,
             inflight: InflightLimit::new(),
             query_handler: OnceLock::new(),
+            call_handler: OnceLock::new(),
             mutant: None,
         }
     }

@@ -303,4 +303,13 @@ impl raft_server::Raft for Service {
         let response = handler.map(|handler| handler(&request.get_ref().query)).unwrap_or_default();
         Ok(Response::new(proto::AskReply { response }))
     }
+
+    async fn call(
+        &self,
+        request: Request<proto::AskRequest>,
+    ) -> Result<Response<proto::AskReply>, Status> {
+        let handler = self.validate_request(&request)?.call_handler.get();
+        let handler = handler.ok_or_else(|| Status::unavailable("the node is starting"))?;
+        Ok(Response::new(proto::AskReply { response: handler(request.into_inner().query).await }))
+    }
 }

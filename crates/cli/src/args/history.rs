@@ -58,15 +58,20 @@ Examples:
   higuma diff 120 135 -m default
   higuma diff 120 135 traffic-permission allow-all -m default
   higuma diff 2026-01-31T14:00:00Z 135 -o json
+  higuma diff yesterday 5m   # from a day ago to five minutes ago
+  higuma diff -f policies/   # the changes that `higuma apply` would make
 
 Specify the newer version first to see the changes that a rollback would make.")]
 pub(crate) struct DiffArgs {
     /// Start version, or a time such as 2026-01-31T14:00:00Z
-    #[arg(value_name = "VERSION|TIME")]
-    pub(crate) from: String,
+    #[arg(value_name = "VERSION|TIME", required_unless_present = "file")]
+    pub(crate) from: Option<String>,
     /// End version or time
-    #[arg(value_name = "VERSION|TIME")]
-    pub(crate) to: String,
+    #[arg(value_name = "VERSION|TIME", required_unless_present = "file")]
+    pub(crate) to: Option<String>,
+    /// Compare the current state with these manifests
+    #[arg(short, long, value_name = "FILE|DIR|URL|-", conflicts_with = "from")]
+    pub(crate) file: Vec<String>,
     /// Resource type, such as mesh or traffic-permissions
     #[arg(value_name = "TYPE", value_parser = kind_argument::parse)]
     pub(crate) kind: Option<Kind>,

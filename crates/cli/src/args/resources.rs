@@ -1,12 +1,11 @@
-//! Arguments of `apply`, `get`, `import`, `delete` and `inspect`.
+//! Arguments of the commands that read and write resources.
 
 use std::path::PathBuf;
 
 use clap::Args;
-use higuma_model::Kind;
 
 use super::{Connection, ReasonFlag, WaitFlags};
-use crate::kind_argument;
+use crate::kind_argument::Selection;
 use crate::output::{DocumentFormat, Format};
 
 #[derive(Debug, Args)]
@@ -73,16 +72,23 @@ Examples:
   higuma get meshes
   higuma get traffic-permission allow-all -m default -o yaml
   higuma get TrafficRoute --all-meshes -o json
+  higuma get mtp,mt -o name   # short names; see `higuma explain`
+  higuma get dataplanes -l kuma.io/zone=east -o wide
+  higuma get all
   higuma get traffic-permissions -o kubernetes | kubectl apply -f -
   higuma get meshes --stale   # read from one node, even without a leader
   higuma get mesh default --at 120 -o yaml
-  higuma get mesh default --at 2026-01-31T14:00:00Z")]
+  higuma get mesh default --at 2026-01-31T14:00:00Z   # or 2h, 30d, yesterday")]
 pub(crate) struct GetArgs {
-    /// Resource type, such as mesh or traffic-permissions
-    #[arg(value_name = "TYPE", value_parser = kind_argument::parse)]
-    pub(crate) kind: Kind,
+    /// Resource types separated by commas, TYPE/NAME, or "all"
+    #[arg(value_name = "TYPE")]
+    pub(crate) selection: Selection,
     /// Resource name
     pub(crate) name: Option<String>,
+    /// List only resources with all these labels
+    #[arg(short = 'l', long, value_name = "KEY=VALUE,...", value_delimiter = ',', value_parser = label,
+        conflicts_with = "name")]
+    pub(crate) selector: Vec<(String, String)>,
     #[command(flatten)]
     pub(crate) scope: MeshScope,
     /// Output format
@@ -96,7 +102,7 @@ pub(crate) struct GetArgs {
     /// Show the resource as of a version or time
     ///
     /// Only supported for types that have a change history.
-    #[arg(long, value_name = "VERSION|TIME", requires = "name", conflicts_with = "stale")]
+    #[arg(long, value_name = "VERSION|TIME", conflicts_with = "stale")]
     pub(crate) at: Option<String>,
     #[command(flatten)]
     pub(crate) connection: Connection,
@@ -167,6 +173,7 @@ pub(crate) struct MeshScope {
 #[command(after_long_help = "\
 Examples:
   higuma delete traffic-permission allow-all -m default
+  higuma delete -f policies/
   higuma delete mesh default --dry-run
   higuma delete zone west   # the zone must be offline
   higuma delete mesh default --yes --reason 'moved to another cluster'
@@ -174,11 +181,14 @@ Examples:
 The command lists the resources to delete and, on a terminal, prompts for confirmation. Scripts
 must pass --yes for a cascading delete: a mesh with its policies, or a zone with its resources.")]
 pub(crate) struct DeleteArgs {
-    /// Resource type, such as mesh or traffic-permissions
-    #[arg(value_name = "TYPE", value_parser = kind_argument::parse)]
-    pub(crate) kind: Kind,
+    /// Resource type, or TYPE/NAME
+    #[arg(value_name = "TYPE", required_unless_present = "file")]
+    pub(crate) selection: Option<Selection>,
     /// Resource name
-    pub(crate) name: String,
+    pub(crate) name: Option<String>,
+    /// Delete the resources in these manifests, atomically
+    #[arg(short, long, value_name = "FILE|DIR|URL|-", conflicts_with = "selection")]
+    pub(crate) file: Vec<String>,
     /// Mesh name [default: from the context, or "default"]
     #[arg(short, long)]
     pub(crate) mesh: Option<String>,
@@ -197,56 +207,56 @@ pub(crate) struct DeleteArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct ResourceName {
+    /// Resource type, or TYPE/NAME
+    #[arg(value_name = "TYPE")]
+    pub(crate) selection: Selection,
+    /// Resource name
+    pub(crate) name: Option<String>,
+    /// Mesh name [default: from the context, or "default"]
+    #[arg(short, long)]
+    pub(crate) mesh: Option<String>,
+}
+
+#[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  higuma inspect cluster   # leader and replication status
-  higuma inspect zones -o json
-  higuma inspect dataplanes -m default
-  higuma inspect dataplane web-1 --policies
-  higuma inspect zone east --verify
-
---policies lists the settings of each inbound, outbound and route with the policy that set them,
-and the policies that were skipped or overridden. Without --mesh, it uses the context's mesh.
-
---verify compares the zone's meshes and policies with those on the global control plane. It
-counts the resources that differ, lists the first ones, and resends all of them.")]
-pub(crate) struct InspectArgs {
-    /// Component to inspect
-    #[arg(value_enum)]
-    pub(crate) target: InspectTarget,
-    /// Show only the resource with this name
-    pub(crate) name: Option<String>,
-    /// Check the zone's synced resources and repair any drift
-    #[arg(long, requires = "name")]
-    pub(crate) verify: bool,
-    /// Show the Dataplane's effective settings and their policies
-    #[arg(long, requires = "name", conflicts_with = "verify")]
-    pub(crate) policies: bool,
+  higuma describe meshtimeout defaults
+  higuma describe dataplane web-1 -m shop")]
+pub(crate) struct DescribeArgs {
     #[command(flatten)]
-    pub(crate) scope: InspectScope,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    pub(crate) output: Format,
+    pub(crate) resource: ResourceName,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct InspectScope {
-    /// Show only Dataplanes in this mesh [default: all]
-    #[arg(short, long)]
-    pub(crate) mesh: Option<String>,
+#[command(after_long_help = "\
+Examples:
+  higuma edit meshtimeout defaults
+  EDITOR='code --wait' higuma edit mesh default --wait
+
+The editor is $HIGUMA_EDITOR, $KUBE_EDITOR, $VISUAL, $EDITOR or vi. If the result is invalid, or
+the resource changed in the meantime, nothing is written and your version is kept in a file.")]
+pub(crate) struct EditArgs {
+    #[command(flatten)]
+    pub(crate) resource: ResourceName,
+    /// Allow a change that disables mTLS for a mesh
+    #[arg(long)]
+    pub(crate) disable_mtls: bool,
+    #[command(flatten)]
+    pub(crate) waiting: WaitFlags,
+    #[command(flatten)]
+    pub(crate) audit: ReasonFlag,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum InspectTarget {
-    Cluster,
-    #[value(alias = "zone")]
-    Zones,
-    #[value(alias = "dataplane")]
-    Dataplanes,
-    #[value(alias = "zoneingress")]
-    Zoneingresses,
-    #[value(alias = "zoneegress")]
-    Zoneegresses,
+fn label(text: &str) -> Result<(String, String), &'static str> {
+    match text.split_once('=') {
+        Some((key, value)) if !key.is_empty() && !key.ends_with('!') => {
+            Ok((key.to_owned(), value.trim_start_matches('=').to_owned()))
+        }
+        _ => Err("only KEY=VALUE is supported"),
+    }
 }

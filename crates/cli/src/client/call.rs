@@ -16,11 +16,12 @@ pub(crate) struct Request {
     pub(crate) method: Method,
     /// Path segments, not yet percent-encoded.
     path: Vec<String>,
-    query: Vec<(&'static str, String)>,
+    query: Vec<(String, String)>,
     pub(crate) headers: Vec<(&'static str, String)>,
     pub(crate) body: Option<Value>,
     /// The `Idempotency-Key` sent with every attempt, so that the request is applied only once.
     pub(crate) key: Option<String>,
+    pub(super) is_inspection: bool,
 }
 
 /// A successful response.
@@ -113,7 +114,15 @@ impl Request {
     pub(crate) fn get(path: &[&str]) -> Self {
         let path = path.iter().map(|part| (*part).to_owned()).collect();
         let (query, headers) = (Vec::new(), Vec::new());
-        Self { method: Method::GET, path, query, headers, body: None, key: None }
+        Self {
+            method: Method::GET,
+            path,
+            query,
+            headers,
+            body: None,
+            key: None,
+            is_inspection: false,
+        }
     }
 
     pub(crate) fn new(method: Method, path: &[&str]) -> Self {
@@ -146,9 +155,15 @@ impl Request {
         self
     }
 
-    pub(crate) fn query(mut self, key: &'static str, value: impl Into<String>) -> Self {
-        self.query.push((key, value.into()));
+    pub(crate) fn query(mut self, key: &str, value: impl Into<String>) -> Self {
+        self.query.push((key.to_owned(), value.into()));
         self
+    }
+
+    /// Marks a request that changes nothing and may wait for zones, so that each server gets the
+    /// whole timeout.
+    pub(crate) fn inspection(self) -> Self {
+        Self { is_inspection: true, ..self }
     }
 
     pub(crate) fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {
@@ -191,7 +206,7 @@ impl Request {
     }
 
     pub(super) fn is_write(&self) -> bool {
-        self.method != Method::GET
+        self.method != Method::GET && !self.is_inspection
     }
 
     /// Returns the error for attempts that all failed without effect.

@@ -17,9 +17,11 @@ use std::time::Duration;
 
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, ETAG, RETRY_AFTER};
 use reqwest::{Response, StatusCode, Url};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::Instant;
 
+use crate::failure::Failure;
 use crate::output;
 use trust::{Token, Trust};
 
@@ -44,6 +46,8 @@ pub(crate) struct Client {
     timeout: Duration,
     /// Index of the server that responded last. The next request tries it first.
     preferred: AtomicUsize,
+    /// Whether to print each request.
+    pub(crate) is_verbose: bool,
 }
 
 /// The outcome of a request to one server.
@@ -85,7 +89,7 @@ impl Client {
             .user_agent(concat!("higuma/", env!("CARGO_PKG_VERSION")))
             .build()
             .map_err(|error| format!("failed to create HTTP client: {}", call::reason(&error)))?;
-        Ok(Self { http, servers, timeout, preferred: AtomicUsize::new(0) })
+        Ok(Self { http, servers, timeout, preferred: AtomicUsize::new(0), is_verbose: false })
     }
 
     pub(crate) fn servers(&self) -> &[Url] {
@@ -101,7 +105,7 @@ impl Client {
             attempts.clear();
             let mut retry_after: Option<Duration> = None;
             for server in self.server_order() {
-                let timeout = self.attempt_timeout(started);
+                let timeout = self.attempt_timeout(request, started);
                 let reason = match self.attempt(&self.servers[server], request, timeout).await {
                     Outcome::Success(mut response) => {
                         self.preferred.store(server, Ordering::Relaxed);
@@ -146,6 +150,13 @@ impl Client {
         }
     }
 
+    /// Sends the request and parses the response.
+    pub(crate) async fn fetch<T: DeserializeOwned>(&self, request: &Request) -> Result<T, Failure> {
+        serde_json::from_value(self.send(request).await?.body).map_err(|error| {
+            Failure::error(format!("{}: invalid response: {error}", request.summary()))
+        })
+    }
+
     /// Sends the request to one server, without retries. Used to read per-server status.
     pub(crate) async fn send_to(
         &self,
@@ -168,7 +179,10 @@ impl Client {
 
     /// Returns an equal share of the total timeout, capped at the remaining time, so that a hung
     /// server leaves time for the others.
-    fn attempt_timeout(&self, started: Instant) -> Duration {
+    fn attempt_timeout(&self, request: &Request, started: Instant) -> Duration {
+        if request.is_inspection {
+            return self.timeout;
+        }
         let per_server = self.timeout / u32::try_from(self.servers.len()).unwrap_or(1);
         let remaining = self.timeout.saturating_sub(started.elapsed());
         per_server.min(remaining).max(RETRY_DELAY)
@@ -225,8 +239,14 @@ impl Client {
     }
 
     async fn attempt(&self, server: &Url, request: &Request, timeout: Duration) -> Outcome {
-        let builder = self.build_request(server, request);
-        let response = match builder.timeout(timeout).send().await {
+        let started = Instant::now();
+        let result = self.build_request(server, request).timeout(timeout).send().await;
+        if self.is_verbose {
+            let status = result.as_ref().map_or_else(call::reason, |it| it.status().to_string());
+            let (method, url) = (&request.method, request.url(server));
+            output::note(format!("{method} {url}: {status} in {:.0?}", started.elapsed()));
+        }
+        let response = match result {
             Ok(response) => response,
             Err(error) if error.is_connect() => {
                 return Outcome::Failed(describe_connect_error(&error));

@@ -131,7 +131,8 @@ pub(crate) fn certificates(file: &Path) -> Result<Vec<Certificate>, String> {
 /// request had no effect on the server.
 pub(crate) fn hint(reason: &str) -> Option<&'static str> {
     let untrusted_ca = "server certificate is signed by an untrusted CA; specify the CA with \
-        --ca-file, HIGUMA_CA_FILE or `higuma config set-context … --ca-file`";
+        --ca-file, HIGUMA_CA_FILE or `higuma config set-context … --ca-file`. --server and \
+        HIGUMA_SERVER do not use the CA and token of a context";
     let hints = [
         ("unknownissuer", untrusted_ca),
         // Signed by a different CA with the same name.

@@ -2,10 +2,12 @@
 
 use std::io::{IsTerminal as _, stdin};
 
+use higuma_api::plan::ResourceRef;
 use higuma_model::{Author, Key, Kind, Scope};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
+use super::apply::transaction::{self, Batch};
 use super::get::{display_name, list};
 use super::{Session, at_version, changes, describe_key, warnings, zone};
 use crate::args::DeleteArgs;
@@ -18,19 +20,15 @@ const MAX_LISTED: usize = 20;
 
 pub(crate) async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     let session = Session::open(&args.connection)?;
-    let mesh = match args.kind.scope() {
-        Scope::Global => "",
-        Scope::Mesh => args.mesh.as_deref().unwrap_or(&session.mesh),
-    };
-    let key = Key::new(args.kind, mesh, &args.name);
+    let Some(selection) = &args.selection else { return delete_manifests(&session, args).await };
+    let key = selection.key(args.name.as_ref(), session.mesh(args.mesh.as_ref()))?;
     // Deleting an offline zone also deletes the resources it owns, after a preview.
     let owned = match key.kind() {
         Kind::Zone => zone::deletion_preview(&session.client, key.name()).await?,
         _ => None,
     };
     if key.kind().scope() == Scope::Mesh {
-        let target = json!({"type": key.kind().name(), "mesh": mesh, "name": key.name()});
-        warnings::warn_before(&session, &[json!({"delete": target})]).await;
+        warnings::warn_before(&session, &[operation(&key)]).await;
     }
     let must_confirm = !args.yes && (cascades(key.kind()) || stdin().is_terminal());
     if args.dry_run || must_confirm {
@@ -41,11 +39,7 @@ pub(crate) async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
         if args.dry_run {
             return print(format!("{summary}\nnothing was changed"));
         }
-        note(summary);
-        let hint = "Preview the deletion with --dry-run, then run the command again with --yes";
-        if !confirm("Proceed with deletion?", hint)? {
-            return Err(Failure::error("nothing was changed"));
-        }
+        confirm_deletion(&summary)?;
     }
     let mut request = Request::resource(Method::DELETE, &key).reason(args.audit.reason.clone());
     if owned.is_some() {
@@ -77,6 +71,47 @@ pub(crate) async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     }
 }
 
+/// Deletes the resources in manifests in one transaction, meshes last.
+async fn delete_manifests(session: &Session, args: &DeleteArgs) -> Result<(), Failure> {
+    let mut documents = session.load(&args.file, args.mesh.as_deref(), false).await?;
+    documents.reverse();
+    let operations: Vec<_> = documents.iter().map(|document| operation(&document.key)).collect();
+    let request = Request::post(&["_transactions"], json!({"operations": operations}));
+    let send = async |request| {
+        session.client.send(&request).await.map_err(|error| Batch(&documents).failure(error))
+    };
+    let preview = send(request.clone().query("dry-run", "true")).await?.body;
+    warnings::print(&preview);
+    let lines = documents.iter().map(|it| format!("to be deleted: {}", describe_key(&it.key)));
+    let dependents = preview["alsoDeleted"].as_u64().filter(|count| *count > 0);
+    let lines = lines.chain(dependents.map(|count| format!("  and {count} dependent resources")));
+    let summary = lines.collect::<Vec<_>>().join("\n");
+    if args.dry_run {
+        return print(format!("{summary}\nnothing was changed"));
+    }
+    if !args.yes && (documents.iter().any(|it| cascades(it.key.kind())) || stdin().is_terminal()) {
+        confirm_deletion(&summary)?;
+    }
+    let response = send(request.reason(args.audit.reason.clone()).idempotent()?).await?;
+    print(transaction::lines(&response.body, None))?;
+    args.waiting.until_propagated(session, response.body["version"].as_u64(), false).await
+}
+
+/// Returns the operation of a transaction that deletes `key`.
+pub(super) fn operation(key: &Key) -> Value {
+    let mesh = Some(key.mesh().to_owned()).filter(|mesh| !mesh.is_empty());
+    json!({"delete": ResourceRef { r#type: key.kind().to_string(), mesh, name: key.name().to_owned() }})
+}
+
+fn confirm_deletion(summary: &str) -> Result<(), Failure> {
+    note(summary);
+    let hint = "Preview the deletion with --dry-run, then run the command again with --yes";
+    match confirm("Proceed with deletion?", hint)? {
+        true => Ok(()),
+        false => Err(Failure::error("nothing was changed")),
+    }
+}
+
 /// Returns whether deleting this kind also deletes other resources, which requires confirmation.
 fn cascades(kind: Kind) -> bool {
     matches!(kind, Kind::Mesh | Kind::Zone)
@@ -84,11 +119,7 @@ fn cascades(kind: Kind) -> bool {
 
 /// Performs a dry run and describes the resources that would be deleted.
 async fn preview(session: &Session, key: &Key) -> Result<String, Failure> {
-    let mut target = json!({"type": key.kind().name(), "name": key.name()});
-    if key.kind().scope() == Scope::Mesh {
-        target["mesh"] = key.mesh().into();
-    }
-    let request = Request::post(&["_transactions"], json!({"operations": [{"delete": target}]}));
+    let request = Request::post(&["_transactions"], json!({"operations": [operation(key)]}));
     let result = session.client.send(&request.query("dry-run", "true")).await;
     let body = result.map_err(|error| failure(key, error))?.body;
     let total = body["alsoDeleted"].as_u64().unwrap_or(0);

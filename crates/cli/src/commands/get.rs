@@ -10,7 +10,7 @@ use crate::args::GetArgs;
 use crate::client::{ApiResponse, CallError, Client, Request};
 use crate::failure::Failure;
 use crate::manifest::to_kubernetes;
-use crate::output::{self, DocumentFormat, Format, print};
+use crate::output::{self, DocumentFormat, Format, flow, print};
 
 /// Page size and maximum page count of a list. Together they bound the amount read.
 const PAGE_SIZE: usize = 1_000;
@@ -18,62 +18,52 @@ const MAX_PAGES: usize = 1_000;
 
 pub(crate) async fn get(args: &GetArgs) -> Result<(), Failure> {
     let session = Session::open(&args.connection)?;
-    let mesh = args.scope.mesh.as_deref().unwrap_or(&session.mesh);
-    match &args.name {
-        Some(name) => get_one(&session.client, args, mesh, name).await,
-        None => {
-            let mesh = (!args.scope.all_meshes).then_some(mesh);
-            let request = with_status(Request::list(args.kind, mesh), args);
-            let request = with_consistency(request, args.stale);
-            let items = list(&session.client, &request).await?;
-            show_all(args.kind, items, args.output)
+    let mesh = session.mesh(args.scope.mesh.as_ref());
+    if args.name.is_some() || args.selection.name.is_some() || args.at.is_some() {
+        if args.scope.all_meshes || !args.selector.is_empty() {
+            return Err(Failure::usage("--all-meshes and --selector apply only to lists"));
         }
+        return get_one(&session.client, args, &args.selection.key(args.name.as_ref(), mesh)?)
+            .await;
     }
+    let mut lists = Vec::new();
+    for &kind in &args.selection.kinds {
+        let mut request = Request::list(kind, (!args.scope.all_meshes).then_some(mesh));
+        for (key, value) in &args.selector {
+            request = request.query(&format!("filter[labels.{key}]"), value);
+        }
+        lists.push((kind, list(&session.client, &with_flags(request, kind, args)).await?));
+    }
+    show_all(lists, args.output)
 }
 
-async fn get_one(client: &Client, args: &GetArgs, mesh: &str, name: &str) -> Result<(), Failure> {
-    let mesh = if args.kind.scope() == Scope::Mesh { mesh } else { "" };
-    let key = Key::new(args.kind, mesh, name);
-    let request = |key: &Key| {
-        let request = with_status(Request::resource(Method::GET, key), args);
-        match &args.at {
-            Some(at) => request.query("at", &**at),
-            None => with_consistency(request, args.stale),
+async fn get_one(client: &Client, args: &GetArgs, key: &Key) -> Result<(), Failure> {
+    let kind = key.kind();
+    let request = |key: &Key| with_flags(Request::resource(Method::GET, key), kind, args);
+    let response = match &args.at {
+        None => find(client, key, request).await?.1,
+        Some(at) => {
+            client.send(&request(key).query("at", at)).await.map_err(|error| match error {
+                // The server's message names the version and states whether it is available.
+                CallError::Rejected(rejection) if rejection.status == StatusCode::NOT_FOUND => {
+                    Failure::error(rejection.detail)
+                }
+                error => error.into(),
+            })?
         }
     };
-    let mut response = client.send(&request(&key)).await;
-    if let Err(CallError::Rejected(rejection)) = &response
-        && rejection.status == StatusCode::NOT_FOUND
-        && let Some(key) = find_by_display_name(client, args, &key).await?
-    {
-        response = client.send(&request(&key)).await;
-    }
-    let response = response.map_err(|error| match error {
-        // The server's message names the version and states whether it is available.
-        CallError::Rejected(rejection)
-            if rejection.status == StatusCode::NOT_FOUND && args.at.is_some() =>
-        {
-            Failure::error(rejection.detail)
-        }
-        CallError::Rejected(rejection) if rejection.status == StatusCode::NOT_FOUND => {
-            let detail = if rejection.detail == "Not found" {
-                String::new()
-            } else {
-                format!(": {}", rejection.detail)
-            };
-            Failure::error(format!("{} not found{detail}", describe_key(&key)))
-        }
-        error => error.into(),
-    })?;
     match args.output {
         DocumentFormat::Table => {
             let version = response.modified_at.map_or_else(|| "-".to_owned(), |v| v.to_string());
-            let zones = has_zone_column(args.kind, std::slice::from_ref(&response.body));
-            let mut row = row(args.kind, &response.body, zones, OffsetDateTime::now_utc());
+            let zones = has_zone_column(kind, std::slice::from_ref(&response.body));
+            let mut row = row(kind, &response.body, zones, OffsetDateTime::now_utc());
             row.push(version);
-            let mut header = header(args.kind, zones);
+            let mut header = header(kind, zones);
             header.push("VERSION");
             print(output::table(&header, &[row]))
+        }
+        DocumentFormat::Wide | DocumentFormat::Name => {
+            show_all(vec![(kind, vec![response.body])], args.output)
         }
         DocumentFormat::Yaml => print(output::value(&response.body, Format::Yaml)?),
         DocumentFormat::Json => print(output::value(&response.body, Format::Json)?),
@@ -83,30 +73,44 @@ async fn get_one(client: &Client, args: &GetArgs, mesh: &str, name: &str) -> Res
     }
 }
 
-/// Requests the overview for zone tables, which have a status column.
-fn with_status(request: Request, args: &GetArgs) -> Request {
-    let is_table = args.output == DocumentFormat::Table;
-    if args.kind == Kind::Zone && is_table && args.at.is_none() {
-        return request.segment("_overview");
+/// Applies `--stale`, and requests the overview for zone tables, which have a status column.
+fn with_flags(mut request: Request, kind: Kind, args: &GetArgs) -> Request {
+    let is_table = matches!(args.output, DocumentFormat::Table | DocumentFormat::Wide);
+    if kind == Kind::Zone && is_table && args.at.is_none() {
+        request = request.segment("_overview");
     }
-    request
+    if args.stale { request.query("consistency", "stale") } else { request }
 }
 
-fn with_consistency(request: Request, stale: bool) -> Request {
-    if stale { request.query("consistency", "stale") } else { request }
-}
-
-/// Finds a resource by its display name. A synced copy is stored under a different name.
-async fn find_by_display_name(
+/// Sends `request` for the resource with this stored name or, failing that, display name. Returns its
+/// stored key with the response.
+pub(super) async fn find(
     client: &Client,
-    args: &GetArgs,
     key: &Key,
-) -> Result<Option<Key>, Failure> {
-    let (kind, mesh, name) = (args.kind, key.mesh(), key.name());
-    if !(kind.info().syncs_to_global || kind.info().has_envelope()) || args.at.is_some() {
+    request: impl Fn(&Key) -> Request,
+) -> Result<(Key, ApiResponse), Failure> {
+    let detail = match client.send(&request(key)).await {
+        Err(CallError::Rejected(rejection)) if rejection.status == StatusCode::NOT_FOUND => {
+            rejection.detail
+        }
+        result => return Ok((key.clone(), result?)),
+    };
+    if let Some(key) = find_by_display_name(client, key).await? {
+        let response = client.send(&request(&key)).await?;
+        return Ok((key, response));
+    }
+    let detail = if detail == "Not found" { String::new() } else { format!(": {detail}") };
+    Err(Failure::error(format!("{} not found{detail}", describe_key(key))))
+}
+
+/// Finds a synced copy, which is stored under a different name.
+async fn find_by_display_name(client: &Client, key: &Key) -> Result<Option<Key>, Failure> {
+    let (kind, mesh, name) = (key.kind(), key.mesh(), key.name());
+    if !(kind.info().syncs_to_global || kind.info().has_envelope()) {
         return Ok(None);
     }
-    let request = with_consistency(Request::list(kind, Some(mesh)).query("name", name), args.stale);
+    // The request that follows has the consistency that the user chose.
+    let request = Request::list(kind, Some(mesh)).query("name", name).query("consistency", "stale");
     let items = list(client, &request).await?;
     let found: Vec<&Value> = items.iter().filter(|item| display_name(item) == name).collect();
     let stored_name = |item: &Value| item["name"].as_str().unwrap_or_default().to_owned();
@@ -164,17 +168,27 @@ async fn pages(
     Err(Failure::error(format!("too many resources (maximum {})", MAX_PAGES * PAGE_SIZE)))
 }
 
-fn show_all(kind: Kind, items: Vec<Value>, format: DocumentFormat) -> Result<(), Failure> {
+fn show_all(lists: Vec<(Kind, Vec<Value>)>, format: DocumentFormat) -> Result<(), Failure> {
+    let items: Vec<Value> = lists.iter().flat_map(|(_, items)| items).cloned().collect();
     match format {
-        DocumentFormat::Table if items.is_empty() => {
-            output::note(format!("no {} found", kind.path()));
+        DocumentFormat::Table | DocumentFormat::Wide | DocumentFormat::Name if items.is_empty() => {
+            let what = if let [(kind, _)] = &lists[..] { kind.path() } else { "resources" };
+            output::note(format!("no {what} found"));
             Ok(())
         }
-        DocumentFormat::Table => {
-            let now = OffsetDateTime::now_utc();
-            let zones = has_zone_column(kind, &items);
-            let rows: Vec<_> = items.iter().map(|item| row(kind, item, zones, now)).collect();
-            print(output::table(&header(kind, zones), &rows))
+        DocumentFormat::Table | DocumentFormat::Wide => {
+            let tables =
+                lists.iter().filter(|(_, items)| !items.is_empty()).map(|(kind, items)| {
+                    let title = if lists.len() > 1 { format!("{kind}:\n") } else { String::new() };
+                    title + &table(*kind, items, format == DocumentFormat::Wide)
+                });
+            print(tables.collect::<Vec<_>>().join("\n\n"))
+        }
+        DocumentFormat::Name => {
+            let name = |item: &Value| {
+                format!("{}/{}", flow(&item["type"]).to_lowercase(), flow(&item["name"]))
+            };
+            print(items.iter().map(name).collect::<Vec<_>>().join("\n"))
         }
         DocumentFormat::Json => {
             let total = items.len();
@@ -186,6 +200,22 @@ fn show_all(kind: Kind, items: Vec<Value>, format: DocumentFormat) -> Result<(),
             print(documents(&items)?)
         }
     }
+}
+
+fn table(kind: Kind, items: &[Value], is_wide: bool) -> String {
+    let (now, zones) = (OffsetDateTime::now_utc(), has_zone_column(kind, items));
+    let mut header = header(kind, zones);
+    header.extend(is_wide.then_some("LABELS"));
+    let rows = items.iter().map(|item| {
+        let labels = item["labels"].as_object().into_iter().flatten();
+        let labels: Vec<_> = labels.map(|(key, value)| format!("{key}={}", flow(value))).collect();
+        let mut row = row(kind, item, zones, now);
+        row.extend(
+            is_wide.then(|| if labels.is_empty() { "-".to_owned() } else { labels.join(",") }),
+        );
+        row
+    });
+    output::table(&header, &rows.collect::<Vec<_>>())
 }
 
 /// Formats resources as a multi-document YAML file that `apply` accepts.

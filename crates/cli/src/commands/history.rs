@@ -88,8 +88,10 @@ async fn fetch_recent(
 
 pub(crate) async fn diff(args: &DiffArgs) -> Result<(), Failure> {
     let session = Session::open(&args.connection)?;
-    let mut request = Request::get(&["_diff"]);
-    request = request.query("from", &*args.from).query("to", &*args.to);
+    let Some((from, to)) = args.from.as_ref().zip(args.to.as_ref()) else {
+        return super::apply::diff_manifests(&session, args).await;
+    };
+    let mut request = Request::get(&["_diff"]).query("from", from).query("to", to);
     if let Some(kind) = args.kind {
         request = request.query("type", kind.name());
     }

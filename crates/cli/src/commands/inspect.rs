@@ -1,49 +1,89 @@
-//! `higuma inspect`: status of the cluster, zones and proxies.
+//! `higuma inspect`: status of the cluster, zones, services, proxies and policies.
 
 mod credentials;
+pub(super) mod insights;
 mod overview;
 mod policies;
 
-use higuma_model::Kind;
+use higuma_model::{Key, Kind, Scope};
+use reqwest::Method;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-use super::get::{display_name, documents, list, list_at};
+use super::get::{display_name, documents, find, list, list_at};
 use super::zone::require_global;
 use super::{Session, cluster};
-use crate::args::{InspectArgs, InspectTarget};
+use crate::args::{InspectArgs, InspectTarget, ProxyView};
 use crate::client::{Client, Request};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, print};
 
 pub(crate) async fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     let session = Session::open(&args.connection)?;
-    if args.scope.mesh.is_some() && args.target != InspectTarget::Dataplanes {
-        return Err(Failure::usage("--mesh is only valid with `inspect dataplanes`"));
-    }
-    if args.policies {
-        return policies::show(&session, args).await;
-    }
-    if args.verify {
-        return verify(&session.client, args).await;
-    }
-    if args.name.is_some() && args.target == InspectTarget::Cluster {
-        return Err(Failure::usage(
-            "`inspect cluster` takes no NAME; select a cluster with --server or --context",
-        ));
-    }
-    let notices = credentials::fetch(&session.client, args.scope.mesh.as_deref()).await;
-    credentials::warnings(&notices).for_each(output::note);
-    if args.target == InspectTarget::Cluster {
-        return cluster::show(&session.client, args.output).await;
-    }
-    let kind = match args.target {
-        InspectTarget::Zones => Kind::Zone,
-        InspectTarget::Zoneingresses => Kind::ZoneIngress,
-        InspectTarget::Zoneegresses => Kind::ZoneEgress,
-        InspectTarget::Dataplanes | InspectTarget::Cluster => Kind::Dataplane,
+    let is_in_mesh = match args.target {
+        InspectTarget::Resources(kind) => kind.scope() == Scope::Mesh,
+        target => target == InspectTarget::Services,
     };
-    let request = Request::list(kind, args.scope.mesh.as_deref()).segment("_overview");
+    if args.mesh.is_some() && !is_in_mesh {
+        return Err(Failure::usage("--mesh is only valid with dataplanes, services and policies"));
+    }
+    if args.include_eds && args.view != Some(ProxyView::ConfigDump) {
+        return Err(Failure::usage("--include-eds is only valid with --type config-dump"));
+    }
+    match (args.target, args.view.or(args.policies.then_some(ProxyView::Policies))) {
+        (_, Some(ProxyView::Policies)) => policies::show(&session, args).await,
+        (_, Some(view)) => envoy(&session, args, view).await,
+        _ if args.verify => verify(&session.client, args).await,
+        (InspectTarget::Cluster, _) if args.name.is_some() => Err(Failure::usage(
+            "`inspect cluster` takes no NAME; select a cluster with --server or --context",
+        )),
+        (InspectTarget::Cluster, _) => {
+            let notices = credentials::fetch(&session.client, None).await;
+            credentials::warnings(&notices).for_each(output::note);
+            cluster::show(&session.client, args.output).await
+        }
+        (InspectTarget::Services, _) => insights::services(&session, args).await,
+        (InspectTarget::Resources(Kind::Mesh), _) => insights::meshes(&session, args).await,
+        (InspectTarget::Resources(kind), _) if kind.info().policy.is_some() => {
+            insights::policy(&session, args, kind).await
+        }
+        (InspectTarget::Resources(kind), _) => overviews(&session, args, kind).await,
+    }
+}
+
+/// Prints a page of Envoy's admin interface.
+async fn envoy(session: &Session, args: &InspectArgs, view: ProxyView) -> Result<(), Failure> {
+    let key = match (args.target, &args.name) {
+        (InspectTarget::Resources(kind), Some(name)) if kind.is_proxy() => Key::new(
+            kind,
+            if kind.is_zone_proxy() { "" } else { session.mesh(args.mesh.as_ref()) },
+            name,
+        ),
+        _ => return Err(Failure::usage("--type requires a dataplane, zoneingress or zoneegress")),
+    };
+    let request = |key: &Key| {
+        let request = Request::resource(Method::GET, key).inspection();
+        match view {
+            ProxyView::Stats => request.segment("stats"),
+            ProxyView::Clusters => request.segment("clusters"),
+            _ => request.segment("xds").query("include_eds", args.include_eds.to_string()),
+        }
+    };
+    match find(&session.client, &key, request).await?.1.body {
+        Value::String(text) if args.output == Format::Table => print(text),
+        body => print(output::value(&body, args.output)?),
+    }
+}
+
+/// Formats the status of one zone or proxy.
+pub(super) fn status_table(kind: Kind, overview: Value) -> String {
+    overview::table(kind, &[overview], OffsetDateTime::now_utc())
+}
+
+async fn overviews(session: &Session, args: &InspectArgs, kind: Kind) -> Result<(), Failure> {
+    let notices = credentials::fetch(&session.client, args.mesh.as_deref()).await;
+    credentials::warnings(&notices).for_each(output::note);
+    let request = Request::list(kind, args.mesh.as_deref()).segment("_overview");
     let mut items = list(&session.client, &request).await?;
     fill_missing_versions(&session.client, &request, &mut items).await;
     credentials::annotate(kind, &mut items, &notices);
@@ -58,7 +98,7 @@ pub(crate) async fn inspect(args: &InspectArgs) -> Result<(), Failure> {
             output::note(format!("no {} found", kind.path()));
             Ok(())
         }
-        Format::Table => print(overview::table(args.target, &items, OffsetDateTime::now_utc())),
+        Format::Table => print(overview::table(kind, &items, OffsetDateTime::now_utc())),
         Format::Json => {
             print(output::value(&json!({"total": items.len(), "items": items}), Format::Json)?)
         }
@@ -68,7 +108,9 @@ pub(crate) async fn inspect(args: &InspectArgs) -> Result<(), Failure> {
 
 /// Requests that the global control plane compare a zone's resources with the expected state.
 async fn verify(client: &Client, args: &InspectArgs) -> Result<(), Failure> {
-    let Some(zone) = args.name.as_ref().filter(|_| args.target == InspectTarget::Zones) else {
+    let Some(zone) =
+        args.name.as_ref().filter(|_| args.target == InspectTarget::Resources(Kind::Zone))
+    else {
         return Err(Failure::usage(
             "--verify requires a zone: `higuma inspect zone NAME --verify`",
         ));

@@ -5,10 +5,13 @@ mod apply;
 mod backup;
 mod batch;
 mod changes;
+mod check;
 mod cluster;
 mod completion;
 mod config;
 mod delete;
+mod describe;
+mod diagnose;
 mod drain;
 mod explain;
 mod force_new;
@@ -17,6 +20,7 @@ mod history;
 mod import;
 mod inspect;
 mod members;
+mod plan;
 mod restore;
 mod rollback;
 mod secrets;
@@ -28,19 +32,26 @@ mod warnings;
 mod watch;
 mod zone;
 
+use higuma_model::Kind;
+
 use crate::args::Connection;
 use crate::client::Client;
 use crate::client::context::{Config, Overrides, config_path};
 use crate::client::trust::{Token, Trust};
 use crate::failure::Failure;
+use crate::manifest::{self, LoadOptions, Manifest, Manifests};
+use crate::output::note;
 
 pub(crate) use adopt::adopt;
-pub(crate) use apply::apply;
+pub(crate) use apply::{apply, edit};
 pub(crate) use backup::backup;
+pub(crate) use check::check;
 pub(crate) use cluster::cluster;
-pub(crate) use completion::completion;
+pub(crate) use completion::{completion, man};
 pub(crate) use config::config;
 pub(crate) use delete::delete;
+pub(crate) use describe::describe;
+pub(crate) use diagnose::diagnose;
 pub(crate) use drain::{drain as drain_zone, undrain as undrain_zone};
 pub(crate) use explain::explain;
 pub(crate) use force_new::force_new;
@@ -48,6 +59,7 @@ pub(crate) use get::get;
 pub(crate) use history::{diff, history};
 pub(crate) use import::import;
 pub(crate) use inspect::inspect;
+pub(crate) use plan::plan;
 pub(crate) use restore::restore;
 pub(crate) use rollback::rollback;
 pub(crate) use token::{
@@ -87,8 +99,38 @@ impl Session {
         };
         let target = config.target(&overrides).map_err(Failure::usage)?;
         let client = Client::new(target.servers, connection.api_timeout, &target.trust);
-        let client = client.map_err(Failure::usage)?;
+        let mut client = client.map_err(Failure::usage)?;
+        client.is_verbose = connection.verbose;
         Ok(Self { client, mesh: target.mesh })
+    }
+
+    /// Returns the mesh of a `--mesh` flag, or else the default one.
+    fn mesh<'a>(&'a self, flag: Option<&'a String>) -> &'a str {
+        flag.unwrap_or(&self.mesh)
+    }
+
+    /// Loads and validates manifests, meshes first. If `strict`, unknown fields are errors.
+    async fn load(
+        &self,
+        files: &[String],
+        mesh_flag: Option<&str>,
+        strict: bool,
+    ) -> Result<Vec<Manifest>, Failure> {
+        let options = LoadOptions { mesh_flag, default_mesh: &self.mesh, strict };
+        let failure = |errors: Vec<String>| {
+            Failure::error(format!("{}\n\nNothing was sent.", errors.join("\n\n")))
+        };
+        let inputs = manifest::inputs(files).await.map_err(failure)?;
+        let Manifests { mut documents, skipped } =
+            manifest::load(inputs, options).map_err(failure)?;
+        skipped.iter().for_each(note);
+        // The stable sort keeps everything else in file order.
+        documents.sort_by_key(|document| document.key.kind() != Kind::Mesh);
+        for (key, warning) in documents.iter().flat_map(|d| d.warnings.iter().map(|w| (&d.key, w)))
+        {
+            note(format!("warning: {}: {warning}", describe_key(key)));
+        }
+        Ok(documents)
     }
 }
 

@@ -1,34 +1,42 @@
 //! `higuma version`.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Session;
 use crate::args::VersionArgs;
 use crate::client::{Request, address};
 use crate::failure::Failure;
-use crate::output::{print, table};
+use crate::output::{report, table};
 
 /// Prints the client and server versions. Unreachable servers are listed but do not fail the
 /// command.
 pub(crate) async fn version(args: &VersionArgs) -> Result<(), Failure> {
-    print(format!("client: higuma {}", env!("CARGO_PKG_VERSION")))?;
-    if args.client {
-        return Ok(());
-    }
-    let session = Session::open(&args.connection)?;
-    let mut rows = Vec::new();
-    for server in session.client.servers() {
-        let response = session.client.send_to(server, &Request::get(&[])).await;
-        let mut row = vec![address::display(server)];
-        match response {
-            Ok(response) => {
-                let text =
-                    |name: &str| response.body.get(name).and_then(Value::as_str).unwrap_or("-");
-                row.extend(["product", "version", "instanceId"].map(|name| text(name).to_owned()));
+    let mut versions = json!({"client": {"version": env!("CARGO_PKG_VERSION")}});
+    if !args.client {
+        let (client, mut servers) = (Session::open(&args.connection)?.client, Vec::new());
+        for server in client.servers() {
+            let mut entry = json!({"server": address::display(server)});
+            match client.send_to(server, &Request::get(&[])).await {
+                Ok(response) => ["product", "version", "instanceId"].iter().for_each(|field| {
+                    entry[field] = response.body[field].clone();
+                }),
+                Err(error) => entry["error"] = error.into(),
             }
-            Err(error) => row.extend(["-".to_owned(), "-".to_owned(), error]),
+            servers.push(entry);
         }
-        rows.push(row);
+        versions["servers"] = servers.into();
     }
-    print(table(&["SERVER", "PRODUCT", "VERSION", "INSTANCE"], &rows))
+    report(&versions, args.output, render)
+}
+
+fn render(versions: &Value) -> String {
+    let client = concat!("client: higuma ", env!("CARGO_PKG_VERSION"));
+    let Some(servers) = versions["servers"].as_array() else { return client.to_owned() };
+    let rows = servers.iter().map(|it| {
+        let last = it.get("error").unwrap_or(&it["instanceId"]);
+        let cells = [&it["server"], &it["product"], &it["version"], last];
+        cells.map(|cell| cell.as_str().unwrap_or("-").to_owned()).to_vec()
+    });
+    let rows: Vec<_> = rows.collect();
+    format!("{client}\n{}", table(&["SERVER", "PRODUCT", "VERSION", "INSTANCE"], &rows))
 }

@@ -11,8 +11,14 @@ use crate::output::note;
 pub(super) async fn warn_before(session: &Session, operations: &[Value]) {
     let request = Request::post(&["_transactions"], json!({ "operations": operations }));
     let request = request.query("dry-run", "true").query("disable-mtls", "true");
-    let Ok(response) = session.client.send(&request).await else { return };
-    for line in response.body["advice"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+    if let Ok(response) = session.client.send(&request).await {
+        print(&response.body);
+    }
+}
+
+/// Prints the warnings in the response to a dry run.
+pub(super) fn print(preview: &Value) {
+    for line in preview["advice"].as_array().into_iter().flatten().filter_map(Value::as_str) {
         note(format!("warning: {line}"));
     }
 }

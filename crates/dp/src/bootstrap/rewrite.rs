@@ -39,6 +39,7 @@ pub(crate) fn rewrite(config: &mut Value, request: &Request, ads: &Path, admin: 
         metadata.insert("higuma.instance".to_owned(), json!(request.instance));
         metadata.insert("version".to_owned(), json!(request.version).to_string().into());
         metadata.insert("higuma.access-logs".to_owned(), json!("true"));
+        metadata.insert(higuma_api::query::AGENT_QUERIES_KEY.to_owned(), json!("true"));
         metadata.extend(system_roots().map(|path| ("higuma.system-roots".to_owned(), json!(path))));
         metadata.extend(
             std::env::var("HOST_IP").ok().map(|ip| ("higuma.node-address".to_owned(), json!(ip))),

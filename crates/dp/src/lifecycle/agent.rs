@@ -149,8 +149,8 @@ impl Agent {
         cached: Option<Resources>,
         leaving: &CancellationToken,
     ) -> std::convert::Infallible {
-        let Self { control_plane, status, accepted, sockets, .. } = self;
-        Relay { control_plane, request, status, accepted, ports, leaving }
+        let Self { control_plane, status, accepted, sockets, admin, .. } = self;
+        Relay { control_plane, request, status, accepted, ports, admin, leaving }
             .run(sockets, cached)
             .await
     }

@@ -17,6 +17,20 @@ const MAX_LINES: usize = 10;
 
 /// Returns the warnings for a change from `before` to `after` that puts the `written` resources.
 pub fn change_warnings(before: &Snapshot, after: &Snapshot, written: &[Key]) -> Vec<String> {
+    warnings(before, after, written, true)
+}
+
+/// Like [`change_warnings`], for a caller that lists the denied calls itself.
+pub fn plan_warnings(before: &Snapshot, after: &Snapshot, written: &[Key]) -> Vec<String> {
+    warnings(before, after, written, false)
+}
+
+fn warnings(
+    before: &Snapshot,
+    after: &Snapshot,
+    written: &[Key],
+    lists_calls: bool,
+) -> Vec<String> {
     let affects_access = |key: &&Key| {
         matches!(
             key.kind(),
@@ -35,7 +49,8 @@ pub fn change_warnings(before: &Snapshot, after: &Snapshot, written: &[Key]) -> 
         lines.extend(mtls_warning(before, after, mesh));
         lines.extend(services_mode_warning(before, after, mesh));
         append_truncated(&mut lines, excluded_proxies(before, after, mesh));
-        let denied = calls::newly_denied(before, after, mesh, &mut budget);
+        let denied = lists_calls.then(|| calls::newly_denied(before, after, mesh, &mut budget));
+        let denied = denied.unwrap_or_default();
         let pairs = denied.pairs.iter();
         let pairs = pairs.map(|(from, to)| format!("now denied in mesh {mesh}: {from} → {to}"));
         append_truncated(&mut lines, pairs.collect());
@@ -60,6 +75,17 @@ pub fn change_warnings(before: &Snapshot, after: &Snapshot, written: &[Key]) -> 
         append_truncated(&mut lines, warnings);
     }
     lines
+}
+
+/// Returns a warning for each service, tag or proxy that a mesh's policies refer to and that does not
+/// exist, and whether all references were checked.
+pub fn unmatched_references(state: &Snapshot, mesh: &str) -> (Vec<String>, bool) {
+    let (inventory, mut budget) =
+        (names::Inventory::from_snapshot(state, mesh), 4 * names::MAX_REFERENCES);
+    let kinds = Kind::ALL.into_iter().filter(|kind| names::references_proxies(*kind));
+    let policies = kinds.flat_map(|kind| state.in_mesh(kind, mesh));
+    let lines = policies.flat_map(|policy| inventory.check_policy(policy, &mut budget)).collect();
+    (lines, budget > 0)
 }
 
 fn append_truncated(lines: &mut Vec<String>, mut more: Vec<String>) {

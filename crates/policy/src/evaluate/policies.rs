@@ -123,6 +123,10 @@ impl<K: Ord + Clone> Policies<K> {
         Some(selection.build()).filter(|selection| !selection.0.is_empty())
     }
 
+    pub fn values(&self) -> impl Iterator<Item = &Arc<Policy>> {
+        self.all.values()
+    }
+
     pub fn len(&self) -> usize {
         self.all.len()
     }

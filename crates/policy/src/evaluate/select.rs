@@ -28,6 +28,12 @@ pub struct Selector<'a> {
 #[derive(Debug, Clone, Default)]
 pub struct Selection(pub(super) Vec<Arc<Policy>>);
 
+impl Selection {
+    pub fn policies(&self) -> impl Iterator<Item = &Policy> {
+        self.0.iter().map(|policy| &**policy)
+    }
+}
+
 impl PartialEq for Selection {
     fn eq(&self, other: &Self) -> bool {
         self.0.iter().map(Arc::as_ptr).eq(other.0.iter().map(Arc::as_ptr))

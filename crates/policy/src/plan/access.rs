@@ -97,7 +97,8 @@ impl Client {
         }
     }
 
-    fn matches(&self, mesh: &str, caller: &Caller) -> bool {
+    /// Returns whether this matches a proxy of `mesh`.
+    pub fn matches(&self, mesh: &str, caller: &Caller) -> bool {
         let mut ids = caller.iter().filter_map(|(key, value)| match key.as_str() {
             SERVICE_TAG => Some(format!("spiffe://{mesh}/{value}")),
             SPIFFE_ID_KEY => Some(value.clone()),

@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 
+use higuma_api::progress::ZoneProgress;
 use higuma_model::spec::CaParams;
 use higuma_model::spec::{DiscoverySubscription, Health, KdsSubscription, ZoneStatus};
 use higuma_model::testing::{dataplane, snapshot, zone, zone_ingress, zone_status};
@@ -300,8 +301,13 @@ async fn reports_proxy_status() {
 
 #[test]
 fn parses_kuma_overview_paths() {
-    let one = |kind, mesh: &str, name: &str| Some(Target::One(Key::new(kind, mesh, name)));
-    let all = |kind, mesh: Option<&str>| Some(Target::All { kind, mesh: mesh.map(str::to_owned) });
+    let all = |kind, mesh: Option<&str>| {
+        Some(crate::routes::Params { kind: Some(kind), mesh: mesh.map(Into::into), name: None })
+    };
+    let one = |kind, mesh: &str, name: &str| {
+        let all = all(kind, Some(mesh).filter(|mesh| !mesh.is_empty()))?;
+        Some(crate::routes::Params { name: Some(name.into()), ..all })
+    };
     for (path, expected) in [
         ("/zones/_overview", all(Kind::Zone, None)),
         ("/zones/east/_overview", one(Kind::Zone, "", "east")),
@@ -318,7 +324,9 @@ fn parses_kuma_overview_paths() {
         ("/meshes/m/traffic-routes/_overview", None),
         ("/zones/east", None),
     ] {
-        assert_eq!(target(path), expected, "{path}");
+        let found = crate::routes::find(&http::Method::GET, path);
+        let found = found.filter(|(route, _)| route.path.ends_with("/_overview"));
+        assert_eq!(found.map(|(_, params)| params), expected, "{path}");
     }
 }
 

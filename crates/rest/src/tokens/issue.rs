@@ -1,9 +1,8 @@
 //! Validation and signing of token requests.
 
-use std::collections::BTreeMap;
-
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use higuma_api::tokens::{DataplaneTokenRequest, UserTokenRequest, ZoneTokenRequest};
 use higuma_model::Violation;
 use higuma_tokens::{
     Claims, DataplaneClaims, EGRESS_SCOPE, INGRESS_SCOPE, MAX_TOKEN_BYTES, TokenKind, UserClaims,
@@ -11,7 +10,6 @@ use higuma_tokens::{
 };
 use http::header;
 use http::request::Parts;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::routes::{ACTION, dataplane_token_kind, internal, issuing_zone, signing_key, violation};
@@ -27,51 +25,6 @@ const MAX_NAME_BYTES: usize = 253;
 const MAX_ITEMS: usize = 64;
 /// Default validity of proxy tokens, as in Kuma.
 const DEFAULT_VALIDITY: &str = "87600h";
-
-/// A user token request, with Kuma's fields.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct UserTokenRequest {
-    #[serde(default)]
-    name: String,
-    #[serde(default)]
-    groups: Option<Vec<String>>,
-    #[serde(default)]
-    valid_for: String,
-}
-
-/// A dataplane token request, with Kuma's fields.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct DataplaneTokenRequest {
-    #[serde(default)]
-    mesh: String,
-    #[serde(default)]
-    name: String,
-    #[serde(default)]
-    tags: Option<BTreeMap<String, Vec<String>>>,
-    /// Not in Kuma.
-    #[serde(default)]
-    strict_tags: bool,
-    #[serde(default, rename = "type")]
-    kind: String,
-    #[serde(default)]
-    workload: String,
-    #[serde(default)]
-    valid_for: String,
-}
-
-/// A zone token request, with Kuma's fields.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct ZoneTokenRequest {
-    #[serde(default)]
-    zone: String,
-    #[serde(default)]
-    scope: Vec<String>,
-    #[serde(default)]
-    valid_for: String,
-}
 
 pub(super) async fn user_token(State(api): Shared, request: Request) -> Response {
     let issued = async {
@@ -102,7 +55,7 @@ pub(super) async fn dataplane_token(State(api): Shared, request: Request) -> Res
             ));
         }
         let kind = dataplane_token_kind(&api, &params.mesh)?;
-        let claims = params.into_claims()?;
+        let claims = dataplane_claims(params)?;
         let token = sign(&api, &kind, &parts, &claims).await?;
         let (mesh, name, tags) = (&claims.mesh, &claims.name, &claims.tags);
         let (id, until, by) = (&claims.validity.jti, claims.validity.expiry(), caller.audit_name());
@@ -142,34 +95,33 @@ pub(super) async fn zone_token(State(api): Shared, request: Request) -> Response
     respond(issued.await)
 }
 
-impl DataplaneTokenRequest {
-    fn into_claims(self) -> Result<DataplaneClaims, ApiError> {
-        let Self { mesh, name, tags, strict_tags, kind, workload, valid_for } = self;
-        let tags = tags.unwrap_or_default();
-        let mut validator = Validator::default();
-        validator.check_name("mesh", &mesh);
-        for (field, text) in [("name", &name), ("workload", &workload)] {
-            if !text.is_empty() {
-                validator.check_name(field, text);
-            }
+fn dataplane_claims(request: DataplaneTokenRequest) -> Result<DataplaneClaims, ApiError> {
+    let DataplaneTokenRequest { mesh, name, tags, strict_tags, kind, workload, valid_for } =
+        request;
+    let tags = tags.unwrap_or_default();
+    let mut validator = Validator::default();
+    validator.check_name("mesh", &mesh);
+    for (field, text) in [("name", &name), ("workload", &workload)] {
+        if !text.is_empty() {
+            validator.check_name(field, text);
         }
-        if !matches!(&*kind, "" | "dataplane") {
-            let reason = "must be dataplane or empty: an ingress uses a zone token from its zone \
-                 control plane";
-            validator.0.push(violation("type", reason));
-        }
-        validator.check_list("tags", &tags.keys().cloned().collect::<Vec<_>>());
-        for (tag, values) in &tags {
-            let field = format!("tags[{tag:?}]");
-            if values.is_empty() {
-                validator.0.push(violation(&field, "must have a value"));
-            }
-            validator.check_list(&field, values);
-        }
-        let validity =
-            validator.finish(if valid_for.is_empty() { DEFAULT_VALIDITY } else { &valid_for })?;
-        Ok(DataplaneClaims { name, mesh, tags, strict_tags, kind, workload, validity })
     }
+    if !matches!(&*kind, "" | "dataplane") {
+        let reason = "must be dataplane or empty: an ingress uses a zone token from its zone \
+                 control plane";
+        validator.0.push(violation("type", reason));
+    }
+    validator.check_list("tags", &tags.keys().cloned().collect::<Vec<_>>());
+    for (tag, values) in &tags {
+        let field = format!("tags[{tag:?}]");
+        if values.is_empty() {
+            validator.0.push(violation(&field, "must have a value"));
+        }
+        validator.check_list(&field, values);
+    }
+    let validity =
+        validator.finish(if valid_for.is_empty() { DEFAULT_VALIDITY } else { &valid_for })?;
+    Ok(DataplaneClaims { name, mesh, tags, strict_tags, kind, workload, validity })
 }
 
 async fn read_request<T: DeserializeOwned>(request: Request) -> Result<(Parts, T), ApiError> {

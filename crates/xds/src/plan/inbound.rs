@@ -200,7 +200,10 @@ pub(super) fn routes(template: &RoutePlan, plan: &InboundPlan, mtls: bool) -> Ve
 }
 
 /// Returns the proxy's bind address and the application's address.
-fn addresses(networking: &Networking, inbound: &Inbound) -> Result<(Address, Address), SkipReason> {
+pub(super) fn addresses(
+    networking: &Networking,
+    inbound: &Inbound,
+) -> Result<(Address, Address), SkipReason> {
     let parse = |text: &str| {
         text.parse::<IpAddr>().map_err(|_| SkipReason::InvalidAddress(text.to_owned()))
     };

@@ -18,6 +18,7 @@ mod logs;
 mod metrics;
 mod outbound;
 mod resources;
+mod trace;
 mod transparent;
 mod whole;
 
@@ -124,7 +125,18 @@ pub(crate) fn plan(world: &World, proxy: &Proxy) -> ProxyPlan {
 /// Like [`plan`], but assumes that the sidecar calls every service by its host name. Only a zone
 /// knows whether it does, and at which addresses, so these outbounds get placeholder addresses.
 pub(crate) fn plan_all_services(world: &World, proxy: &Proxy) -> ProxyPlan {
-    sidecar(world, proxy, |sidecar| sidecar.add_assumed_outbounds())
+    sidecar(world, proxy, |sidecar| {
+        sidecar.add_assumed_outbounds(sidecar.mesh.services().map(|it| &it.name))
+    })
+}
+
+/// Like [`plan`], but with placeholder addresses for the services that the sidecar calls by name.
+pub(crate) fn plan_without_vips(world: &World, proxy: &Proxy) -> ProxyPlan {
+    sidecar(world, proxy, |sidecar| {
+        let all = sidecar.mesh.services().filter(|_| proxy.bind_outbounds).map(|it| &it.name);
+        sidecar.add_transparent();
+        sidecar.add_assumed_outbounds(all.chain(sidecar.mesh.reachable(&proxy.key)));
+    })
 }
 
 /// Plans some of a sidecar's outbounds again, without their clusters and endpoints. Returns `None`

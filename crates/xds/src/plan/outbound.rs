@@ -35,7 +35,7 @@ pub(crate) struct Outbound {
     /// Without its routes, which are in `route`.
     pub(crate) plan: OutboundPlan,
     pub(crate) notes: Vec<Note>,
-    route: Shared<RouteTable>,
+    pub(super) route: Shared<RouteTable>,
     pub(crate) clusters: Vec<(Destination, Shared<ClusterPlan>)>,
     inputs: Inputs,
 }
@@ -202,13 +202,16 @@ impl Sidecar<'_> {
     }
 
     /// Adds an outbound to each service, on a placeholder address that depends only on its name.
-    pub(super) fn add_assumed_outbounds(&mut self) {
-        for service in self.mesh.services() {
-            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&service.name);
+    pub(super) fn add_assumed_outbounds<'s>(
+        &mut self,
+        services: impl Iterator<Item = &'s Arc<str>>,
+    ) {
+        for service in services {
+            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(service);
             let address = (Ipv6Addr::from(PLACEHOLDERS + u128::from(hash)).into(), VIP_PORT);
             self.add_outbound(
                 address,
-                &Destination { service: service.name.clone(), tags: Tags::new() },
+                &Destination { service: service.clone(), tags: Tags::new() },
             );
         }
     }

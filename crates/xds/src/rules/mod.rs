@@ -5,41 +5,29 @@ mod subsets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use higuma_model::{Kind, Loopback, Owner, Resource, Snapshot};
+use higuma_api::PolicyRef;
+use higuma_model::Resource;
 use higuma_policy::plan::{Client, RuleId};
 use higuma_policy::violation::path;
 use higuma_policy::{Effective, Origin, Place, PolicyName, Report, Severity};
 use serde_json::{Value, json};
 
-use crate::disruption::{resolve, visible};
-use crate::{InboundInspection, OutboundInspection, Problem, World};
+use crate::{InboundInspection, OutboundInspection, Problem, ZoneIndex};
 
-/// Evaluates the policies of a Dataplane as its zone does. `state` may be that of the zone or of the
-/// global control plane. The cost is proportional to the size of the mesh.
+/// Evaluates the policies of a Dataplane of the indexed zone. The cost is proportional to the number of
+/// services in its mesh.
 ///
 /// The result has Kuma's fields, and the origin of each setting under `higuma`.
 ///
 /// # Errors
 /// Fails if the zone cannot configure the Dataplane at all.
-pub fn rules(state: &Snapshot, dataplane: &Resource) -> Result<Value, Problem> {
-    let (key, mesh) = (&dataplane.key, dataplane.key.mesh());
-    let Owner::Zone(zone) = &dataplane.owner else {
-        return Err(Problem::new(key, "does not belong to a zone"));
-    };
-    let in_mesh = state.iter().filter(|resource| match resource.key.kind() {
-        Kind::Mesh => resource.key.name() == mesh,
-        Kind::ZoneIngress | Kind::ZoneEgress | Kind::ZoneStatus => true,
-        _ => resource.key.mesh() == mesh,
-    });
-    let state = visible(state, zone, in_mesh);
-    let mut world = World::new(zone, Loopback::Allowed, &state);
-    resolve(&mut world, &state);
+pub fn rules(index: &ZoneIndex, dataplane: &Resource) -> Result<Value, Problem> {
+    let (key, world) = (&dataplane.key, index.world());
     let inspection = world.inspect(key)?;
-
-    let mut response = kuma::response(&state, dataplane, &inspection);
+    let mut response = kuma::response(&index.visible, dataplane, &inspection);
     let problems = world.problems_for(key).iter().chain(&inspection.problems);
     response["higuma"] = json!({
-        "zone": **zone,
+        "zone": world.zone(),
         "proxy": with_report(json!({}), &inspection.whole),
         "inbounds": inspection.inbounds.iter().map(inbound).collect::<Value>(),
         "outbounds": inspection.outbounds.iter().map(outbound).collect::<Value>(),
@@ -48,7 +36,7 @@ pub fn rules(state: &Snapshot, dataplane: &Resource) -> Result<Value, Problem> {
     Ok(response)
 }
 
-fn applied(report: &Report) -> &[Effective] {
+pub(crate) fn applied(report: &Report) -> &[Effective] {
     report.effective.as_deref().unwrap_or_default()
 }
 
@@ -90,23 +78,30 @@ fn setting(effective: &Effective) -> Value {
             entry["route"] = json!({"name": *rule.policy.name, "matches": matches(rule)});
         }
     }
-    let mut fields = Vec::new();
-    collect_fields("", &effective.conf, &effective.origins, &mut fields);
-    entry["fields"] = fields.into();
+    let field =
+        |(path, value, origin)| json!({"path": path, "value": value, "policy": policy(origin)});
+    entry["fields"] = fields(effective).into_iter().map(field).collect();
     entry
 }
 
+/// A path such as `http.requestTimeout`, its value, and the policy that set it.
+pub(crate) type Field<'a> = (String, &'a Value, &'a PolicyName);
+
 /// Lists the values that policies set, in the order of the configuration.
-fn collect_fields(
+pub(crate) fn fields(effective: &Effective) -> Vec<Field<'_>> {
+    let mut fields = Vec::new();
+    collect_fields("", &effective.conf, &effective.origins, &mut fields);
+    fields
+}
+
+fn collect_fields<'a>(
     at: &str,
-    value: &Value,
-    origins: &BTreeMap<String, PolicyName>,
-    fields: &mut Vec<Value>,
+    value: &'a Value,
+    origins: &'a BTreeMap<String, PolicyName>,
+    fields: &mut Vec<Field<'a>>,
 ) {
     match (origins.get(at), value) {
-        (Some(origin), _) => {
-            fields.push(json!({"path": at, "value": value, "policy": policy(origin)}));
-        }
+        (Some(origin), _) => fields.push((at.to_owned(), value, origin)),
         (None, Value::Object(entries)) => {
             for (name, value) in entries {
                 collect_fields(&path::join(at, name), value, origins, fields);
@@ -172,9 +167,10 @@ fn matches(rule: &RuleId) -> Value {
 }
 
 fn policy(name: &PolicyName) -> Value {
-    let mut policy = json!({"type": name.kind, "name": *name.name});
-    if let Origin::Zone(zone) = &name.origin {
-        policy["zone"] = (**zone).into();
-    }
-    policy
+    json!(policy_ref(name))
+}
+
+pub(crate) fn policy_ref(PolicyName { kind, name, origin, .. }: &PolicyName) -> PolicyRef {
+    let zone = if let Origin::Zone(zone) = origin { Some(zone.to_string()) } else { None };
+    PolicyRef { r#type: (*kind).to_owned(), name: name.to_string(), zone }
 }

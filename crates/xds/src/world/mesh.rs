@@ -130,6 +130,17 @@ impl MeshWorld {
         Some(conf.for_proxy(dataplane))
     }
 
+    /// Returns the name of a Dataplane in its zone.
+    pub(crate) fn name_of<'a>(&'a self, key: &'a Key) -> &'a str {
+        self.labels.get(key).map_or_else(|| key.name(), |resource| resource.name_at_owner())
+    }
+
+    /// Returns the name under which a Dataplane's calls are shown: its first service, or its own name.
+    pub(crate) fn caller_name<'a>(&'a self, key: &'a Key) -> &'a str {
+        let service = self.dataplanes.get(key).and_then(|dataplane| dataplane.services().next());
+        service.unwrap_or_else(|| self.name_of(key))
+    }
+
     pub(crate) fn service(&self, name: &str) -> Option<&Arc<Service>> {
         self.services.get(name)
     }
@@ -152,10 +163,8 @@ impl MeshWorld {
         dataplane: &'a Dataplane,
     ) -> Proxy<'a> {
         static NO_LABELS: Labels = Labels::new();
-        let resource = self.labels.get(key);
-        let name = resource.map_or_else(|| key.name(), |resource| resource.name_at_owner());
-        let labels = resource.map_or(&NO_LABELS, |resource| &resource.labels);
-        dataplane.to_proxy(name, zone, labels, self.metrics_tags.as_deref())
+        let labels = self.labels.get(key).map_or(&NO_LABELS, |resource| &resource.labels);
+        dataplane.to_proxy(self.name_of(key), zone, labels, self.metrics_tags.as_deref())
     }
 
     /// Decodes a Dataplane's outbounds. Decoded, they take four times the memory of the stored JSON,

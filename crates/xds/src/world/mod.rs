@@ -25,6 +25,7 @@ mod scope;
 mod service;
 mod sni_routes;
 mod subset;
+mod traffic;
 mod update;
 
 use std::collections::BTreeSet;
@@ -45,14 +46,14 @@ pub use hostnames::HostClaim;
 pub(crate) use catalog::lookup_key;
 pub(crate) use external::External;
 pub(crate) use mesh::MeshWorld;
-pub(crate) use service::{MeshSettings, Service, ServiceFacts};
+pub(crate) use service::{Instance, MeshSettings, Service, ServiceFacts, includes};
 pub(crate) use sni_routes::{Fallback, SniRoute};
-pub(crate) use subset::{Endpoint, Endpoints, Preference, Subset};
+pub(crate) use subset::{Endpoint, Endpoints, Preference, Subset, remote_endpoints};
 
 use crate::plan::PlanCache;
 use crate::proxy::Problem;
 use hostnames::Generators;
-use service::{Members, includes};
+use service::Members;
 
 /// The only cluster version at which a zone can have replicas that reject ECDS subscriptions: earlier
 /// zones have a single control plane.

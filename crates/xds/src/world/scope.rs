@@ -104,6 +104,11 @@ impl MeshWorld {
         services.filter(move |to| scope.is_some_and(|scope| self.reaches(key.mesh(), scope, to)))
     }
 
+    /// Returns whether a transparent proxy's `reachableServices` or `reachableBackends` omit a service.
+    pub(crate) fn is_unlisted(&self, key: &Key, service: &str) -> bool {
+        self.scopes.get(key).is_some_and(|scope| self.listed(scope, service) == Some(false))
+    }
+
     fn reaches(&self, mesh: &str, scope: &Scope, service: &str) -> bool {
         let allows = |to: &str| {
             self.callers.get(to).is_some_and(|callers| callers.includes(mesh, &scope.caller))
@@ -146,7 +151,7 @@ impl MeshWorld {
     }
 
     /// Selects the inbound policies of an instance of which only the tags are known.
-    pub(super) fn select_by_tags(&self, zone: &str, tags: &Tags) -> Selection {
+    pub(crate) fn select_by_tags(&self, zone: &str, tags: &Tags) -> Selection {
         with_proxy(zone, tags, |proxy| self.policies.selector(proxy).inbound(0))
     }
 

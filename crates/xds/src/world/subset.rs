@@ -294,7 +294,7 @@ fn endpoints(
 }
 
 /// Returns only the ingresses of other zones, for an egress.
-pub(super) fn remote_endpoints(
+pub(crate) fn remote_endpoints(
     service: &Service,
     tags: &Tags,
     preference: Option<&Preference>,

@@ -35,6 +35,7 @@ async fn zone(dir: &std::path::Path) -> Zone {
         name: "east".into(),
         role: Role::Zone("east".into()),
         kubernetes: None,
+        agents: Default::default(),
         loopback: Loopback::Allowed,
         auth: DataplaneAuth::None,
         offline_keys: OfflineKeys::default(),

@@ -66,6 +66,8 @@ impl ProxyStream {
             self.credentials.extend(credential.map(|credential| (mesh.clone(), credential)));
             identity.unwrap_or_default()
         });
+        self.agent
+            .set_certificate(self.credentials.first().map(|(_, it)| &it.identity.cert_chain_pem));
         (configured, errors)
     }
 }

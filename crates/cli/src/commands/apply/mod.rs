@@ -3,6 +3,7 @@
 
 mod diff;
 mod each;
+mod edit;
 pub(super) mod transaction;
 
 use std::io::{IsTerminal as _, stdin};
@@ -12,34 +13,18 @@ use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
 use super::batch::{partial_failure, progress};
-use super::{Session, at_version, describe_key, inspect};
-use crate::args::ApplyArgs;
+use super::{Session, at_version, changes, describe_key, inspect};
+use crate::args::{ApplyArgs, DiffArgs};
 use crate::client::Rejection;
 use crate::failure::Failure;
-use crate::manifest::{self, LoadOptions, Manifest, Manifests};
+use crate::manifest::Manifest;
 use crate::output::{self, Format, confirm, note, print};
-use transaction::{Batch, Preview};
+pub(crate) use edit::edit;
+use transaction::{Batch, Preview, WriteOptions};
 
 pub(crate) async fn apply(args: &ApplyArgs) -> Result<(), Failure> {
     let session = Session::open(&args.connection)?;
-    let options = LoadOptions {
-        mesh_flag: args.mesh.as_deref(),
-        default_mesh: &session.mesh,
-        strict: !args.lenient,
-    };
-    let load_failure = |errors: Vec<String>| {
-        let details = errors.join("\n\n");
-        Failure::error(format!("{details}\n\nNothing was sent."))
-    };
-    let inputs = manifest::inputs(&args.file).await.map_err(load_failure)?;
-    let Manifests { mut documents, skipped } =
-        manifest::load(inputs, options).map_err(load_failure)?;
-    skipped.iter().for_each(note);
-    // Meshes go first. The stable sort keeps everything else in file order.
-    documents.sort_by_key(|document| document.key.kind() != Kind::Mesh);
-    for (key, warning) in documents.iter().flat_map(|d| d.warnings.iter().map(|w| (&d.key, w))) {
-        note(format!("warning: {}: {warning}", describe_key(key)));
-    }
+    let documents = session.load(&args.file, args.mesh.as_deref(), !args.lenient).await?;
     let batches = transaction::batches(&documents);
     let version = match &batches[..] {
         _ if args.each => each::apply(&session, args, &documents).await?,
@@ -49,6 +34,29 @@ pub(crate) async fn apply(args: &ApplyArgs) -> Result<(), Failure> {
     };
     let wrote_zone = documents.iter().any(|document| document.key.kind() == Kind::Zone);
     args.waiting.until_propagated(&session, version, wrote_zone).await
+}
+
+/// `higuma diff -f`: prints the changes that `apply` would make.
+pub(super) async fn diff_manifests(session: &Session, args: &DiffArgs) -> Result<(), Failure> {
+    let documents = session.load(&args.file, args.mesh.as_deref(), true).await?;
+    let batches = transaction::batches(&documents);
+    let mut edits = Vec::new();
+    for batch in &batches {
+        let preview = batch.preview(session, false).await?;
+        let operations = preview.body()["operations"].as_array().into_iter().flatten();
+        edits.extend(operations.filter(|it| it["result"] != "unchanged").map(|it| {
+            json!({"operation": it["result"], "type": it["type"], "mesh": it["mesh"],
+                "name": it["name"], "previous": it["before"], "value": it["after"]})
+        }));
+    }
+    match args.output {
+        Format::Table if edits.is_empty() => {
+            note("no differences");
+            Ok(())
+        }
+        Format::Table => print(changes::format_diff(&edits)?),
+        format => print(output::value(&json!({"changes": edits}), format)?),
+    }
 }
 
 /// Applies all documents atomically. Returns the version, or `None` for a dry run.
@@ -75,9 +83,11 @@ async fn apply_atomic(
         }
         confirmed = Some(&preview);
     }
+    let mut options = WriteOptions::from(args);
+    options.disable_mtls |= confirmed.is_some();
     let result = match changes {
         0 => preview.to_result(),
-        _ => batch.send(session, &args.into(), confirmed).await?,
+        _ => batch.send(session, &options, confirmed).await?,
     };
     match args.output {
         Format::Table if confirmed.is_some() => print(transaction::lines(&result, None))?,

@@ -34,7 +34,7 @@ impl From<&ApplyArgs> for WriteOptions {
 }
 
 /// Documents that fit one transaction.
-pub(in crate::commands) struct Batch<'a>(pub(super) &'a [Manifest]);
+pub(in crate::commands) struct Batch<'a>(pub(in crate::commands) &'a [Manifest]);
 
 /// The server's response to a dry run.
 pub(in crate::commands) struct Preview(Value);
@@ -45,7 +45,7 @@ pub(in crate::commands) fn batches(documents: &[Manifest]) -> Vec<Batch<'_>> {
 }
 
 /// Returns the error message for documents that do not fit in one transaction.
-pub(super) fn too_large(documents: &[Manifest]) -> String {
+pub(in crate::commands) fn too_large(documents: &[Manifest]) -> String {
     let bytes: usize = documents.iter().map(size).sum();
     format!(
         "{} documents ({bytes} bytes) exceed the transaction limit ({MAX_OPERATIONS} \
@@ -88,7 +88,7 @@ impl Batch<'_> {
     ) -> Result<Value, Failure> {
         let request =
             self.request(options.lenient, confirmed).reason(options.reason.clone()).idempotent()?;
-        let request = self.with_disable_mtls(request, options.disable_mtls || confirmed.is_some());
+        let request = self.with_disable_mtls(request, options.disable_mtls);
         let result = session.client.send(&request).await;
         let response = result.map_err(|error| self.failure(error))?;
         if confirmed.is_none() {
@@ -135,7 +135,7 @@ impl Batch<'_> {
     }
 
     /// Converts an error to a failure that shows the offending source lines.
-    fn failure(&self, error: CallError) -> Failure {
+    pub(in crate::commands) fn failure(&self, error: CallError) -> Failure {
         let CallError::Rejected(rejection) = error else { return error.into() };
         let mut errors: Vec<String> = Vec::new();
         for (field, reason) in &rejection.fields {

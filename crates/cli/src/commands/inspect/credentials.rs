@@ -79,7 +79,6 @@ pub(super) fn annotate(kind: Kind, items: &mut Vec<Value>, notices: &BTreeSet<No
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::InspectTarget;
 
     #[test]
     fn shows_expiring_and_rejected_proxies_with_reason() {
@@ -94,7 +93,7 @@ mod tests {
             "higuma": {"status": "Online"}})];
         annotate(Kind::Dataplane, &mut items, &notices);
         let now = time::OffsetDateTime::UNIX_EPOCH;
-        let table = super::super::overview::table(InspectTarget::Dataplanes, &items, now);
+        let table = super::super::overview::table(Kind::Dataplane, &items, now);
         let [_, east, west] = table.lines().collect::<Vec<_>>()[..] else { panic!("{table}") };
         assert!(east.contains("Online") && east.ends_with("expires soon"), "{table}");
         assert!(west.contains("Rejected") && west.ends_with("revoked"), "{table}");

@@ -1,20 +1,20 @@
 //! Table formatting for zone, proxy and ingress overviews, including their configuration versions.
 
+use higuma_model::Kind;
 use serde_json::Value;
 use time::OffsetDateTime;
 
-use crate::args::InspectTarget;
 use crate::commands::get::{display_name, zone};
 use crate::output;
 
 /// Formats the table, with a REASON column if any item has a reason.
-pub(super) fn table(target: InspectTarget, items: &[Value], now: OffsetDateTime) -> String {
-    let row = match target {
-        InspectTarget::Zones => zone_row,
-        InspectTarget::Zoneingresses | InspectTarget::Zoneegresses => zone_proxy_row,
-        InspectTarget::Dataplanes | InspectTarget::Cluster => dataplane_row,
+pub(super) fn table(kind: Kind, items: &[Value], now: OffsetDateTime) -> String {
+    let row = match kind {
+        Kind::Zone => zone_row,
+        Kind::ZoneIngress | Kind::ZoneEgress => zone_proxy_row,
+        _ => dataplane_row,
     };
-    let mut header = header(target).to_vec();
+    let mut header = header(kind).to_vec();
     let reasons: Vec<_> = items.iter().map(reason).collect();
     let has_reasons = reasons.iter().any(|reason| reason.is_some());
     if has_reasons {
@@ -50,12 +50,26 @@ pub(super) fn merge(items: &mut [Value], peer_items: &[Value]) {
     }
 }
 
-fn header(target: InspectTarget) -> &'static [&'static str] {
-    match target {
-        InspectTarget::Zones => {
+fn header(kind: Kind) -> &'static [&'static str] {
+    match kind {
+        Kind::Zone => {
             &["NAME", "STATUS", "ENABLED", "VERSION", "CURRENT", "CONNECTED", "HIGUMA", "AGE"]
         }
-        InspectTarget::Dataplanes | InspectTarget::Cluster => &[
+        Kind::ZoneEgress => &[
+            "NAME",
+            "ZONE",
+            "ADDRESS",
+            "STATUS",
+            "VERSION",
+            "CURRENT",
+            "CONNECTED",
+            "AGE",
+            "REASON",
+        ],
+        Kind::ZoneIngress => {
+            &["NAME", "ZONE", "ADVERTISED", "STATUS", "VERSION", "CURRENT", "CONNECTED", "AGE"]
+        }
+        _ => &[
             "MESH",
             "NAME",
             "ZONE",
@@ -67,20 +81,6 @@ fn header(target: InspectTarget) -> &'static [&'static str] {
             "CONNECTED",
             "AGE",
         ],
-        InspectTarget::Zoneegresses => &[
-            "NAME",
-            "ZONE",
-            "ADDRESS",
-            "STATUS",
-            "VERSION",
-            "CURRENT",
-            "CONNECTED",
-            "AGE",
-            "REASON",
-        ],
-        InspectTarget::Zoneingresses => {
-            &["NAME", "ZONE", "ADVERTISED", "STATUS", "VERSION", "CURRENT", "CONNECTED", "AGE"]
-        }
     }
 }
 
@@ -226,8 +226,8 @@ mod tests {
 
     const NOW: OffsetDateTime = datetime!(2026-01-03 00:00:00 UTC);
 
-    fn row(target: InspectTarget, item: &Value) -> Vec<String> {
-        let table = table(target, std::slice::from_ref(item), NOW);
+    fn row(kind: Kind, item: &Value) -> Vec<String> {
+        let table = table(kind, std::slice::from_ref(item), NOW);
         let line = table.lines().nth(1).unwrap();
         line.split("   ")
             .map(str::trim)
@@ -250,7 +250,7 @@ mod tests {
         let offline = json!({"version": null, "upToDate": null, "status": "Offline", "reason": "disconnected"});
         let kuma = Value::Null;
         let render = |subscriptions: &[&Value], higuma: &Value| {
-            row(InspectTarget::Zones, &zone(subscriptions, higuma.clone())).join("|")
+            row(Kind::Zone, &zone(subscriptions, higuma.clone())).join("|")
         };
         assert_eq!(render(&[&open], &online), "east|Online|true|12|yes|60s ago|0.1.0|24h");
         assert_eq!(
@@ -273,7 +273,7 @@ mod tests {
             "higuma": {"version": 9, "upToDate": false, "status": "Online", "reason": "slow"},
         });
         assert_eq!(
-            row(InspectTarget::Dataplanes, &dataplane),
+            row(Kind::Dataplane, &dataplane),
             [
                 "default", "web-1", "east", "web", "sidecar", "Online", "9", "no", "60s ago",
                 "10s", "slow"
@@ -282,11 +282,11 @@ mod tests {
         let gateway = json!({"mesh": "default", "name": "edge", "dataplane": {"networking":
             {"gateway": {"type": "DELEGATED", "tags": {"kuma.io/service": "edge"}}}}});
         let expected = ["default", "edge", "-", "edge", "gateway", "Unknown", "-", "-", "-", "-"];
-        assert_eq!(row(InspectTarget::Dataplanes, &gateway), expected);
+        assert_eq!(row(Kind::Dataplane, &gateway), expected);
         let ingress = json!({"name": "in", "zoneIngress": {"networking":
             {"advertisedAddress": "127.77.1.2", "advertisedPort": 10001}}});
         assert_eq!(
-            row(InspectTarget::Zoneingresses, &ingress),
+            row(Kind::ZoneIngress, &ingress),
             ["in", "-", "127.77.1.2:10001", "Unknown", "-", "-", "-", "-"]
         );
     }

@@ -1,6 +1,6 @@
 //! `higuma inspect dataplane NAME --policies`: each effective setting and the policy that set it.
 
-use higuma_model::{Key, Kind, printable};
+use higuma_model::{Key, Kind};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
@@ -8,18 +8,20 @@ use crate::args::{InspectArgs, InspectTarget};
 use crate::client::{CallError, Request};
 use crate::commands::{Session, describe_key};
 use crate::failure::Failure;
-use crate::output::{self, Format, print};
+use crate::output::{self, Format, flow, print};
 
 /// The column at which a heading's list of names wraps.
 const WIDTH: usize = 100;
 
 pub(super) async fn show(session: &Session, args: &InspectArgs) -> Result<(), Failure> {
-    let Some(name) = args.name.as_ref().filter(|_| args.target == InspectTarget::Dataplanes) else {
+    let Some(name) =
+        args.name.as_ref().filter(|_| args.target == InspectTarget::Resources(Kind::Dataplane))
+    else {
         return Err(Failure::usage(
             "--policies requires a Dataplane: `higuma inspect dataplane NAME --policies`",
         ));
     };
-    let key = Key::new(Kind::Dataplane, args.scope.mesh.as_deref().unwrap_or(&session.mesh), name);
+    let key = Key::new(Kind::Dataplane, session.mesh(args.mesh.as_ref()), name);
     let request = Request::resource(Method::GET, &key).segment("_rules");
     let response = session.client.send(&request).await.map_err(|error| match error {
         CallError::Rejected(rejection)
@@ -149,19 +151,4 @@ fn matches(route: &Value) -> String {
 fn policy(policy: &Value) -> String {
     let zone = policy.get("zone").map(|zone| format!(" (zone {})", flow(zone)));
     format!("{} {}{}", flow(&policy["type"]), flow(&policy["name"]), zone.unwrap_or_default())
-}
-
-/// Formats a value on one line, like YAML's flow style without quotes.
-fn flow(value: &Value) -> String {
-    match value {
-        Value::String(text) => printable(text).to_string(),
-        Value::Array(items) => {
-            format!("[{}]", items.iter().map(flow).collect::<Vec<_>>().join(", "))
-        }
-        Value::Object(fields) => {
-            let field = |(key, value): (&String, _)| format!("{}: {}", printable(key), flow(value));
-            format!("{{{}}}", fields.iter().map(field).collect::<Vec<_>>().join(", "))
-        }
-        other => other.to_string(),
-    }
 }

@@ -21,6 +21,8 @@ const USAGE: &str = "usage: demo [--keep | --compose | --kubernetes [CONTEXT ADD
   --kubernetes  run the Kubernetes demo in a new cluster (requires root), or in the cluster of a
                 kubectl context whose pods reach this machine at ADDRESS";
 
+const GUI: &str = "http://127.77.0.1:5681/gui/";
+
 #[tokio::main]
 async fn main() -> Result<()> {
     let mode = std::env::args().skip(1).collect::<Vec<_>>().join(" ");
@@ -60,7 +62,7 @@ async fn main() -> Result<()> {
     if mode == "--keep" {
         return keep(lab);
     }
-    print("To explore the mesh yourself, run `KEEP=1 make demo` or read docs/guides/labs.md.");
+    print(format!("To explore the mesh yourself, run `KEEP=1 make demo` and open {GUI}."));
     lab.finish()
 }
 
@@ -72,6 +74,10 @@ async fn run(lab: &Lab, in_compose: bool) -> Result<()> {
     zone east   1 control plane node, zone ingress, web, backend v1
     zone west   3 control plane nodes, zone ingress, billing, backend v2",
     );
+    if !in_compose {
+        let address = lab.local("global-1", port::REST)?.address;
+        print(format!("\nFollow it in the GUI, once step 1 is done: http://{address}/gui/"));
+    }
     let (start, mut steps) = (Instant::now(), Steps::new(11));
     steps.run("Start the control planes", policies::start(lab)).await?;
     steps.run("Create a mesh", policies::create_mesh(lab)).await?;
@@ -109,10 +115,11 @@ async fn close(lab: &Lab, streams: Streams) -> Result<()> {
 fn keep(lab: Lab) -> Result<()> {
     let binary = binary()?;
     print(format!(
-        "\nThe lab is still running. Try:
+        "\nThe lab is still running. Open {GUI}, or try:
 
     export PATH={}:$PATH HIGUMA_SERVER=127.77.0.1,127.77.0.2,127.77.0.3
     higuma inspect dataplanes
+    higuma diagnose web billing
     curl http://{}/call/billing
     higuma lab status
     higuma lab down",

@@ -1,0 +1,38 @@
+//! `/tokens`: requests for tokens, with Kuma's fields. `validFor` is a duration such as `720h`.
+
+use std::collections::BTreeMap;
+
+schemas! {
+    #[derive(Default)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct UserTokenRequest {
+        pub name: String,
+        pub groups: Option<Vec<String>>,
+        pub valid_for: String,
+    }
+
+    #[derive(Default)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct DataplaneTokenRequest {
+        pub mesh: String,
+        /// The only Dataplane name that the token covers, if set.
+        pub name: String,
+        /// The values that the proxy may have for each tag.
+        pub tags: Option<BTreeMap<String, Vec<String>>>,
+        /// Whether the proxy may have no other tags. Not in Kuma.
+        pub strict_tags: bool,
+        #[serde(rename = "type")]
+        pub kind: String,
+        pub workload: String,
+        pub valid_for: String,
+    }
+
+    #[derive(Default)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct ZoneTokenRequest {
+        pub zone: String,
+        /// `ingress`, `egress` or both.
+        pub scope: Vec<String>,
+        pub valid_for: String,
+    }
+}

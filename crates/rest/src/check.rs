@@ -1,0 +1,334 @@
+//! `GET /_check`: the health of the deployment, as far as this node can see it. It needs no quorum.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::future::join_all;
+use higuma_api::check::{Check, Checks, Finding, Status};
+use higuma_api::cluster::Cluster;
+use higuma_api::progress::{Notice, Propagation};
+use higuma_api::query::{Query, Versions};
+use higuma_model::spec::ZoneInsight;
+use higuma_model::{Key, Kind, Snapshot, unmatched_references};
+
+use crate::api::Api;
+use crate::error::ApiError;
+use crate::index::{evaluate, zone_of};
+use crate::response::ApiResponse;
+use crate::routes::Call;
+use crate::{cluster, expiry, progress};
+
+/// Maximum number of findings listed per check.
+const MAX_FINDINGS: usize = 20;
+/// The lag in log entries from which a member is reported. Less is normal under load.
+const MAX_LAG: u64 = 1_000;
+
+fn finding(status: Status, message: String, fix: &str) -> Finding {
+    Finding { status, message, fix: Some(fix.to_owned()).filter(|fix| !fix.is_empty()) }
+}
+
+pub(crate) async fn check(call: Call) -> Result<ApiResponse, ApiError> {
+    let (caller, api) = (call.caller(), &*call.api.clone());
+    let state = api.store.snapshot();
+    let policies = evaluate(api, {
+        let state = state.clone();
+        move || policies(&state)
+    });
+    let (cluster, (), versions, policies) =
+        tokio::join!(cluster::status(api), api.progress.refresh(), versions(api, &state), policies);
+    let propagation = progress::propagation(api);
+    let checks = [
+        ("quorum", "the control plane has a leader and all of its members", quorum(&cluster)),
+        ("storage", "the members have the same state, and free disk space", storage(&cluster)),
+        ("zones", "every zone is online and in sync", zones(api, &propagation)),
+        (
+            "ingresses",
+            "every zone with proxies can be called from the others",
+            ingresses(api, &state),
+        ),
+        (
+            "versions",
+            "all components run the same version",
+            [member_versions(&cluster), versions].concat(),
+        ),
+        (
+            "credentials",
+            "no credential is rejected or about to expire",
+            credentials(expiry::notices(api, &caller)),
+        ),
+        (
+            "proxies",
+            "every proxy is connected and has accepted its configuration",
+            proxies(&propagation),
+        ),
+        ("policies", "the services, tags and proxies that policies select exist", policies?),
+    ];
+    let checks = checks.map(|(name, description, mut findings)| {
+        findings.sort_by_key(|finding| std::cmp::Reverse(finding.status));
+        let omitted = findings.split_off(findings.len().min(MAX_FINDINGS));
+        findings.extend(
+            omitted.first().map(|it| finding(it.status, format!("and {} more", omitted.len()), "")),
+        );
+        let status = findings.first().map_or(Status::Pass, |finding| finding.status);
+        Check { name: name.to_owned(), description: description.to_owned(), status, findings }
+    });
+    let status = checks.iter().map(|check| check.status).max().unwrap_or(Status::Pass);
+    Ok(ApiResponse::ok(state.version(), Checks { status, checks: checks.into() }))
+}
+
+fn quorum(cluster: &Cluster) -> Vec<Finding> {
+    let voters = || cluster.members.iter().filter(|member| member.votes);
+    let (total, reachable) = (voters().count(), voters().filter(|it| it.state.is_some()).count());
+    let mut findings = Vec::new();
+    if 2 * reachable <= total {
+        let message =
+            format!("only {reachable} of {total} voting members are reachable, so writes fail");
+        findings.push(finding(
+            Status::Fail,
+            message,
+            "start the other members; if they are lost, see `higuma cluster force-new`",
+        ));
+    } else if !voters().any(|member| member.state.is_some() && cluster.leader == Some(member.id)) {
+        findings.push(finding(
+            Status::Fail,
+            "there is no leader".to_owned(),
+            "an election takes about a second: check again",
+        ));
+    }
+    for member in &cluster.members {
+        let (id, address) = (member.id, &member.address);
+        findings.extend(match (&member.state, &member.error) {
+            (None, error) => {
+                let message = format!(
+                    "node {id} ({address}) is unreachable: {}",
+                    error.as_deref().unwrap_or_default()
+                );
+                Some(finding(
+                    Status::Fail,
+                    message,
+                    "start it, or replace it with `higuma cluster replace`",
+                ))
+            }
+            (Some(state), _) => (state.lag > MAX_LAG).then(|| {
+                finding(
+                    Status::Warning,
+                    format!("node {id} is {} log entries behind", state.lag),
+                    "check its disk and network",
+                )
+            }),
+        });
+    }
+    findings
+}
+
+fn storage(cluster: &Cluster) -> Vec<Finding> {
+    let diverged = cluster.diverged.iter().map(|it| {
+        let message = format!("nodes {:?} differ at version {}", it.members, it.version);
+        finding(
+            Status::Fail,
+            message,
+            "take a backup, then replace the node that differs from the others",
+        )
+    });
+    let low =
+        cluster.members.iter().filter(|member| member.state.as_ref().is_some_and(|it| it.disk.low));
+    let low = low.map(|it| {
+        finding(
+            Status::Fail,
+            format!("the disk of node {} is nearly full", it.id),
+            "free some space",
+        )
+    });
+    diverged.chain(low).collect()
+}
+
+fn zones(api: &Api, propagation: &Propagation) -> Vec<Finding> {
+    let unreachable = api.progress.global_problem().map(|error| {
+        let message = format!("the global control plane is unreachable: {error}");
+        finding(
+            Status::Fail,
+            message,
+            "proxies keep working, but policies and other zones are not updated until it is back",
+        )
+    });
+    let mut findings = Vec::from_iter(unreachable);
+    for (name, zone) in propagation.unreported.iter() {
+        let (status, state) = match (zone.excluded, zone.online) {
+            (true, _) => (Status::Warning, "is not connected"),
+            (_, true) => (Status::Unknown, "has no report"),
+            (_, false) => (Status::Fail, "is offline"),
+        };
+        let fix =
+            if status == Status::Fail { "start its control plane, and check its log" } else { "" };
+        findings.push(finding(status, format!("zone {name} {state}: {}", zone.reason), fix));
+    }
+    for (name, zone) in &propagation.zones {
+        let fenced = zone.fenced.iter().map(|why| {
+            (format!("zone {name} is fenced: {why}"), "review and run `higuma zone adopt`")
+        });
+        let rejected = zone.rejected.iter().map(|why| (format!("zone {name}: {why}"), ""));
+        let silent = zone.replicas.iter().filter(|replica| replica.silent);
+        let silent = silent.map(|it| {
+            (format!("replica {} of zone {name} is not responding", it.id), "start or replace it")
+        });
+        findings.extend(
+            fenced
+                .chain(rejected)
+                .chain(silent)
+                .map(|(message, fix)| finding(Status::Fail, message, fix)),
+        );
+    }
+    findings
+}
+
+fn ingresses(api: &Api, state: &Snapshot) -> Vec<Finding> {
+    let zones = |kind| {
+        state
+            .of_kind(kind)
+            .filter(|it| !it.is_silent())
+            .map(|it| zone_of(it))
+            .collect::<BTreeSet<_>>()
+    };
+    let (with_proxies, with_ingress) = (zones(Kind::Dataplane), zones(Kind::ZoneIngress));
+    let is_multizone = with_proxies.union(&with_ingress).count() > 1
+        && !matches!(api.role, higuma_model::Role::Standalone(_));
+    let missing = with_proxies.difference(&with_ingress).filter(|_| is_multizone);
+    let describe = |zone| {
+        format!("zone {zone} has no connected ingress, so other zones cannot call its services")
+    };
+    missing
+        .map(|zone| {
+            finding(Status::Warning, describe(zone), "run `higuma ingress run` in the zone")
+        })
+        .collect()
+}
+
+fn member_versions(cluster: &Cluster) -> Vec<Finding> {
+    let supported =
+        || cluster.members.iter().filter_map(|it| Some((it.id, it.state.as_ref()?.supports)));
+    let newest = supported().map(|(_, versions)| versions.newest).max();
+    let older = supported().filter(|(_, versions)| Some(versions.newest) < newest);
+    older
+        .map(|(id, _)| {
+            finding(
+                Status::Warning,
+                format!("node {id} runs an older release than its peers"),
+                "upgrade it",
+            )
+        })
+        .collect()
+}
+
+async fn versions(api: &Api, state: &Arc<Snapshot>) -> Vec<Finding> {
+    let own = api.version;
+    let skew = |message| {
+        finding(
+            Status::Warning,
+            message,
+            "upgrade the global control plane, then the zones, then the proxies",
+        )
+    };
+    let replies = expiry::zones(api, state)
+        .into_iter()
+        .map(|zone| async move { (api.query(&zone, &Query::Versions).await, zone) });
+    let (mut findings, mut envoys) = (Vec::new(), BTreeMap::<String, usize>::new());
+    for (reply, zone) in join_all(replies).await {
+        let insight = state
+            .get(&Key::new(Kind::ZoneInsight, "", &zone))
+            .and_then(|it| it.decode::<ZoneInsight>().ok());
+        let version =
+            insight.and_then(|mut it| Some(it.subscriptions.pop()?.version?.kuma_cp.version));
+        findings.extend(
+            version
+                .filter(|it| it != own)
+                .map(|it| skew(format!("zone {zone} runs {it}, and this node {own}"))),
+        );
+        // The check of the zones reports one that does not answer.
+        let Ok(Versions { agents, envoys: more }) = reply else { continue };
+        let others = agents.into_iter().filter(|(version, _)| version != own);
+        findings.extend(others.map(|(it, count)| {
+            skew(format!("{count} proxies in zone {zone} run {it}, and this node {own}"))
+        }));
+        for (version, count) in more {
+            let total = envoys.entry(version).or_default();
+            *total = total.saturating_add(count);
+        }
+    }
+    if envoys.len() > 1 {
+        let all: Vec<_> = envoys
+            .iter()
+            .take(MAX_FINDINGS)
+            .map(|(version, count)| format!("{version} ({count})"))
+            .collect();
+        findings.push(finding(
+            Status::Warning,
+            format!("the proxies run different Envoys: {}", all.join(", ")),
+            "",
+        ));
+    }
+    findings
+}
+
+fn credentials(notices: Vec<Notice>) -> Vec<Finding> {
+    let describe = |Notice { zone, proxy, message, rejected, .. }| {
+        let status = if rejected || message.contains(" expired at ") {
+            Status::Fail
+        } else {
+            Status::Warning
+        };
+        let place = match (&*zone, &*proxy) {
+            ("", _) => String::new(),
+            (_, "") => format!("zone {zone}: "),
+            _ => format!("proxy {proxy} in zone {zone}: "),
+        };
+        finding(status, place + &message, "")
+    };
+    notices.into_iter().map(describe).collect()
+}
+
+fn proxies(propagation: &Propagation) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (name, zone) in &propagation.zones {
+        for proxy in zone.laggards.iter().filter(|proxy| !proxy.reason.is_empty()) {
+            let status =
+                if proxy.reason.contains("rejected") { Status::Fail } else { Status::Warning };
+            let mesh = if proxy.mesh.is_empty() {
+                String::new()
+            } else {
+                format!(" of mesh {}", proxy.mesh)
+            };
+            findings.push(finding(
+                status,
+                format!("proxy {}{mesh} in zone {name}: {}", proxy.name, proxy.reason),
+                "",
+            ));
+        }
+        let message =
+            format!("zone {name} has {} registered proxies that are not connected", zone.silent);
+        findings.extend((zone.silent > 1).then(|| {
+            finding(Status::Warning, message, "list them with `higuma inspect dataplanes`")
+        }));
+    }
+    findings
+}
+
+fn policies(state: &Snapshot) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for mesh in state.of_kind(Kind::Mesh).map(|mesh| mesh.key.name()) {
+        let (lines, is_complete) = unmatched_references(state, mesh);
+        findings.extend(
+            lines
+                .into_iter()
+                .map(|line| finding(Status::Warning, format!("mesh {mesh}: {line}"), "")),
+        );
+        let partial = || {
+            finding(
+                Status::Warning,
+                format!("mesh {mesh} has too many policies to check them all"),
+                "",
+            )
+        };
+        findings.extend((!is_complete).then(partial));
+    }
+    findings
+}

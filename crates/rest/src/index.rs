@@ -1,0 +1,68 @@
+//! Evaluation of policies for requests, with the code that configures the proxies.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use higuma_model::{Owner, Resource, Snapshot};
+use higuma_xds::ZoneIndex;
+use http::StatusCode;
+use tokio::task::spawn_blocking;
+
+use crate::api::Api;
+use crate::error::ApiError;
+
+/// Maximum number of concurrent evaluations. Each may scan a whole mesh on a thread of its own.
+pub(crate) const MAX_EVALUATIONS: usize = 2;
+/// The number of zones whose index is kept. Each has its own copy of the parsed policies.
+const MAX_INDEXES: usize = 8;
+
+pub(crate) const TITLE: &str = "Could not evaluate the policies";
+
+/// The indexes of the zones that were used last, the most recent first. Clones share state.
+#[derive(Clone, Default)]
+pub(crate) struct Indexes(Arc<Mutex<VecDeque<ZoneIndex>>>);
+
+impl Indexes {
+    /// Returns a zone's index of `state`. Blocks while it is built or updated.
+    pub(crate) fn get(&self, state: &Snapshot, zone: &str) -> ZoneIndex {
+        let all = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = all().iter().find(|index| index.world().zone() == zone).cloned();
+        let index = known.map_or_else(|| ZoneIndex::new(state, zone), |known| known.advance(state));
+        let mut all = all();
+        all.retain(|other| other.world().zone() != zone);
+        all.push_front(index.clone());
+        all.truncate(MAX_INDEXES);
+        index
+    }
+}
+
+/// Returns the zone that owns a resource, or an empty string.
+pub(crate) fn zone_of(resource: &Resource) -> &str {
+    if let Owner::Zone(zone) = &resource.owner { zone } else { "" }
+}
+
+/// Runs `task` as one of the [`MAX_EVALUATIONS`].
+pub(crate) async fn evaluate<T: Send + 'static>(
+    api: &Api,
+    task: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    let failed = |error: &dyn std::error::Error| {
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, TITLE, error.to_string())
+    };
+    let slot = api.slots.evaluations.clone().acquire_owned().await.map_err(|e| failed(&e))?;
+    let task = spawn_blocking(move || {
+        let _slot = slot;
+        task()
+    });
+    task.await.map_err(|error| failed(&error))
+}
+
+/// Like [`evaluate`], with the index of one zone.
+pub(crate) async fn with_index<T: Send + 'static>(
+    api: &Api,
+    (state, zone): (&Arc<Snapshot>, &str),
+    task: impl FnOnce(&ZoneIndex) -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    let (indexes, state, zone) = (api.slots.indexes.clone(), state.clone(), zone.to_owned());
+    evaluate(api, move || task(&indexes.get(&state, &zone))).await
+}

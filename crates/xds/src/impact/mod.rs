@@ -1,0 +1,136 @@
+//! The effect of a change on proxies, settings and calls, for `higuma plan`. It compares the plans that
+//! would configure Envoy.
+
+mod calls;
+mod settings;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use higuma_api::plan::{Plan, ProxyRef};
+use higuma_api::query::ZoneTraffic;
+use higuma_model::spec::{Dataplane, Tags};
+use higuma_model::{Key, labels};
+use higuma_policy::Policy;
+
+use crate::Proxy;
+use crate::plan::{self, ProxyPlan};
+use crate::world::{MeshWorld, World};
+use settings::Settings;
+
+/// The maximum length of each list in a [`Plan`].
+const MAX_LISTED: usize = 500;
+/// Listeners compared per plan, which takes about a second.
+const MAX_LISTENERS: usize = 200_000;
+
+/// One zone before and after a change.
+pub struct ZoneChange<'a> {
+    pub worlds: [&'a World; 2],
+    /// Its current traffic in the mesh.
+    pub traffic: &'a ZoneTraffic,
+}
+
+impl ZoneChange<'_> {
+    fn meshes(&self, name: &str) -> Option<[&MeshWorld; 2]> {
+        Some([self.worlds[0].mesh(name)?, self.worlds[1].mesh(name)?])
+    }
+}
+
+/// Adds the effect on one mesh to `plan`.
+pub fn impact(mesh: &str, zones: &[ZoneChange<'_>], plan: &mut Plan) {
+    let (mut settings, mut compared, mut skipped) = (Settings::default(), 0, 0);
+    for zone in zones {
+        let Some(meshes) = zone.meshes(mesh) else { continue };
+        for keys in classes(zone, meshes) {
+            if compared > MAX_LISTENERS {
+                skipped += keys.len();
+                continue;
+            }
+            let proxy = Proxy {
+                bind_outbounds: zone.traffic.bind_outbounds.contains(meshes[1].name_of(keys[0])),
+                system_roots: Some("".into()),
+                metrics: Some(([127, 0, 0, 1], 1).into()),
+                ..Proxy::new(keys[0].clone(), zone.worlds[0].zone().into())
+            };
+            let plans = zone.worlds.map(|world| plan::plan_without_vips(world, &proxy));
+            compared += plans[1].listeners.len();
+            if is_same(&plans[0], &plans[1]) {
+                continue;
+            }
+            settings.compare((&proxy, keys.len()), meshes, &plans);
+            plan.total_proxies += keys.len();
+            let listed = keys.iter().take(MAX_LISTED.saturating_sub(plan.proxies.len()));
+            plan.proxies.extend(listed.map(|key| ProxyRef {
+                mesh: mesh.to_owned(),
+                zone: proxy.zone.to_string(),
+                name: meshes[1].name_of(key).to_owned(),
+            }));
+        }
+    }
+    if skipped > 0 {
+        plan.unchecked
+            .push(format!("mesh {mesh} is too large: {skipped} proxies were not compared"));
+    }
+    plan.proxies.sort();
+    settings.finish(mesh, plan);
+    calls::compare(mesh, zones, plan);
+}
+
+fn is_same(old: &ProxyPlan, new: &ProxyPlan) -> bool {
+    fn all_equal<T: PartialEq>(
+        old: &[impl std::ops::Deref<Target = T>],
+        new: &[impl std::ops::Deref<Target = T>],
+    ) -> bool {
+        old.iter().map(|it| &**it).eq(new.iter().map(|it| &**it))
+    }
+    let endpoints = |plan: &'_ ProxyPlan| {
+        plan.endpoints.iter().map(|it| it.localities.clone()).collect::<Vec<_>>()
+    };
+    let whole = |plan: &'_ ProxyPlan| plan.whole.as_ref().map(|whole| whole.settings.clone());
+    let is_shared = old.endpoints.iter().map(Arc::as_ptr).eq(new.endpoints.iter().map(Arc::as_ptr));
+    all_equal(&old.listeners, &new.listeners)
+        && all_equal(&old.routes, &new.routes)
+        && all_equal(&old.filters, &new.filters)
+        && all_equal(&old.clusters, &new.clusters)
+        && (is_shared || endpoints(old) == endpoints(new))
+        && whole(old) == whole(new)
+}
+
+/// Everything about a proxy that decides how a change affects it.
+#[derive(PartialEq, Eq, Hash)]
+struct Class<'a> {
+    policies: Vec<*const Policy>,
+    labels: Vec<(&'a String, &'a String)>,
+    inbounds: Vec<(u16, &'a str, &'a Tags)>,
+    /// Its outbounds and transparent proxy settings, as JSON.
+    destinations: String,
+    binds_outbounds: bool,
+}
+
+/// Groups the proxies on which a change has the same effect, so that one can stand for all.
+fn classes<'a>(zone: &ZoneChange<'_>, [old, new]: [&'a MeshWorld; 2]) -> Vec<Vec<&'a Key>> {
+    let all = old.policies.values().chain(new.policies.values());
+    let mut seen = BTreeSet::new();
+    // Policies for the whole mesh do not tell proxies apart.
+    let policies: Vec<_> =
+        all.filter(|it| !it.is_mesh_wide() && seen.insert(Arc::as_ptr(it))).collect();
+    let class = |key: &'a Key, dataplane: &'a Dataplane| {
+        let proxy = new.proxy(zone.worlds[1].zone(), key, dataplane);
+        let selecting = policies.iter().filter(|policy| policy.selects(&proxy));
+        let destinations = (new.outbounds(key), dataplane.networking.transparent());
+        Class {
+            policies: selecting.map(|policy| Arc::as_ptr(policy)).collect(),
+            labels: proxy.labels.iter().filter(|(key, _)| *key != labels::DISPLAY_NAME).collect(),
+            inbounds: proxy.inbounds.iter().map(|it| (it.port, it.name, it.tags)).collect(),
+            destinations: serde_json::to_string(&destinations).unwrap_or_default(),
+            binds_outbounds: zone.traffic.bind_outbounds.contains(proxy.name),
+        }
+    };
+    let mut classes = HashMap::<_, Vec<_>>::new();
+    for (key, dataplane) in &new.dataplanes {
+        classes.entry(class(key, dataplane)).or_default().push(key);
+    }
+    let mut classes: Vec<_> = classes.into_values().collect();
+    classes.sort();
+    classes
+}

@@ -1,0 +1,141 @@
+//! The settings that differ between two states.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use higuma_api::PolicyRef;
+use higuma_api::plan::{Plan, SettingChange};
+use higuma_policy::plan::Client;
+use higuma_policy::{Context, Destination, Effective, Place, Protocol, Report, Selection};
+use serde_json::Value;
+
+use super::MAX_LISTED;
+use crate::plan::ProxyPlan;
+use crate::rules::{applied, fields, policy_ref};
+use crate::world::MeshWorld;
+use crate::{Proxy, names};
+
+/// The part of a proxy that a [`Selection`] was made for.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Part {
+    Proxy,
+    Inbound(String, Protocol),
+    Outbound(Destination),
+}
+
+/// The number of proxies that go from one selection to another, in the zone of these meshes.
+#[derive(Default)]
+pub(super) struct Settings<'a>(HashMap<(Part, [Selection; 2]), (usize, [&'a MeshWorld; 2])>);
+
+impl<'a> Settings<'a> {
+    /// Records the changed selections of `count` proxies like `proxy`.
+    pub(super) fn compare(
+        &mut self,
+        (proxy, count): (&Proxy, usize),
+        meshes: [&'a MeshWorld; 2],
+        plans: &[ProxyPlan; 2],
+    ) {
+        let Some(dataplane) = meshes[1].dataplanes.get(&proxy.key) else { return };
+        let target = meshes[1].proxy(&proxy.zone, &proxy.key, dataplane);
+        let selectors = meshes.map(|mesh| mesh.policies.selector(&target));
+        let mut parts = vec![(Part::Proxy, meshes.map(|mesh| mesh.policies.for_proxy(&target)))];
+        for (index, inbound) in dataplane.networking.inbound.iter().enumerate() {
+            let part = Part::Inbound(inbound.service().to_owned(), inbound.protocol());
+            parts.push((part, selectors.each_ref().map(|selector| selector.inbound(index))));
+        }
+        let outbounds = plans.iter().flat_map(|plan| &plan.outbounds);
+        for to in outbounds.map(|it| &it.outbound.plan.destination).collect::<BTreeSet<_>>() {
+            let selections = [0, 1].map(|side| selectors[side].outbound(&to.service, meshes[side]));
+            parts.push((Part::Outbound(to.clone()), selections));
+        }
+        for part in parts.into_iter().filter(|(_, [old, new])| old != new) {
+            self.0.entry(part).or_insert((0, meshes)).0 += count;
+        }
+    }
+
+    pub(super) fn finish(self, mesh: &str, plan: &mut Plan) {
+        let mut changes = BTreeMap::new();
+        for ((part, selections), (proxies, meshes)) in self.0 {
+            let [old, new] = [0, 1].map(|side| evaluate(&part, &selections[side], meshes[side]));
+            for place in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+                let [before, after] =
+                    [&old, &new].map(|all| all.get(place).map_or(&Value::Null, |it| &it.0));
+                let Some((_, policy)) =
+                    new.get(place).or_else(|| old.get(place)).filter(|_| before != after)
+                else {
+                    continue;
+                };
+                let change = || SettingChange {
+                    mesh: mesh.to_owned(),
+                    traffic: describe(&part),
+                    scope: place.0.clone(),
+                    field: place.1.clone(),
+                    before: before.clone(),
+                    after: after.clone(),
+                    policy: policy.clone(),
+                    proxies: 0,
+                };
+                let key = (
+                    describe(&part),
+                    place.clone(),
+                    before.to_string(),
+                    after.to_string(),
+                    policy.clone(),
+                );
+                changes.entry(key).or_insert_with(change).proxies += proxies;
+            }
+        }
+        plan.total_settings += changes.len();
+        plan.settings
+            .extend(changes.into_values().take(MAX_LISTED.saturating_sub(plan.settings.len())));
+    }
+}
+
+fn describe(part: &Part) -> String {
+    match part {
+        Part::Proxy => "proxy".to_owned(),
+        Part::Inbound(service, _) => format!("inbound {service}"),
+        Part::Outbound(to) => {
+            format!("outbound {}", Destination { service: names::short(&to.service), ..to.clone() })
+        }
+    }
+}
+
+/// Returns each value and its policy, by scope and field.
+fn evaluate(
+    part: &Part,
+    selection: &Selection,
+    mesh: &MeshWorld,
+) -> BTreeMap<(String, String), (Value, PolicyRef)> {
+    let (cx, mut report) = (Context { mesh: &mesh.context, services: mesh }, Report::detailed());
+    match part {
+        Part::Proxy => drop(selection.proxy(cx, &mut report)),
+        Part::Inbound(service, protocol) => {
+            drop(selection.inbound(service, *protocol, cx, &mut report))
+        }
+        Part::Outbound(to) => drop(selection.outbound(to, cx, &mut report)),
+    }
+    let mut settings = BTreeMap::new();
+    for effective in applied(&report) {
+        // The lists of several permissions add up, so each has its own entry.
+        let is_list = ["allow", "deny", "allowWithShadowDeny"]
+            .iter()
+            .any(|it| effective.conf.get(it).is_some());
+        for (path, value, policy) in fields(effective) {
+            let scope = scope(effective)
+                + &if is_list { format!(" {}", policy.name) } else { String::new() };
+            settings.insert((scope, path), (value.clone(), policy_ref(policy)));
+        }
+    }
+    settings
+}
+
+fn scope(Effective { kind, place, .. }: &Effective) -> String {
+    match place {
+        Place::Proxy | Place::Outbound | Place::Inbound(Client::Any) => (*kind).to_owned(),
+        Place::Inbound(Client::Tagged(tags)) => {
+            format!("{kind} from {}", Destination::from_tags(tags))
+        }
+        Place::Inbound(Client::Spiffe { id, .. }) => format!("{kind} from {id}"),
+        Place::Route(rule) => format!("{kind} on route {}", rule.policy.name),
+    }
+}

@@ -1,0 +1,56 @@
+//! Matches a request against a route, as Envoy does.
+
+use higuma_api::query::Call;
+use higuma_policy::plan::{PathMatch, RequestMatch, ValueMatch};
+use regex::Regex;
+
+pub(super) fn matches(conditions: &RequestMatch, call: &Call) -> bool {
+    let (path, query) = call.path.split_once('?').unwrap_or((&call.path, ""));
+    let is_path = match &conditions.path {
+        PathMatch::Any => true,
+        PathMatch::Exact(exact) => path == exact,
+        PathMatch::Prefix(prefix) => call.path.starts_with(prefix),
+        PathMatch::Segments(prefix) => {
+            path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        }
+        PathMatch::Regex(pattern) => is_full_match(pattern, path),
+    };
+    // Only the first occurrence of a parameter counts.
+    let parameter = |name: &str| {
+        let mut pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        pairs.find(|(key, _)| *key == name).map(|(_, value)| value)
+    };
+    is_path
+        && conditions.headers.iter().all(|it| is_met(&it.value, header(call, &it.name).as_deref()))
+        && conditions.query.iter().all(|(name, condition)| is_met(condition, parameter(name)))
+}
+
+/// Returns the values of a header, joined with commas.
+fn header(call: &Call, name: &str) -> Option<String> {
+    let values = |name: &str| {
+        let all = call.headers.iter().filter(|(own, _)| own.eq_ignore_ascii_case(name));
+        let all: Vec<_> = all.map(|(_, value)| value.as_str()).collect();
+        (!all.is_empty()).then(|| all.join(","))
+    };
+    match name {
+        ":method" => Some(call.method.clone()),
+        ":path" => Some(call.path.clone()),
+        ":authority" => values("host").or_else(|| Some(call.host.clone())),
+        name => values(name),
+    }
+}
+
+fn is_met(condition: &ValueMatch, value: Option<&str>) -> bool {
+    match (condition, value) {
+        (ValueMatch::Absent, value) => value.is_none(),
+        (_, None) => false,
+        (ValueMatch::Present, Some(_)) => true,
+        (ValueMatch::Exact(exact), Some(value)) => value == exact,
+        (ValueMatch::Prefix(prefix), Some(value)) => value.starts_with(prefix),
+        (ValueMatch::Regex(pattern), Some(value)) => is_full_match(pattern, value),
+    }
+}
+
+fn is_full_match(pattern: &str, text: &str) -> bool {
+    Regex::new(&format!("^(?:{pattern})$")).is_ok_and(|regex| regex.is_match(text))
+}

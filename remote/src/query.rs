@@ -1,0 +1,150 @@
+//! Answers [queries](Query) from REST, the global control plane and the zone's other replicas.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{join_all, select_ok};
+use higuma_api::insight::Edge;
+use higuma_api::query::{
+    ProxyId, ProxyStatus, Query, QueryError, Reply, Versions, ZoneTraffic, decode_reply, encode,
+    parse,
+};
+use higuma_model::{Key, Kind};
+use higuma_store::NodeId;
+use prost::bytes::Bytes;
+use serde::de::DeserializeOwned;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout};
+
+use crate::zone::Zone;
+
+/// The time that other replicas have to contribute to a reply. It is shorter than any query's timeout.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Leaves room for escaping within the limit of a KDS message.
+const MAX_REPLY_BYTES: usize = 6 << 20;
+
+fn key(ProxyId { scope, name }: &ProxyId) -> Key {
+    Key::proxy(scope, name)
+}
+
+pub(crate) fn serve_peers(zone: &Arc<Zone>) {
+    // The zone owns the store, so a strong reference would be a cycle.
+    let weak = Arc::downgrade(zone);
+    zone.store.set_call_handler(move |request: Bytes| {
+        let (zone, query) = (weak.upgrade(), serde_json::from_slice::<Query>(&request).ok());
+        async move {
+            let Some((zone, query)) = zone.zip(query) else { return Bytes::new() };
+            encode(&answer_locally(&zone, &query).await).into()
+        }
+    });
+}
+
+pub(crate) async fn answer_global(zone: &Arc<Zone>, query: &[u8]) -> Vec<u8> {
+    let Ok(query) = serde_json::from_slice::<Query>(query) else { return Vec::new() };
+    let reply =
+        timeout(query.timeout(), answer(zone, &query)).await.unwrap_or(Err(QueryError::Timeout));
+    let too_large = QueryError::Failed("the reply is too large".to_owned());
+    encode(&reply.and_then(|it| (it.len() <= MAX_REPLY_BYTES).then_some(it).ok_or(too_large)))
+        .into_bytes()
+}
+
+/// Answers for the whole zone.
+pub(crate) async fn answer(zone: &Arc<Zone>, query: &Query) -> Reply {
+    match query {
+        Query::Trace(_) | Query::Receive(_) => answer_locally(zone, query).await,
+        Query::Agent(proxy, _) if zone.agents.get(&key(proxy)).is_some() => {
+            answer_locally(zone, query).await
+        }
+        Query::Agent(..) => {
+            let calls = peers(zone).into_iter().map(|peer| {
+                Box::pin(async move {
+                    let reply = call_peer(zone, peer, query).await;
+                    Some(reply).filter(|it| *it != Err(QueryError::ProxyUnavailable)).ok_or(())
+                })
+            });
+            let calls: Vec<_> = calls.collect();
+            let found = if calls.is_empty() { None } else { select_ok(calls).await.ok() };
+            found.map_or(Err(QueryError::ProxyUnavailable), |(reply, _)| reply)
+        }
+        Query::Proxies(_) => Ok(encode(&gather::<Vec<ProxyStatus>>(zone, query).await?.concat())),
+        Query::Versions => {
+            let mut total = Versions::default();
+            for Versions { agents, envoys } in gather(zone, query).await? {
+                for (all, part) in [(&mut total.agents, agents), (&mut total.envoys, envoys)] {
+                    part.into_iter()
+                        .for_each(|(version, count)| *all.entry(version).or_default() += count);
+                }
+            }
+            Ok(encode(&total))
+        }
+        Query::Traffic(_) => Ok(encode(&merge_traffic(gather(zone, query).await?))),
+    }
+}
+
+fn merge_traffic(parts: Vec<ZoneTraffic>) -> ZoneTraffic {
+    let (mut total, mut edges) = (ZoneTraffic::default(), BTreeMap::<_, Edge>::new());
+    for part in parts {
+        total.bind_outbounds.extend(part.bind_outbounds);
+        total.unreported += part.unreported;
+        for edge in part.edges {
+            let add = |known: &mut Edge| {
+                known.rates += edge.rates;
+                known.to_zones.extend(edge.to_zones.iter().cloned());
+            };
+            edges.entry((edge.from.clone(), edge.to.clone())).and_modify(add).or_insert(edge);
+        }
+    }
+    ZoneTraffic { edges: edges.into_values().collect(), ..total }
+}
+
+/// Returns the other replicas that respond.
+fn peers(zone: &Zone) -> Vec<NodeId> {
+    let peers = zone.replicas.as_ref().map(|replicas| replicas.view().peers).unwrap_or_default();
+    peers.iter().filter(|(_, peer)| !peer.is_silent(Instant::now())).map(|(id, _)| *id).collect()
+}
+
+async fn call_peer(zone: &Zone, peer: NodeId, query: &Query) -> Reply {
+    let reply = zone.store.call_peer(peer, encode(query).into()).await;
+    decode_reply(&reply.ok_or(QueryError::ProxyUnavailable)?)
+}
+
+/// Returns the results of this replica and of the peers that answer in time.
+async fn gather<T: DeserializeOwned>(
+    zone: &Arc<Zone>,
+    query: &Query,
+) -> Result<Vec<T>, QueryError> {
+    let others =
+        peers(zone).into_iter().map(|peer| timeout(PEER_TIMEOUT, call_peer(zone, peer, query)));
+    let (own, others) = tokio::join!(answer_locally(zone, query), join_all(others));
+    let others = others.into_iter().filter_map(|reply| parse(reply.ok()?).ok());
+    Ok([parse(own)?].into_iter().chain(others).collect())
+}
+
+/// Answers for the proxies that are connected to this replica.
+async fn answer_locally(zone: &Arc<Zone>, query: &Query) -> Reply {
+    if let Query::Agent(proxy, inner) = query {
+        let agent = zone.agents.get(&key(proxy)).ok_or(QueryError::ProxyUnavailable)?;
+        return timeout(query.timeout(), agent.query(inner))
+            .await
+            .unwrap_or(Err(QueryError::Timeout));
+    }
+    let (zone, query) = (zone.clone(), query.clone());
+    let evaluation = spawn_blocking(move || {
+        let view = zone.views.borrow().clone();
+        Ok(match &query {
+            Query::Trace(call) => {
+                encode(&view.world.trace(&Key::new(Kind::Dataplane, &call.mesh, &call.proxy), call))
+            }
+            Query::Receive(arrival) => encode(&view.world.receive(arrival)),
+            Query::Proxies(ids) => {
+                let status = |id| Some(zone.agents.get(&key(id))?.status(&view.world));
+                encode(&ids.iter().filter_map(status).collect::<Vec<_>>())
+            }
+            Query::Traffic(mesh) => encode(&zone.agents.traffic(&view.world, mesh)),
+            Query::Versions => encode(&zone.agents.versions()),
+            Query::Agent(..) => return Err(QueryError::Unsupported),
+        })
+    });
+    evaluation.await.map_err(|error| QueryError::Failed(error.to_string()))?
+}
