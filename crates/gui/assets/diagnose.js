@@ -1,7 +1,7 @@
 // The diagnosis of a call.
 
 import { get, href, typeOf } from "./api.js";
-import { attrs, card, command, empty, h, heading, link, muted, once, statusIcon, time, tone } from "./dom.js";
+import { attrs, card, command, empty, h, heading, link, muted, once, prose, statusIcon, time, tone } from "./dom.js";
 
 const HOPS = { dns: "DNS", mtls: "mTLS" };
 const VERDICTS = {
@@ -21,14 +21,15 @@ export function policyLink(mesh, { type, name, zone }) {
 export function diagnosis(mesh, { from, to, zone, method, path, headers = "" }) {
   const header = headers.split("\n").filter((line) => line.trim());
   const step = (it) => h("li", statusIcon(it.status), h("div",
-    h("strong", HOPS[it.hop] ?? it.hop[0].toUpperCase() + it.hop.slice(1)), h("div", it.message),
+    h("strong", HOPS[it.hop] ?? it.hop[0].toUpperCase() + it.hop.slice(1)), h("div", prose(it.message)),
     it.policy && h("div.muted", policyLink(mesh, it.policy), it.changed && [
       `, last changed ${it.changed.who ? `by ${it.changed.who} ` : ""}on `, time(it.changed.at), " in ",
       link(`version ${it.changed.version}`, ["history", it.changed.version], { mesh })]),
-    it.fix && h("div.finding", h("strong", "Fix: "), it.fix)));
+    it.fix && h("div.finding", h("strong", "Fix: "), prose(it.fix))));
   const flags = Object.entries({ zone, method, path }).filter(([, value]) => value).map(([flag, value]) => [`--${flag}`, value]);
   return once(() => get(["meshes", mesh, "_diagnose"], { source: from, destination: to, zone, method, path, header }), (result) => [
-    h(`div.notice.${tone(result.verdict)}`, attrs({ role: "status" }), h("strong", VERDICTS[result.verdict])),
+    h(`div.notice.${tone(result.verdict)}`, attrs({ role: "status" }), h("strong", VERDICTS[result.verdict]),
+      result.steps.filter((it) => it.status === "fail").slice(0, 1).map((it) => h("div", prose(it.message)))),
     h("ol.steps", result.steps.map(step)),
     result.unchecked.length > 0 && h("div.small", muted("Not checked:"), h("ul.muted", result.unchecked.map((text) => h("li", text)))),
     command("diagnose", from, to, "--mesh", mesh, flags, header.map((line) => ["--header", line])),

@@ -35,6 +35,8 @@ export const empty = (title, ...hint) => h("div.empty", h("strong", title), hint
 export const card = (title, ...children) => h("section.card", title && h("h2", title), children);
 export const count = (number, one, many = `${one}s`) => `${number.toLocaleString("en")} ${number === 1 ? one : many}`;
 export const chips = (values) => h("span.chips", values.map((value) => h("span.chip", value)));
+/** Formats a message of the API, in which backticks enclose code. */
+export const prose = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", part) : part));
 export const labels = (map) => chips(Object.entries(map ?? {}).map(([key, value]) => `${key}: ${value}`));
 
 /** Creates the top of a view, and names the browser tab. `trail` are links to its parents. */
@@ -96,6 +98,7 @@ export function command(...words) {
 }
 
 export function failure(error, note) {
+  if (error.status === 404 && error.message === "Not found") return empty("Not found", "It does not exist, or it has been deleted.");
   const hint = { 401: "Reload the page to sign in again.", 403: "Sign in with a token that has a role for this." }[error.status];
   const text = [error.message, hint, note].filter(Boolean).map((part) => part.replace(/([^.])$/, "$1.")).join(" ");
   return h("div.notice.bad", attrs({ role: "alert" }), h("strong", error.title ?? "Unexpected error"), " ", text);
@@ -120,26 +123,32 @@ export function live(load, render, interval = REFRESH_MS) {
   const notice = h("div");
   const content = h("div", h("p.loading", attrs({ role: "status" }), "Loading…"));
   const root = h("div", attrs({ "aria-busy": "true" }), notice, content);
-  let shown;
+  let [shown, timer, latest] = [undefined, 0, 0];
   const refresh = async () => {
+    const request = ++latest;
+    clearTimeout(timer);
     try {
       const data = await load();
-      const text = JSON.stringify(data);
+      if (request !== latest) return;
+      // A search may change what is shown of the same data.
+      const text = JSON.stringify([data, root.dataset.search]);
       if (text !== shown) replace(content, render(data));
       shown = text;
       notice.replaceChildren();
     } catch (error) {
       // Only the errors of the API are expected.
       if (error.status === undefined) console.error(error);
+      if (request !== latest) return;
       if (shown === undefined) content.replaceChildren();
       const next = failure(error, shown !== undefined && "Showing the last known state");
       if (next.textContent !== notice.textContent) notice.replaceChildren(next);
-      if ([400, 401, 403].includes(error.status)) interval = 0;
+      if (error.status >= 400 && error.status <= 404) interval = 0;
     }
     root.removeAttribute("aria-busy");
-    if (interval) setTimeout(tick, interval);
+    if (interval) timer = setTimeout(tick, interval);
   };
-  const tick = () => root.isConnected && (document.hidden ? setTimeout(tick, interval) : refresh());
+  const tick = () => root.isConnected && (document.hidden ? (timer = setTimeout(tick, interval)) : refresh());
+  root.addEventListener("reload", refresh);
   refresh();
   return root;
 }
@@ -149,15 +158,22 @@ export const once = (load, render) => live(load, render, 0);
 /** Returns the link to the current view with other parameters. */
 export const withQuery = (route, changes) => href(route.path, { ...route.query, ...changes });
 
-/** Creates a search field for the parameter `q`. */
-export function search(route, label) {
+/** Creates a toolbar with a search field for the parameter `q`. It reloads the `live` element that follows. */
+export function search(route, label, ...rest) {
   let timer;
+  const apply = (q) => {
+    if (!toolbar.isConnected) return;
+    history.replaceState(null, "", href(route.path, Object.assign(route.query, { q, offset: "" })));
+    toolbar.nextElementSibling.dataset.search = q;
+    toolbar.nextElementSibling.dispatchEvent(new Event("reload"));
+  };
   const oninput = ({ target }) => {
     clearTimeout(timer);
-    const apply = () => target.isConnected && location.replace(withQuery(route, { q: target.value, offset: "" }));
-    timer = setTimeout(apply, 250);
+    timer = setTimeout(apply, 200, target.value);
   };
-  return h("input", attrs({ type: "search", name: "q", placeholder: label, "aria-label": label, value: route.query.q, oninput }));
+  const field = h("input", attrs({ type: "search", name: "q", placeholder: label, "aria-label": label, value: route.query.q, oninput }));
+  const toolbar = h("div.toolbar", field, rest);
+  return toolbar;
 }
 
 /** Creates a drop-down list of `[value, text]` options, each of which leads to `target(value)`. */

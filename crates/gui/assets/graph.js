@@ -9,8 +9,7 @@ const MAX_EDGES = 60;
 const MAX_NODES = 60;
 const MAX_ROWS = 100;
 const NODE = { width: 168, height: 52 };
-const GAP = { x: 132, y: 22, zone: 16, title: 38, margin: 20 };
-const MIN_COLUMNS = 3;
+const GAP = { x: 190, y: 22, zone: 16, title: 38, margin: 20 };
 export const TRAFFIC_INTERVAL_MS = 3000;
 
 const id = (zone, service) => JSON.stringify([zone, service]);
@@ -80,7 +79,7 @@ function depths(links) {
 /** Sets `x` and `y` of each node, and returns the zones' rows and the size of the drawing. */
 function layOut(nodes, links) {
   const depth = depths(links);
-  const columns = Math.max(MIN_COLUMNS, Math.max(0, ...depth.values()) + 1);
+  const columns = Math.max(nodes.length > 8 ? 3 : 2, Math.max(0, ...depth.values()) + 1);
   const zones = [...Map.groupBy(nodes, (node) => node.zone)].sort(([a], [b]) => !a - !b || a.localeCompare(b));
   let top = 0;
   const rows = zones.map(([zone, members]) => {
@@ -120,10 +119,12 @@ function drawLink(route, { edge, from, to, hasLabel }) {
   const call = { from: edge.from, to: edge.to, zone: edge.zone };
   const isSelected = Object.entries(call).every(([key, value]) => route.query[key] === value);
   const label = `${edge.from} in ${edge.zone} to ${edge.to}: ${rate(edge)}, ${percent(edge)} errors`;
-  const middle = { x: (x1 + x2) / 2, y: (y1 + y2) / 2 + lift * 0.75 - 7 };
+  // The Bézier weights for three quarters of the way, where the calls of one service have diverged.
+  const at = (...points) => [1, 9, 27, 27].reduce((sum, weight, index) => sum + (weight / 64) * points[index], 0);
+  const anchor = { x: at(x1, x1 + GAP.x / 2, x2 - GAP.x / 2, x2), y: at(y1, y1 + lift, y2 + lift, y2) - 7 };
   return h(`svg:a.edge.${health(edge)}`, attrs({ href: withQuery(route, call), "aria-label": label, "aria-current": isSelected && "true" }),
     h("title", label), h("path.target", attrs({ d })), h("path.line", attrs({ d, "marker-end": `url(#arrow-${health(edge)})` })),
-    hasLabel && h("text", attrs(middle), rate(edge), edge.errors > 0 && ` · ${percent(edge)}`));
+    hasLabel && h("text", attrs(anchor), rate(edge), edge.errors > 0 && ` · ${percent(edge)}`));
 }
 
 function draw(route, mesh, { nodes, links }) {
@@ -138,13 +139,13 @@ function draw(route, mesh, { nodes, links }) {
 }
 
 export function graph(route, mesh) {
-  const { q = "", from, to } = route.query;
-  const isWanted = (service) => service.includes(q);
+  const { q, from, to } = route.query;
+  const isWanted = (service) => service.includes(route.query.q ?? "");
   const render = (data) => {
     const edges = data.edges.filter((edge) => isWanted(edge.from) || isWanted(edge.to));
     const selection = connect(data, edges, isWanted);
     const gaps = Object.entries(data.unreported).map(([zone, reason]) => h("div.notice.warn", `Traffic from zone ${zone} is missing: ${reason}.`));
-    if (!selection.nodes.length) return [gaps, q ? empty("No matches") : empty("No services", "A service appears when its first proxy connects.")];
+    if (!selection.nodes.length) return [gaps, route.query.q ? empty("No matches") : empty("No services", "A service appears when its first proxy connects.")];
     return [
       gaps, draw(route, mesh, selection),
       (selection.omitted > 0 || edges.length > MAX_EDGES) && h("p.muted", "The graph is limited to the failing and the busiest calls. Search to see others."),
@@ -156,6 +157,6 @@ export function graph(route, mesh) {
   return [
     heading("Service graph", { subtitle: "Current traffic, as measured by the calling proxies. Select a call to diagnose it.", actions }),
     h(panel ? "div.columns.wide" : "div",
-      card(null, h("div.toolbar", search(route, "Search services")), live(() => get(["meshes", mesh, "_graph"]), render, TRAFFIC_INTERVAL_MS)), panel),
+      card(null, search(route, "Search services"), live(() => get(["meshes", mesh, "_graph"]), render, TRAFFIC_INTERVAL_MS)), panel),
   ];
 }

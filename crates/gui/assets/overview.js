@@ -1,7 +1,7 @@
 // The overview and the zones.
 
 import { STALE, displayName, get, session, zoneOf } from "./api.js";
-import { attrs, badge, card, count, empty, h, heading, link, live, muted, page, pager, search, statusIcon, table, tabs, time, tone } from "./dom.js";
+import { attrs, badge, card, count, empty, h, heading, link, live, muted, page, pager, prose, search, statusIcon, table, tabs, time, tone } from "./dom.js";
 import { summary } from "./history.js";
 
 const CHECK_INTERVAL_MS = 5000;
@@ -73,14 +73,14 @@ function progress({ zones, unreported, latest }) {
 }
 
 function checks({ checks }) {
-  const finding = (it) => h("div.finding", it.message, it.fix && h("div.muted", `Fix: ${it.fix}`));
-  return h("ul.steps", checks.map((check) => h("li", statusIcon(check.status), h("div", check.description, check.findings.map(finding)))));
+  const finding = (it) => h("div.finding", prose(it.message), it.fix && h("div.muted", "Fix: ", prose(it.fix)));
+  return h("ul.steps", checks.map((check) => h("li", statusIcon(check.status), h("div.sentence", check.description, check.findings.map(finding)))));
 }
 
 export function zones(route) {
   const status = ({ higuma }) => [badge(higuma.status), higuma.reason && h("div.muted.small", higuma.reason)];
   const list = (path, columns, cells, none) => () => card(null,
-    h("div.toolbar", search(route, "Search by name")),
+    search(route, "Search by name"),
     live(() => get([path, "_overview"], { ...STALE, ...page(route) }), (found) => [
       table(columns, found.items, cells, route.query.q ? empty("No matches") : none), pager(route, found)]));
   const zone = (it) => {

@@ -2,7 +2,7 @@
 
 import { STALE, displayName, get, href, session, zoneOf } from "./api.js";
 import {
-  attrs, badge, button, card, chips, command, count, empty, facts, h, heading, labels, link, live, muted, once, page, pager, search, table, tabs, time,
+  attrs, badge, button, card, chips, command, count, empty, facts, h, heading, labels, link, live, muted, once, page, pager, replace, search, table, tabs, time,
 } from "./dom.js";
 import { policyLink } from "./diagnose.js";
 import { TRAFFIC_INTERVAL_MS, callTable } from "./graph.js";
@@ -25,7 +25,7 @@ const policyTypes = () => session.types.filter((type) => type.policy).sort((a, b
 function list(route, { path, query, columns, cells, none }) {
   const fallback = () => (route.query.q ? empty("No matches", `No name contains “${route.query.q}”.`) : none);
   return [
-    h("div.toolbar", search(route, "Search by name")),
+    search(route, "Search by name"),
     live(() => get(path, { ...STALE, ...page(route), ...query }),
       (found) => [table(columns, found.items, cells, fallback()), pager(route, found)], LIST_INTERVAL_MS),
   ];
@@ -107,16 +107,18 @@ export const proxies = (route, mesh) => [heading("Proxies", { trail: trail(mesh)
 
 export function proxy(route, mesh, name) {
   const path = ["meshes", mesh, "dataplanes", name];
-  const actions = button("Diagnose a call", ["meshes", mesh, "diagnose"], { from: name });
+  const titled = (text) => heading(text, { trail: trail(mesh, "proxies", "Proxies"), actions: button("Diagnose a call", ["meshes", mesh, "diagnose"], { from: name }) });
+  const title = h("div", titled(name));
   const summary = (it) => {
     const [insight, last] = [it.dataplaneInsight, it.dataplaneInsight?.subscriptions?.at(-1)];
-    return [heading(displayName(it), { trail: trail(mesh, "proxies", "Proxies"), actions }), card(null, facts({
+    replace(title, titled(displayName(it)));
+    return card(null, facts({
       Status: status(it), Configuration: configuration(it), Services: servicesOf(mesh, it), Zone: zoneOf(it),
       Address: h("code", it.dataplane.networking?.address), Envoy: last?.version?.envoy?.version, Connected: last && time(last.connectTime),
       "Certificate expires": insight?.mTLS && time(insight.mTLS.certificateExpirationTime),
-    }), listeners(it).map((listener) => h("p", labels(listener.tags))), it.higuma.faults?.map((fault) => h("div.notice.warn", fault)))];
+    }), listeners(it).map((listener) => h("p", labels(listener.tags))), it.higuma.faults?.map((fault) => h("div.notice.warn", fault)));
   };
-  const envoy = (segment) => () => card(null, h("div.toolbar", search(route, "Filter lines")), once(() => get([...path, segment]), (body) => {
+  const envoy = (segment) => () => card(null, search(route, "Filter lines"), once(() => get([...path, segment]), (body) => {
     const text = typeof body === "string" ? body : JSON.stringify(body, null, 2);
     const lines = text.split("\n").filter((line) => line.includes(route.query.q ?? ""));
     return [
@@ -126,7 +128,7 @@ export function proxy(route, mesh, name) {
     ];
   }));
   const manifest = ({ dataplane, name, labels }) => yaml({ type: "Dataplane", mesh, name, labels, ...dataplane });
-  return [live(() => get([...path, "_overview"], STALE), summary, LIST_INTERVAL_MS), tabs(route, [
+  return [title, live(() => get([...path, "_overview"], STALE), summary, LIST_INTERVAL_MS), tabs(route, [
     ["settings", "Effective settings", () => settings(route, mesh, path)],
     ["manifest", "Manifest", () => card(null, once(() => get([...path, "_overview"], STALE), manifest))],
     ["config", "Envoy configuration", envoy("xds")], ["clusters", "Clusters", envoy("clusters")], ["stats", "Statistics", envoy("stats")],
@@ -152,7 +154,7 @@ function settings(route, mesh, path) {
       equal.length > MAX_OUTBOUNDS && h("p.muted", "There are more outbounds. Search to see them."),
     ];
   };
-  return card(null, h("div.toolbar", search(route, "Search services"), muted("Settings that are not listed have their defaults.")),
+  return card(null, search(route, "Search services", muted("Settings that are not listed have their defaults.")),
     live(async () => (await get([...path, "_rules"], STALE)).higuma, ({ proxy, inbounds, outbounds, problems }) => [
       problems.map((problem) => h("div.notice.warn", problem)),
       proxy.settings.length + proxy.notes.length > 0 && [h("h3", "Whole proxy"), body(proxy)],
@@ -193,7 +195,11 @@ export function policy(route, mesh, type, name) {
     const named = items.filter((it) => it.name === name || displayName(it) === name);
     return named.find((it) => zoneOf(it) === (route.query.zone ?? "")) ?? named[0] ?? get([...all, name], STALE);
   };
+  const kind = session.types.find((it) => it.path === type)?.name ?? type;
+  const titled = (text) => heading(text, { trail: [trail(mesh, "policies", "Policies"), link(kind, ["meshes", mesh, "policies"], { type })] });
+  const title = h("div", titled(name));
   const render = (it) => {
+    replace(title, titled(displayName(it)));
     const path = ["meshes", mesh, type, it.name];
     const parts = (attachments) => chips(attachments.slice(0, 12).map((part) => `${part.type} ${part.service ?? ""}`).concat(attachments.length > 12 ? "…" : []));
     const selected = () => card(null, list(route, {
@@ -204,7 +210,6 @@ export function policy(route, mesh, type, name) {
     }));
     const stored = { ...route, path: ["meshes", mesh, "policies", type, it.name] };
     return [
-      heading(displayName(it), { trail: [trail(mesh, "policies", "Policies"), link(it.type, ["meshes", mesh, "policies"], { type })] }),
       card(null, facts({
         Selects: targets(it), Owner: zoneOf(it) ? `Zone ${zoneOf(it)}` : "Global control plane", Effect: isShadow(it) ? badge("shadow") : "Enforced",
         Created: time(it.creationTime), Modified: time(it.modificationTime),
@@ -215,5 +220,5 @@ export function policy(route, mesh, type, name) {
       ]),
     ];
   };
-  return live(load, render, LIST_INTERVAL_MS);
+  return [title, live(load, render, LIST_INTERVAL_MS)];
 }

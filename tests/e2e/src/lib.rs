@@ -1,6 +1,7 @@
 //! Helpers for end-to-end tests; see `README.md`. Tests import everything with
 //! `use higuma_e2e::*`, which includes the whole [`higuma_lab`] API.
 
+mod browser;
 mod checks;
 mod dns;
 mod http;
@@ -10,6 +11,7 @@ pub mod manifest;
 mod streams;
 
 pub use anyhow::{Context as _, Result, bail, ensure};
+pub use browser::Browser;
 pub use checks::{LabExt, OutputExt, consistently, ticker};
 pub use dns::{DnsResponse, dns_query};
 pub use higuma_lab::*;

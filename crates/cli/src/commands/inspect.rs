@@ -30,7 +30,7 @@ pub(crate) async fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     if args.include_eds && args.view != Some(ProxyView::ConfigDump) {
         return Err(Failure::usage("--include-eds is only valid with --type config-dump"));
     }
-    match (args.target, args.view.or(args.policies.then_some(ProxyView::Policies))) {
+    match (args.target, args.policies.then_some(ProxyView::Policies).or(args.view)) {
         (_, Some(ProxyView::Policies)) => policies::show(&session, args).await,
         (_, Some(view)) => envoy(&session, args, view).await,
         _ if args.verify => verify(&session.client, args).await,

@@ -33,7 +33,7 @@ fn render(versions: &Value) -> String {
     let client = concat!("client: higuma ", env!("CARGO_PKG_VERSION"));
     let Some(servers) = versions["servers"].as_array() else { return client.to_owned() };
     let rows = servers.iter().map(|it| {
-        let last = it.get("error").unwrap_or(&it["instanceId"]);
+        let last = &it[if it["error"].is_null() { "instanceId" } else { "error" }];
         let cells = [&it["server"], &it["product"], &it["version"], last];
         cells.map(|cell| cell.as_str().unwrap_or("-").to_owned()).to_vec()
     });

@@ -171,6 +171,9 @@ impl Context<'_> {
         for followed in join_all(backends).await {
             steps.extend(followed?);
         }
+        if steps.iter().any(|step| step.cause == Some(Cause::UnknownName)) {
+            steps.retain(|step| step.hop < Hop::Dns || step.status != Status::Pass);
+        }
         let too_many = || {
             Step::unknown(
                 Hop::Route,
