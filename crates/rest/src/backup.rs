@@ -40,8 +40,7 @@ pub(crate) async fn backup(Call { api, parts, .. }: Call) -> Result<Response, Ap
             format!("{MAX_BACKUPS} backups are already in progress on this node; use another node");
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, Action::Backup.title(), detail)
     })?;
-    let read = api.store.read(query.consistency).await;
-    let state = read.map_err(|error| (Action::Backup, error))?;
+    let state = crate::read::consistent(&api, Action::Backup, query.consistency).await?;
     let stamp = BackupMetadata {
         created_at: now(),
         node: api.store.node(),

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use higuma_api::List;
 use higuma_model::{
-    Key, Kind, Owner, Resource, Scope, Snapshot, is_internal_secret, render_secret,
+    Key, Kind, Owner, Resource, Scope, Snapshot, Violation, is_internal_secret, render_secret,
 };
 use higuma_serve::Peer;
+use higuma_store::Consistency;
 use http::request::Parts;
 use http::{StatusCode, Uri, header};
 use serde_json::Value;
@@ -138,8 +139,30 @@ pub(crate) async fn snapshot(
     uri: &Uri,
 ) -> Result<(Arc<Snapshot>, Query), ApiError> {
     let query = Query::parse(uri).map_err(|violations| ApiError::invalid(action, violations))?;
-    let read = api.store.read(query.consistency).await;
-    Ok((read.map_err(|error| (action, error))?, query))
+    Ok((consistent(api, action, query.consistency).await?, query))
+}
+
+/// Reads the state. A minimum version that the cluster has not reached is the client's error, because
+/// no other node can serve it either.
+pub(crate) async fn consistent(
+    api: &Api,
+    action: Action,
+    consistency: Consistency,
+) -> Result<Arc<Snapshot>, ApiError> {
+    let beyond_latest = async {
+        if let Consistency::AtLeast(version) = consistency
+            && api.store.snapshot().version() < version
+            && let Ok(latest) = api.store.read(Consistency::Linearizable).await
+            && latest.version() < version
+        {
+            return format!("is {version}, but the latest version is {}", latest.version());
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        read = api.store.read(consistency) => Ok(read.map_err(|error| (action, error))?),
+        reason = beyond_latest => Err(ApiError::invalid(action, vec![Violation::new("min-version", reason)])),
+    }
 }
 
 /// Returns the absolute URL of the next page, as Kuma's clients expect.

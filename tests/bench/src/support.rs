@@ -138,7 +138,10 @@ impl Api {
         let path = match kind {
             "Mesh" => name.to_owned(),
             "TrafficPermission" => format!("{mesh}/traffic-permissions/{name}"),
-            "MeshRetry" => format!("{mesh}/meshretries/{name}"),
+            "MeshRetry" | "MeshLoadBalancingStrategy" => {
+                format!("{mesh}/{}ies/{name}", kind.to_lowercase().trim_end_matches('y'))
+            }
+            "MeshTLS" | "MeshProxyPatch" => format!("{mesh}/{}es/{name}", kind.to_lowercase()),
             _ => format!("{mesh}/{}s/{name}", kind.to_lowercase()),
         };
         self.client.request(method, format!("{}/meshes/{path}", self.base))
@@ -146,6 +149,10 @@ impl Api {
 
     pub(crate) async fn get(&self, path: &str) -> Result<Value> {
         Ok(send(self.client.get(format!("{}{path}", self.base))).await?.json().await?)
+    }
+
+    pub(crate) fn post(&self, path: &str) -> RequestBuilder {
+        self.client.post(format!("{}{path}", self.base))
     }
 
     /// Writes a resource and returns the committed version.

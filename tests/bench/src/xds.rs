@@ -1,6 +1,7 @@
 //! The latency and cost of xDS updates from one zone control plane to a fleet of fake Envoys.
 
 mod fleet;
+mod inspection;
 mod policies;
 mod scopes;
 
@@ -39,6 +40,9 @@ pub(crate) struct Args {
     /// Numbers of proxies, services, and upstream services per proxy; can be repeated
     #[arg(long, env, value_name = "P,S,U", default_values = CASES, value_parser = Case::parse)]
     case: Vec<Case>,
+    /// Measure only the GUI's pages, `diagnose`, `plan` and traffic reports
+    #[arg(long)]
+    inspection_only: bool,
 }
 
 /// The size and connectivity of the simulated mesh.
@@ -109,6 +113,9 @@ struct CaseResult {
 
 pub(crate) async fn run(args: &Args, report: &mut Report) -> Result<()> {
     raise_file_limit(args.case.iter().map(|case| case.proxies).max().unwrap_or(0))?;
+    if args.inspection_only {
+        return inspect(args, report).await;
+    }
     let (mut header, mut results) = ("proxies, services, upstreams".to_owned(), Vec::new());
     for &case in &args.case {
         let title = format!("{}, {}, {}", case.proxies, case.services, case.upstreams);
@@ -132,6 +139,17 @@ pub(crate) async fn run(args: &Args, report: &mut Report) -> Result<()> {
     if results.len() > 1 {
         report.table("scaling exponent|endpoint CPU|endpoint latency|initial sync", rows);
     }
+    inspect(args, report).await
+}
+
+/// Measures inspection with the largest sparse case.
+async fn inspect(args: &Args, report: &mut Report) -> Result<()> {
+    let sparse =
+        args.case.iter().filter(|case| case.is_sparse() && case.services >= policies::SERVICES);
+    let Some(&case) = sparse.max_by_key(|case| case.proxies) else { return Ok(()) };
+    let rows = inspection::run(case).await?;
+    let header = format!("inspection of {} proxies|result (target)", case.proxies);
+    report.table(&header, rows.iter().map(|row| format!("{}|{}", row.0, cell(row))));
     Ok(())
 }
 

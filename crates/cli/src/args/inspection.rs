@@ -98,7 +98,7 @@ Follows the call through DNS, routes, egress, ingress, mTLS, permissions, limits
 The agents test connections, but the call itself is not sent.
 
 The exit code is 0 if the call would succeed, 1 if it would fail, and 6 if a hop could not be
-checked. See docs/guides/troubleshooting.md.")]
+checked. See docs/guides/diagnose.md.")]
 pub(crate) struct DiagnoseArgs {
     /// The calling service or Dataplane
     pub(crate) from: String,

@@ -72,7 +72,7 @@ Examples:
   higuma get meshes
   higuma get traffic-permission allow-all -m default -o yaml
   higuma get TrafficRoute --all-meshes -o json
-  higuma get mtp,mt -o name   # short names; see `higuma explain`
+  higuma get mtp,mt -o name   # MeshTrafficPermissions and MeshTimeouts
   higuma get dataplanes -l kuma.io/zone=east -o wide
   higuma get all
   higuma get traffic-permissions -o kubernetes | kubectl apply -f -

@@ -100,6 +100,12 @@ fn emit(line: &Line<'_>) {
     let Line { level, component, message } = line;
     match *level {
         "trace" => tracing::trace!(target: "envoy", component, "{message}"),
+        // The number of open files limits connections. Envoy warns about that at every start.
+        _ if message
+            .starts_with("There is no configured limit to the number of allowed active") =>
+        {
+            tracing::debug!(target: "envoy", component, "{message}");
+        }
         "debug" => tracing::debug!(target: "envoy", component, "{message}"),
         "info" => tracing::info!(target: "envoy", component, "{message}"),
         "error" | "critical" => tracing::error!(target: "envoy", component, "{message}"),

@@ -66,7 +66,7 @@ async fn rejects_invalid_backup_requests() {
         ("POST", "/_backup", 405, "backups are read-only: use GET"),
         ("GET", "/_backup?size=5", 400, "supports only `consistency` and `min-version`"),
         ("GET", "/_backup?colour=red", 400, "is not supported here"),
-        ("GET", "/_backup?min-version=99999", 503, "99999"),
+        ("GET", "/_backup?min-version=99999", 400, "99999"),
     ] {
         let response = server.call(method, path, &[], "").await;
         assert_eq!(response.status.as_u16(), status, "{path}: {}", response.body);

@@ -24,7 +24,9 @@ enum Part {
 
 /// The number of proxies that go from one selection to another, in the zone of these meshes.
 #[derive(Default)]
-pub(super) struct Settings<'a>(HashMap<(Part, [Selection; 2]), (usize, [&'a MeshWorld; 2])>);
+pub(super) struct Settings<'a>(HashMap<Transition, (usize, [&'a MeshWorld; 2])>);
+
+type Transition = (Part, [Selection; 2]);
 
 impl<'a> Settings<'a> {
     /// Records the changed selections of `count` proxies like `proxy`.

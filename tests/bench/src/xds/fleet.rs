@@ -5,10 +5,19 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
+use envoy_types::pb::envoy::service::discovery::v3::{
+    DeltaDiscoveryRequest as Request, DeltaDiscoveryResponse as Response,
+};
+use higuma_api::insight::Rates;
+use higuma_api::query::{
+    AGENT_QUERIES_KEY, AGENT_TYPE_URL, AgentQuery, ClusterTraffic, ProbeOutcome, ProbeResult,
+    Reply, TRAFFIC_NONCE, encode,
+};
 use higuma_lab::{Lab, eventually, port};
 use higuma_testkit::{AdsClient, AdsStream, XdsType};
 use prost::Message as _;
 use serde_json::json;
+use tokio::sync::SetOnce;
 use tokio::task::JoinSet;
 use tonic::transport::{ClientTlsConfig, Endpoint};
 
@@ -52,11 +61,14 @@ pub(super) struct Fleet {
     token: String,
     counters: Mutex<Counters>,
     violation: OnceLock<String>,
+    /// The interval of each proxy's traffic reports, once they have started.
+    reports: SetOnce<Duration>,
 }
 
 impl Fleet {
     pub(super) async fn new(lab: &Lab, case: Case) -> Result<Arc<Self>> {
-        let (rest, claims) = (lab.rest(ZONE)?, json!({"mesh": MESH}));
+        let (rest, claims) =
+            (lab.rest("global").or_else(|_| lab.rest(ZONE))?, json!({"mesh": MESH}));
         let issue =
             || async { rest.request("POST", "/tokens/dataplane", Some(&claims)).await?.ok() };
         let token = eventually("the zone issues a token", issue).await?.body;
@@ -74,7 +86,29 @@ impl Fleet {
             disconnects: 0,
         }
         .into();
-        Ok(Arc::new(Self { case, server, tls, token, counters, violation: OnceLock::new() }))
+        let (violation, reports) = (OnceLock::new(), SetOnce::new());
+        Ok(Arc::new(Self { case, server, tls, token, counters, violation, reports }))
+    }
+
+    /// Makes every proxy report traffic to each of its upstreams from now on.
+    pub(super) fn report_traffic(&self, interval: Duration) {
+        let _ = self.reports.set(interval);
+    }
+
+    /// Waits until a proxy's next report is due, and returns it. The proxies take turns evenly.
+    async fn next_report(&self, id: usize, due: &mut Option<tokio::time::Instant>) -> Request {
+        let (interval, Case { proxies, services, upstreams, .. }) =
+            (*self.reports.wait().await, self.case);
+        let first = tokio::time::Instant::now() + interval.mul_f64(id as f64 / proxies as f64);
+        let due = due.get_or_insert(first);
+        tokio::time::sleep_until(*due).await;
+        *due += interval;
+        let clusters = (1..=upstreams).map(|offset| ClusterTraffic {
+            cluster: service((id + offset) % services),
+            zones: [ZONE.to_owned()].into(),
+            rates: Rates { requests: 12.5, errors: 0.2, ..Rates::default() },
+        });
+        agent_message(TRAFFIC_NONCE, encode(&clusters.collect::<Vec<_>>()))
     }
 
     /// Starts all proxies concurrently. Dropping the set stops them.
@@ -124,6 +158,7 @@ impl Fleet {
         let outbounds = if self.case.calls_all() { 0 } else { self.case.upstreams };
         let mut client = AdsClient::new(&[
             ("dataplane.resource", self.case.dataplane(id, outbounds).to_string()),
+            (AGENT_QUERIES_KEY, "true".to_owned()),
             ("higuma.instance", format!("bench-{id}")),
             (
                 "higuma.bind-outbounds",
@@ -168,8 +203,19 @@ impl Fleet {
             .await?;
         let mut stream = AdsStream::open(channel, Some(&self.token), client.connect()).await?;
         let (routed_service, mut routed_in, mut updated_in) = (service(ROUTED_SERVICE), None, None);
+        let mut due = None;
         loop {
-            let response = stream.receive().await?;
+            let response = tokio::select! {
+                response = stream.receive() => response?,
+                report = self.next_report(id, &mut due) => {
+                    stream.send(vec![report]);
+                    continue;
+                }
+            };
+            if response.type_url == AGENT_TYPE_URL {
+                stream.send(answer(&response).into_iter().collect());
+                continue;
+            }
             stream.send(client.accept(&response).inspect_err(|error| {
                 self.violation.get_or_init(|| format!("proxy {id}: {error}"));
             })?);
@@ -189,4 +235,26 @@ impl Fleet {
             counters.last_ack = Instant::now();
         }
     }
+}
+
+fn agent_message(nonce: &str, payload: String) -> Request {
+    let (type_url, response_nonce) = (AGENT_TYPE_URL.to_owned(), nonce.to_owned());
+    Request {
+        type_url,
+        response_nonce,
+        resource_names_subscribe: vec![payload],
+        ..Request::default()
+    }
+}
+
+/// Answers a probe as the agent of a healthy application would.
+fn answer(response: &Response) -> Option<Request> {
+    let Ok(AgentQuery::Probe(probe)) = serde_json::from_str(&response.resources.first()?.name)
+    else {
+        return None;
+    };
+    let outcomes = vec![ProbeOutcome::Reachable; probe.targets.len()];
+    let reply: Reply =
+        Ok(encode(&ProbeResult { outcomes, rate_limited: None, is_unhealthy: false }));
+    Some(agent_message(&response.nonce, encode(&reply)))
 }

@@ -36,14 +36,19 @@ spec:
   rules: [{default: {local: {http: {requestRate: {num: 1, interval: 1h}}}}}]
 ";
 
-async fn call(lab: &Lab, from: &str, to: &str) -> Result<String> {
-    lab.upstream(from, to)?.get("/").await?.instance()
-}
-
 /// Waits until a call fails and `diagnose` names `cause`. Returns the failing step.
 async fn broken(lab: &Lab, (from, to): (&str, &str), cause: &str) -> Result<Value> {
+    broken_at(lab, &lab.upstream(from, to)?, (from, to), cause).await
+}
+
+async fn broken_at(
+    lab: &Lab,
+    outbound: &Endpoint,
+    (from, to): (&str, &str),
+    cause: &str,
+) -> Result<Value> {
     eventually(&format!("{from} cannot call {to} because of {cause}"), || async {
-        ensure!(call(lab, from, to).await.is_err(), "the call succeeds");
+        ensure!(outbound.get("/").await.and_then(Response::ok).is_err(), "the call succeeds");
         let output = lab.cli(&format!("diagnose {from} {to} -o json")).exits(1).await?;
         let diagnosis: Value = serde_json::from_str(&output.stdout)?;
         let mut steps = diagnosis["steps"].as_array().into_iter().flatten();
@@ -56,7 +61,7 @@ async fn broken(lab: &Lab, (from, to): (&str, &str), cause: &str) -> Result<Valu
 
 async fn works(lab: &Lab, to: &str) -> Result<()> {
     eventually(&format!("web calls {to}"), || async {
-        call(lab, "web", to).await?;
+        lab.upstream("web", to)?.get("/").await?.ok()?;
         lab.cli(&format!("diagnose web {to}")).prints("The call would succeed").await.map(drop)
     })
     .await
@@ -91,6 +96,11 @@ async fn names_the_policy_or_application_that_breaks_a_call() -> Result<()> {
     let step = broken(&lab, ("web", "apj"), "unknownName").await?;
     assert_contains(&step["fix"].to_string(), "did you mean api?");
 
+    lab.kill("api-app").await?;
+    broken(&lab, ("web", "api"), "deadApplication").await?;
+    lab.start("api-app").await?;
+    works(&lab, "api").await?;
+
     lab.add("east", Workload::new("cache").without_app())?;
     let listener = lab.local("cache", port::APP)?.listen()?;
     let not_http = async {
@@ -104,19 +114,20 @@ async fn names_the_policy_or_application_that_breaks_a_call() -> Result<()> {
     };
     tokio::select! { () = not_http => bail!("the listener failed"), result = check => result? };
 
-    // Envoy cannot bind an outbound whose port is in use.
-    lab.add("east", Workload::new("job").upstream("api").without_app())?;
-    let occupied = lab.upstream("job", "api")?.listen()?;
-    let refuse = async { while occupied.accept().await.is_ok() {} };
+    // Envoy cannot bind a new outbound whose port is in use.
+    let occupied = lab.upstream("web", "cache")?.address;
+    let occupied = lab.local("web", occupied.port() + 1)?;
+    let listener = occupied.listen()?;
+    let refuse = async { while listener.accept().await.is_ok() {} };
     let check = async {
-        lab.spawn("job").await?;
-        broken(&lab, ("job", "api"), "configurationRejected").await?;
-        wait_check(&lab, "proxies", "job").await
+        let mut web = lab.cli_at("east", "get dataplane web").json().await?;
+        let outbound = &mut web["networking"]["outbound"][0];
+        outbound["port"] = occupied.address.port().into();
+        lab.cli_at("east", "apply -f -").stdin(&web.to_string()).ok().await?;
+        broken_at(&lab, &occupied, ("web", "api"), "configurationRejected").await?;
+        wait_check(&lab, "proxies", "web").await
     };
     tokio::select! { () = refuse => bail!("the listener failed"), result = check => result? };
-
-    lab.kill("api-app").await?;
-    broken(&lab, ("web", "api"), "deadApplication").await?;
     lab.finish()
 }
 

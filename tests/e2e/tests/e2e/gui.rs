@@ -111,16 +111,15 @@ async fn requires_the_same_credentials_as_the_api() -> Result<()> {
     assert_contains(page.headers["content-security-policy"].to_str()?, "default-src 'none'");
 
     // Another site gets no administrator rights, whether by DNS rebinding or by a cross-site request.
-    browser.open(&format!("http://evil.example:{}/who-am-i", address.port())).await?;
-    let status = browser.evaluate("fetch('/meshes').then((response) => response.status)").await?;
-    assert!(status == 401 || status == 403, "{status}");
+    browser.open(&format!("http://evil.example:{}/meshes", address.port())).await?;
+    browser.wait_for("401").await?;
+    browser.open(&format!("http://evil.example:{}/healthy", port::DIAGNOSTICS)).await?;
     let body = json!({"operations": [{"put": {"type": "Mesh", "name": "evil"}}]}).to_string();
     let request = json!({"method": "POST", "mode": "no-cors", "body": body});
     browser
-        .evaluate(&format!(
-            "fetch('http://{address}/_transactions', {request}).then(() => 0, () => 1)"
-        ))
+        .evaluate(&format!("fetch('http://{address}/_transactions', {request}).catch(() => null)"))
         .await?;
+    assert_contains(&browser.console().await?.concat(), "_transactions");
     lab.cli("get mesh evil").fails(1, "not found").await?;
 
     lab.configure("east", Settings::new().flag("--localhost-is-admin", false))?;

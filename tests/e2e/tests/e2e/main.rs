@@ -27,6 +27,7 @@ mod mtls;
 mod multizone;
 mod observability;
 mod offline;
+mod openapi;
 mod outages;
 mod policies;
 mod recovery;

@@ -61,7 +61,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("lab", &[]),
     ("e2e", &["lab"]),
     ("jepsen-style-tests", &["lab"]),
-    ("bench", &["e2e", "lab", "testkit"]),
+    ("bench", &["api", "e2e", "lab", "testkit"]),
     ("fuzz", &["model", "kds", "xds", "dns", "tokens"]),
     (
         "simulation",
