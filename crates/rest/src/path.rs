@@ -1,6 +1,6 @@
 //! The handlers of resource paths.
 
-use higuma_model::{Author, Kind, Resource, Snapshot, render};
+use higuma_model::{Author, Kind, Resource, Snapshot, render_secret};
 
 use crate::error::ApiError;
 use crate::response::ApiResponse;
@@ -38,13 +38,17 @@ fn check_writable(kind: Kind) -> Result<(), ApiError> {
 
 pub(crate) async fn list(Call { api, params, parts, .. }: Call) -> Result<ApiResponse, ApiError> {
     check_readable(params.kind())?;
-    // Lists omit the data of Secrets.
-    let show = |_: &Snapshot, resource: &Resource| render(resource);
+    // Only administrators can list Secrets. Without the data, `kumactl export` would write empty ones.
+    let show = |_: &Snapshot, resource: &Resource| render_secret(resource);
     read::list(&api, params.kind(), params.mesh.as_deref(), &parts, show).await
 }
 
 pub(crate) async fn get(Call { api, params, parts, .. }: Call) -> Result<ApiResponse, ApiError> {
     check_readable(params.kind())?;
+    if matches!(parts.uri.query(), Some("format=k8s" | "format=kubernetes")) {
+        let response = read::get(&api, &params.key(), &http::Uri::default()).await?;
+        return Ok(ApiResponse { body: higuma_kubernetes::manifest::to_kubernetes(&response.body), ..response });
+    }
     match history::has_at_param(&parts.uri) {
         true => history::at(&api, &params.key(), &parts).await,
         false => read::get(&api, &params.key(), &parts.uri).await,

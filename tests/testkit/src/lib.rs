@@ -10,4 +10,7 @@ mod wait;
 
 pub use address::{free_addr, free_port, loopback};
 pub use envoy::{AdsClient, AdsStream, AppliedResource, FakeEnvoy, Resources, XdsType};
+pub use envoy_types::pb::envoy::service::discovery::v3::{
+    DeltaDiscoveryRequest, DeltaDiscoveryResponse,
+};
 pub use wait::{poll_until, wait_for};

@@ -4,6 +4,7 @@
 //! request is sent to an application, other than a check of its protocol.
 
 mod backend;
+mod missing;
 mod proxy;
 mod request;
 

@@ -63,7 +63,7 @@ async fn backup_matches_state_at_its_version() {
 async fn rejects_invalid_backup_requests() {
     let server = Server::start().await;
     for (method, path, status, expected) in [
-        ("POST", "/_backup", 405, "backups are read-only: use GET"),
+        ("POST", "/_backup", 405, "POST is not supported here; use GET"),
         ("GET", "/_backup?size=5", 400, "supports only `consistency` and `min-version`"),
         ("GET", "/_backup?colour=red", 400, "is not supported here"),
         ("GET", "/_backup?min-version=99999", 400, "99999"),

@@ -5,16 +5,16 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
-use envoy_types::pb::envoy::service::discovery::v3::{
-    DeltaDiscoveryRequest as Request, DeltaDiscoveryResponse as Response,
-};
 use higuma_api::insight::Rates;
 use higuma_api::query::{
     AGENT_QUERIES_KEY, AGENT_TYPE_URL, AgentQuery, ClusterTraffic, ProbeOutcome, ProbeResult,
     Reply, TRAFFIC_NONCE, encode,
 };
 use higuma_lab::{Lab, eventually, port};
-use higuma_testkit::{AdsClient, AdsStream, XdsType};
+use higuma_testkit::{
+    AdsClient, AdsStream, DeltaDiscoveryRequest as Request, DeltaDiscoveryResponse as Response,
+    XdsType,
+};
 use prost::Message as _;
 use serde_json::json;
 use tokio::sync::SetOnce;
