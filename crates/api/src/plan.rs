@@ -118,13 +118,16 @@ schemas! {
         pub proxies: usize,
     }
 
-    /// Calls between two services that permissions decide differently, for at least one instance.
+    /// Calls between two services that start or stop working, for at least one instance.
     pub struct CallChange {
         pub mesh: String,
         pub from: String,
         pub to: String,
         /// Whether the calls become allowed, rather than denied.
         pub allowed: bool,
+        /// Why they fail, unless a permission denies them. Only calls with traffic are checked for this.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub reason: Option<String>,
         /// Their current traffic, if they have any.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub traffic: Option<Rates>,

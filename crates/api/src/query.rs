@@ -216,6 +216,8 @@ messages! {
         pub caller: BTreeSet<(String, String)>,
         pub is_tls: bool,
         pub is_http: bool,
+        /// How long the caller's proxy waits for a response.
+        pub timeout: Option<Duration>,
     }
 
     /// What a zone's instances do with an [`Arrival`].
@@ -241,6 +243,8 @@ messages! {
     pub struct RateLimit {
         pub count: u32,
         pub interval: Duration,
+        /// Whether the proxy may have other limits, whose rejections it counts with those of this one.
+        pub has_others: bool,
         pub policy: Option<PolicyRef>,
     }
 

@@ -257,7 +257,16 @@ pub(crate) enum UninstallCommand {
 
 /// Returns the definitions of all commands.
 pub(crate) fn command() -> clap::Command {
-    help::with_groups(crate::config_file::with_flag(Arguments::command()))
+    without_empty_variables(help::with_groups(crate::config_file::with_flag(Arguments::command())))
+}
+
+/// Makes an empty environment variable count as unset.
+fn without_empty_variables(command: clap::Command) -> clap::Command {
+    let unset = |arg: clap::Arg| match arg.get_env().and_then(std::env::var_os) {
+        Some(value) if value.is_empty() => arg.env(None),
+        _ => arg,
+    };
+    command.mut_args(unset).mut_subcommands(without_empty_variables)
 }
 
 /// Moves the client flags that precede the command behind it, as in `higuma --mesh shop get mtp`.

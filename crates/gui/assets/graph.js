@@ -101,7 +101,7 @@ function layOut(nodes, links) {
 }
 
 function drawNode(mesh, { service, status, dataplanes, x, y, zone }) {
-  const detail = dataplanes?.total ? `${dataplanes.online} of ${dataplanes.total} online` : zone ? "no known instances" : "outside the mesh";
+  const detail = dataplanes?.total ? `${dataplanes.online} of ${dataplanes.total} online` : zone ? "status unknown" : "outside the mesh";
   const shapes = [
     h("title", `${service}: ${detail}`), h("rect", attrs({ x, y, ...NODE, rx: 8 })),
     h("circle", attrs({ cx: x + 16, cy: y + NODE.height / 2, r: 5 })),

@@ -1,6 +1,6 @@
 // The change history. The GUI is read-only, so it shows the command for a rollback.
 
-import { STALE, get, session } from "./api.js";
+import { STALE, displayName, get, session } from "./api.js";
 import { attrs, badge, card, command, empty, facts, h, heading, link, live, muted, once, select, table, time, withQuery } from "./dom.js";
 import { diff } from "./yaml.js";
 
@@ -8,7 +8,7 @@ const PAGE_SIZE = 25;
 
 /** Describes a change, such as `updated MeshTimeout defaults and 2 more`. */
 export function summary({ changes: [first, ...rest] }) {
-  return `${first.operation} ${first.type} ${first.name}${rest.length ? ` and ${rest.length} more` : ""}`;
+  return `${first.operation} ${first.type} ${displayName(first.value ?? first.previous)}${rest.length ? ` and ${rest.length} more` : ""}`;
 }
 
 /** Shows a page of the changes under an API path. `mesh` limits the links to what the user may read. */

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use higuma_api::check::{Check, Checks, Finding, Status};
 use higuma_api::cluster::Cluster;
 use higuma_api::progress::{Notice, Propagation};
-use higuma_api::query::{Query, Versions};
+use higuma_api::query::{Query, QueryError, Versions};
 use higuma_model::spec::ZoneInsight;
 use higuma_model::{Key, Kind, Snapshot, unmatched_references};
 
@@ -243,7 +243,9 @@ async fn versions(api: &Api, state: &Arc<Snapshot>) -> Vec<Finding> {
                 .filter(|it| it != own)
                 .map(|it| skew(format!("zone {zone} runs {it}, and this node {own}"))),
         );
-        // The check of the zones reports one that does not answer.
+        // The check of the zones reports one that is known to be offline.
+        let silent = || finding(Status::Unknown, format!("zone {zone} did not answer in time"), "");
+        findings.extend((reply == Err(QueryError::Timeout)).then(silent));
         let Ok(Versions { agents, envoys: more }) = reply else { continue };
         let others = agents.into_iter().filter(|(version, _)| version != own);
         findings.extend(others.map(|(it, count)| {

@@ -28,9 +28,18 @@ pub(crate) fn from_request(api: &Api, action: Action, request: &Parts) -> Result
         }
     };
     let peer = request.extensions.get::<Peer>().map(|peer| peer.addr);
+    let caller = Caller::from_request(request);
+    // Unverified, and therefore recorded only for a caller whom no token identifies.
+    let login = request.headers.get("higuma-login").and_then(|value| value.to_str().ok());
+    let is_name = |it: &&str| {
+        (1..=32).contains(&it.len())
+            && it.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it))
+    };
+    let login =
+        login.filter(is_name).filter(|_| caller.token().is_none()).map(|it| format!("{it}@"));
     Ok(Origin {
-        actor: Some(Caller::from_request(request).audit_name().into()),
-        address: peer.map(|addr| addr.to_string().into()),
+        actor: Some(caller.audit_name().into()),
+        address: peer.map(|addr| format!("{}{addr}", login.unwrap_or_default()).into()),
         node: api.store.node(),
         reason,
     })

@@ -47,7 +47,10 @@ pub(crate) async fn get(Call { api, params, parts, .. }: Call) -> Result<ApiResp
     check_readable(params.kind())?;
     if matches!(parts.uri.query(), Some("format=k8s" | "format=kubernetes")) {
         let response = read::get(&api, &params.key(), &http::Uri::default()).await?;
-        return Ok(ApiResponse { body: higuma_kubernetes::manifest::to_kubernetes(&response.body), ..response });
+        return Ok(ApiResponse {
+            body: higuma_kubernetes::manifest::to_kubernetes(&response.body),
+            ..response
+        });
     }
     match history::has_at_param(&parts.uri) {
         true => history::at(&api, &params.key(), &parts).await,

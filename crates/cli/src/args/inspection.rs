@@ -146,7 +146,7 @@ pub(crate) struct PlanArgs {
     /// Also enforce the shadow policies stored in the mesh
     #[arg(long, group = "change")]
     pub(crate) shadow: bool,
-    /// Exit with 1 if calls with traffic become denied, or 6 if that is unknown
+    /// Exit with 1 if calls with traffic become denied or broken, or 6 if that is unknown
     #[arg(long)]
     pub(crate) fail_on_denied_traffic: bool,
     /// Mesh for --shadow, and for documents that do not specify one

@@ -194,6 +194,13 @@ impl Client {
             // Passed as bytes because a reason may contain non-ASCII text.
             builder = builder.header(*name, value.as_bytes());
         }
+        // A loopback administrator has no name, so the history records the login name.
+        let login = ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok());
+        if let Some(login) =
+            login.filter(|it| request.is_write() && it.bytes().all(|byte| byte.is_ascii_graphic()))
+        {
+            builder = builder.header("higuma-login", login);
+        }
         if let Some(key) = &request.key {
             builder = builder.header("idempotency-key", key);
         }
@@ -280,7 +287,13 @@ impl Client {
 /// Describes a connection error, with a hint if the cause is known.
 fn describe_connect_error(error: &reqwest::Error) -> String {
     let reason = call::reason(error);
-    match trust::hint(&reason) {
+    let role = match error.url().and_then(Url::port) {
+        Some(5678) => Some("port 5678 is for proxies; the REST API is on 5681, or 5682 for HTTPS"),
+        Some(5684) => Some("port 5684 is for Raft; the REST API is on 5681, or 5682 for HTTPS"),
+        Some(5685) => Some("port 5685 is for zones; the REST API is on 5681, or 5682 for HTTPS"),
+        _ => None,
+    };
+    match role.or_else(|| trust::hint(&reason)) {
         Some(hint) => format!("{hint} ({reason})"),
         None => reason,
     }

@@ -38,7 +38,7 @@ pub(crate) async fn plan(args: &PlanArgs) -> Result<(), Failure> {
     report(&plan, args.output, render)?;
     match args.fail_on_denied_traffic {
         true if plan.calls.iter().any(is_outage) => {
-            Err(Failure::error("the change denies calls that have traffic"))
+            Err(Failure::error("the change denies or breaks calls that have traffic"))
         }
         true if !plan.unchecked.is_empty() => Err(Failure::new(
             Exit::Unconfirmed,
@@ -90,7 +90,7 @@ fn render(plan: &Plan) -> String {
     block("Warnings".to_owned(), lines(&warnings.chain(plan.warnings.clone()).collect::<Vec<_>>()));
     block("Not checked".to_owned(), lines(&plan.unchecked));
     blocks.push(format!(
-        "Plan: {} reconfigured, {} denied ({} with traffic), {} allowed. Nothing was changed.",
+        "Plan: {} reconfigured, {} denied or broken ({} with traffic), {} allowed. Nothing was changed.",
         count(plan.total_proxies, "proxy", "proxies"),
         count(plan.total_denied, "call", "calls"),
         plan.calls.iter().filter(|call| is_outage(call)).count(),
@@ -129,6 +129,9 @@ fn call(change: &CallChange) -> Vec<String> {
             format!("{connections:.1} connections/s, {open:.0} open")
         }
     };
-    let result = if change.allowed { "allowed" } else { "DENIED" };
-    vec![change.mesh.clone(), change.from.clone(), change.to.clone(), result.to_owned(), traffic]
+    let result = match (&change.reason, change.allowed) {
+        (Some(reason), _) => format!("BROKEN: {reason}"),
+        (None, allowed) => if allowed { "allowed" } else { "DENIED" }.to_owned(),
+    };
+    vec![change.mesh.clone(), change.from.clone(), change.to.clone(), result, traffic]
 }

@@ -27,7 +27,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Matches the value of a header that may be a credential. Envoy itself redacts keys and passwords.
 static SECRET_HEADER: LazyLock<Regex> = LazyLock::new(|| {
-    let names = "auth|cookie|token|secret|password|credential|key";
+    let names = "auth|cookie|token|secret|password|credential|key|jwt|session|signature";
     Regex::new(&format!(r#"(?i-u:("key": "[a-z0-9_-]*(?:{names})[a-z0-9_-]*",\s*"(?:raw_)?value": ))"(?:[^"\\]|\\.)*""#))
         .expect("invariant: the pattern is valid")
 });

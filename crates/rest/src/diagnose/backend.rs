@@ -170,15 +170,26 @@ impl Context<'_> {
         let rejected = statuses.iter().flatten().flat_map(|status| &status.rejections);
         let resources: Vec<_> = rejected.map(|(resource, _)| resource.clone()).collect();
         let ingresses = ids.into_iter().map(|id| Proxy { zone: name.clone(), id });
-        let states = ingresses.map(|ingress| {
-            self.proxy_steps((Hop::Ingress, &ingress), &statuses, &resources, false)
+        let states = ingresses.map(async |ingress| {
+            let mut steps =
+                self.proxy_steps((Hop::Ingress, &ingress), &statuses, &resources, false);
+            // The kernel accepts connections for an Envoy that hangs.
+            if steps.iter().all(|step| step.status <= Status::Warning)
+                && let Err(error) = self.probe(&ingress, Probe::default()).await
+            {
+                steps.push(Step::unknown(
+                    Hop::Ingress,
+                    format!("ingress {} was not checked: {error}", ingress.id.name),
+                ));
+            }
+            steps
         });
         // One ingress that works is enough.
-        steps.extend(
-            states
-                .min_by_key(|steps| steps.iter().map(|step| step.status).max())
-                .unwrap_or_default(),
-        );
+        let best = join_all(states)
+            .await
+            .into_iter()
+            .min_by_key(|steps| steps.iter().map(|step| step.status).max());
+        steps.extend(best.unwrap_or_default());
         if !steps.iter().any(Step::is_failure) {
             steps.extend(self.arrive(name, arrival, None).await?);
         }
@@ -289,6 +300,10 @@ impl Context<'_> {
                 .rate_limited
                 .filter(|ago| *ago <= limit.interval.max(MIN_LIMIT_WINDOW))
             {
+                Some(_) if limit.has_others => {
+                    let message = format!("{name} is rejecting calls, but it has other limits besides this caller's {rate}");
+                    Step { cause: Some(Cause::RateLimited), ..Step::unknown(Hop::Limits, message) }
+                }
                 Some(_) => {
                     let message =
                         format!("{name} is rejecting calls that exceed the limit of {rate}");

@@ -200,9 +200,9 @@ impl Context<'_> {
             step.changed = page
                 .ok()
                 .and_then(|page| Some(last_change(&history::change(page.changes.first()?))));
-            if step.changed.as_ref().is_none_or(|change| change.who.is_none())
-                && policy.owner != self.api.role.owner()
-            {
+            if policy.owner != self.api.role.owner() {
+                // The history of a copy records the control plane that synced it.
+                step.changed.iter_mut().for_each(|change| change.who = None);
                 diagnosis.unchecked.push(format!(
                     "who changed {}: that is recorded by {}",
                     policy.name_at_owner(),

@@ -1,6 +1,6 @@
 //! The live state of a proxy on the path of a call.
 
-use higuma_api::diagnose::{Cause, Hop, Step};
+use higuma_api::diagnose::{Cause, Hop, Status, Step};
 use higuma_api::progress::Notice;
 use higuma_api::query::{AgentQuery, Probe, ProbeResult, ProxyId, ProxyStatus, Query, QueryError};
 
@@ -63,12 +63,9 @@ impl Context<'_> {
                         ),
                     )
                 };
-                return vec![
-                    self.rejected
-                        .iter()
-                        .find(is_rejected)
-                        .map_or_else(silent, |notice| rejected(hop, notice)),
-                ];
+                // It keeps its last configuration, and its certificate until that expires.
+                let unsure = |notice| Step { status: Status::Unknown, ..rejected(hop, notice) };
+                return vec![self.rejected.iter().find(is_rejected).map_or_else(silent, unsure)];
             }
             Err(error) => {
                 let cause = (*error != QueryError::Unsupported).then_some(Cause::ZoneDown);

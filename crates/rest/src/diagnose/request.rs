@@ -60,13 +60,17 @@ impl Request {
         let malformed = || invalid("destination", "must be a service, HOST[:PORT] or a URL");
         let destination = take("destination").ok_or_else(malformed)?;
         let (host, port, own_path) = split_destination(&destination).ok_or_else(malformed)?;
-        let path = take("path").or(own_path).unwrap_or_else(|| "/".to_owned());
+        let mut path = take("path").or(own_path).unwrap_or_else(|| "/".to_owned());
+        // Clients do not send the fragment.
+        path.truncate(path.find('#').unwrap_or(path.len()));
         let method =
             take("method").map_or_else(|| "GET".to_owned(), |method| method.to_ascii_uppercase());
         if !path.starts_with('/') {
             return Err(invalid("path", "must start with /"));
         }
-        method.parse::<Method>().map_err(|_| invalid("method", "must be an HTTP method"))?;
+        if !method.parse::<Method>().is_ok_and(|method| method != Method::CONNECT) {
+            return Err(invalid("method", "must be an HTTP method other than CONNECT"));
+        }
         let (mesh, proxy) = Default::default();
         let call = Call { mesh, proxy, binds_outbounds: None, host, port, method, path, headers };
         Ok(Self { source, destination, zone: take("zone"), call })

@@ -88,7 +88,8 @@ pub(crate) async fn plan(call: Call) -> Result<ApiResponse, ApiError> {
     }
     if matches!(api.role, Role::Zone(_)) {
         plan.unchecked.push(
-            "the proxies of other zones, and their calls: run the plan at the global control plane"
+            "the proxies of other zones, and their calls: run the plan at the global control plane. \
+             For a zone's own policy, apply it here as a shadow policy, and use `plan --shadow` there"
                 .to_owned(),
         );
     }

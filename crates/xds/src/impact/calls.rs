@@ -54,6 +54,7 @@ pub(super) fn compare(mesh: &str, zones: &[ZoneChange<'_>], plan: &mut Plan) {
         from: from.to_owned(),
         to: to.to_owned(),
         allowed,
+        reason: None,
         traffic: traffic.get(&(from, to)).copied(),
     };
     for allowed in [false, true] {
@@ -70,8 +71,7 @@ pub(super) fn compare(mesh: &str, zones: &[ZoneChange<'_>], plan: &mut Plan) {
         let idle = pairs.filter(|pair| !traffic.contains_key(pair)).take(MAX_LISTED);
         plan.calls.extend(idle.map(|(from, to)| change(from, to, allowed)));
     }
-    plan.calls.sort_by_key(|call| (call.traffic.is_none(), call.allowed));
-    plan.calls.truncate(MAX_LISTED);
+    super::outages::order(plan);
 }
 
 /// Returns the distinct identities before and after, each with its calling service.

@@ -2,6 +2,7 @@
 //! would configure Envoy.
 
 mod calls;
+mod outages;
 mod settings;
 
 use std::collections::{BTreeSet, HashMap};
@@ -39,8 +40,15 @@ impl ZoneChange<'_> {
 /// Adds the effect on one mesh to `plan`.
 pub fn impact(mesh: &str, zones: &[ZoneChange<'_>], plan: &mut Plan) {
     let (mut settings, mut compared, mut skipped) = (Settings::default(), 0, 0);
+    calls::compare(mesh, zones, plan);
     for zone in zones {
-        let Some(meshes) = zone.meshes(mesh) else { continue };
+        let Some(meshes) = zone.meshes(mesh) else {
+            let is_deleted = zone.worlds[1].mesh(mesh).is_none() && !zone.traffic.edges.is_empty();
+            plan.unchecked
+                .extend(is_deleted.then(|| format!("the calls of mesh {mesh}, which is deleted")));
+            continue;
+        };
+        let mut changed = Vec::new();
         for keys in classes(zone, meshes) {
             if compared > MAX_LISTENERS {
                 skipped += keys.len();
@@ -58,6 +66,7 @@ pub fn impact(mesh: &str, zones: &[ZoneChange<'_>], plan: &mut Plan) {
                 continue;
             }
             settings.compare((&proxy, keys.len()), meshes, &plans);
+            changed.push(keys[0]);
             plan.total_proxies += keys.len();
             let listed = keys.iter().take(MAX_LISTED.saturating_sub(plan.proxies.len()));
             plan.proxies.extend(listed.map(|key| ProxyRef {
@@ -66,6 +75,7 @@ pub fn impact(mesh: &str, zones: &[ZoneChange<'_>], plan: &mut Plan) {
                 name: meshes[1].name_of(key).to_owned(),
             }));
         }
+        outages::find(mesh, (zone, meshes[0]), &changed, plan);
     }
     if skipped > 0 {
         plan.unchecked
@@ -73,7 +83,6 @@ pub fn impact(mesh: &str, zones: &[ZoneChange<'_>], plan: &mut Plan) {
     }
     plan.proxies.sort();
     settings.finish(mesh, plan);
-    calls::compare(mesh, zones, plan);
 }
 
 fn is_same(old: &ProxyPlan, new: &ProxyPlan) -> bool {

@@ -28,6 +28,16 @@ spec:
       default: {backendRefs: [{kind: MeshServiceSubset, name: api, tags: {version: v9}}]}
 ";
 
+const SLOW: &str = "
+type: MeshFaultInjection
+name: slow
+spec: {from: [{targetRef: {kind: Mesh}, default: {http: [{delay: {value: 9s, percentage: 100}}]}}]}
+---
+type: MeshTimeout
+name: impatient
+spec: {to: [{targetRef: {kind: Mesh}, default: {http: {requestTimeout: 100ms}}}]}
+";
+
 const RATE_LIMIT: &str = "
 type: MeshRateLimit
 name: stingy
@@ -80,6 +90,7 @@ async fn names_the_policy_or_application_that_breaks_a_call() -> Result<()> {
     for (policy, cause, hop, name) in [
         (DENY, "permissionDenied", "permission", "lockdown"),
         (ROUTE_TO_NOTHING, "noBackend", "route", "canary"),
+        (SLOW, "faultInjected", "limits", "slow"),
         (RATE_LIMIT, "rateLimited", "limits", "stingy"),
     ] {
         apply(&lab, policy, "--wait --reason experiment").ok().await?;
@@ -165,6 +176,11 @@ async fn names_the_zone_or_credential_that_breaks_a_call() -> Result<()> {
         lab.cli(EXPIRING_TOKEN).args([lab.dir().join("pki/signing-key.pem")]).ok().await?.stdout;
     lab.stop("billing-dp").await?;
     lab.write("expiring.token", &expiring)?;
+    let issued = std::time::Instant::now();
+    eventually("the token has expired", || async {
+        (issued.elapsed().as_secs() >= 2).then_some(()).context("not yet")
+    })
+    .await?;
     lab.configure("billing-dp", Settings::new().flag("--dataplane-token-file", "expiring.token"))?;
     lab.spawn("billing-dp").await?;
     broken(&lab, route, "expiredCredential").await?;
@@ -223,7 +239,7 @@ fn random_policies(random: &mut StdRng) -> String {
     }
     let mut service = |names: &[&str]| json!({"kind": "MeshService", "name": names.choose(random)});
     let (to, backend) = (service(&["a", "b", "c"]), service(&["a", "b", "c", "missing"]));
-    let header = json!({"name": "x-canary", "value": (["yes", "yes", "no"].choose(random))});
+    let header = json!({"name": "x-canary", "value": (["yes", "too", "yes,too"].choose(random))});
     let matches = json!([{"path": {"type": "PathPrefix", "value": "/moved"}, "headers": [header]}]);
     let rules = json!([{"matches": matches, "default": {"backendRefs": [backend]}}]);
     let spec =
@@ -244,11 +260,16 @@ fn pairs() -> impl Iterator<Item = Pair> {
 /// Returns whether Envoy lets a request through, once `diagnose` predicts the same.
 async fn agreed(lab: &Lab, (from, to): Pair, path: &str) -> Result<bool> {
     eventually(&format!("diagnose predicts {from} to {to}{path}"), || async {
-        let request = hyper::Request::get(path).header("x-canary", "yes").body(String::new())?;
+        let request = hyper::Request::get(path)
+            .header("x-canary", "yes")
+            .header("x-canary", "too")
+            .body(String::new())?;
         let response = async { lab.upstream(from, to)?.http().await?.send(request).await }.await;
         // The demo application answers 404 for a path that it does not know.
         let passes = response.as_ref().is_ok_and(|it| matches!(it.status, 200 | 404));
-        let args = format!("diagnose {from} {to} --path {path} --header x-canary:yes");
+        let args = format!(
+            "diagnose {from} {to} --path {path} --header x-canary:yes --header x-canary:too"
+        );
         lab.cli(&args).exits(i32::from(!passes)).await.with_context(|| format!("{response:?}"))?;
         Ok(passes)
     })
@@ -304,9 +325,8 @@ async fn plan_shows_the_traffic_that_a_shadow_policy_would_deny() -> Result<()> 
         DENY.replace("api", "billing").replace("spec:", "labels: {kuma.io/effect: shadow}\nspec:");
     let load = Load::start(&lab, &[("web", "billing")])?;
     lab.apply(&shadow).await?;
-    let denies = || {
-        lab.cli("plan --shadow --fail-on-denied-traffic").fails(1, "denies calls that have traffic")
-    };
+    let denies =
+        || lab.cli("plan --shadow --fail-on-denied-traffic").fails(1, "calls that have traffic");
     let text = eventually("the plan knows the traffic", denies).await?.stdout;
     let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
     for expected in [
@@ -322,6 +342,30 @@ async fn plan_shows_the_traffic_that_a_shadow_policy_would_deny() -> Result<()> 
         .stdin(ALLOW_ALL)
         .prints("0 proxies reconfigured")
         .await?;
+
+    let route = ROUTE_TO_NOTHING.replace("api", "billing");
+    let egress = format!("{MTLS_MESH}routing: {{zoneEgress: true}}\n");
+    for (change, reason) in [
+        (&*route, "no reachable instance"),
+        (&egress, "requires a zone egress"),
+        (&mesh("default"), "no reachable instance"),
+    ] {
+        let output = lab.cli("plan -f - --fail-on-denied-traffic").stdin(change).exits(1).await?;
+        assert_contains(&output.stdout, reason);
+    }
+    // A zone's own policy reaches the global control plane, which knows the callers of all zones.
+    lab.cli("delete mtp lockdown").ok().await?;
+    lab.cli_at("west", "apply -f -")
+        .stdin(
+            &shadow.replace("shadow}", "shadow, kuma.io/origin: zone}").replace("lockdown", "own"),
+        )
+        .ok()
+        .await?;
+    eventually("the plan has the zone's policy", || {
+        lab.cli("plan --shadow").prints("own (zone west)")
+    })
+    .await?;
+    denies().await?;
 
     // Traffic reports do not write to the store.
     let version = async || anyhow::Ok(lab.cli("inspect cluster").json().await?["version"].clone());

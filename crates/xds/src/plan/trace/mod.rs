@@ -4,6 +4,7 @@
 //! how its instances [receive](World::receive) it.
 
 mod name;
+mod obstacles;
 mod permission;
 mod receive;
 mod request;
@@ -11,12 +12,13 @@ mod request;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use higuma_api::PolicyRef;
 use higuma_api::diagnose::{Cause, Hop, Step};
 use higuma_api::query::{Arrival, Backend, Call, RemoteZone, Trace};
 use higuma_model::{Key, Kind};
-use higuma_policy::plan::{self, Action};
+use higuma_policy::plan::{self, Action, Fault, Limit, RequestTimeouts};
 use higuma_policy::{Destination, Protocol, Report, Severity, Tags};
 
 use super::{ClusterPlan, Outbound, Sidecar, find};
@@ -76,7 +78,8 @@ impl Sidecar<'_> {
         let mut routes = outbound.route.routes.iter();
         let route = routes.find(|route| request::matches(&route.matches, call));
         // Without instances the protocol is unknown, but the routes may be the reason for that.
-        let backends = match route.filter(|_| outbound.plan.protocol != Some(Protocol::Tcp)) {
+        let route = route.filter(|_| outbound.plan.protocol != Some(Protocol::Tcp));
+        let backends = match route {
             None => &outbound.plan.backends,
             Some(route) => {
                 policy = route.rule.as_ref().map(|rule| policy_ref(&rule.policy)).or(policy);
@@ -95,14 +98,32 @@ impl Sidecar<'_> {
             trace.steps.push(Step { status: higuma_api::check::Status::Warning, ..step });
         }
         trace.steps.push(split(backends).by(policy.clone()));
+        let timeout = route.and_then(|route| timeout(route.timeouts));
+        let faults = route.iter().flat_map(|route| &route.faults);
+        let faults =
+            faults.filter(|(headers, _)| request::has_headers(headers, call)).map(|(_, it)| it);
+        let injector =
+            applied(&report).iter().filter(|it| it.kind == Kind::MeshFaultInjection.name());
+        let injector = injector.filter_map(|it| it.policies.last()).next_back().map(policy_ref);
+        // The caller's own delay precedes the request timeout.
+        trace
+            .steps
+            .extend(faults.flat_map(|it| injected(it, None)).map(|it| it.by(injector.clone())));
         for to in backends.iter().filter_map(|backend| backend.destination.as_ref()) {
             trace.resources.push(names::backend(Some(to)));
-            let backend = self.backend(&outbound, to, &mut trace.steps);
-            trace.backends.push(Backend { policy: policy.clone(), ..backend });
+            let mut backend = self.backend(&outbound, to, timeout, &mut trace.steps);
+            backend.policy.clone_from(&policy);
+            trace.backends.push(backend);
         }
     }
 
-    fn backend(&self, outbound: &Outbound, to: &Destination, steps: &mut Vec<Step>) -> Backend {
+    fn backend(
+        &self,
+        outbound: &Outbound,
+        to: &Destination,
+        timeout: Option<Duration>,
+        steps: &mut Vec<Step>,
+    ) -> Backend {
         let cluster = outbound.clusters.iter().find(|(own, _)| own == to).map(|(_, it)| &**it);
         let mut backend = Backend {
             arrival: Arrival {
@@ -113,6 +134,7 @@ impl Sidecar<'_> {
                 caller: self.mesh.caller(self.world.zone(), &self.proxy.key, self.dataplane),
                 is_tls: self.mesh.mtls.sends_tls,
                 is_http: outbound.plan.is_http(),
+                timeout,
             },
             cluster: cluster.map(|it| it.stat_name.clone()).unwrap_or_default(),
             ..Backend::default()
@@ -139,10 +161,17 @@ impl Sidecar<'_> {
         let mut report = Report::detailed();
         first.selection.inbound(&service.name, first.protocol, self.context(), &mut report);
         steps.push(permission::explain(&first.access, &report, &backend.arrival));
-        if let Err(problem) = &first.tls {
-            let fix = "correct the certificate or key that it refers to";
-            steps.push(Step::fail(Hop::Mtls, Cause::NoCertificate, problem.to_string(), fix));
-        }
+        steps.extend(match &first.tls {
+            Ok(None) => None,
+            Ok(Some(_)) => Some(Step::unknown(
+                Hop::Mtls,
+                "the TLS handshake with the external server was not tried",
+            )),
+            Err(problem) => {
+                let fix = "correct the certificate or key that it refers to";
+                Some(Step::fail(Hop::Mtls, Cause::NoCertificate, problem.to_string(), fix))
+            }
+        });
         let endpoints = servers.iter().flat_map(|server| &server.endpoints);
         let address = |host: &str, port| match host.parse() {
             Ok(ip) => SocketAddr::new(ip, port).to_string(),
@@ -212,6 +241,36 @@ impl Sidecar<'_> {
             steps.push(Step::fail(Hop::Egress, Cause::NoEgress, message, fix).by(Some(mesh)));
         }
     }
+}
+
+/// Returns the longest time that a request waits for a response.
+fn timeout(RequestTimeouts { request, stream_idle, stream }: RequestTimeouts) -> Option<Duration> {
+    let finite = |limit| if let Limit::After(duration) = limit { Some(duration) } else { None };
+    [request, stream_idle, stream].into_iter().filter_map(finite).min()
+}
+
+/// Describes an injected fault, for a caller that waits up to `timeout`.
+fn injected(fault: &Fault, timeout: Option<Duration>) -> impl Iterator<Item = Step> {
+    let share = |per_million: u32| format!("{}% of the requests", f64::from(per_million) / 1e4);
+    let fail = |message| {
+        Step::fail(
+            Hop::Limits,
+            Cause::FaultInjected,
+            message,
+            "delete the policy when the test is over",
+        )
+    };
+    let abort = fault.abort.filter(|(_, part)| *part > 0);
+    let abort = abort
+        .map(|(status, part)| fail(format!("{} are aborted with status {status}", share(part))));
+    let delay = fault.delay.filter(|(_, part)| *part > 0).map(|(delay, part)| {
+        let message = format!("{} are delayed by {delay:?}", share(part));
+        match timeout.filter(|timeout| *timeout <= delay) {
+            Some(timeout) => fail(format!("{message}, and time out after {timeout:?}")),
+            None => Step::warning(Hop::Limits, message),
+        }
+    });
+    abort.into_iter().chain(delay)
 }
 
 /// Describes a route that answers without forwarding.

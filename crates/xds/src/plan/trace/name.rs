@@ -55,6 +55,16 @@ impl Sidecar<'_> {
             let (to, at) = (&outbound.plan.destination, SocketAddr::from(listener.address));
             trace.resources.push(names::listener(false, listener.address));
             trace.steps.push(Step::pass(Hop::Dns, format!("the outbound on {at} leads to {to}")));
+            let is_ignored = |port: &u16| {
+                *port != at.port()
+                    && !to.service.ends_with(&format!("_{port}"))
+                    && ServiceId::parse(&to.service).is_none()
+            };
+            let ignored = call
+                .port
+                .filter(is_ignored)
+                .map(|port| format!("port {port} was ignored: call {at}"));
+            trace.steps.extend(ignored.map(|message| Step::warning(Hop::Dns, message)));
             return Some(to.clone());
         }
         let known = self.mesh.services().find(|service| {

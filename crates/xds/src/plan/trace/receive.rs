@@ -42,7 +42,8 @@ impl World {
                 evaluated.entry((selection, protocol)).or_insert_with_key(|(selection, _)| {
                     evaluate(mesh, (selection, protocol), arrival, &mut reception.steps)
                 });
-            let limit = limit.clone();
+            let mut limit = limit.clone();
+            limit.iter_mut().for_each(|it| it.has_others |= dataplane.networking.inbound.len() > 1);
             reception.ready += usize::from(instance.ready);
             // An instance with other policies is listed in preference to more of the same.
             let room = if evaluated.len() > known { 2 * MAX_INSTANCES } else { MAX_INSTANCES };
@@ -114,26 +115,24 @@ fn evaluate(
     let by_client = plan.faults_by_client.iter().find(|(client, _)| is_caller(client));
     let common = plan.faults.iter().filter(|(client, _)| is_caller(client)).map(|(_, fault)| fault);
     let faults = common.chain(by_client.into_iter().flat_map(|(_, faults)| faults));
-    let aborts = faults
-        .filter_map(|fault| fault.abort)
-        .filter(|(_, share)| *share > 0 && protocol.is_http());
-    own.extend(aborts.map(|(status, share)| {
-        let message =
-            format!("{}% of the requests are aborted with status {status}", f64::from(share) / 1e4);
-        Step::fail(
-            Hop::Limits,
-            Cause::FaultInjected,
-            message,
-            "delete the policy when the test is over",
-        )
-        .by(policy([Kind::MeshFaultInjection, Kind::FaultInjection]))
-    }));
+    let injected =
+        faults.filter(|_| protocol.is_http()).flat_map(|it| super::injected(it, arrival.timeout));
+    own.extend(
+        injected.map(|step| step.by(policy([Kind::MeshFaultInjection, Kind::FaultInjection]))),
+    );
     own.retain(|step| !steps.contains(step));
     steps.append(&mut own);
     let requests = plan.request_limits.iter().find(|(client, _)| is_caller(client));
     let requests = requests.and_then(|(_, limit)| limit.as_ref()).filter(|_| protocol.is_http());
     let Rate { count, interval } = requests.map(|limit| limit.rate).or(plan.connection_limit)?;
-    Some(RateLimit { count, interval, policy: policy([Kind::MeshRateLimit, Kind::RateLimit]) })
+    let limits = plan.request_limits.iter().filter(|(_, limit)| limit.is_some()).count();
+    let has_others = limits + usize::from(plan.connection_limit.is_some()) > 1;
+    Some(RateLimit {
+        count,
+        interval,
+        has_others,
+        policy: policy([Kind::MeshRateLimit, Kind::RateLimit]),
+    })
 }
 
 fn transport(mesh: &MeshWorld, plan: &InboundPlan, arrival: &Arrival) -> Step {

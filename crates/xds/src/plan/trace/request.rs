@@ -1,7 +1,7 @@
 //! Matches a request against a route, as Envoy does.
 
 use higuma_api::query::Call;
-use higuma_policy::plan::{PathMatch, RequestMatch, ValueMatch};
+use higuma_policy::plan::{HeaderMatch, PathMatch, RequestMatch, ValueMatch};
 use regex::Regex;
 
 pub(super) fn matches(conditions: &RequestMatch, call: &Call) -> bool {
@@ -21,22 +21,28 @@ pub(super) fn matches(conditions: &RequestMatch, call: &Call) -> bool {
         pairs.find(|(key, _)| *key == name).map(|(_, value)| value)
     };
     is_path
-        && conditions.headers.iter().all(|it| is_met(&it.value, header(call, &it.name).as_deref()))
+        && has_headers(&conditions.headers, call)
         && conditions.query.iter().all(|(name, condition)| is_met(condition, parameter(name)))
 }
 
-/// Returns the values of a header, joined with commas.
-fn header(call: &Call, name: &str) -> Option<String> {
-    let values = |name: &str| {
+/// One value of a repeated header is enough to meet a condition.
+pub(super) fn has_headers(conditions: &[HeaderMatch], call: &Call) -> bool {
+    conditions.iter().all(|it| match values(call, &it.name)[..] {
+        [] => is_met(&it.value, None),
+        ref all => all.iter().any(|value| is_met(&it.value, Some(value))),
+    })
+}
+
+fn values<'a>(call: &'a Call, name: &str) -> Vec<&'a str> {
+    let named = |name: &str| -> Vec<&str> {
         let all = call.headers.iter().filter(|(own, _)| own.eq_ignore_ascii_case(name));
-        let all: Vec<_> = all.map(|(_, value)| value.as_str()).collect();
-        (!all.is_empty()).then(|| all.join(","))
+        all.map(|(_, value)| value.as_str()).collect()
     };
     match name {
-        ":method" => Some(call.method.clone()),
-        ":path" => Some(call.path.clone()),
-        ":authority" => values("host").or_else(|| Some(call.host.clone())),
-        name => values(name),
+        ":method" => vec![&call.method],
+        ":path" => vec![&call.path],
+        ":authority" => vec![named("host").first().copied().unwrap_or(&call.host)],
+        name => named(name),
     }
 }
 
