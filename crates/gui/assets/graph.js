@@ -53,7 +53,8 @@ function connect(data, edges, isWanted) {
     const offering = (instances.get(edge.to) ?? [{ zone: "" }]).map((node) => node.zone);
     // Only HTTP responses name their zone. Other traffic prefers the caller's zone.
     const zones = edge.toZones.length ? edge.toZones : offering.includes(edge.zone) ? [edge.zone] : offering;
-    return zones.map((zone, index) => ({ edge, from: add(edge.zone, edge.from), to: add(zone, edge.to), hasLabel: index === 0 }));
+    const labeled = zones.includes(edge.zone) ? edge.zone : zones[0];
+    return zones.map((zone) => ({ edge, from: add(edge.zone, edge.from), to: add(zone, edge.to), hasLabel: zone === labeled }));
   });
   const idle = data.nodes.filter((node) => isWanted(node.service) && !nodes.has(id(node.zone, node.service)));
   const room = Math.max(0, MAX_NODES - nodes.size);

@@ -48,15 +48,7 @@ spec:
 
 /// Waits until a call fails and `diagnose` names `cause`. Returns the failing step.
 async fn broken(lab: &Lab, (from, to): (&str, &str), cause: &str) -> Result<Value> {
-    broken_at(lab, &lab.upstream(from, to)?, (from, to), cause).await
-}
-
-async fn broken_at(
-    lab: &Lab,
-    outbound: &Endpoint,
-    (from, to): (&str, &str),
-    cause: &str,
-) -> Result<Value> {
+    let outbound = lab.upstream(from, to)?;
     eventually(&format!("{from} cannot call {to} because of {cause}"), || async {
         ensure!(outbound.get("/").await.and_then(Response::ok).is_err(), "the call succeeds");
         let output = lab.cli(&format!("diagnose {from} {to} -o json")).exits(1).await?;
@@ -125,18 +117,20 @@ async fn names_the_policy_or_application_that_breaks_a_call() -> Result<()> {
     };
     tokio::select! { () = not_http => bail!("the listener failed"), result = check => result? };
 
-    // Envoy cannot bind a new outbound whose port is in use.
-    let occupied = lab.upstream("web", "cache")?.address;
-    let occupied = lab.local("web", occupied.port() + 1)?;
-    let listener = occupied.listen()?;
+    // Another process takes an outbound's port after the agent has checked it, so Envoy cannot bind it.
+    lab.add("east", Workload::new("job").upstream("api").without_app())?;
+    lab.pause("east")?;
+    lab.spawn("job").await?;
+    eventually("the agent has started", || async {
+        lab.log("job")?.find("starting proxy").context("not yet")
+    })
+    .await?;
+    let listener = lab.upstream("job", "api")?.listen()?;
+    lab.resume("east")?;
     let refuse = async { while listener.accept().await.is_ok() {} };
     let check = async {
-        let mut web = lab.cli_at("east", "get dataplane web").json().await?;
-        let outbound = &mut web["networking"]["outbound"][0];
-        outbound["port"] = occupied.address.port().into();
-        lab.cli_at("east", "apply -f -").stdin(&web.to_string()).ok().await?;
-        broken_at(&lab, &occupied, ("web", "api"), "configurationRejected").await?;
-        wait_check(&lab, "proxies", "web").await
+        broken(&lab, ("job", "api"), "configurationRejected").await?;
+        wait_check(&lab, "proxies", "job").await
     };
     tokio::select! { () = refuse => bail!("the listener failed"), result = check => result? };
     lab.finish()
