@@ -24,7 +24,7 @@ pub const TRAFFIC_NONCE: &str = "traffic";
 /// The maximum size of one traffic report, which a zone keeps in memory for each proxy.
 pub const MAX_TRAFFIC_BYTES: usize = 16 << 10;
 /// The longest time between the reports of a proxy that has traffic.
-pub const TRAFFIC_INTERVAL: Duration = Duration::from_secs(15);
+pub const TRAFFIC_INTERVAL: Duration = Duration::from_secs(30);
 
 macro_rules! messages {
     ($($item:item)*) => {$(

@@ -240,6 +240,11 @@ impl Policy {
         self.top.kind == TargetKind::MeshExternalService && self.role == PolicyRole::System
     }
 
+    /// Returns whether the policy can distinguish proxies that differ only in their names.
+    pub fn may_select_by_name(&self) -> bool {
+        self.top.kind == TargetKind::Dataplane
+    }
+
     /// Returns whether the policy selects proxies regardless of their names, labels and tags.
     pub fn is_mesh_wide(&self) -> bool {
         !self.kind.is_legacy()

@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(record(10, 57, 0), Some(vec![(10.0, 0.0)]));
         assert_eq!(record(15, 107, 0), None);
         assert_eq!(record(20, 157, 10), Some(vec![(10.0, 1.0)]));
-        assert_eq!(record(35, 157, 10), Some(vec![]));
-        assert_eq!(record(50, 157, 10), None);
+        assert_eq!(record(50, 157, 10), Some(vec![]));
+        assert_eq!(record(80, 157, 10), None);
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use higuma_api::insight::Rates;
 use higuma_api::plan::{CallChange, Plan};
+use higuma_model::Key;
 use higuma_policy::plan::{Access, Caller};
 use higuma_policy::{Context, Protocol, Report, Selection};
 
@@ -16,8 +17,14 @@ const MAX_EVALUATIONS: usize = 2_000_000;
 /// The permissions of an inbound before and after. `None` allows all, because there is no mTLS.
 type AccessChange = [Option<Access>; 2];
 
-pub(super) fn compare(mesh: &str, zones: &[ZoneChange<'_>], plan: &mut Plan) {
-    let destinations = destinations(mesh, zones);
+/// `classes` has, for each zone, the groups of proxies that the same policies select.
+pub(super) fn compare(
+    mesh: &str,
+    zones: &[ZoneChange<'_>],
+    classes: &[Vec<Vec<&Key>>],
+    plan: &mut Plan,
+) {
+    let destinations = destinations(mesh, zones, classes);
     if destinations.is_empty() {
         return;
     }
@@ -89,13 +96,18 @@ fn callers<'a>(mesh: &str, zones: &'a [ZoneChange<'_>]) -> BTreeSet<([Caller; 2]
 }
 
 /// Returns the services whose permissions change, grouped by the change.
-fn destinations(name: &str, zones: &[ZoneChange<'_>]) -> HashMap<AccessChange, BTreeSet<String>> {
+fn destinations(
+    name: &str,
+    zones: &[ZoneChange<'_>],
+    classes: &[Vec<Vec<&Key>>],
+) -> HashMap<AccessChange, BTreeSet<String>> {
     let mut changes = HashMap::<AccessChange, BTreeSet<String>>::new();
-    for (zone, meshes) in
-        zones.iter().filter_map(|it| Some((it.worlds[1].zone(), it.meshes(name)?)))
-    {
+    for (zone, classes) in zones.iter().zip(classes) {
+        let (zone, Some(meshes)) = (zone.worlds[1].zone(), zone.meshes(name)) else { continue };
         let mut selections = HashMap::<[Selection; 2], BTreeSet<&str>>::new();
-        for (key, dataplane) in &meshes[1].dataplanes {
+        for (key, dataplane) in
+            classes.iter().filter_map(|keys| meshes[1].dataplanes.get_key_value(keys[0]))
+        {
             let proxy = meshes[1].proxy(zone, key, dataplane);
             let selectors = meshes.map(|mesh| mesh.policies.selector(&proxy));
             for (index, inbound) in dataplane.networking.inbound.iter().enumerate() {

@@ -40,8 +40,10 @@ impl ZoneChange<'_> {
 /// Adds the effect on one mesh to `plan`.
 pub fn impact(mesh: &str, zones: &[ZoneChange<'_>], plan: &mut Plan) {
     let (mut settings, mut compared, mut skipped) = (Settings::default(), 0, 0);
-    calls::compare(mesh, zones, plan);
-    for zone in zones {
+    let classes = zones.iter().map(|zone| Some(classes(zone, zone.meshes(mesh)?)));
+    let classes: Vec<_> = classes.map(Option::unwrap_or_default).collect();
+    calls::compare(mesh, zones, &classes, plan);
+    for (zone, classes) in zones.iter().zip(&classes) {
         let Some(meshes) = zone.meshes(mesh) else {
             let is_deleted = zone.worlds[1].mesh(mesh).is_none() && !zone.traffic.edges.is_empty();
             plan.unchecked
@@ -49,7 +51,7 @@ pub fn impact(mesh: &str, zones: &[ZoneChange<'_>], plan: &mut Plan) {
             continue;
         };
         let mut changed = Vec::new();
-        for keys in classes(zone, meshes) {
+        for keys in classes {
             if compared > MAX_LISTENERS {
                 skipped += keys.len();
                 continue;
@@ -113,6 +115,7 @@ struct Class<'a> {
     inbounds: Vec<(u16, &'a str, &'a Tags)>,
     /// Its outbounds and transparent proxy settings, as JSON.
     destinations: String,
+    is_gateway: bool,
     binds_outbounds: bool,
 }
 
@@ -120,9 +123,9 @@ struct Class<'a> {
 fn classes<'a>(zone: &ZoneChange<'_>, [old, new]: [&'a MeshWorld; 2]) -> Vec<Vec<&'a Key>> {
     let all = old.policies.values().chain(new.policies.values());
     let mut seen = BTreeSet::new();
-    // Policies for the whole mesh do not tell proxies apart.
+    // The other fields of a class decide whether the remaining policies select it.
     let policies: Vec<_> =
-        all.filter(|it| !it.is_mesh_wide() && seen.insert(Arc::as_ptr(it))).collect();
+        all.filter(|it| it.may_select_by_name() && seen.insert(Arc::as_ptr(it))).collect();
     let class = |key: &'a Key, dataplane: &'a Dataplane| {
         let proxy = new.proxy(zone.worlds[1].zone(), key, dataplane);
         let selecting = policies.iter().filter(|policy| policy.selects(&proxy));
@@ -132,6 +135,7 @@ fn classes<'a>(zone: &ZoneChange<'_>, [old, new]: [&'a MeshWorld; 2]) -> Vec<Vec
             labels: proxy.labels.iter().filter(|(key, _)| *key != labels::DISPLAY_NAME).collect(),
             inbounds: proxy.inbounds.iter().map(|it| (it.port, it.name, it.tags)).collect(),
             destinations: serde_json::to_string(&destinations).unwrap_or_default(),
+            is_gateway: proxy.is_gateway,
             binds_outbounds: zone.traffic.bind_outbounds.contains(proxy.name),
         }
     };

@@ -60,6 +60,7 @@ mod long {
             lab.start(node).await?;
         }
         eventually("the lab is reported healthy", || check_status(&lab, &compose)).await?;
+        check_egress(&lab, &compose).await?;
         lab.finish()
     }
 }
@@ -68,6 +69,18 @@ mod long {
 async fn call(compose: &Compose, client: &str, service: &str) -> Result<Value> {
     let curl = compose.exec(client, &format!("curl -fsS --max-time 30 http://{service}.mesh/"));
     Ok(curl.ok().await?.stdout.parse()?)
+}
+
+/// Sends the calls between zones through the egresses.
+async fn check_egress(lab: &Lab, compose: &Compose) -> Result<()> {
+    let mut mesh = lab.cli("get mesh default").json().await?;
+    mesh["routing"]["zoneEgress"] = true.into();
+    lab.apply(&mesh.to_string()).await?;
+    eventually("web reaches billing", || call(compose, "web", "billing")).await?;
+    let diagnose = || lab.cli("diagnose web billing");
+    let steps = eventually("the diagnosis passes", || diagnose().ok()).await?.stdout;
+    ensure!(steps.contains("egress-east reaches the ingress of zone west"), "{steps}");
+    Ok(())
 }
 
 async fn check_dns(compose: &Compose) -> Result<()> {

@@ -369,6 +369,7 @@ async fn plan_shows_the_traffic_that_a_shadow_policy_would_deny() -> Result<()> 
     };
     let first = edges().await?;
     eventually("a new report arrives", || async {
+        lab.upstream("web", "backend")?.get("/").await?;
         edges().await.and_then(|now| (now != first).then_some(()).context("unchanged"))
     })
     .await?;
