@@ -1,6 +1,7 @@
 //! A fleet of fake Envoys, each with its own TLS connection, and their aggregate counters.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -63,6 +64,7 @@ pub(super) struct Fleet {
     violation: OnceLock<String>,
     /// The interval of each proxy's traffic reports, once they have started.
     reports: SetOnce<Duration>,
+    pub(super) has_stopped_reports: AtomicBool,
 }
 
 impl Fleet {
@@ -87,7 +89,16 @@ impl Fleet {
         }
         .into();
         let (violation, reports) = (OnceLock::new(), SetOnce::new());
-        Ok(Arc::new(Self { case, server, tls, token, counters, violation, reports }))
+        Ok(Arc::new(Self {
+            case,
+            server,
+            tls,
+            token,
+            counters,
+            violation,
+            reports,
+            has_stopped_reports: false.into(),
+        }))
     }
 
     /// Makes every proxy report traffic to each of its upstreams from now on.
@@ -206,12 +217,14 @@ impl Fleet {
         let mut due = None;
         loop {
             let response = tokio::select! {
-                response = stream.receive() => response?,
-                report = self.next_report(id, &mut due) => {
-                    stream.send(vec![report]);
-                    continue;
-                }
-            };
+                            response = stream.receive() => response?,
+                            report = self.next_report(id, &mut due) => {
+                                if !self.has_stopped_reports.load(Ordering::Relaxed) {
+            stream.send(vec![report]);
+            }
+                                continue;
+                            }
+                        };
             if response.type_url == AGENT_TYPE_URL {
                 stream.send(answer(&response).into_iter().collect());
                 continue;

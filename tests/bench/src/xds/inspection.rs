@@ -1,6 +1,7 @@
 //! The latency of the GUI's pages, `diagnose` and `plan` at the global control plane, and the cost of
 //! traffic reports to a zone.
 
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
@@ -60,9 +61,11 @@ pub(super) async fn run(case: Case) -> Result<Vec<Row>> {
     .await?;
     fleet.wait_quiet().await?;
 
-    let without = idle_cpu(lab.pid(ZONE)?).await?;
+    // A report restarts its connection's keepalive timer, so the first round spreads the pings out, as
+    // in a real fleet. That costs more than pings in bursts, so the baseline is measured afterward.
     fleet.report_traffic(TRAFFIC_INTERVAL);
-    let traffic = (idle_cpu(lab.pid(ZONE)?).await? - without).max(0.0);
+    tokio::time::sleep(TRAFFIC_INTERVAL).await;
+    let with_reports = idle_cpu(lab.pid(ZONE)?).await?;
     let graph = api.get(&format!("/meshes/{MESH}/_graph")).await?;
     let edges = graph["edges"].as_array().map_or(0, Vec::len);
     ensure!(edges == case.services * case.upstreams, "the graph has {edges} edges");
@@ -70,15 +73,22 @@ pub(super) async fn run(case: Case) -> Result<Vec<Row>> {
     let mut rows = pages(&api, case).await?;
     let deny = json!({"type": "MeshTrafficPermission", "mesh": MESH, "name": "deny",
         "spec": {"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}}]}});
+    let plans = [policies::route(0, 9), policies::mesh_wide_timeout(9), deny];
+    let [route, timeout, denial] =
+        [plan(&api, &plans[0]).await?, plan(&api, &plans[1]).await?, plan(&api, &plans[2]).await?];
+    fleet.has_stopped_reports.store(true, Ordering::Relaxed);
+    fleet.wait_quiet().await?;
+    let without = idle_cpu(lab.pid(ZONE)?).await?;
     rows.extend([
-        ("plan: one route, ms", plan(&api, &policies::route(0, 9)).await?, Some(2_000.0)),
+        ("plan: one route, ms", route, Some(2_000.0)),
+        ("plan: mesh-wide timeout, ms", timeout, Some(2_000.0)),
+        ("plan: mesh-wide denial, ms", denial, Some(2_000.0)),
+        ("zone CPU without traffic reports, % of a core", without, None),
         (
-            "plan: mesh-wide timeout, ms",
-            plan(&api, &policies::mesh_wide_timeout(9)).await?,
-            Some(2_000.0),
+            "traffic reports: extra zone CPU, % of a core",
+            (with_reports - without).max(0.0),
+            Some(5.0),
         ),
-        ("plan: mesh-wide denial, ms", plan(&api, &deny).await?, Some(2_000.0)),
-        ("traffic reports: zone CPU, % of a core", traffic, Some(5.0)),
     ]);
     drop(envoys);
     lab.finish()?;
