@@ -144,6 +144,6 @@ async fn check_status(lab: &Lab, compose: &Compose) -> Result<()> {
     let is_row = |line: &&str| !line.is_empty() && !line.to_lowercase().contains("compose lab");
     let rows: Vec<_> = table.take_while(is_row).collect();
     let is_healthy = |row: &&str| row.starts_with("remote-west ") && row.contains("(healthy)");
-    ensure!(rows.len() == 32 && rows.iter().any(is_healthy), "{status}");
+    ensure!(rows.len() == 34 && rows.iter().any(is_healthy), "{status}");
     Ok(())
 }
