@@ -102,7 +102,7 @@ checked. See docs/guides/diagnose.md.")]
 pub(crate) struct DiagnoseArgs {
     /// The calling service or Dataplane
     pub(crate) from: String,
-    /// The called service, HOST[:PORT] or URL
+    /// The called service, host (with an optional port) or URL
     pub(crate) to: String,
     /// HTTP path, with any query string [default: /]
     #[arg(long)]
