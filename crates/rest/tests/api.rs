@@ -434,7 +434,7 @@ async fn rejects_invalid_history_requests() {
     server.put("/meshes/default", mesh()).await;
     for (path, status, message) in [
         (format!("{PERMISSION}?at=99999"), StatusCode::NOT_FOUND, "the current version is"),
-        (format!("{PERMISSION}?at=tomorrow"), StatusCode::BAD_REQUEST, "a version, or a time"),
+        (format!("{PERMISSION}?at=tomorrow"), StatusCode::BAD_REQUEST, "a version, a time"),
         (format!("{PERMISSION}?at=1&colour=red"), StatusCode::BAD_REQUEST, "not supported here"),
         (
             "/meshes/default/dataplanes/web/_history".to_owned(),
