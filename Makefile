@@ -152,7 +152,7 @@ PEERS_store := etcd=etcd-server
 PEERS_dns := unbound=unbound dnsperf=dnsperf
 PEERS_traffic := wrk=wrk
 
-bench-%: setup ## Run a benchmark: store, xds, kds, lab, operations, dns, traffic, transparent or kubernetes (RECORD=1 ARGS=--help)
+bench-%: setup ## Run a benchmark: store, xds, kds, lab, operations, dns, traffic, transparent, kubernetes or migration (RECORD=1 ARGS=--help)
 	@scripts/setup-chaos
 	@$(if $(filter kubernetes,$*),scripts/cluster setup)
 	cargo build --release $(PRODUCT) --package higuma-bench --bin higuma-bench

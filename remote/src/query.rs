@@ -1,7 +1,7 @@
 //! Answers [queries](Query) from REST, the global control plane and the zone's other replicas.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::{join_all, select_ok};
@@ -10,6 +10,7 @@ use higuma_api::query::{
     ProxyId, ProxyStatus, Query, QueryError, Reply, Versions, ZoneTraffic, decode_reply, encode,
     parse,
 };
+use higuma_model::spec::Presence;
 use higuma_model::{Key, Kind};
 use higuma_store::NodeId;
 use prost::bytes::Bytes;
@@ -78,7 +79,17 @@ pub(crate) async fn answer(zone: &Arc<Zone>, query: &Query) -> Reply {
             }
             Ok(encode(&total))
         }
-        Query::Traffic(_) => Ok(encode(&merge_traffic(gather(zone, query).await?))),
+        Query::Traffic(mesh) => {
+            let (responders, parts): (Vec<_>, _) =
+                gather_by_node(zone, query).await?.into_iter().unzip();
+            let mut total = merge_traffic(parts);
+            total.unreported += proxies_elsewhere(zone, mesh, &responders);
+            Ok(encode(&total))
+        }
+        Query::ZoneToken(request, user) => {
+            let api = zone.api.get().and_then(Weak::upgrade).ok_or(QueryError::ZoneUnavailable)?;
+            higuma_rest::zone_token_for_global(&api, request.clone(), user).await
+        }
     }
 }
 
@@ -109,16 +120,34 @@ async fn call_peer(zone: &Zone, peer: NodeId, query: &Query) -> Reply {
     decode_reply(&reply.ok_or(QueryError::ProxyUnavailable)?)
 }
 
-/// Returns the results of this replica and of the peers that answer in time.
+/// Counts the proxies of a mesh that are connected to none of these replicas, but to another.
+fn proxies_elsewhere(zone: &Zone, mesh: &str, replicas: &[NodeId]) -> usize {
+    let snapshot = zone.store.snapshot();
+    let proxies = snapshot.in_mesh(Kind::Dataplane, mesh);
+    let streams =
+        proxies.filter_map(|it| snapshot.get(&Presence::key(&it.key))?.decode::<Presence>().ok());
+    streams.filter(|stream| !replicas.contains(&NodeId::from(stream.replica))).count()
+}
+
 async fn gather<T: DeserializeOwned>(
     zone: &Arc<Zone>,
     query: &Query,
 ) -> Result<Vec<T>, QueryError> {
-    let others =
-        peers(zone).into_iter().map(|peer| timeout(PEER_TIMEOUT, call_peer(zone, peer, query)));
+    Ok(gather_by_node(zone, query).await?.into_iter().map(|(_, result)| result).collect())
+}
+
+/// Returns the results of this replica and of the peers that answer in time.
+async fn gather_by_node<T: DeserializeOwned>(
+    zone: &Arc<Zone>,
+    query: &Query,
+) -> Result<Vec<(NodeId, T)>, QueryError> {
+    let others = peers(zone).into_iter().map(|peer| async move {
+        Some((peer, timeout(PEER_TIMEOUT, call_peer(zone, peer, query)).await.ok()?))
+    });
     let (own, others) = tokio::join!(answer_locally(zone, query), join_all(others));
-    let others = others.into_iter().filter_map(|reply| parse(reply.ok()?).ok());
-    Ok([parse(own)?].into_iter().chain(others).collect())
+    let others =
+        others.into_iter().flatten().filter_map(|(peer, reply)| Some((peer, parse(reply).ok()?)));
+    Ok([(zone.store.node(), parse(own)?)].into_iter().chain(others).collect())
 }
 
 /// Answers for the proxies that are connected to this replica.
@@ -143,7 +172,7 @@ async fn answer_locally(zone: &Arc<Zone>, query: &Query) -> Reply {
             }
             Query::Traffic(mesh) => encode(&zone.agents.traffic(&view.world, mesh)),
             Query::Versions => encode(&zone.agents.versions()),
-            Query::Agent(..) => return Err(QueryError::Unsupported),
+            Query::Agent(..) | Query::ZoneToken(..) => return Err(QueryError::Unsupported),
         })
     });
     evaluation.await.map_err(|error| QueryError::Failed(error.to_string()))?

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use higuma_dns::{HostResolver, Sockets};
 use higuma_kubernetes::Watcher;
+use higuma_migrate::Mirroring;
 use higuma_model::Role;
 use higuma_model::spec::CaParams;
 use higuma_rest::expiry::{self, Credentials};
@@ -188,6 +189,8 @@ fn api(
         slots: Slots::default(),
         credentials,
     });
+    zone.api.get_or_init(|| Arc::downgrade(&api));
+    zone.mirroring.register_metrics(metrics);
     expiry::monitor(&api, metrics, tasks);
     tasks.spawn("pods", pods::run(zone.clone(), api.clone()));
     let kds_routes = match zone.role {
@@ -195,7 +198,7 @@ fn api(
         _ => adopt::router(zone.clone(), sync_state),
     };
     let readiness_layer = middleware::from_fn_with_state(zone.clone(), start::require_ready);
-    router(api, kds_routes).layer(readiness_layer)
+    router(api, kds_routes.merge(zone.mirroring.clone().router())).layer(readiness_layer)
 }
 
 async fn dns_sockets(address: SocketAddr) -> Result<Sockets, listen::ListenError> {
@@ -335,6 +338,8 @@ pub(crate) fn assemble(
         quota: args.state_quota,
         start: StartLatch::new(&args.role(), &store.snapshot()),
         store: store.clone(),
+        api: OnceLock::new(),
+        mirroring: Mirroring::new(store.clone(), args.role(), args.loopback(), args.state_quota),
         views,
         connected: ConnectedProxies::new(http::max_authenticated_connections()),
         limits: Limits::new(http::max_authenticated_connections()),

@@ -1,9 +1,11 @@
 //! State shared by all parts of a zone control plane.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use higuma_migrate::Mirroring;
 use higuma_model::{Key, Loopback, Role, Snapshot, Timestamp};
+use higuma_rest::Api;
 use higuma_store::{Consistency, Store};
 use higuma_tokens::{OfflineKeys, TrustedKeys};
 use tokio::sync::watch;
@@ -45,6 +47,9 @@ pub(crate) struct Zone {
     pub(crate) expiries: Expiries,
     pub(crate) rejected: watch::Sender<Rejected>,
     pub(crate) store: Store,
+    /// The REST API, once it is built. It owns the zone, so a strong reference would be a cycle.
+    pub(crate) api: OnceLock<Weak<Api>>,
+    pub(crate) mirroring: Arc<Mirroring>,
     /// `None` outside Kubernetes.
     pub(crate) kubernetes: Option<higuma_kubernetes::Watcher>,
     /// Latch that opens once the zone can serve.

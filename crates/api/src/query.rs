@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::PolicyRef;
 use crate::diagnose::Step;
 use crate::insight::{Edge, Rates};
+use crate::tokens::ZoneTokenRequest;
 
 /// The type URL of ADS messages between a zone and an agent. They never reach Envoy. A query is the name
 /// of a response's resource. The reply is the subscribed name of a request with the same nonce.
@@ -52,6 +53,8 @@ messages! {
         Traffic(String),
         /// [`Versions`]
         Versions,
+        /// A new zone token, for the named administrator of the global control plane.
+        ZoneToken(ZoneTokenRequest, String),
     }
 
     /// A query to an agent. Each variant names its result.
@@ -293,7 +296,7 @@ impl Query {
     /// Returns how long the querying node waits. Each further hop waits less than the one before.
     pub fn timeout(&self) -> Duration {
         Duration::from_secs(match self {
-            Self::Agent(_, AgentQuery::Admin(_)) => 8,
+            Self::Agent(_, AgentQuery::Admin(_)) | Self::ZoneToken(..) => 8,
             Self::Agent(..) => 4,
             _ => 2,
         })

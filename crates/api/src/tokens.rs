@@ -27,6 +27,16 @@ schemas! {
         pub valid_for: String,
     }
 
+    /// The keys of a Kuma mesh's dataplane tokens.
+    #[derive(Default)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct KumaKeys {
+        /// PKCS #1 public keys in PEM, by Kuma's key ID. They replace those imported earlier.
+        pub public_keys: BTreeMap<u32, String>,
+        /// The IDs of revoked tokens. They are added to the mesh's revocations.
+        pub revoked: Vec<String>,
+    }
+
     #[derive(Default)]
     #[serde(default, deny_unknown_fields)]
     pub struct ZoneTokenRequest {

@@ -5,6 +5,7 @@ mod cluster;
 mod help;
 mod history;
 mod inspection;
+mod migrate;
 mod offline;
 mod recovery;
 mod resources;
@@ -28,9 +29,10 @@ pub(crate) use history::{DiffArgs, HistoryArgs, ReasonFlag, RollbackArgs, WatchA
 pub(crate) use inspection::{
     CheckArgs, DiagnoseArgs, InspectArgs, InspectTarget, PlanArgs, ProxyView,
 };
+pub(crate) use migrate::{ImportArgs, KumaFlags, MigrateCommand, MigrationFlags, ZoneFlags};
 pub(crate) use offline::{ExplainArgs, ValidateArgs};
 pub(crate) use recovery::{BackupArgs, ForceNewArgs, RestoreArgs};
-pub(crate) use resources::{ApplyArgs, DeleteArgs, DescribeArgs, EditArgs, GetArgs, ImportArgs};
+pub(crate) use resources::{ApplyArgs, DeleteArgs, DescribeArgs, EditArgs, GetArgs};
 pub(crate) use token::{
     DataplaneTokenArgs, OfflineKey, TokenArgs, TokenCommand, TokenKindFlags, UserTokenArgs,
     ZoneTokenArgs, parse_tag,
@@ -74,6 +76,17 @@ pub(crate) enum Command {
     Explain(ExplainArgs),
     /// Import resources from Kuma
     Import(ImportArgs),
+    /// Move a running Kuma mesh to Higuma
+    #[command(after_long_help = "\
+Examples:
+  higuma migrate check http://localhost:5681
+  higuma migrate status
+
+See docs/guides/migrate-from-kuma.md for the steps.")]
+    Migrate {
+        #[command(subcommand)]
+        command: MigrateCommand,
+    },
     /// Display one or more resources
     Get(GetArgs),
     /// Show a resource with its status and recent changes

@@ -16,6 +16,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
         Command::Validate(args) => commands::validate(&args),
         Command::Explain(args) => commands::explain(&args),
         Command::Import(args) => commands::import(&args).await,
+        Command::Migrate { command } => commands::migrate(&command).await,
         Command::Get(args) => commands::get(&args).await,
         Command::Describe(args) => commands::describe(&args).await,
         Command::Edit(args) => commands::edit(&args).await,

@@ -46,6 +46,8 @@ struct Directory {
     resolved: BTreeMap<String, Vec<String>>,
     /// Reported by the replicas.
     discovered: Vec<SocketAddr>,
+    /// Whether the zone last reported that it mirrors its proxies to Kuma.
+    is_mirrored: bool,
 }
 
 /// An invalid control plane address or credential.
@@ -201,6 +203,14 @@ impl ControlPlane {
             lock(&self.directory).discovered = replicas;
             self.publish();
         }
+    }
+
+    pub(crate) fn is_mirrored(&self) -> bool {
+        lock(&self.directory).is_mirrored
+    }
+
+    pub(crate) fn set_mirrored(&self, is_mirrored: bool) {
+        lock(&self.directory).is_mirrored = is_mirrored;
     }
 
     fn dns_names(&self) -> Vec<&String> {

@@ -27,13 +27,18 @@ use crate::{
 };
 use crate::{redirect, replicas};
 use agent::Agent;
-use leave::{LEAVE_TIMEOUT, LeaveRequest};
+use leave::{LEAVE_TIMEOUT, LeaveRequest, MIRROR_GRACE, MIRROR_TIMEOUT};
 use metrics::ProxyMetrics;
 
 /// Poll interval until Envoy is ready. Short, because a rollout may be waiting.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Poll interval once Envoy is ready. It loses readiness only if it hangs.
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The timeouts of the steps of a graceful shutdown, other than draining.
+const SHUTDOWN_STEPS: Duration = LEAVE_TIMEOUT
+    .saturating_add(MIRROR_TIMEOUT)
+    .saturating_add(MIRROR_GRACE)
+    .saturating_add(STOP_TIMEOUT);
 /// Extra time for graceful shutdown, on top of the timeouts of its steps.
 const SHUTDOWN_MARGIN: Duration = Duration::from_secs(10);
 /// The component name in `/ready`.
@@ -124,7 +129,7 @@ pub async fn run_proxy(
     {
         tasks.spawn("probes", server.run(done.clone()));
     }
-    let shutdown_timeout = LEAVE_TIMEOUT + args.drain_time + STOP_TIMEOUT + SHUTDOWN_MARGIN;
+    let shutdown_timeout = args.drain_time + SHUTDOWN_STEPS + SHUTDOWN_MARGIN;
     let proxy = Proxy {
         instance: new_instance_id()?,
         metrics_addr,
@@ -322,6 +327,11 @@ impl Proxy {
             instance: &self.instance,
         };
         leave.send(&self.settings.control_plane, self.agent.status.replica().as_deref()).await;
+        let has_inbounds =
+            self.document.dataplane().is_some_and(|it| !it.networking.inbound.is_empty());
+        if has_inbounds && self.settings.control_plane.is_mirrored() {
+            leave.wait_unmirrored(&self.settings.control_plane).await;
+        }
         envoy.drain(self.args.drain_time).await;
         let status = envoy.stop().await.context("failed to stop Envoy")?;
         self.metrics.up.set(0);

@@ -19,6 +19,9 @@ struct Replicas {
     control_planes: Vec<SocketAddr>,
     /// Whether the list contains every replica.
     complete: bool,
+    /// Whether the zone mirrors its proxies to Kuma.
+    #[serde(default)]
+    mirrored: bool,
 }
 
 /// Keeps the addresses of `control_plane` up to date.
@@ -29,6 +32,9 @@ pub(crate) async fn discover(control_plane: &ControlPlane, document: &ProxyDocum
         let addresses = control_plane.resolve().await;
         let lists = join_all(addresses.iter().map(|addr| fetch(control_plane, addr, &body))).await;
         let lists: Vec<_> = lists.into_iter().flatten().collect();
+        if !lists.is_empty() {
+            control_plane.set_mirrored(lists.iter().any(|list| list.mirrored));
+        }
         let complete = lists.iter().any(|list| list.complete);
         let lists = lists.into_iter().filter(|list| list.complete == complete);
         let mut found: Vec<_> = lists.flat_map(|list| list.control_planes).collect();

@@ -94,7 +94,7 @@ function showFooter() {
   const signOut = () => (token.clear(), location.reload());
   const { server, user } = session;
   footer.replaceChildren(h("div",
-    server && [h("p", server.zone ? `Zone ${server.zone}` : "Global control plane"), h("p", `Node ${server.instanceId} · v${server.version}`), h("p", user.name)],
+    server && [h("p", server.zone ? `Zone ${server.zone}` : "Global control plane"), h("p", `Node ${server.instanceId} · v${server.version.split("+")[0]}`), h("p", user.name)],
     h("button", attrs({ type: "button", id: "theme", onclick: toggle }), setTheme(preferred)),
     token.get() && h("button", attrs({ type: "button", onclick: signOut }), "Sign out")));
 }

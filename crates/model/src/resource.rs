@@ -187,6 +187,11 @@ impl Resource {
         self.labels.contains_key(labels::SILENT)
     }
 
+    /// Returns whether this Dataplane is only an endpoint, which no proxy connects as.
+    pub fn is_mirror(&self) -> bool {
+        self.labels.contains_key(labels::MIRROR_OF)
+    }
+
     /// Returns the combined size of the key, labels, spec and status in bytes.
     pub fn size(&self) -> usize {
         let labels: usize = self.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
@@ -207,6 +212,8 @@ pub mod labels {
     /// The controller that generated a resource, and overwrites changes to it.
     pub const MANAGED_BY: &str = "kuma.io/managed-by";
     pub const MESH: &str = "kuma.io/mesh";
+    /// On a Dataplane that only represents a proxy of another control plane, the name of that product.
+    pub const MIRROR_OF: &str = "higuma.io/mirror-of";
     pub const NAMESPACE: &str = higuma_policy::NAMESPACE_LABEL;
     pub const ORIGIN: &str = "kuma.io/origin";
     pub const POLICY_ROLE: &str = higuma_policy::ROLE_LABEL;

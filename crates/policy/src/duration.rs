@@ -73,7 +73,8 @@ pub fn parse_proto(text: &str) -> Option<prost_types::Duration> {
     (fraction.len() <= 9 && parsed.seconds.unsigned_abs() <= MAX_PROTO_SECONDS).then_some(parsed)
 }
 
-pub(crate) fn parse_go(text: &str) -> Option<Duration> {
+/// Parses a duration in Go's format, such as `1m30s`.
+pub fn parse_go(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }

@@ -15,15 +15,18 @@ use crate::path::read_only_reason;
 use crate::response::ApiResponse;
 use crate::routes::Call;
 
+/// kumactl connects to another product only if its version contains this word.
+const PREVIEW: &str = "preview";
+
 /// Returns server information with Kuma's fields. Unauthenticated clients get only the product name.
 pub(crate) async fn index(call: Call) -> ApiResponse {
     let (api, product) = (&call.api, "Higuma".to_owned());
     if call.caller().is_anonymous() {
-        return respond(api, Server { product, ..Server::default() });
+        return respond(api, Server { product, version: PREVIEW.to_owned(), ..Server::default() });
     }
     let server = Server {
         product,
-        version: api.version.to_owned(),
+        version: format!("{}+{PREVIEW}", api.version),
         instance_id: api.store.node().to_string(),
         cluster_id: api.store.cluster_id().to_string(),
         based_on_kuma: "2.13.10".to_owned(),

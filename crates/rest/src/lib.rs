@@ -49,3 +49,4 @@ pub use members::{MemberFlag, MembersError, member_list, members_tls};
 pub use mutant::Mutant;
 pub use progress::{NoProgress, Progress, ProxyProgress};
 pub use roles::{BindingError, Roles, RolesError, RolesFileError, roles};
+pub use tokens::zone_token_for_global;

@@ -76,6 +76,7 @@ fn view(api: &Api, snapshot: &Snapshot, resource: &Resource) -> Value {
         "version": state.version,
         "upToDate": state.up_to_date,
         "status": match state {
+            _ if resource.is_mirror() => "Managed by Kuma",
             State { fenced: true, .. } => "Fenced",
             State { online: true, draining: true, .. } => "Draining",
             State { online: true, not_ready: None, .. } => "Online",
@@ -210,6 +211,9 @@ fn proxy_state(
         && own_zone.as_ref().is_some_and(|own_zone| *own_zone != zone)
     {
         return remote_ingress_state(api, proxy, &zone);
+    }
+    if proxy.is_mirror() {
+        return State::default();
     }
     if proxy.is_silent() {
         let reason = "proxy disconnected without leaving; its endpoints are tried last";

@@ -13,14 +13,6 @@ const INTERNAL_SECRETS: &str = "GlobalSecrets are internal to the control plane"
 pub(crate) fn read_only_reason(kind: Kind) -> Option<String> {
     match kind {
         Kind::GlobalSecret => Some(INTERNAL_SECRETS.to_owned()),
-        Kind::ZoneIngress => Some(
-            "a ZoneIngress is registered and removed by its proxy: run `higuma ingress run \
-             --ingress-file …` in its zone"
-                .to_owned(),
-        ),
-        Kind::ZoneEgress => {
-            Some("a ZoneEgress is registered and removed by its proxy: run `higuma egress run` in its zone".to_owned())
-        }
         kind if kind.info().author == Author::ControlPlane => {
             Some(format!("{kind} is managed by the control plane"))
         }

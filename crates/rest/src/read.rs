@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use higuma_api::List;
 use higuma_model::{
-    Key, Kind, Owner, Resource, Scope, Snapshot, Violation, is_internal_secret, render_secret,
+    Key, Kind, Owner, Resource, Scope, Snapshot, Violation, ca_certificate_key, is_internal_secret,
+    render_secret,
 };
 use higuma_serve::Peer;
 use higuma_store::Consistency;
@@ -52,7 +53,9 @@ pub(crate) fn find<'a>(snapshot: &'a Snapshot, key: &Key) -> Result<&'a Arc<Reso
         ApiError::new(StatusCode::NOT_FOUND, "Could not retrieve a resource", "Not found")
             .at(snapshot.version())
     };
-    snapshot.get(key).filter(|_| is_visible(key)).ok_or_else(missing)
+    // A CA's certificate is public, but is not listed, so that an export does not contain half a CA.
+    let is_certificate = key.name().starts_with(ca_certificate_key(key.mesh(), "").name());
+    snapshot.get(key).filter(|_| is_visible(key) || is_certificate).ok_or_else(missing)
 }
 
 /// Finds a resource by its stored name or, if it is a synced copy, by its name at its owner.

@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::key::{self, KeyError};
-use crate::kind::TokenKind;
+use crate::kind::{KUMA_KEY_PREFIX, TokenKind};
 use crate::trust::TrustedKeys;
 use crate::validity::{Validity, format_time, unix_seconds};
 
@@ -177,10 +177,17 @@ impl TokenKind {
             return Err(TokenError::Malformed("critical JWT extensions are not supported"));
         }
         let kid = header.kid.ok_or(TokenError::Malformed("missing signing key ID"))?;
-        let key = trust.public_key(self, &kid);
-        let key = key.ok_or_else(|| TokenError::UnknownKey(kid.chars().take(32).collect()))?;
+        let keys = [kid.clone(), format!("{KUMA_KEY_PREFIX}{kid}")];
+        let keys: Vec<_> =
+            keys.into_iter().filter_map(|id| Some((trust.public_key(self, &id)?, id))).collect();
+        if keys.is_empty() {
+            return Err(TokenError::UnknownKey(kid.chars().take(32).collect()));
+        }
         let signature = key::decode_part(signature).ok_or(malformed)?;
-        key::verify(key, signing_input.as_bytes(), &signature).ok_or(TokenError::Signature)?;
+        let verifies = |(key, _): &(&[u8], _)| {
+            key::verify(key, signing_input.as_bytes(), &signature).is_some()
+        };
+        let (_, kid) = keys.into_iter().find(verifies).ok_or(TokenError::Signature)?;
         // The signature is valid, so undecodable claims indicate a version mismatch, not an attack.
         let claims: C = key::decode_json(claims).ok_or(TokenError::Malformed(C::WRONG_KIND))?;
         let validity = claims.validity();

@@ -65,6 +65,12 @@ pub fn public_key_pem(text: &str) -> Option<String> {
     Some(encode_pem(PUBLIC_LABEL, &decode_pem(PUBLIC_LABEL, text.as_bytes())?))
 }
 
+/// Returns the public key of a PKCS #1 private key, both in PEM.
+pub fn derive_public_key_pem(text: &str) -> Option<String> {
+    let pair = RsaKeyPair::from_der(&decode_pem(PRIVATE_LABEL, text.as_bytes())?).ok()?;
+    Some(encode_pem(PUBLIC_LABEL, pair.public_key().as_ref()))
+}
+
 /// Returns `Some` if `signature` is valid for `message`.
 pub(super) fn verify(pem: &[u8], message: &[u8], signature: &[u8]) -> Option<()> {
     let key = decode_pem(PUBLIC_LABEL, pem)?;

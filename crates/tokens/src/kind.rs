@@ -12,6 +12,10 @@ use crate::key;
 /// the signing key and delete the old one.
 pub const MAX_REVOKED: usize = 10_000;
 
+/// The prefix of the IDs of public keys that were imported from Kuma. Their tokens have the ID
+/// without it, which may also be that of one of Higuma's keys.
+pub const KUMA_KEY_PREFIX: &str = "kuma-";
+
 /// A kind of token. Each kind has its own signing keys and revocation list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TokenKind {
@@ -66,6 +70,9 @@ impl TokenKind {
     }
 
     pub(crate) fn public_key<'a>(&self, snapshot: &'a Snapshot, kid: &str) -> Option<&'a [u8]> {
+        if kid.starts_with(KUMA_KEY_PREFIX) {
+            return secret_bytes(snapshot, &self.public_key_secret(kid));
+        }
         parse_kid(kid)?;
         let key = self.public_key_secret(kid);
         // Earlier versions let users write this Secret, so trust a zone-owned public key only if
@@ -87,6 +94,20 @@ impl TokenKind {
             .collect();
         ids.sort_unstable();
         ids
+    }
+
+    /// Returns the IDs of the keys that were imported from Kuma, with their prefix.
+    pub fn kuma_key_ids(&self, snapshot: &Snapshot) -> Vec<String> {
+        let first = self.public_key_secret(KUMA_KEY_PREFIX);
+        let secrets = snapshot.in_mesh(first.kind(), first.mesh());
+        let ids = secrets.filter_map(|secret| secret.key.name().strip_prefix(first.name()));
+        ids.map(|id| format!("{KUMA_KEY_PREFIX}{id}")).collect()
+    }
+
+    /// Builds the secret that stores Kuma's public key `kid`.
+    pub fn kuma_key_draft(&self, kid: u32, pem: &str) -> Draft {
+        let key = self.public_key_secret(&format!("{KUMA_KEY_PREFIX}{kid}"));
+        draft(key, Audience::AllZones, pem.as_bytes())
     }
 
     /// Returns the IDs of revoked tokens, which are stored comma-separated as in Kuma.

@@ -68,3 +68,8 @@ pub(crate) fn unix_seconds(at: Timestamp) -> i64 {
 pub(crate) fn format_time(seconds: i64) -> String {
     rfc3339(Timestamp(seconds.saturating_mul(1000)))
 }
+
+/// Returns whether `text` is a UUID, the form of token IDs in Higuma and Kuma.
+pub fn is_token_id(text: &str) -> bool {
+    uuid::Uuid::try_parse(text).is_ok_and(|id| id.to_string() == text)
+}

@@ -1,5 +1,5 @@
-//! Leader-only tasks: syncing from the global, allocating VIPs, removing disconnected proxies and
-//! rolling out mTLS changes. A new leader resumes them from the stored state.
+//! Leader-only tasks: syncing from the global, allocating VIPs, removing disconnected proxies,
+//! rolling out mTLS changes and mirroring with Kuma. A new leader resumes them from the stored state.
 
 pub(crate) mod adopt;
 pub(crate) mod gc;
@@ -55,7 +55,11 @@ impl Leader {
                 None => Ok(()),
             }
         };
-        tokio::try_join!(mtls::run(&self.zone), sync).map(drop)
+        tokio::select! {
+            biased;
+            result = async { tokio::try_join!(mtls::run(&self.zone), sync) } => result.map(drop),
+            never = self.zone.mirroring.reconcile() => match never {},
+        }
     }
 }
 

@@ -89,7 +89,8 @@ impl Index {
             }
         };
         let addresses_of = |snapshot: &Snapshot, key: &Key| {
-            snapshot.get(key).map(|resource| spec_addresses(&resource.spec)).unwrap_or_default()
+            let proxy = snapshot.get(key).filter(|proxy| !proxy.is_mirror());
+            proxy.map(|proxy| spec_addresses(&proxy.spec)).unwrap_or_default()
         };
         for key in changed.iter().filter(|key| key.kind() == Kind::Dataplane) {
             for address in self.indexed.iter().flat_map(|indexed| addresses_of(indexed, key)) {

@@ -284,6 +284,7 @@ impl Principal {
     pub(crate) fn covers_stored(&self, snapshot: &Snapshot) -> bool {
         let Some(stored) = snapshot.get(&self.key) else { return true };
         match self.grant {
+            _ if stored.is_mirror() => return false,
             Grant::Pod(_) => return stored.labels.contains_key(POD_UID_LABEL),
             Grant::Dataplane(..) => {}
             _ => return true,

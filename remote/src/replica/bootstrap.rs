@@ -45,10 +45,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum time a leaving proxy waits for other proxies to stop routing to it.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(4500);
 
+/// The response to a bootstrap request without an `instance`, which is what `kuma-dp` sends.
+const KUMA_DP: &str = "missing field `instance`. This is a Higuma control plane, which kuma-dp cannot \
+    use: start the proxy with `higuma dp run`. See docs/guides/migrate-from-kuma.md";
+
 pub(crate) fn router(zone: Arc<Zone>) -> Router {
     Router::new()
         .route("/bootstrap", post(serve_bootstrap))
         .route("/leave", post(leave))
+        .route("/unmirrored", post(unmirrored))
         .route("/drained", post(drained))
         .route("/replicas", post(replicas))
         .route("/health", post(health))
@@ -98,7 +103,12 @@ async fn serve_bootstrap(
     Extension(caller): Extension<Arc<Caller>>,
     request: Result<Json<BootstrapBody>, JsonRejection>,
 ) -> Result<Json<Value>, ApiError> {
-    let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let Json(request) = request.map_err(|error| match error {
+        JsonRejection::JsonDataError(_) if error.body_text().contains("`instance`") => {
+            ApiError::bad_request(KUMA_DP)
+        }
+        error => ApiError::bad_request(error.body_text()),
+    })?;
     check_instance(&request.instance).map_err(ApiError::bad_request)?;
     if !zone.start.is_open() {
         return Err(not_ready());
@@ -251,6 +261,7 @@ async fn replicas(
     Ok(Json(json!({
         "controlPlanes": control_planes,
         "complete": complete,
+        "mirrored": zone.mirroring.is_active(),
         "revokedCertificates": revoked::serials(&zone),
         "revokedBefore": revoked::before(&zone),
     })))
@@ -271,7 +282,20 @@ async fn leave(
     }
     let confirmed = wait_for_proxies(&zone, &key, |stored| stored.is_none()).await;
     tracing::info!(proxy = %key, confirmed, "proxy left");
-    Ok(Json(json!({"confirmed": confirmed})))
+    Ok(Json(json!({"confirmed": confirmed, "mirrored": zone.mirroring.is_active()})))
+}
+
+/// Responds once Kuma has no mirror of a leaving proxy.
+async fn unmirrored(
+    State(zone): State<Arc<Zone>>,
+    auth: RequestAuth,
+    request: Result<Json<LeaveRequest>, JsonRejection>,
+) -> Result<Json<Value>, ApiError> {
+    let Json(request) = request.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let key = validated_key(&request.mesh, &request.name, &request.instance)?;
+    authorize(&zone, &auth, &key)?;
+    let done = tokio::time::timeout(LEAVE_TIMEOUT, zone.wait_unmirrored(&key, &request.instance));
+    Ok(Json(json!({"confirmed": done.await.is_ok()})))
 }
 
 /// Responds once no proxy of the zone sends new requests to this one, which a pod's application

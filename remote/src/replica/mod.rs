@@ -29,4 +29,5 @@ mod quota;
 pub(crate) mod registrar;
 pub(crate) mod revoked;
 mod stream;
+mod unmirror;
 pub(crate) mod verified;

@@ -4,6 +4,7 @@ mod dns;
 mod kds;
 mod kubernetes;
 mod lab;
+mod migration;
 mod operations;
 mod process;
 mod report;
@@ -45,12 +46,14 @@ enum Benchmark {
     Operations(operations::Args),
     /// Compare the DNS servers with Unbound (about 2 minutes, as root)
     Dns(dns::Args),
-    /// Compare two sidecars with two hand-configured Envoys (about 2 minutes, as root)
+    /// Compare two sidecars with two hand-configured Envoys (about 3 minutes, as root)
     Traffic(traffic::Args),
     /// Measure a mesh of 2,000 transparent proxies (about 5 minutes, as root)
     Transparent(transparent::Args),
     /// Measure a zone on a real Kubernetes cluster (about 8 minutes, as root)
     Kubernetes(kubernetes::Args),
+    /// Measure mirroring with a fake Kuma (about 2 minutes)
+    Migration(migration::Args),
 }
 
 #[tokio::main]
@@ -68,6 +71,9 @@ async fn main() -> Result<()> {
         Benchmark::Lab(args) => lab::run(&args, &mut report).await.map(|()| "lab"),
         Benchmark::Operations(args) => {
             operations::run(&args, &mut report).await.map(|()| "operations")
+        }
+        Benchmark::Migration(args) => {
+            migration::run(&args, &mut report).await.map(|()| "migration")
         }
         Benchmark::Dns(args) => dns::run(&args, &mut report).await.map(|()| "dns"),
         Benchmark::Traffic(args) => traffic::run(&args, &mut report).await.map(|()| "traffic"),

@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use higuma_lab::{Lab, Topology, Workload, port};
 use serde_json::{Value, json};
 
-use crate::report::{Report, at_least, progress};
+use crate::report::{Report, at_least, cell, progress};
 use crate::support::{median, poll};
 
 const PEER_PORT: u16 = 9_000;
@@ -55,20 +55,34 @@ pub(crate) async fn run(args: &Args, report: &mut Report) -> Result<()> {
     for (_, node, url) in &paths {
         poll(100, "requests succeed", async || wrk(&lab, node, url, (1, 1)).await).await?;
     }
-    let mut results = [const { Vec::new() }; 2];
+    let mut results = [const { Vec::new() }; 4];
     for _ in 0..args.runs {
-        for ((name, node, url), results) in paths.iter().zip(&mut results) {
-            let result = wrk(&lab, node, url, (args.connections, args.seconds)).await?;
-            progress(format!("{name}: {:.0} requests per second", result[0]));
+        let cases = [args.connections, 1]
+            .into_iter()
+            .flat_map(|count| paths.iter().map(move |it| (count, it)));
+        for ((connections, (name, node, url)), results) in cases.zip(&mut results) {
+            let result = wrk(&lab, node, url, (connections, args.seconds)).await?;
+            progress(format!(
+                "{name}, {connections} connections: {:.0} requests per second, p99 {:.3} ms",
+                result[0], result[2]
+            ));
             results.push(result);
         }
     }
-    let results = results.map(|runs| median(runs, |[rate, ..]| *rate).unwrap_or_default());
-    let rows = paths.iter().zip(results).map(|((name, ..), [rate, p50, p99])| {
-        let ratio = at_least(rate / results[0][0], (*name == "Higuma").then_some(0.95));
+    let [peer, higuma, peer_single, higuma_single] = results;
+    let many = [peer, higuma].map(|runs| median(runs, |[rate, ..]| *rate).unwrap_or_default());
+    let rows = paths.iter().zip(many).map(|((name, ..), [rate, p50, p99])| {
+        let ratio = at_least(rate / many[0][0], (*name == "Higuma").then_some(0.95));
         format!("{name}|{rate:.0}|{p50:.2}|{p99:.2}|{ratio}")
     });
     report.table("proxies|requests per second|p50 ms|p99 ms|relative throughput", rows);
+    let single =
+        [peer_single, higuma_single].map(|runs| median(runs, |[.., p99]| *p99).unwrap_or_default());
+    let rows = paths.iter().zip(single).map(|((name, ..), [_, p50, p99])| {
+        let ratio = cell(&("", p99 / single[0][2], (*name == "Higuma").then_some(1.15)));
+        format!("{name}|{p50:.3}|{p99:.3}|{ratio}")
+    });
+    report.table("one connection|p50 ms|p99 ms|relative p99", rows);
     lab.finish()
 }
 

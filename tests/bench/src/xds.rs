@@ -183,7 +183,7 @@ async fn run_case(case: Case, changes: u16, earlier: &[CaseResult]) -> Result<Ca
     let [latency, cpu, client_cpu] = endpoint_changes(&api, pid, &fleet, changes).await?;
     let (route, extra_resources) = route_changes(&api, &fleet).await?;
     let policy = mesh_wide_changes(&api, &fleet).await?;
-    let idle = idle_cpu(pid).await?;
+    let (idle, peak) = (idle_cpu(pid).await?, crate::process::memory(pid, "VmHWM")? / 1e6);
 
     lab.kill(ZONE).await?;
     let started = Instant::now();
@@ -218,6 +218,8 @@ async fn run_case(case: Case, changes: u16, earlier: &[CaseResult]) -> Result<Ca
         ("initial sync: sent, MB", synced.bytes as f64 / 1e6, None),
         ("reconnect after restart, s", restart, large.then_some(20.0)),
         ("memory per proxy, kB", memory, max_memory),
+        ("memory without proxies, MB", empty / 1e6, None),
+        ("peak memory, MB", peak, (size == (1_000, true)).then_some(100.0)),
         ("idle CPU, % of a core", idle, large.then_some(5.0)),
     ];
     Ok(CaseResult { case, rows, costs: [cpu, latency, initial_sync] })

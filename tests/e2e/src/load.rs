@@ -63,6 +63,13 @@ impl Load {
         load
     }
 
+    /// Adds a client that connects for every request. For a TCP service, only such a client
+    /// outlives the server instance that it started with.
+    pub fn add_connections(&mut self, lab: &Lab, workload: &str, service: &str) -> Result<()> {
+        self.spawn(workload, service, lab.upstream(workload, service)?, false);
+        Ok(())
+    }
+
     /// Returns how many requests from `workload` the workload `instance` has served.
     pub fn responses(&self, workload: &str, instance: &str) -> u64 {
         *self.report.borrow().responses.get(&(workload.into(), instance.into())).unwrap_or(&0)

@@ -2,9 +2,10 @@
 
 use clap::Command;
 
-const GROUPS: [(&str, &str); 8] = [
+const GROUPS: [(&str, &str); 9] = [
     ("Try it", "dev lab"),
-    ("Resources", "get describe apply edit delete validate explain import"),
+    ("Resources", "get describe apply edit delete validate explain"),
+    ("Migration", "import migrate"),
     ("Troubleshooting", "check diagnose inspect plan"),
     ("Changes", "history diff rollback watch wait"),
     ("Operations", "cluster zone backup restore token generate"),

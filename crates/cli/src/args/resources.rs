@@ -1,7 +1,5 @@
 //! Arguments of the commands that read and write resources.
 
-use std::path::PathBuf;
-
 use clap::Args;
 
 use super::{Connection, ReasonFlag, WaitFlags};
@@ -104,57 +102,6 @@ pub(crate) struct GetArgs {
     /// Only supported for types that have a change history.
     #[arg(long, value_name = "VERSION|TIME", conflicts_with = "stale")]
     pub(crate) at: Option<String>,
-    #[command(flatten)]
-    pub(crate) connection: Connection,
-}
-
-#[derive(Debug, Args)]
-#[command(after_long_help = "\
-Examples:
-  higuma import http://localhost:5681 --server https://global:5682 --dry-run
-  kumactl export --profile federation-with-policies --format universal > kuma.yaml
-  higuma import kuma.yaml
-
-Imports each mesh with its CA and policies in one transaction, and lists the result for each
-resource. A mesh that would lose a permission or its mTLS is withheld entirely. Proxies,
-insights and Kuma's own defaults are skipped. The exit code is 1 if any other resource was not
-imported, or if no resources were found. See docs/guides/migrate-from-kuma.md.")]
-pub(crate) struct ImportArgs {
-    /// Output of `kumactl export`, or a Kuma REST API URL
-    ///
-    /// An export can be a file, a directory, an http or https URL, or - for standard input.
-    #[arg(value_name = "FILE|URL")]
-    pub(crate) from: String,
-    /// File with a Kuma admin token, used to read Secrets
-    #[arg(long, value_name = "FILE")]
-    pub(crate) kuma_token_file: Option<PathBuf>,
-    /// CA certificate for verifying Kuma's HTTPS server
-    ///
-    /// Defaults to the system trust store.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) kuma_ca_file: Option<PathBuf>,
-    /// Import only the policies created in this Kuma zone, into its Higuma zone control plane
-    #[arg(long, value_name = "ZONE")]
-    pub(crate) zone: Option<String>,
-    /// Skip the policies created in zones, to import them afterward with --zone
-    #[arg(long, conflicts_with = "zone")]
-    pub(crate) skip_zone_policies: bool,
-    /// Import even if the export seems to lack policies
-    #[arg(long)]
-    pub(crate) assume_complete: bool,
-    /// Validate on the server without writing anything
-    #[arg(long)]
-    pub(crate) dry_run: bool,
-    /// Skip the confirmation prompt
-    #[arg(short, long)]
-    pub(crate) yes: bool,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    pub(crate) output: Format,
-    #[command(flatten)]
-    pub(crate) waiting: WaitFlags,
-    #[command(flatten)]
-    pub(crate) audit: ReasonFlag,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }

@@ -17,7 +17,7 @@ use crate::output::note;
 const MAX_TOKEN_BYTES: usize = 8 << 10;
 
 /// Maximum size of a CA file. A bundle of all public CAs is about 300 KiB.
-const MAX_FILE_BYTES: u64 = 1 << 20;
+pub(crate) const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The CA and token used to connect to a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -74,6 +74,10 @@ impl Token {
             .expect("invariant: a token is visible ASCII");
         value.set_sensitive(true);
         value
+    }
+
+    pub(crate) fn into_string(self) -> String {
+        self.0
     }
 
     /// Decodes the claims without verifying the signature.

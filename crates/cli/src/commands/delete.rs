@@ -27,6 +27,9 @@ pub(crate) async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
         Kind::Zone => zone::deletion_preview(&session.client, key.name()).await?,
         _ => None,
     };
+    if key.kind() == Kind::Zone {
+        zone::warn_about_kuma(&session.client).await;
+    }
     if key.kind().scope() == Scope::Mesh {
         warnings::warn_before(&session, &[operation(&key)]).await;
     }

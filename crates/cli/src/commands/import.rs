@@ -9,8 +9,11 @@ mod entry;
 mod generated;
 mod plan;
 mod policies;
+mod prune;
+mod source;
 #[cfg(test)]
 mod tests;
+mod tokens;
 
 use std::io::{IsTerminal as _, stdin};
 
@@ -19,35 +22,38 @@ use serde_json::{Value, json};
 
 use super::{Session, at_version};
 use crate::args::ImportArgs;
-use crate::client::trust::{Token, Trust};
 use crate::client::{CallError, Request};
 use crate::failure::Failure;
-use crate::manifest;
 use crate::output::{self, Format, confirm, note, print};
-use entry::{Entry, Outcome};
-use plan::{Plan, withhold};
-use policies::ZonePolicies;
-
-/// Prefix of the output of `kumactl export`.
-const EXPORT_HEADER: &str = "# Product: ";
+pub(super) use entry::{Entry, IMPORTED_ZONE, Outcome};
+use plan::withhold;
+pub(super) use plan::{Options, Plan};
+pub(super) use policies::ZonePolicies;
+pub(super) use prune::is_imported;
+pub(super) use source::Source;
 
 pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
     let session = Session::open(&args.connection)?;
     let mut plan = read(args).await?;
+    prune::find_stale(&session, &mut plan, args.prune).await?;
+    let keys = tokens::prepare(&session, &mut plan, args.keep_tokens).await?;
     for entries in plan.meshes.values_mut() {
         let preview =
             send(&session, entries, |request| Ok(request.query("dry-run", "true"))).await?;
-        let warnings = preview.iter().filter_map(|body| body["advice"].as_array()).flatten();
+        let operations = preview.iter().filter_map(|body| body["operations"].as_array()).flatten();
+        let warnings =
+            preview.iter().map(|body| &body["advice"]).chain(operations.map(|it| &it["warnings"]));
+        let warnings = warnings.filter_map(Value::as_array).flatten();
         plan.warnings.extend(warnings.filter_map(Value::as_str).map(str::to_owned));
     }
     plan.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
-    let count = plan.entries().filter(|entry| entry.is_written()).count();
+    let count = plan.entries().filter(|entry| entry.is_sent()).count();
     let mut version = None;
     if !args.dry_run && count > 0 {
         if !args.yes && stdin().is_terminal() {
             note(table(&plan));
             if !confirm(
-                &format!("\nImport {count} resources?"),
+                &format!("\nApply these {count} changes?"),
                 "Run the command again with --yes",
             )? {
                 return Err(Failure::error("nothing was changed"));
@@ -59,6 +65,9 @@ pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
             version = response["version"].as_u64();
             let scope = if mesh.is_empty() { "zones" } else { &format!("mesh {mesh}") };
             note(format!("imported {scope}{}", at_version(version)));
+            if let Some(keys) = keys.get(mesh) {
+                version = tokens::send(&session, mesh, keys).await?;
+            }
         }
     }
     let printed = show(&plan, args);
@@ -72,33 +81,15 @@ pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
     }
 }
 
-async fn read(args: &ImportArgs) -> Result<Plan, Failure> {
-    let to_failure = |errors: Vec<String>| {
-        Failure::error(format!("{}\nNothing was imported.", errors.join("\n")))
-    };
-    let token = args.kuma_token_file.as_deref().map(Token::read).transpose();
-    let trust = Trust { token: token.map_err(Failure::usage)?, ca_file: args.kuma_ca_file.clone() };
-    let inputs = match manifest::fetch_from_kuma(&args.from, &trust)
-        .await
-        .map_err(|reason| to_failure(vec![reason]))?
-    {
-        Some(input) => vec![input],
-        None if trust != Trust::default() => {
-            return Err(Failure::usage(
-                "--kuma-token-file and --kuma-ca-file require the URL of Kuma's REST API",
-            ));
-        }
-        None => manifest::inputs(std::slice::from_ref(&args.from)).await.map_err(to_failure)?,
-    };
-    let sources = manifest::sources(inputs).map_err(to_failure)?;
-    let is_export = sources.iter().any(|source| source.text.starts_with(EXPORT_HEADER));
-    let documents = manifest::unvalidated(sources).map_err(to_failure)?;
+async fn read(args: &ImportArgs) -> Result<Plan<'_>, Failure> {
+    let Source { documents, is_export } = Source::read(&args.from, &args.kuma).await?;
     let zones = match &args.zone {
         Some(zone) => ZonePolicies::Only(zone),
         None if args.skip_zone_policies => ZonePolicies::Skip,
         None => ZonePolicies::Merge,
     };
-    Ok(Plan::new(documents, is_export && !args.assume_complete, zones))
+    let check_export = is_export && !args.assume_complete;
+    Ok(Plan::new(documents, Options { zones, check_export, new_ca: args.new_ca }))
 }
 
 /// Sends one mesh as one transaction and returns the response. Returns `None` if there is nothing
@@ -108,8 +99,8 @@ async fn send(
     entries: &mut [Entry],
     prepare: impl Fn(Request) -> Result<Request, Failure>,
 ) -> Result<Option<Value>, Failure> {
-    let written = entries.iter().filter(|entry| entry.is_written());
-    let operations: Vec<_> = written.map(|entry| json!({"put": entry.body})).collect();
+    let operations: Vec<_> =
+        entries.iter().filter(|it| it.is_sent()).map(Entry::operation).collect();
     let (count, body) = (operations.len(), json!({ "operations": operations }));
     if count == 0 {
         return Ok(None);
@@ -130,9 +121,11 @@ async fn send(
         Err(error) => return Err(error.into()),
     };
     let mut cause = rejection.detail;
-    for (index, entry) in entries.iter_mut().filter(|entry| entry.is_written()).enumerate() {
+    for (index, entry) in entries.iter_mut().filter(|entry| entry.is_sent()).enumerate() {
+        let prefix =
+            format!("operations[{index}].{}", if entry.is_written() { "put" } else { "delete" });
         for (field, reason) in &rejection.fields {
-            let Some(field) = field.strip_prefix(&format!("operations[{index}].put")) else {
+            let Some(field) = field.strip_prefix(&prefix) else {
                 continue;
             };
             let field = field.strip_prefix('.').map(|field| format!("{field}: "));
@@ -150,12 +143,12 @@ fn row(entry: &Entry) -> [String; 5] {
         .map(str::to_owned)
 }
 
-fn table(plan: &Plan) -> String {
+fn table(plan: &Plan<'_>) -> String {
     let rows: Vec<_> = plan.entries().map(|entry| row(entry).to_vec()).collect();
     output::table(&["RESULT", "TYPE", "MESH", "NAME", "REASON"], &rows)
 }
 
-fn show(plan: &Plan, args: &ImportArgs) -> Result<(), Failure> {
+fn show(plan: &Plan<'_>, args: &ImportArgs) -> Result<(), Failure> {
     if args.output == Format::Table {
         print(table(plan))?;
     } else {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::Session;
 use crate::args::VersionArgs;
-use crate::client::{Request, address};
+use crate::client::{ApiResponse, Request, address};
 use crate::failure::Failure;
 use crate::output::{report, table};
 
@@ -17,9 +17,15 @@ pub(crate) async fn version(args: &VersionArgs) -> Result<(), Failure> {
         for server in client.servers() {
             let mut entry = json!({"server": address::display(server)});
             match client.send_to(server, &Request::get(&[])).await {
-                Ok(response) => ["product", "version", "instanceId"].iter().for_each(|field| {
-                    entry[field] = response.body[field].clone();
-                }),
+                Ok(ApiResponse { body, .. }) => {
+                    // The suffix is only for kumactl.
+                    let version = body["version"].as_str().map(|it| it.trim_end_matches("preview"));
+                    entry["product"] = body["product"].clone();
+                    entry["version"] = json!(
+                        version.map(|it| it.trim_end_matches('+')).filter(|it| !it.is_empty())
+                    );
+                    entry["instanceId"] = body["instanceId"].clone();
+                }
                 Err(error) => entry["error"] = error.into(),
             }
             servers.push(entry);

@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
 use super::Session;
+use super::migrate::warn_about_mirrors;
 use crate::args::{WaitArgs, WaitFlags, WaitTarget};
 use crate::client::{CallError, Client, Request};
 use crate::failure::{Exit, Failure};
@@ -97,9 +98,12 @@ impl WaitFlags {
         let result =
             poll_until_settled(&session.client, (target, None), version, self.timeout).await?;
         note(result.summary()?);
+        warn_about_mirrors(&session.client, NOT_IN_KUMA).await;
         Ok(())
     }
 }
+
+const NOT_IN_KUMA: &str = "are not included: they follow only the policies in Kuma";
 
 /// Waits until the proxies in all other zones have `version`. Returns a line per skipped zone.
 ///

@@ -77,6 +77,7 @@ pub(crate) async fn revoke(args: &RevokeZoneArgs) -> Result<(), Failure> {
          --zones {name}=ADDRESS …`). The zone's own replicas and proxies accept the old ones \
          until then"
     ))?;
+    warn_about_kuma(&client).await;
     args.waiting.confirm(&client, Some(name)).await
 }
 
@@ -154,6 +155,12 @@ fn format_owned(owned: &Value, caption: &str) -> String {
         return format!("Zone {zone} is offline and owns no resources.\n");
     }
     format!("Zone {zone} is offline. {caption}:\n\n{}\n", table(&["TYPE", "MESH", "NAME"], &rows))
+}
+
+/// Warns that a revocation of a zone's CA does not reach Kuma's proxies.
+pub(super) async fn warn_about_kuma(client: &Client) {
+    let effect = "keep accepting this zone's certificates, because Kuma has no revocation lists";
+    super::migrate::warn_about_mirrors(client, effect).await;
 }
 
 #[cfg(test)]

@@ -75,10 +75,7 @@ async fn fetch(text: &str) -> Result<Source, String> {
 }
 
 /// Reads a response body. Returns `None` if it exceeds `max` bytes.
-pub(super) async fn read_body(
-    mut response: Response,
-    max: usize,
-) -> reqwest::Result<Option<Vec<u8>>> {
+async fn read_body(mut response: Response, max: usize) -> reqwest::Result<Option<Vec<u8>>> {
     let mut bytes = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         if bytes.len() + chunk.len() > max {

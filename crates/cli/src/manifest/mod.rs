@@ -4,7 +4,6 @@
 //! All client-side validation happens here, and errors are reported for all documents together.
 
 mod fetch;
-mod kuma;
 mod lists;
 mod location;
 mod parse;
@@ -23,7 +22,6 @@ pub(crate) use fetch::{Input, inputs};
 pub(crate) use higuma_kubernetes::manifest::{
     Form, GLOBAL_SECRET, move_to_namespace, read as read_form, to_kubernetes,
 };
-pub(crate) use kuma::fetch_from_kuma;
 pub(crate) use location::{Diagnostic, Location, Source};
 pub(crate) use read::sources;
 use tree::Node;

@@ -3,13 +3,21 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::time::timeout;
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
 
 use crate::ControlPlane;
 
 /// The control plane responds once peers have acknowledged the removal. A slow one must not block
 /// shutdown.
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest time that a leaving proxy waits for Kuma to delete its mirror. It covers the election
+/// of a new zone leader.
+pub(super) const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time that Kuma's proxies get to apply that deletion. Kuma needs about two seconds.
+pub(super) const MIRROR_GRACE: Duration = Duration::from_secs(5);
+const MIRROR_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The body of `POST /leave`.
 #[derive(Debug, Serialize)]
@@ -30,6 +38,31 @@ impl LeaveRequest<'_> {
         }
     }
 
+    /// Waits until Kuma's proxies no longer call this one. Its Envoy keeps serving them meanwhile.
+    pub(super) async fn wait_unmirrored(&self, control_plane: &ControlPlane) {
+        tracing::info!("waiting until this proxy's mirror is deleted from Kuma");
+        let confirmed = async {
+            loop {
+                for address in control_plane.addresses().iter() {
+                    let response =
+                        timeout(LEAVE_TIMEOUT, control_plane.post(address, "/unmirrored", self));
+                    if matches!(response.await, Ok(Ok(response)) if flag(&response.body, "confirmed"))
+                    {
+                        return;
+                    }
+                }
+                sleep(MIRROR_RETRY_DELAY).await;
+            }
+        };
+        match timeout(MIRROR_TIMEOUT, confirmed).await {
+            Ok(()) => sleep(MIRROR_GRACE).await,
+            Err(_) => tracing::warn!(
+                "timed out after {MIRROR_TIMEOUT:?} waiting for the deletion of this proxy's mirror, so \
+                 calls from Kuma may fail; run `higuma migrate status`"
+            ),
+        }
+    }
+
     async fn try_replicas(&self, control_plane: &ControlPlane, first: Option<&str>) {
         let others = control_plane.addresses();
         let others = others.iter().map(String::as_str);
@@ -37,6 +70,7 @@ impl LeaveRequest<'_> {
             match control_plane.post(address, "/leave", self).await {
                 Ok(response) if response.status.is_success() => {
                     tracing::info!(control_plane = address, "left the mesh");
+                    control_plane.set_mirrored(flag(&response.body, "mirrored"));
                     return;
                 }
                 Ok(response) => {
@@ -49,4 +83,8 @@ impl LeaveRequest<'_> {
             }
         }
     }
+}
+
+fn flag(body: &[u8], name: &str) -> bool {
+    serde_json::from_slice::<Value>(body).is_ok_and(|body| body[name] == true)
 }

@@ -146,6 +146,8 @@ struct DesiredCa<'a> {
 pub(super) struct CaRequirements {
     pub(super) checks: Vec<Check>,
     pub(super) requests: Vec<CaRequest>,
+    /// The Secrets that were derived from a CA that is being replaced.
+    pub(super) obsolete: Vec<Key>,
 }
 
 impl Admission<'_> {
@@ -215,9 +217,11 @@ impl Admission<'_> {
     ) -> Result<(), Rejection> {
         let keys = [ca_certificate_key, ca_private_key_key].map(|key| key(ca.mesh, &ca.backend));
         if let [Some(certificate), Some(key)] = keys.each_ref().map(|key| self.snapshot.get(key)) {
-            self.check_same_source(&ca, [certificate, key])?;
-            requirements.checks.extend(keys.map(Check::Exists));
-            return Ok(());
+            let Err(mismatch) = self.check_same_source(&ca, [certificate, key]) else {
+                requirements.checks.extend(keys.map(Check::Exists));
+                return Ok(());
+            };
+            self.discard_ca(&ca, requirements).ok_or(mismatch)?;
         }
         // Concurrent admissions must not create two CAs.
         requirements.checks.extend(keys.iter().map(|key| self.unchanged_check(key)));
@@ -240,6 +244,30 @@ impl Admission<'_> {
         let DesiredCa { mesh, backend, field, .. } = ca;
         requirements.requests.push(CaRequest { mesh: mesh.to_owned(), backend, field, source });
         Ok(())
+    }
+
+    /// Makes room for a new CA, if the stored one is that of a deleted MeshIdentity and no proxy can
+    /// hold its certificates.
+    fn discard_ca(&self, ca: &DesiredCa<'_>, requirements: &mut CaRequirements) -> Option<()> {
+        let (mesh, backend) = (ca.mesh, &ca.backend);
+        let identity = Key::new(Kind::MeshIdentity, mesh, backend.strip_prefix("identity.")?);
+        let mut proxies = self.snapshot.in_mesh(Kind::Dataplane, mesh);
+        if self.snapshot.get(&identity).is_some() || proxies.next().is_some() {
+            return None;
+        }
+        let no_proxies = Check::Empty { kind: Kind::Dataplane, mesh: mesh.into() };
+        requirements.checks.extend([Check::Absent(identity), no_proxies]);
+        let (lists, prefix) = (
+            [ca_revocations_key, ca_spares_key].map(|key| key(mesh, backend)),
+            zone_ca_prefix(mesh, backend),
+        );
+        let is_derived = |key: &Key| {
+            lists.contains(key)
+                || key.name().strip_prefix(&prefix).is_some_and(|zone| !zone.contains('.'))
+        };
+        let secrets = self.snapshot.in_mesh(Kind::Secret, mesh).map(|secret| secret.key.clone());
+        requirements.obsolete.extend(secrets.filter(is_derived));
+        Some(())
     }
 
     /// Returns the content of a provided CA's Secret after the `pending` documents are written.

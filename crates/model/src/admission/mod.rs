@@ -30,7 +30,7 @@ pub use ca::{
 pub(crate) use identity::provided_cas;
 pub use role::Role;
 pub use secret::is_internal_secret;
-pub use source::{CLUSTER_KEYS_PREFIX, cluster_keys};
+pub use source::{CLUSTER_KEYS_PREFIX, MIRROR_PREFIX, cluster_keys};
 pub use zone::owned_by;
 
 /// Maximum size of a resource's name, labels and canonical spec. It is below the transaction and

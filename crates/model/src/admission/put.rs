@@ -56,6 +56,16 @@ impl Admission<'_> {
         precondition: Option<Precondition>,
         pending: &[&Document],
     ) -> Result<AdmittedChange, Rejection> {
+        super::source::check_not_mirror(&document)?;
+        self.admit_any(document, precondition, pending)
+    }
+
+    pub(super) fn admit_any(
+        &self,
+        document: Document,
+        precondition: Option<Precondition>,
+        pending: &[&Document],
+    ) -> Result<AdmittedChange, Rejection> {
         let key = document.key();
         let mut checks = self.require_mesh(&key)?;
         let stored = self.snapshot.get(&key);
@@ -86,7 +96,7 @@ impl Admission<'_> {
         }
         self.check_precondition(&key, precondition)?;
 
-        let mut ca_requests = Vec::new();
+        let (mut ca_requests, mut obsolete) = (Vec::new(), Vec::new());
         if matches!(key.kind(), Kind::Mesh | Kind::MeshIdentity) {
             checks.extend(self.check_mtls_remains(&key, Some(&draft.spec))?);
             let requirements = match key.kind() {
@@ -99,7 +109,7 @@ impl Admission<'_> {
                 _ => self.check_identity_ca(&key, &decode(&key, &draft.spec)?, pending),
             }?;
             checks.extend(requirements.checks);
-            ca_requests = requirements.requests;
+            (ca_requests, obsolete) = (requirements.requests, requirements.obsolete);
         }
         let created = stored.is_none();
         let identical = stored.is_some_and(|stored| is_identical(&draft, stored));
@@ -115,6 +125,7 @@ impl Admission<'_> {
         dedup(&mut checks);
         transaction.checks = checks;
         transaction.operations.push(Operation::Put(draft));
+        transaction.operations.extend(obsolete.into_iter().map(Operation::Delete));
         Ok(AdmittedChange { transaction: Some(transaction), created, warnings, ca_requests })
     }
 

@@ -155,11 +155,8 @@ impl Role {
             _ => {}
         }
         let mesh = user_labels.get(labels::MESH);
-        if key.kind().scope() == Scope::Mesh && mesh.is_some_and(|mesh| mesh != key.mesh()) {
-            violations.add(
-                field(labels::MESH),
-                format!("must match the resource's mesh ({})", key.mesh()),
-            );
+        if let Some(own) = key.owning_mesh().filter(|own| mesh.is_some_and(|mesh| mesh != own)) {
+            violations.add(field(labels::MESH), format!("must match the resource's mesh ({own})"));
         }
         if (self.is_zone_policy(key.kind()) || key.kind() == Kind::MeshService)
             && let Err(violation) = policy_scope::check_zone_metadata(key.name(), user_labels)

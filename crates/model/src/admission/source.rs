@@ -1,13 +1,29 @@
-//! The rule that a resource has one source: the REST API or a Kubernetes object.
+//! The rule that a resource has one source: the REST API, a Kubernetes object or mirroring.
 
 use std::sync::Arc;
 
 use super::{Admission, AdmittedChange, Rejection, Role};
-use crate::violation::Violations;
+use crate::violation::{Violations, path};
 use crate::{Author, Check, Document, Key, Kind, Labels, Resource, Snapshot, labels, validate};
 
 /// Followed by a cluster's UID, the name of the GlobalSecret with its service account public keys.
 pub const CLUSTER_KEYS_PREFIX: &str = "kubernetes-keys-";
+
+/// The name prefix of the Dataplanes that mirror Kuma's proxies. Reserving it keeps a proxy from
+/// taking a mirror's name, before or after the mirror exists.
+pub const MIRROR_PREFIX: &str = "mirror-of-kuma.";
+
+/// Rejects a Dataplane that has the name or the label of a mirror.
+pub(super) fn check_not_mirror(document: &Document) -> Result<(), Rejection> {
+    let field = match document.kind {
+        Kind::Dataplane if document.name.starts_with(MIRROR_PREFIX) => "name".to_owned(),
+        _ if document.labels.contains_key(labels::MIRROR_OF) => {
+            path::key("labels", labels::MIRROR_OF)
+        }
+        _ => return Ok(()),
+    };
+    Err(Rejection::invalid(&field, "is reserved for the mirrors of Kuma's proxies"))
+}
 
 /// Returns the UID and the stored keys of each Kubernetes cluster that a control plane has watched.
 pub fn cluster_keys(snapshot: &Snapshot) -> impl Iterator<Item = (&str, &Arc<Resource>)> {
@@ -85,6 +101,11 @@ impl Admission<'_> {
         let check = self.unchanged_check(&key);
         admitted.transaction.iter_mut().for_each(|write| write.checks.push(check.clone()));
         Ok(admitted)
+    }
+
+    /// Admits a Dataplane whose name has the [`MIRROR_PREFIX`], and that has the mirror label.
+    pub fn put_mirror(&self, document: Document) -> Result<AdmittedChange, Rejection> {
+        self.admit_any(document, None, &[])
     }
 
     /// Applies the rule to a document from the REST API, and removes any source labels from it.

@@ -144,7 +144,12 @@ pub(crate) fn canonicalize_partial(
         return (CanonicalSpec { spec: canonical, unknown, ignored: Vec::new() }, violations);
     }
     let mut walker = walk::Walker::new(source);
-    let object = walker.message(schema_for(kind), spec, "");
+    let mut object = walker.message(schema_for(kind), spec, "");
+    if kind == Kind::Dataplane && source != Source::Peer && proxies::normalize_inbounds(&mut object)
+    {
+        // Restores the canonical order. The first walk has reported any violations.
+        object = walk::Walker::new(source).message(schema_for(kind), &object, "");
+    }
     let spec = Value::Object(object);
     (CanonicalSpec { spec, unknown: walker.unknown, ignored: walker.ignored }, walker.violations)
 }

@@ -1,12 +1,15 @@
 //! `dataplane.proto`, `dataplane_insight.proto` and `zone_ingress.proto` of
 //! `kuma.mesh.v1alpha1`.
 
+use serde_json::{Map, Value, json};
+
 use super::Shape::{
     Bool, Duration, Enum, List, Message, Optional, Port, Struct, Text, Timestamp, Uint32,
 };
 use super::mesh::METRICS_BACKEND;
 use super::system::SERVICE_STATS;
 use super::{Field, Shape, TAGS, computed, field, unsupported};
+use crate::spec::PROTOCOL_TAG;
 
 pub(super) const DATAPLANE: &[Field] = &[
     field(1, "networking", Message(NETWORKING))
@@ -58,16 +61,15 @@ const INBOUND: &[Field] = &[
         .doc("The health of the application. If absent, the inbound is ready."),
     field(8, "serviceProbe", Message(SERVICE_PROBE))
         .doc("A periodic check of the application's port, which determines health."),
-    field(9, "state", INBOUND_STATE)
-        .doc("Must be Ready. To take the inbound out of service, set health."),
+    field(9, "state", INBOUND_STATE).doc("NotReady and Ignored are stored as health.ready: false."),
     field(10, "name", Text).doc(
         "The name that a policy's sectionName matches. An unnamed inbound is matched by \
              its port.",
     ),
+    field(11, "protocol", Text).doc("Stored as the tag kuma.io/protocol, which it overrides."),
 ];
 
-const INBOUND_STATE: Shape =
-    Enum { names: &["Ready", "NotReady", "Ignored"], unsupported: &["NotReady", "Ignored"] };
+const INBOUND_STATE: Shape = Enum { names: &["Ready", "NotReady", "Ignored"], unsupported: &[] };
 
 const HEALTH: &[Field] = &[field(1, "ready", Bool).doc("Whether the inbound receives traffic.")];
 
@@ -258,3 +260,23 @@ const AVAILABLE_SERVICE: &[Field] = &[
     field(100, "ports", List(&Port)),
     field(101, "callers", List(&Text)),
 ];
+
+/// Rewrites the `state` and `protocol` of a canonical Dataplane's inbounds as `health` and a tag, so
+/// that each has one stored form. Returns whether there were any.
+pub(super) fn normalize_inbounds(dataplane: &mut Map<String, Value>) -> bool {
+    let inbounds =
+        dataplane.get_mut("networking").and_then(|it| it.get_mut("inbound")?.as_array_mut());
+    let mut changed = false;
+    for inbound in inbounds.into_iter().flatten() {
+        let Value::Object(fields) = inbound else { continue };
+        let [state, protocol] = ["state", "protocol"].map(|field| fields.shift_remove(field));
+        changed |= state.is_some() || protocol.is_some();
+        if state.is_some() {
+            inbound["health"] = json!({"ready": false});
+        }
+        if let Some(protocol) = protocol {
+            inbound["tags"][PROTOCOL_TAG] = protocol;
+        }
+    }
+    changed
+}

@@ -120,13 +120,14 @@ pub(super) fn enumeration(names: &[&str], value: &Value) -> Result<Value, String
 
 /// Parses seconds with up to nine decimals and an `s` suffix. Emits 0, 3, 6 or 9 decimals.
 pub(super) fn duration(value: &Value) -> Result<Value, String> {
-    let parsed = value.as_str().and_then(crate::duration::parse_proto);
-    let reason = || {
-        format!(
-            "must be a duration in seconds such as \"10s\" or \"0.250s\", not {}",
-            display_value(value)
-        )
-    };
+    // Kuma also accepts Go's units, such as `1m`.
+    let from_go = |text| crate::duration::parse_go(text)?.try_into().ok();
+    let parsed = value.as_str().and_then(|text| match text.contains(['h', 'm', 'u', 'n']) {
+        true => from_go(text),
+        false => crate::duration::parse_proto(text),
+    });
+    let reason =
+        || format!("must be a duration such as \"10s\" or \"250ms\", not {}", display_value(value));
     parsed.map(|duration| duration.to_string().into()).ok_or_else(reason)
 }
 

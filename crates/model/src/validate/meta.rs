@@ -33,6 +33,12 @@ pub(super) fn check(document: &Document, violations: &mut Violations) {
             violations.add(&field, reason);
         }
     }
+    let workload =
+        document.labels.get("kuma.io/workload").filter(|_| document.kind == Kind::Dataplane);
+    if workload.is_some_and(|name| !is_dns_subdomain(name)) {
+        let reason = "must be a resource name: lowercase letters, digits, '-' or '.'";
+        violations.add(path::key("labels", "kuma.io/workload"), reason);
+    }
     let display_name = document.labels.get(labels::DISPLAY_NAME);
     if display_name.is_some_and(String::is_empty) {
         violations.add(path::key("labels", labels::DISPLAY_NAME), "cannot be empty");

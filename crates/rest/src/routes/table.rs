@@ -2,6 +2,7 @@
 
 use higuma_api::cluster::{AddRequest, Cluster, EmptyRequest, PromoteRequest, TransferRequest};
 use higuma_api::insight::{AffectedProxy, Graph, MatchedPolicies, MeshInsight, ServiceInsight};
+use higuma_api::migration::{KumaApi, Migration, StopRequest};
 use higuma_api::plan::{Plan, TransactionRequest, TransactionResult};
 use higuma_api::progress::{Notices, Propagation};
 use higuma_api::tokens::{DataplaneTokenRequest, UserTokenRequest, ZoneTokenRequest};
@@ -161,6 +162,12 @@ fn zones() -> Vec<Route> {
         get("/_kds/difference", Admin, "Preview adopting the global, in a zone"),
         post("/_kds/adopt", Admin, "Adopt the global at a previewed position, in a zone")
             .takes(Content::Object),
+        get("/_migration", Admin, "Compare the proxies in Kuma and Higuma, in a zone")
+            .returns(Content::of::<Migration>()),
+        Route::new(Method::PUT, "/_migration", Admin, "Start mirroring with Kuma, in a zone")
+            .takes(Content::of::<KumaApi>()),
+        post("/_migration/stop", Admin, "Stop mirroring with Kuma, in a zone")
+            .takes(Content::of::<StopRequest>()),
     ]
 }
 
@@ -175,6 +182,13 @@ fn tokens() -> Vec<Route> {
         post("/tokens/dataplane", Rule::DataplaneTokens, "Issue a dataplane token")
             .takes(Content::of::<DataplaneTokenRequest>())
             .returns(TEXT),
+        Route::new(
+            Method::PUT,
+            "/tokens/dataplane/{mesh}/kuma-keys",
+            Admin,
+            "Accept the tokens that Kuma issued",
+        )
+        .takes(Content::of::<higuma_api::tokens::KumaKeys>()),
     ];
     macro_rules! family {
         ($($prefix:literal),*) => {$(routes.extend([

@@ -2,14 +2,15 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use higuma_api::query::{Query, QueryError, Reply, encode};
 use higuma_api::tokens::{DataplaneTokenRequest, UserTokenRequest, ZoneTokenRequest};
 use higuma_model::Violation;
 use higuma_tokens::{
     Claims, DataplaneClaims, EGRESS_SCOPE, INGRESS_SCOPE, MAX_TOKEN_BYTES, TokenKind, UserClaims,
     Validity, ZoneClaims, parse_lifetime,
 };
-use http::header;
 use http::request::Parts;
+use http::{StatusCode, header};
 use serde::de::DeserializeOwned;
 
 use super::routes::{ACTION, dataplane_token_kind, internal, issuing_zone, signing_key, violation};
@@ -67,32 +68,62 @@ pub(super) async fn dataplane_token(State(api): Shared, request: Request) -> Res
 
 pub(super) async fn zone_token(State(api): Shared, request: Request) -> Response {
     let issued = async {
-        let own_zone = issuing_zone(&api)?;
-        let (parts, ZoneTokenRequest { zone, scope, valid_for }) =
-            read_request::<ZoneTokenRequest>(request).await?;
-        let mut validator = Validator::default();
-        if !zone.is_empty() && zone != own_zone {
-            validator.0.push(violation(
-                "zone",
-                &format!("must be empty or {own_zone}, the zone of this control plane"),
-            ));
+        let (parts, request) = read_request::<ZoneTokenRequest>(request).await?;
+        let by = Caller::from_request(&parts).audit_name().to_string();
+        if api.role.zone().is_some() {
+            return sign_zone_token(&api, request, &parts, &by).await;
         }
-        if !(1..=2).contains(&scope.len())
-            || scope.iter().any(|it| it != INGRESS_SCOPE && it != EGRESS_SCOPE)
-        {
-            let reason = "must have ingress, egress or both";
-            validator.0.push(violation("scope", reason));
-        }
-        let validity =
-            validator.finish(if valid_for.is_empty() { DEFAULT_VALIDITY } else { &valid_for })?;
-        let claims = ZoneClaims { zone: own_zone.to_owned(), scope, validity };
-        let token = sign(&api, &TokenKind::Zone, &parts, &claims).await?;
-        let (id, until, by) =
-            (&claims.validity.jti, claims.validity.expiry(), Caller::from_request(&parts));
-        tracing::info!(id, until, by = by.audit_name(), "issued a zone token");
-        Ok(token)
+        // The signing key never leaves its zone.
+        let ZoneClaims { zone, .. } = zone_claims(&request, None)?;
+        api.query(&zone, &Query::ZoneToken(request, by)).await.map_err(|error| {
+            let detail =
+                format!("zone {zone} signs its own tokens, and must be connected: {error}");
+            ApiError::new(StatusCode::CONFLICT, ACTION.title(), detail)
+        })
     };
     respond(issued.await)
+}
+
+/// Issues the zone token that the administrator `user` requested from the global control plane.
+pub async fn zone_token_for_global(api: &Api, request: ZoneTokenRequest, user: &str) -> Reply {
+    let (parts, by) = (Request::new(()).into_parts().0, format!("{user}, through the global"));
+    let token = sign_zone_token(api, request, &parts, &by).await;
+    token.map(|token| encode(&token)).map_err(|error| QueryError::Failed(error.message()))
+}
+
+async fn sign_zone_token(
+    api: &Api,
+    request: ZoneTokenRequest,
+    parts: &Parts,
+    by: &str,
+) -> Result<String, ApiError> {
+    let claims = zone_claims(&request, Some(issuing_zone(api)?))?;
+    let token = sign(api, &TokenKind::Zone, parts, &claims).await?;
+    let (id, until) = (&claims.validity.jti, claims.validity.expiry());
+    tracing::info!(id, until, by, "issued a zone token");
+    Ok(token)
+}
+
+/// `own_zone` is `None` at the global control plane.
+fn zone_claims(request: &ZoneTokenRequest, own_zone: Option<&str>) -> Result<ZoneClaims, ApiError> {
+    let ZoneTokenRequest { zone, scope, valid_for } = request;
+    let mut validator = Validator::default();
+    match own_zone {
+        Some(own) if !zone.is_empty() && zone != own => {
+            let reason = format!("must be empty or {own}, the zone of this control plane");
+            validator.0.push(violation("zone", &reason));
+        }
+        Some(_) => {}
+        None => validator.check_name("zone", zone),
+    }
+    if !(1..=2).contains(&scope.len())
+        || scope.iter().any(|it| it != INGRESS_SCOPE && it != EGRESS_SCOPE)
+    {
+        validator.0.push(violation("scope", "must have ingress, egress or both"));
+    }
+    let validity =
+        validator.finish(if valid_for.is_empty() { DEFAULT_VALIDITY } else { valid_for })?;
+    Ok(ZoneClaims { zone: own_zone.unwrap_or(zone).to_owned(), scope: scope.clone(), validity })
 }
 
 fn dataplane_claims(request: DataplaneTokenRequest) -> Result<DataplaneClaims, ApiError> {
@@ -124,7 +155,9 @@ fn dataplane_claims(request: DataplaneTokenRequest) -> Result<DataplaneClaims, A
     Ok(DataplaneClaims { name, mesh, tags, strict_tags, kind, workload, validity })
 }
 
-async fn read_request<T: DeserializeOwned>(request: Request) -> Result<(Parts, T), ApiError> {
+pub(super) async fn read_request<T: DeserializeOwned>(
+    request: Request,
+) -> Result<(Parts, T), ApiError> {
     let (parts, body) = request.into_parts();
     body::require_json(&parts.headers)?;
     let params = body::json(&body::read(body).await?)?;

@@ -2,6 +2,7 @@
 
 mod change;
 mod issue;
+mod kuma;
 mod routes;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ use http::{HeaderMap, header};
 use crate::caller::{self, Caller};
 use crate::error::ApiError;
 
+pub use issue::zone_token_for_global;
 pub(crate) use routes::router;
 
 fn caller_from_claims(claims: &UserClaims, credential: VerifiedCredential) -> Caller {

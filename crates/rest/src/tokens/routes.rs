@@ -8,6 +8,7 @@
 //! GET    …/signing-keys           lists the key IDs and marks the active key
 //! POST   …/signing-keys           generates a new active key
 //! DELETE …/signing-keys/{kid}     deletes an old key, which invalidates its tokens
+//! PUT    …/kuma-keys              replaces the public keys of Kuma's dataplane tokens
 //! GET    …/revocations            lists the revoked token IDs
 //! PUT    …/revocations/{id}       revokes a token
 //! DELETE …/revocations/{id}       removes a revocation
@@ -20,7 +21,7 @@ use axum::extract::{Path, Request, State};
 use axum::routing::{delete, get, post, put};
 use higuma_model::{Operation, Role, Snapshot, Violation};
 use higuma_store::Consistency;
-use higuma_tokens::{MAX_REVOKED, TokenKind};
+use higuma_tokens::{MAX_REVOKED, TokenKind, is_token_id};
 use http::StatusCode;
 use http::request::Parts;
 use serde::Deserialize;
@@ -28,6 +29,7 @@ use serde_json::{Value, json};
 
 use super::change::{Change, change, mesh};
 use super::issue::{dataplane_token, user_token, zone_token};
+use super::kuma::put_kuma_keys;
 use crate::api::{Api, Shared};
 use crate::caller::Caller;
 use crate::error::{Action, ApiError};
@@ -45,6 +47,7 @@ pub(crate) fn router(api: Arc<Api>) -> Router {
         .route("/tokens/user", post(user_token))
         .route("/tokens/dataplane", post(dataplane_token))
         .route("/tokens/zone", post(zone_token))
+        .route("/tokens/dataplane/{mesh}/kuma-keys", put(put_kuma_keys))
         .nest("/tokens/{family}", keys_and_revocations.clone())
         .nest("/tokens/dataplane/{mesh}", keys_and_revocations)
         .with_state(api)
@@ -148,7 +151,9 @@ async fn signing_keys(
     let keys = kind.signing_key_ids(&snapshot);
     let newest = keys.last().copied();
     let to_json = |kid: &u32| json!({"kid": kid.to_string(), "signs": Some(*kid) == newest});
-    Ok(list_response(&snapshot, keys.iter().map(to_json).collect()))
+    let imported =
+        kind.kuma_key_ids(&snapshot).into_iter().map(|kid| json!({"kid": kid, "signs": false}));
+    Ok(list_response(&snapshot, imported.chain(keys.iter().map(to_json)).collect()))
 }
 
 async fn rotate(
@@ -168,7 +173,8 @@ async fn delete_key(
     let parts = request.into_parts().0;
     let caller = Caller::from_request(&parts);
     change(&api, &kind, &parts, |snapshot| {
-        if kind.signing_key(snapshot, &kid).is_none() {
+        if kind.signing_key(snapshot, &kid).is_none() && !kind.kuma_key_ids(snapshot).contains(&kid)
+        {
             let detail = "Signing Key not found";
             return Err(ApiError::new(StatusCode::NOT_FOUND, ACTION.title(), detail));
         }
@@ -184,7 +190,8 @@ async fn delete_key(
             );
             return Err(ApiError::new(StatusCode::CONFLICT, ACTION.title(), detail));
         }
-        let parts = kind.key_secrets(&kid).into_iter().map(Operation::Delete);
+        let stored = kind.key_secrets(&kid).into_iter().filter(|key| snapshot.get(key).is_some());
+        let parts = stored.map(Operation::Delete);
         Ok(Change::new(parts.collect(), StatusCode::OK, json!({})))
     })
     .await
@@ -207,7 +214,7 @@ async fn revoke(
 ) -> Result<ApiResponse, ApiError> {
     let (kind, id) = (params.token_kind(&api)?, normalize_id(&params.id));
     let is_certificate = matches!(kind, TokenKind::Dataplane { .. }) && is_serial(&id);
-    if !is_uuid(&id) && !is_certificate {
+    if !is_token_id(&id) && !is_certificate {
         let reason = format!(
             "invalid token ID {id:?}: expected an ID such as \
              0b7f6c1e-3d52-4c5e-9a51-0f3c6f0f7a11; no token was revoked"
@@ -266,11 +273,6 @@ async fn update_revocations(
 /// Normalizes an ID. `openssl` prints serial numbers in upper case, and some tools add colons.
 fn normalize_id(id: &str) -> String {
     id.replace(':', "").to_ascii_lowercase()
-}
-
-/// Returns whether `text` is a UUID, the form of token IDs in Higuma and Kuma.
-fn is_uuid(text: &str) -> bool {
-    uuid::Uuid::try_parse(text).is_ok_and(|id| id.to_string() == text)
 }
 
 /// Returns whether `text` is a serial number from `higuma generate dataplane-tls`: 20 bytes without

@@ -269,7 +269,8 @@ impl Planner<'_> {
         if let Some(report) = &proxy.report {
             return health::apply(&document, report).unwrap_or(document);
         }
-        if self.context.now < settled_at {
+        // The health of a pod comes from Kubernetes, so its document is already current.
+        if self.context.now < settled_at && proxy.verified.principal().pod().is_none() {
             let last_report = self.snapshot.get(key).map(|stored| health::stored_report(stored));
             if let Some(document) =
                 last_report.and_then(|last_report| health::apply(&document, &last_report))

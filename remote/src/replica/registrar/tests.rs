@@ -44,6 +44,13 @@ async fn zone(dir: &std::path::Path) -> Zone {
         rejected: Default::default(),
         quota: higuma_model::DEFAULT_QUOTA_BYTES,
         start: StartLatch::new(&Role::Standalone("east".into()), &store.snapshot()),
+        api: Default::default(),
+        mirroring: higuma_migrate::Mirroring::new(
+            store.clone(),
+            Role::Zone("east".into()),
+            Loopback::Allowed,
+            0,
+        ),
         store,
         views,
         connected: ConnectedProxies::new(8),

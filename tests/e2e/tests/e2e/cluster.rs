@@ -75,11 +75,19 @@ async fn wait_voters(lab: &Lab, ids: &[u64]) -> Result<()> {
     .await
 }
 
-/// Runs a command that adds a node. Retries only if the node is too slow to persist the cluster ID.
+/// Runs a command that adds a node. Retries only if the node is too slow to persist the cluster ID,
+/// and after that while it replaces its listener.
 async fn admit(lab: &Lab, args: &str) -> Result<Output> {
+    let was_slow = Cell::new(false);
     eventually("the new node responds", || async {
         match lab.cli(args).ok().await {
-            Err(error) if error.to_string().contains("timed out sending") => Err(error),
+            Err(error) if error.to_string().contains("timed out sending") => {
+                was_slow.set(true);
+                Err(error)
+            }
+            Err(error) if was_slow.get() && error.to_string().contains("is unreachable") => {
+                Err(error)
+            }
             result => Ok(result),
         }
     })

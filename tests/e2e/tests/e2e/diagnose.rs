@@ -294,6 +294,8 @@ async fn agrees_on_random_policies(seed: u64, rounds: usize) -> Result<()> {
             let actual = (allowed.insert(pair, now) != Some(now)).then_some(now);
             let mut calls = plan["calls"].as_array().into_iter().flatten();
             let planned = calls.find(|call| call["from"] == pair.0 && call["to"] == pair.1);
+            // A call with a reason is broken on some route, which need not be that of `/`.
+            let planned = planned.filter(|call| call["reason"].is_null());
             assert_eq!(
                 planned.and_then(|call| call["allowed"].as_bool()),
                 actual,

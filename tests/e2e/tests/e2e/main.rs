@@ -23,6 +23,7 @@ mod inspect;
 mod kubernetes;
 mod lab_command;
 mod manifests;
+mod migration;
 mod mtls;
 mod multizone;
 mod observability;

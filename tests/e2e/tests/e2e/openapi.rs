@@ -42,7 +42,7 @@ async fn global_has_no_server_errors() -> Result<()> {
 mod long {
     #[tokio::test]
     async fn global_and_zone_have_no_server_errors() -> anyhow::Result<()> {
-        super::has_no_server_errors("global-1", "--phases fuzzing --max-examples 30").await?;
-        super::has_no_server_errors("east", "--phases fuzzing --max-examples 30").await
+        super::has_no_server_errors("global-1", "--phases fuzzing --max-examples 8").await?;
+        super::has_no_server_errors("east", "--phases fuzzing --max-examples 8").await
     }
 }

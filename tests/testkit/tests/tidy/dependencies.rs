@@ -22,12 +22,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("tokens", &["model"]),
     ("kubernetes", &["model", "serve", "tokens"]),
     ("rest", &["api", "gui", "kubernetes", "model", "store", "xds", "files", "serve", "tokens"]),
+    ("migrate", &["api", "model", "store", "rest", "serve"]),
     ("global", &["api", "kubernetes", "files", "model", "store", "rest", "kds", "xds", "serve"]),
     (
         "remote",
         &[
             "api",
             "kubernetes",
+            "migrate",
             "model",
             "store",
             "rest",
@@ -46,6 +48,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "api",
             "kubernetes",
+            "migrate",
             "model",
             "global",
             "remote",

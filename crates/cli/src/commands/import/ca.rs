@@ -2,14 +2,43 @@
 
 use std::collections::BTreeSet;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use higuma_model::{Kind, ReservedSecret, ca_certificate_key, ca_private_key_key};
 use serde_json::{Value, json};
 
 use super::entry::{Entry, Outcome};
 
+const REMEDY: &str = "import Kuma's URL, or export with --profile federation-with-policies";
+
+/// Moves the certificates and keys that are written in a Mesh to Secrets, because every zone
+/// receives the Mesh. `entries` is as for [`preserve`].
+pub(super) fn extract_inline(entries: &mut Vec<Entry>) {
+    let Some(mesh) = entries.first_mut().filter(|first| first.is(Kind::Mesh)) else { return };
+    let (name, mut secrets) = (mesh.name().to_owned(), Vec::new());
+    let backends = mesh.body.pointer_mut("/mtls/backends").and_then(Value::as_array_mut);
+    for backend in backends.into_iter().flatten() {
+        for part in ["cert", "key"] {
+            let source = &backend["conf"][part];
+            let text = source["inlineString"].as_str().map(|text| STANDARD.encode(text));
+            let Some(data) = text.or_else(|| source["inline"].as_str().map(str::to_owned)) else {
+                continue;
+            };
+            let secret =
+                unreserved(&format!("ca-{part}-{}", backend["name"].as_str().unwrap_or_default()));
+            backend["conf"][part] = json!({ "secret": secret });
+            secrets.push(json!({"type": "Secret", "mesh": name, "name": secret, "data": data}));
+        }
+    }
+    if !secrets.is_empty() {
+        mesh.mark(Outcome::Changed, "the inline CA was moved to Secrets");
+    }
+    entries.extend(secrets.into_iter().map(Entry::new));
+}
+
 /// Converts a builtin CA to a provided one and renames its reserved Secrets. `entries` must belong
-/// to one mesh, with the Mesh first.
-pub(super) fn preserve(entries: &mut [Entry]) {
+/// to one mesh, with the Mesh first. Unless `new_ca` is set, a Mesh whose CA is missing is rejected.
+pub(super) fn preserve(entries: &mut [Entry], new_ca: bool) {
     let Some((mesh, rest)) = entries.split_first_mut().filter(|(first, _)| first.is(Kind::Mesh))
     else {
         return;
@@ -17,6 +46,7 @@ pub(super) fn preserve(entries: &mut [Entry]) {
     let name = mesh.name().to_owned();
     let Some(Value::Object(mtls)) = mesh.body.get_mut("mtls") else { return };
     mtls.shift_remove("skipValidation");
+    let enabled = mtls.get("enabledBackend").cloned().unwrap_or_default();
     let exists =
         |secret: &str| rest.iter().any(|entry| entry.is(Kind::Secret) && entry.name() == secret);
     let (mut renamed, mut notes) = (BTreeSet::new(), Vec::new());
@@ -27,6 +57,10 @@ pub(super) fn preserve(entries: &mut [Entry]) {
             backend["type"] = "provided".into();
             backend["conf"] =
                 json!({"cert": {"secret": cert.name()}, "key": {"secret": key.name()}});
+        } else if backend["type"] == "builtin" && enabled == ca && !new_ca {
+            let reason =
+                format!("the source lacks the Secrets of CA {ca}: {REMEDY}, or pass --new-ca");
+            notes.push((Outcome::Rejected, reason));
         } else if backend["type"] == "builtin" {
             let reason = format!(
                 "the source lacks the Secrets of {ca}, so the mesh gets a new CA that Kuma's \
@@ -36,19 +70,17 @@ pub(super) fn preserve(entries: &mut [Entry]) {
         }
         for pointer in ["/conf/cert/secret", "/conf/key/secret"] {
             let Some(Value::String(secret)) = backend.pointer_mut(pointer) else { continue };
-            if ReservedSecret::from_name(&name, secret).is_none() {
-                continue;
-            }
             if !exists(secret) {
-                let reason = format!(
-                    "the source lacks Secret {secret}: export with --profile \
-                     federation-with-policies"
-                );
-                notes.push((Outcome::Rejected, reason));
+                notes.push((
+                    Outcome::Rejected,
+                    format!("the source lacks Secret {secret}: {REMEDY}"),
+                ));
                 break;
             }
-            renamed.insert(secret.clone());
-            *secret = unreserved(secret);
+            if ReservedSecret::from_name(&name, secret).is_some() {
+                renamed.insert(secret.clone());
+                *secret = unreserved(secret);
+            }
         }
     }
     notes.into_iter().for_each(|(outcome, reason)| mesh.mark(outcome, reason));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use higuma_model::{Author, Document, Kind, UnknownKind, check, is_internal_secret, labels};
 use serde_json::Value;
 
-use super::entry::{Entry, Outcome};
+use super::entry::{Entry, IMPORTED_FROM, Outcome};
 use super::policies::ZonePolicies;
 use super::{ca, generated, policies};
 use crate::failure::Failure;
@@ -13,19 +13,37 @@ use crate::failure::Failure;
 /// `kumactl export` reads only the first page of each kind in a mesh.
 const EXPORT_PAGE_SIZE: usize = 100;
 
-pub(super) struct Plan {
-    /// The entries of each mesh, with the Mesh first. Those outside any mesh have the empty name.
-    pub(super) meshes: BTreeMap<String, Vec<Entry>>,
-    pub(super) warnings: Vec<String>,
-    /// The source probably lacks resources.
-    truncated: bool,
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Options<'a> {
+    pub(crate) zones: ZonePolicies<'a>,
+    /// Whether to detect resources that `kumactl export` silently omits.
+    pub(crate) check_export: bool,
+    /// Whether a builtin CA may be replaced if the source lacks it.
+    pub(crate) new_ca: bool,
 }
 
-impl Plan {
-    /// Builds the plan. With `check_export`, also detects resources that `kumactl export` silently
-    /// omits.
-    pub(super) fn new(documents: Vec<Value>, check_export: bool, zones: ZonePolicies<'_>) -> Self {
-        let mut plan = Self { meshes: BTreeMap::new(), warnings: Vec::new(), truncated: false };
+impl<'a> From<ZonePolicies<'a>> for Options<'a> {
+    fn from(zones: ZonePolicies<'a>) -> Self {
+        Self { zones, check_export: false, new_ca: false }
+    }
+}
+
+pub(crate) struct Plan<'a> {
+    /// The entries of each mesh, with the Mesh first. Those outside any mesh have the empty name.
+    pub(crate) meshes: BTreeMap<String, Vec<Entry>>,
+    pub(crate) warnings: Vec<String>,
+    /// The source probably lacks resources.
+    pub(crate) truncated: bool,
+    /// The source is a zone without a global control plane.
+    pub(crate) is_standalone: bool,
+    pub(super) zones: ZonePolicies<'a>,
+}
+
+impl<'a> Plan<'a> {
+    pub(crate) fn new(documents: Vec<Value>, options: Options<'a>) -> Self {
+        let (Options { zones, check_export, .. }, (meshes, warnings)) =
+            (options, Default::default());
+        let mut plan = Self { meshes, warnings, truncated: false, is_standalone: false, zones };
         if check_export && documents.iter().any(|document| document.get("apiVersion").is_some()) {
             let warning = "kumactl's Kubernetes format drops labels, so shadow policies will be \
                 enforced: import Kuma's URL, or export with --format universal";
@@ -40,13 +58,13 @@ impl Plan {
                 zones: import from Kuma's global control plane instead";
             plan.warnings.push(warning.to_owned());
         }
-        let standalone = policies::is_standalone(&entries);
+        plan.is_standalone = policies::is_standalone(&entries);
         entries.sort_by_key(|entry| !entry.is(Kind::Mesh));
         for entry in entries {
             plan.meshes.entry(entry.mesh().to_owned()).or_default().push(entry);
         }
         for entries in plan.meshes.values_mut() {
-            plan_mesh(entries, standalone, zones);
+            plan_mesh(entries, plan.is_standalone, options);
         }
         if check_export {
             plan.check_export();
@@ -54,7 +72,7 @@ impl Plan {
         plan
     }
 
-    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.meshes.values().flatten()
     }
 
@@ -76,7 +94,7 @@ impl Plan {
             Err(Failure::error(format!(
                 "the import is incomplete: {rejected} rejected, {withheld} withheld{lost}"
             )))
-        } else if !self.entries().any(Entry::is_written) {
+        } else if !self.entries().any(|entry| entry.is_written() || entry.is(Kind::Mesh)) {
             Err(Failure::error("found nothing to import: check the file or URL"))
         } else if self.truncated {
             Err(Failure::error("the export is probably incomplete: see the warnings above"))
@@ -119,8 +137,13 @@ impl Plan {
     }
 }
 
-fn plan_mesh(entries: &mut [Entry], standalone: bool, zones: ZonePolicies<'_>) {
-    ca::preserve(entries);
+fn plan_mesh(
+    entries: &mut Vec<Entry>,
+    standalone: bool,
+    Options { zones, new_ca, .. }: Options<'_>,
+) {
+    ca::extract_inline(entries);
+    ca::preserve(entries, new_ca);
     policies::select(entries, zones);
     for entry in entries.iter_mut().filter(|entry| entry.is_written()) {
         match generated::skip_reason(entry) {
@@ -135,6 +158,7 @@ fn plan_mesh(entries: &mut [Entry], standalone: bool, zones: ZonePolicies<'_>) {
             let computed = [labels::DISPLAY_NAME, labels::ENV, labels::ORIGIN, labels::ZONE];
             entry_labels.retain(|key, _| !computed.contains(&key.as_str()));
         }
+        entry.set_label(IMPORTED_FROM.0, IMPORTED_FROM.1);
         if let ZonePolicies::Only(zone) = zones {
             // Any other control plane rejects this label.
             entry.set_label(labels::ZONE, zone);
@@ -195,7 +219,7 @@ fn restricts_access(kind: &str, mesh: &[Entry]) -> bool {
 
 /// Excludes all resources of a mesh from the import.
 pub(super) fn withhold(entries: &mut [Entry], reason: &str) {
-    for entry in entries.iter_mut().filter(|entry| entry.is_written()) {
+    for entry in entries.iter_mut().filter(|entry| entry.is_sent()) {
         entry.mark(Outcome::Withheld, reason);
     }
 }

@@ -8,7 +8,7 @@ use higuma_model::{Kind, KindInfo, Labels, SYSTEM_NAMESPACES, hashed_name, label
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::entry::{Entry, Outcome};
+use super::entry::{Entry, IMPORTED_ZONE, Outcome};
 use crate::manifest::move_to_namespace;
 
 /// The default system namespace of Kong Mesh.
@@ -16,7 +16,7 @@ const KONG_NAMESPACE: &str = "kong-mesh-system";
 
 /// The treatment of policies that were created in a zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ZonePolicies<'a> {
+pub(crate) enum ZonePolicies<'a> {
     /// Import them for the whole mesh where that is safe, and reject the rest.
     Merge,
     Skip,
@@ -53,7 +53,7 @@ impl Entry {
             || self.label(labels::ORIGIN) == Some("zone")
     }
 
-    pub(super) fn is_from_global(&self) -> bool {
+    pub(crate) fn is_from_global(&self) -> bool {
         self.is_synced_copy() && !self.is_from_zone()
     }
 
@@ -167,6 +167,15 @@ pub(super) fn preserve(entries: &mut [Entry], standalone: bool, zones: ZonePolic
             let reason = "it belongs to a zone: pass --skip-zone-policies, then import into each \
                 zone with --zone";
             entry.mark(Outcome::Rejected, reason);
+        }
+        if *zonal && !standalone && (entry.has_target_ref() || entry.is(Kind::MeshService)) {
+            let zone = if let ZonePolicies::Only(zone) = zones {
+                Some(zone)
+            } else {
+                entry.label(labels::ZONE)
+            };
+            let zone = zone.unwrap_or_default().to_owned();
+            entry.set_label(IMPORTED_ZONE, &zone);
         }
         // Zones may use the same name, so their merged copies keep the hash.
         if is_hashed && (standalone || !zonal || !is_merged) {

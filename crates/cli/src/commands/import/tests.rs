@@ -1,4 +1,4 @@
-use higuma_model::{Labels, hashed_name};
+use higuma_model::{Kind, Labels, hashed_name};
 
 use super::Outcome::{Changed, Imported, Rejected, Skipped, Withheld};
 use super::*;
@@ -7,6 +7,12 @@ fn mesh(mode: &str) -> Value {
     let conf = json!({"cert": {"secret": "cert"}, "key": {"secret": "key"}});
     let backend = json!({"name": "ca", "type": "provided", "mode": mode, "conf": conf});
     json!({"type": "Mesh", "name": "m", "mtls": {"enabledBackend": "ca", "backends": [backend]}})
+}
+
+fn secrets() -> Vec<Value> {
+    ["cert", "key"]
+        .map(|name| json!({"type": "Secret", "mesh": "m", "name": name, "data": "eA=="}))
+        .into()
 }
 
 fn resource(kind: &str, name: &str, spec: Value) -> Value {
@@ -27,8 +33,11 @@ fn legacy(name: &str, source: &str, year: u32) -> Value {
         "destinations": [{"match": {"kuma.io/service": "api"}}]})
 }
 
-fn plan(documents: &[Value], check_export: bool) -> Plan {
-    Plan::new([&[mesh("STRICT")], documents].concat(), check_export, ZonePolicies::Merge)
+fn plan(documents: &[Value], check_export: bool) -> Plan<'static> {
+    let options = Options { check_export, ..ZonePolicies::Merge.into() };
+    let mut plan = Plan::new([&[mesh("STRICT")], documents, &secrets()].concat(), options);
+    plan.meshes.values_mut().for_each(|entries| entries.retain(|entry| !entry.is(Kind::Secret)));
+    plan
 }
 
 /// Returns the outcome of the Mesh, followed by those of the documents.
@@ -42,7 +51,10 @@ fn imports_standalone_zone_policies() {
     let zone = json!({"type": "Zone", "name": "default"});
     let plan = plan(&[permission("a", "Allow", labels), zone], false);
     assert!(plan.check_complete().is_ok() && plan.count(Skipped) == 1);
-    assert_eq!(plan.meshes["m"][1].body["labels"], json!({"team": "shop"}));
+    assert_eq!(
+        plan.meshes["m"][1].body["labels"],
+        json!({"team": "shop", "higuma.io/imported-from": "kuma"})
+    );
 }
 
 #[test]
@@ -74,9 +86,9 @@ fn withholds_mesh_that_would_lose_denial_or_mtls() {
     }
     for (mode, expected) in [("STRICT", Imported), ("PERMISSIVE", Withheld)] {
         let plan = Plan::new(
-            vec![mesh(mode), resource("MeshTLS", "strict", json!({"unknown": 1}))],
-            false,
-            ZonePolicies::Merge,
+            [vec![mesh(mode), resource("MeshTLS", "strict", json!({"unknown": 1}))], secrets()]
+                .concat(),
+            ZonePolicies::Merge.into(),
         );
         assert!(
             plan.meshes["m"][0].outcome == expected && plan.check_complete().is_err(),
@@ -95,19 +107,20 @@ fn overridden_legacy_permission_does_not_take_effect() {
 }
 
 #[test]
-fn only_unmodified_defaults_are_skipped() {
-    let mut limits =
-        resource("MeshCircuitBreaker", "mesh-circuit-breaker-all-m", generated::default_limits());
-    assert_eq!(outcomes(&[limits.clone()]), [Imported, Skipped]);
-    assert!(
-        Plan::new(vec![limits.clone()], false, ZonePolicies::Merge).check_complete().is_err(),
-        "nothing was found"
-    );
-    let kubernetes = json!({"apiVersion": "kuma.io/v1alpha1", "kind": limits["type"], "mesh": "m",
-        "metadata": {"name": limits["name"]}, "spec": limits["spec"]});
-    assert_eq!(outcomes(&[kubernetes]), [Imported, Skipped]);
-    limits["spec"]["to"][0]["default"]["connectionLimits"]["maxRetries"] = 1.into();
-    assert_eq!(outcomes(&[limits]), [Imported, Imported]);
+fn mesh_is_never_imported_without_its_ca() {
+    let with_ca = |backend| json!({"type": "Mesh", "name": "m", "mtls": {"enabledBackend": "ca", "backends": [backend]}});
+    let builtin = with_ca(json!({"name": "ca", "type": "builtin"}));
+    let outcomes = |mesh: &Value, new_ca| {
+        let documents = vec![mesh.clone(), permission("a", "Allow", json!({}))];
+        let plan = Plan::new(documents, Options { new_ca, ..ZonePolicies::Merge.into() });
+        plan.entries().map(|entry| entry.outcome).collect::<Vec<_>>()
+    };
+    assert_eq!(outcomes(&builtin, false), [Rejected, Withheld]);
+    assert_eq!(outcomes(&builtin, true), [Changed, Imported]);
+    assert_eq!(outcomes(&mesh("STRICT"), true), [Rejected, Withheld]);
+    let conf = json!({"cert": {"inline": "eA=="}, "key": {"inlineString": "x"}});
+    let inline = with_ca(json!({"name": "ca", "type": "provided", "conf": conf}));
+    assert_eq!(outcomes(&inline, false), [Changed, Imported, Imported, Imported]);
 }
 
 #[test]
@@ -120,7 +133,7 @@ fn withholds_export_that_may_lack_permissions() {
     }
 }
 
-fn written(plan: &Plan) -> Vec<(&str, Option<&str>)> {
+fn written<'a>(plan: &'a Plan<'_>) -> Vec<(&'a str, Option<&'a str>)> {
     let written = plan.entries().filter(|entry| entry.is_written() && entry.has_target_ref());
     written.map(|entry| (entry.name(), entry.label("k8s.kuma.io/namespace"))).collect()
 }
@@ -163,11 +176,12 @@ fn imports_zone_policies_into_their_own_zone() {
     };
     let documents =
         [mesh("STRICT"), permission("a", "Deny", json!({})), copy("e", "east"), copy("w", "west")];
-    let global = Plan::new(documents.to_vec(), false, ZonePolicies::Skip);
+    let global = Plan::new([documents.to_vec(), secrets()].concat(), ZonePolicies::Skip.into());
     assert!(global.check_complete().is_ok() && global.meshes["m"][0].is_written());
     assert_eq!(written(&global), [("a", None)]);
-    let east = Plan::new(documents.to_vec(), false, ZonePolicies::Only("east"));
-    assert!(east.check_complete().is_ok() && east.count(Skipped) == 3);
+    let east =
+        Plan::new([documents.to_vec(), secrets()].concat(), ZonePolicies::Only("east").into());
+    assert!(east.check_complete().is_ok() && east.count(Skipped) == 5);
     assert_eq!(written(&east), [("e", None)]);
     assert_eq!(east.meshes["m"][2].label("kuma.io/zone"), Some("east"));
 }

@@ -1,0 +1,139 @@
+//! `higuma migrate status`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use higuma_api::migration::{Instances, MAX_LISTED, Migration};
+use higuma_model::printable;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use super::drift::Drift;
+use super::{POLL_INTERVAL, get_migration};
+use crate::args::MigrationFlags;
+use crate::client::Client;
+use crate::failure::{Exit, Failure};
+use crate::output::{indent, report, table};
+
+#[derive(Serialize)]
+struct Status {
+    #[serde(flatten)]
+    migration: Migration,
+    drift: Vec<String>,
+    next: String,
+}
+
+/// Prints the status, and fails unless instances can be moved. `known` is a comparison that was
+/// just made, and whether the user accepts different policies.
+pub(super) async fn show(
+    client: &Client,
+    flags: &MigrationFlags,
+    known: Option<(Drift, bool)>,
+) -> Result<(), Failure> {
+    let mut migration = settled(client, flags.zone.timeout).await?;
+    let (drift, allow_drift) = match known {
+        Some(known) => known,
+        None if migration.error.is_some() || migration.stopping => Default::default(),
+        None => {
+            let api = flags.kuma.api(&migration.kuma_url)?;
+            let failed = |error: Failure| Drift {
+                blockers: vec![format!(
+                    "the policies and CAs were not compared: {}",
+                    error.message
+                )],
+                ..Drift::default()
+            };
+            (Drift::find(client, &migration.zone, &api).await.unwrap_or_else(failed), false)
+        }
+    };
+    migration.problems.extend(drift.blockers);
+    let failure = match &migration {
+        Migration { error: Some(_), .. } => Some((
+            Exit::Failed,
+            "the zone cannot read from Kuma",
+            "restore its access, with `higuma migrate start` if the address or token changed",
+        )),
+        Migration { stopping: true, .. } => {
+            Some((Exit::Lagging, "mirroring is stopping", "wait until the mirrors are deleted"))
+        }
+        Migration { problems, .. } if !problems.is_empty() => Some((
+            Exit::Failed,
+            "there are problems",
+            "fix the problems before you move an instance",
+        )),
+        Migration { pending, .. } if !pending.is_empty() => Some((
+            Exit::Lagging,
+            "the mirrors are stale",
+            "run this command again; if they remain stale, see the log of the zone's leader",
+        )),
+        _ if !drift.policies.is_empty() && !allow_drift => Some((
+            Exit::Failed,
+            "the policies differ",
+            "change the policies in Kuma only, and run `higuma import --prune` again",
+        )),
+        _ => None,
+    };
+    let next = failure.map_or_else(|| next_step(&migration), |(.., step)| step).to_owned();
+    report(&Status { migration, drift: drift.policies, next }, flags.output, render)?;
+    failure.map_or(Ok(()), |(exit, reason, _)| Err(Failure::new(exit, reason)))
+}
+
+/// Polls until the changes that were pending at first are done. Later ones are not waited for, or a
+/// busy zone would never settle.
+async fn settled(client: &Client, timeout: Duration) -> Result<Migration, Failure> {
+    let (deadline, mut waiting) = (Instant::now() + timeout, None::<BTreeSet<String>>);
+    loop {
+        let mut migration: Migration = client.fetch(&get_migration()).await?;
+        // The list is truncated while there is a backlog.
+        if let Some(waiting) = waiting.filter(|_| migration.pending.len() < MAX_LISTED) {
+            migration.pending.retain(|change| waiting.contains(change));
+        }
+        if migration.pending.is_empty() || Instant::now() >= deadline {
+            return Ok(migration);
+        }
+        let is_complete = migration.pending.len() < MAX_LISTED;
+        waiting = is_complete.then(|| migration.pending.into_iter().collect());
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn next_step(migration: &Migration) -> &'static str {
+    match migration.services.iter().any(|service| service.kuma.total > 0) {
+        true => {
+            "move an instance: start it with `higuma dp run`, run this command, then stop its kuma-dp"
+        }
+        false if migration.federated => {
+            "once no zone has proxies in Kuma, run `higuma migrate finish --kuma-global URL`"
+        }
+        false => "run `higuma migrate finish`",
+    }
+}
+
+fn render(Status { migration, drift, next }: &Status) -> String {
+    let cell = |Instances { ready, total }| match ready == total {
+        true => total.to_string(),
+        false => format!("{total} ({ready} ready)"),
+    };
+    let rows = migration.services.iter().map(|it| {
+        let service = if it.service.is_empty() { "(none)" } else { &it.service };
+        vec![it.mesh.clone(), service.to_owned(), cell(it.kuma), cell(it.higuma)]
+    });
+    let mut parts =
+        vec![format!("Zone {} is mirrored with {}", migration.zone, migration.kuma_url)];
+    if !migration.services.is_empty() {
+        parts.push(table(&["MESH", "SERVICE", "KUMA", "HIGUMA"], &Vec::from_iter(rows)));
+    }
+    for (title, lines) in [
+        ("Error", migration.error.as_slice()),
+        ("Problems", &migration.problems),
+        ("Stale mirrors", &migration.pending),
+        ("Policy drift", drift),
+    ] {
+        let lines: Vec<_> = lines.iter().map(|line| printable(line).to_string()).collect();
+        parts.extend(
+            (!lines.is_empty()).then(|| format!("{title}:\n{}", indent(&lines.join("\n")))),
+        );
+    }
+    parts.push(format!("next: {next}"));
+    parts.join("\n\n")
+}

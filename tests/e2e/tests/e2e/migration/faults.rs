@@ -1,0 +1,173 @@
+//! Mirroring with a Kuma that fails or changes, and repeated imports.
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use higuma_e2e::*;
+
+use super::{TOKEN_IDS, kuma_token};
+use crate::support::{ExecExt as _, assert_contains, assert_omits, metric, wait_eq};
+
+const KUMA_FLAGS: &str = "--kuma-token-file kuma/admin.token --kuma-ca-file kuma/https.pem";
+
+fn dataplane(name: &str, address: &str) -> Value {
+    let inbound = json!([{"port": 8000, "tags": {"kuma.io/service": "api"}}]);
+    json!({"type": "Dataplane", "mesh": "shop", "name": name, "networking": {"address": address, "inbound": inbound}})
+}
+
+/// Returns a standalone zone that has imported a Kuma with one proxy.
+async fn imported(flags: &str) -> Result<(Lab, FakeKuma)> {
+    let lab = Lab::loopback(Topology::new().zone("east", 1).manifests(&[])).await?;
+    let kuma = FakeKuma::start(&lab, &["east"]).await?;
+    kuma.send("east", "PUT", "/meshes/shop/dataplanes/old", &dataplane("old", "192.0.2.1")).await?;
+    lab.cli(&format!("import {} {KUMA_FLAGS} --yes {flags}", kuma.url("east")?)).ok().await?;
+    Ok((lab, kuma))
+}
+
+async fn names(api: &Endpoint) -> Result<String> {
+    let list = api.get("/dataplanes").await?.json()?;
+    let items = list["items"].as_array().context("not a list")?.iter();
+    Ok(items.filter_map(|item| item["name"].as_str()).collect::<Vec<_>>().join(" "))
+}
+
+/// Waits until the zone has completed a round that began after this call.
+async fn rounds(kuma: &FakeKuma) -> Result<()> {
+    let target = kuma.count("dataplanes").await? + 2;
+    let done = || async { Ok(ensure!(kuma.count("dataplanes").await? >= target, "not yet")) };
+    eventually("the zone lists Kuma's Dataplanes", done).await
+}
+
+/// Requests a bootstrap, as a proxy does first.
+async fn bootstrap(lab: &Lab, token: &str, body: Value) -> Result<String> {
+    let url = format!("https://{}:{}/bootstrap", lab.address("east")?, port::ADS);
+    let headers = [
+        "-H",
+        &format!("authorization: Bearer {}", token.trim()),
+        "-H",
+        "content-type: application/json",
+    ];
+    let curl = lab.exec("east", "curl").args([
+        "-s",
+        "--noproxy",
+        "*",
+        "--cacert",
+        "pki/ca.pem",
+        "-w",
+        " %{http_code}",
+    ]);
+    Ok(curl.args(headers).args(["-d", &body.to_string(), &url]).ok().await?.stdout)
+}
+
+fn registration(name: &str) -> Value {
+    json!({"instance": "a", "dataplane": dataplane(name, "192.0.2.9"), "adminAddress": "127.0.0.1",
+        "adminPort": 9901, "controlPlanes": ["127.0.0.1:5678"]})
+}
+
+#[tokio::test]
+async fn bad_responses_delete_nothing_and_abort_restores_kuma() -> Result<()> {
+    require!(Binary("curl"), Binary("openssl"), Binary("python3"));
+    let (lab, kuma) = imported("--keep-tokens").await?;
+    let (url, higuma, api) = (kuma.url("east")?, lab.rest("east")?, kuma.api("east")?);
+    let status = || lab.cli(&format!("migrate status {KUMA_FLAGS} --timeout 2s"));
+    lab.cli("apply -f -").stdin(&dataplane("new", "192.0.2.2").to_string()).ok().await?;
+    lab.cli(&format!("migrate start {url}")).fails(1, "--kuma-ca-file").await?;
+    lab.cli(&format!("migrate start {url} --kuma-ca-file kuma/https.pem"))
+        .fails(1, "--kuma-token-file")
+        .await?;
+    lab.cli(&format!("migrate start {url} {KUMA_FLAGS}")).ok().await?;
+    lab.cli("inspect dataplanes -m shop").prints("Managed by Kuma").await?;
+    lab.cli("migrate finish").fails(1, "such as old").await?;
+
+    let (writes, version) =
+        (kuma.count("writes").await?, lab.cli("cluster status").json().await?["version"].clone());
+    for fault in
+        ["error", "not-found", "html", "truncated", "oversized", "malformed", "skipped", "none"]
+    {
+        kuma.send("east", "PUT", &format!("/_fault/{fault}"), &json!({})).await?;
+        rounds(&kuma).await?;
+        assert_eq!(names(&higuma).await?, "mirror-of-kuma.old new", "{fault}");
+        assert_eq!(status().run().await?.code == Some(0), fault == "none", "{fault}");
+        if fault == "malformed" {
+            assert_eq!(kuma.count("writes").await?, writes, "nothing has changed");
+        }
+    }
+    assert_eq!(names(api).await?, "higuma-new old");
+    assert_eq!(lab.cli("cluster status").json().await?["version"], version);
+
+    // Not even a token for any proxy of the mesh can take a mirror's name.
+    let token = kuma_token(&lab, TOKEN_IDS[0]).await?;
+    for name in ["mirror-of-kuma.old", "mirror-of-kuma.later"] {
+        assert_contains(
+            &bootstrap(&lab, &token, registration(name)).await?,
+            "reserved for the mirrors",
+        );
+    }
+    assert_contains(
+        &bootstrap(&lab, &token, json!({"mesh": "shop", "name": "a"})).await?,
+        "higuma dp run",
+    );
+
+    let mesh = |mode| json!({"mtls": {"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin", "mode": mode}]}});
+    kuma.send("east", "PUT", "/meshes/shop", &mesh("PERMISSIVE")).await?;
+    wait_eq("Kuma's Dataplanes", "old", async || names(api).await).await?;
+    assert_contains(&status().exits(1).await?.stdout, "PERMISSIVE");
+    wait_eq("the alert", 1.0, async || metric(&lab, "east", "higuma_migration_problems").await)
+        .await?;
+    kuma.send("east", "PUT", "/meshes/shop", &mesh("STRICT")).await?;
+    wait_eq("Kuma's Dataplanes", "higuma-new old", async || names(api).await).await?;
+
+    lab.restart("east").await?;
+    lab.cli("migrate abort").fails(1, "--yes").await?;
+    lab.cli("migrate abort --yes").ok().await?;
+    assert_eq!((&*names(api).await?, &*names(&higuma).await?), ("old", "new"));
+    status().fails(1, "no migration in progress").await?;
+    assert_omits(&lab.log("east")?, "kuma-admin-token");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn importing_again_applies_changes_deletions_and_revocations() -> Result<()> {
+    require!(Binary("curl"), Binary("openssl"), Binary("python3"));
+    let (lab, kuma) = imported("").await?;
+    let url = kuma.url("east")?;
+    let import = |flags: &str| lab.cli(&format!("import {url} {KUMA_FLAGS} --yes {flags}"));
+    let accepts = async |token: &str| {
+        Ok::<_, anyhow::Error>(bootstrap(&lab, token, registration("a")).await?.ends_with(" 200"))
+    };
+    let (kept, revoked) =
+        (kuma_token(&lab, TOKEN_IDS[0]).await?, kuma_token(&lab, TOKEN_IDS[1]).await?);
+    // Higuma's first key has the same ID as Kuma's.
+    let own = lab.cli("generate dataplane-token --mesh shop --valid-for 1h").ok().await?.stdout;
+    assert!(!accepts(&kept).await?);
+    import("--keep-tokens").ok().await?;
+    assert!(accepts(&revoked).await? && accepts(&own).await?);
+    lab.cli(&format!("migrate start {url} {KUMA_FLAGS}")).ok().await?;
+
+    let data = json!({"data": BASE64_STANDARD.encode(TOKEN_IDS[1])});
+    kuma.send("east", "PUT", "/globalsecrets/dataplane-token-revocations-shop", &data).await?;
+    kuma.send("east", "DELETE", "/meshes/shop/meshtrafficpermissions/to-db", &json!({})).await?;
+    let deny =
+        json!({"spec": {"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}}]}});
+    kuma.send("east", "PUT", "/meshes/shop/meshtrafficpermissions/to-api", &deny).await?;
+    let status = || lab.cli(&format!("migrate status {KUMA_FLAGS}"));
+    let drift = status().fails(1, "the policies differ").await?;
+    drift.assert_stdout("to-api in mesh shop differs");
+    drift.assert_stdout("to-db in mesh shop exists only in Higuma");
+
+    let output = import("--wait").ok().await?;
+    output.assert_stderr("pass --prune");
+    output.assert_stderr("managed by Kuma");
+    assert!(accepts(&kept).await? && !accepts(&revoked).await?);
+    let manual = json!({"type": "MeshTrafficPermission", "mesh": "shop", "name": "manual", "spec": deny["spec"]});
+    lab.cli("apply --yes -f -").stdin(&manual.to_string()).ok().await?;
+    let preview = import("--prune --dry-run").prints("deleted").await?.stdout;
+    lab.cli("get mtp to-db -m shop").ok().await?;
+    assert_eq!(import("--prune").ok().await?.stdout, preview);
+    lab.cli("get mtp to-db -m shop").exits(1).await?;
+    lab.cli("delete mtp manual -m shop").ok().await?;
+    status().ok().await?;
+
+    kuma.send("east", "DELETE", "/meshes/shop/dataplanes/old", &json!({})).await?;
+    lab.cli("migrate finish").ok().await?;
+    assert_eq!(names(&lab.rest("east")?).await?, "");
+    lab.finish()
+}
