@@ -88,7 +88,7 @@ pub(crate) async fn answer(zone: &Arc<Zone>, query: &Query) -> Reply {
         }
         Query::ZoneToken(request, user) => {
             let api = zone.api.get().and_then(Weak::upgrade).ok_or(QueryError::ZoneUnavailable)?;
-            higuma_rest::zone_token_for_global(&api, request.clone(), user).await
+            Box::pin(higuma_rest::zone_token_for_global(&api, request.clone(), user)).await
         }
     }
 }

@@ -11,6 +11,7 @@ pub(crate) mod vips;
 
 use std::sync::Arc;
 
+use futures::future::try_join;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -49,16 +50,18 @@ impl Leader {
 
     /// Runs the leader tasks until shutdown.
     async fn lead(&self) -> anyhow::Result<()> {
-        let sync = async {
+        // Boxed, because an unoptimized build copies these large futures on the stack.
+        let sync = Box::pin(async {
             match &self.global {
                 Some(global) => global.run(&self.zone).await,
                 None => Ok(()),
             }
-        };
+        });
+        let tasks = try_join(Box::pin(mtls::run(&self.zone)), sync);
         tokio::select! {
             biased;
-            result = async { tokio::try_join!(mtls::run(&self.zone), sync) } => result.map(drop),
-            never = self.zone.mirroring.reconcile() => match never {},
+            result = tasks => result.map(drop),
+            never = Box::pin(self.zone.mirroring.reconcile()) => match never {},
         }
     }
 }
