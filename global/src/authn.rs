@@ -23,6 +23,10 @@ pub enum ZoneAuth {
     Required,
 }
 
+/// Kuma's zones never send a certificate.
+const NO_CERTIFICATE_ERROR: &str = "KDS requires a client certificate. A Kuma zone cannot connect to \
+    Higuma: to migrate, see docs/guides/migrate-from-kuma.md";
+
 const PROXY_CERTIFICATE_ERROR: &str =
     "a proxy certificate from `higuma generate dataplane-tls` cannot authenticate a zone";
 
@@ -42,7 +46,23 @@ pub(crate) fn layer(routes: Router, authenticator: Option<ZoneAuthenticator>) ->
             routes.layer(middleware::from_fn_with_state(authenticator, authenticate))
         }
     };
-    routes.layer(middleware::from_fn(set_certificate_header))
+    let routes = routes.layer(middleware::from_fn(set_certificate_header));
+    routes.layer(middleware::from_fn_with_state(Arc::default(), require_certificate))
+}
+
+async fn require_certificate(
+    State(warnings): State<Arc<LogRateLimiter>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let Some(peer) = request.extensions().get::<Peer>().filter(|peer| peer.lacks_certificate())
+    else {
+        return next.run(request).await;
+    };
+    warnings.log(
+        |suppressed| tracing::warn!(client = %peer.addr, suppressed, "{NO_CERTIFICATE_ERROR}"),
+    );
+    Status::unauthenticated(NO_CERTIFICATE_ERROR).into_http()
 }
 
 /// Returns the client certificate.

@@ -80,7 +80,8 @@ pub(crate) async fn serve(
         .pings(KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT);
     let server = match tls {
         None => server,
-        Some(tls) => server.tls(tls.grpc_server(ClientAuth::Required)),
+        // `authn::layer` rejects a client without a certificate. Unlike a TLS alert, it can say why.
+        Some(tls) => server.tls(tls.grpc_server(ClientAuth::Optional)),
     };
     server.run(stop).await
 }

@@ -23,3 +23,4 @@ mod tls;
 
 pub use client::{KumaClient, KumaError};
 pub use mirroring::Mirroring;
+pub use plan::is_mirror_in_kuma;

@@ -7,6 +7,7 @@ use higuma_model::{Key, Kind, Labels, labels};
 use serde::Deserialize;
 
 use crate::client::{KumaClient, KumaError, excerpt};
+use crate::plan::is_own;
 use crate::proxy::Proxy;
 
 /// Leaves room for 128 inbounds and a few thousand outbounds.
@@ -112,6 +113,6 @@ impl Listing {
     /// Returns the Dataplanes that are not mirrors, including malformed ones.
     pub(crate) fn instances(&self) -> impl Iterator<Item = (&Key, Option<&Proxy>)> {
         let all = self.proxies.iter().map(|(key, proxy)| (key, proxy.as_ref()));
-        all.filter(|(_, proxy)| proxy.is_none_or(|proxy| proxy.mirror_of().is_none()))
+        all.filter(|(key, proxy)| proxy.is_none_or(|proxy| !is_own(key, proxy)))
     }
 }

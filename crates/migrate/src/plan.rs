@@ -27,6 +27,8 @@ pub(crate) struct Plan {
     /// deletion must be confirmed.
     pub(crate) unlisted: Vec<Key>,
     pub(crate) problems: BTreeSet<String>,
+    /// Whether mirrors are kept because Kuma seems to have lost their mesh.
+    pub(crate) has_orphans: bool,
 }
 
 /// Returns the key in Kuma of the mirror of a Higuma proxy.
@@ -41,7 +43,13 @@ pub(crate) fn local_key(proxy: &Key) -> Key {
 
 /// Returns whether a Dataplane in Kuma was written by mirroring.
 pub(crate) fn is_own(key: &Key, proxy: &Proxy) -> bool {
-    proxy.mirror_of() == Some(HIGUMA) && key.name().starts_with(KUMA_MIRROR_PREFIX)
+    is_mirror_in_kuma(key.name(), proxy.mirror_of().unwrap_or_default())
+}
+
+/// Returns whether mirroring wrote the Dataplane in a Kuma zone that has this name, and this value of
+/// the label `higuma.io/mirror-of`.
+pub fn is_mirror_in_kuma(name: &str, mirror_of: &str) -> bool {
+    mirror_of == HIGUMA && name.starts_with(KUMA_MIRROR_PREFIX)
 }
 
 /// The proxies of both sides.
@@ -151,6 +159,9 @@ impl<'a> Sides<'a> {
             let target = local_key(key);
             let result = match proxy.map(|proxy| proxy.to_mirror(self.zone)) {
                 None => Err("it is malformed or too large".to_owned()),
+                Some(_) if proxy.is_some_and(|proxy| proxy.mirror_of().is_some()) => {
+                    Err("it has the label of a mirror".to_owned())
+                }
                 Some(mirror) if mirror.networking.inbound.is_empty() => continue,
                 Some(mirror) => self.admit(&target, &mirror).map_err(|it| excerpt(&it.to_string())),
             };
@@ -165,9 +176,15 @@ impl<'a> Sides<'a> {
         for key in self.mirrors.keys().filter(|key| !wanted.contains(**key)) {
             let name = key.name().strip_prefix(MIRROR_PREFIX).unwrap_or_default();
             let source = Key::new(Kind::Dataplane, key.mesh(), name);
-            if !self.kuma.meshes.contains_key(key.mesh()) {
+            // A Kuma that restarts without its state recreates the mesh `default`, without mTLS.
+            let has_mtls =
+                || self.admission.snapshot.mtls_target(key.mesh()).is_some_and(|it| it.takes_tls);
+            let is_lost =
+                self.kuma.meshes.get(key.mesh()).is_none_or(|mode| mode.is_none() && has_mtls());
+            if is_lost {
+                plan.has_orphans = true;
                 plan.problems.insert(format!(
-                    "mesh {} is missing in Kuma, which may have lost its state; its mirrors are kept",
+                    "mesh {} or its CA is missing in Kuma, which may have lost its state; its mirrors are kept",
                     key.mesh()
                 ));
             } else if self.kuma.proxies.contains_key(&source) {

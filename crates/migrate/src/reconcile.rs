@@ -71,7 +71,7 @@ impl Mirroring {
             Some(_) => sides.plan_stop(),
             None => sides.plan(),
         });
-        let Plan { remote, mut local, unlisted, mut problems } = plan.await?;
+        let Plan { remote, mut local, unlisted, mut problems, .. } = plan.await?;
         if stop.is_some() && remote.is_empty() {
             local.push(Operation::Delete(Settings::key()));
         }

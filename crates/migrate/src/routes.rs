@@ -96,7 +96,7 @@ async fn start(State(mirroring): Shared, body: Body<KumaApi>) -> Result<Json<Val
 async fn stop(State(mirroring): Shared, body: Body<StopRequest>) -> Result<Json<Value>, ApiError> {
     let Json(StopRequest { mode }) =
         body.map_err(|error| ApiError::bad_request(error.body_text()))?;
-    let (_, Settings { kuma, .. }, unchanged) = mirroring.current().await?;
+    let (snapshot, Settings { kuma, .. }, unchanged) = mirroring.current().await?;
     if mode != StopMode::Detach {
         let listing = async { Listing::fetch(&mirroring.client(&kuma)?).await }.await;
         let listing = listing.map_err(|error| {
@@ -112,6 +112,15 @@ async fn stop(State(mirroring): Shared, body: Body<StopRequest>) -> Result<Json<
                 names.len(),
                 names[..names.len().min(MAX_NAMED)].join(", ")
             )));
+        }
+        let is_empty = listing.meshes.is_empty();
+        let has_orphans =
+            mirroring.compare(snapshot, listing, |sides| sides.plan().has_orphans).await;
+        if mode == StopMode::Finish && (is_empty || has_orphans.map_err(conflict)?) {
+            return Err(conflict(
+                "Kuma seems to have lost its state, so its proxies may still be running: see `higuma \
+                 migrate status`",
+            ));
         }
     }
     let response = mirroring.save(&Settings { kuma, stop: Some(mode) }, vec![unchanged]).await?;

@@ -60,6 +60,11 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// Returns whether the connection uses TLS without a client certificate.
+    pub fn lacks_certificate(&self) -> bool {
+        self.tls && self.certificate.is_none()
+    }
+
     /// Returns the key under which shared limits track a client that has no credential.
     pub fn network(&self) -> Arc<str> {
         format!("address {}", network(self.addr.ip())).into()

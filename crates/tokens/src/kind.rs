@@ -85,7 +85,17 @@ impl TokenKind {
 
     /// Returns the signing key IDs in ascending order. The last one signs new tokens.
     pub fn signing_key_ids(&self, snapshot: &Snapshot) -> Vec<u32> {
-        let first = self.signing_key_secret("");
+        Self::key_ids(snapshot, &self.signing_key_secret(""))
+    }
+
+    /// Returns the IDs of the same keys, also in a zone that has only their public parts.
+    pub fn public_key_ids(&self, snapshot: &Snapshot) -> Vec<u32> {
+        let mut ids = Self::key_ids(snapshot, &self.public_key_secret(""));
+        ids.retain(|kid| self.public_key(snapshot, &kid.to_string()).is_some());
+        ids
+    }
+
+    fn key_ids(snapshot: &Snapshot, first: &Key) -> Vec<u32> {
         let prefix = first.name();
         let secrets =
             snapshot.of_kind(first.kind()).filter(|resource| resource.key.mesh() == first.mesh());

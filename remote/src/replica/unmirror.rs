@@ -21,12 +21,13 @@ impl Zone {
             replicas.is_some_and(|view| view.holder(presence, Instant::now()) == Holder::Running)
         };
         let local = self.connected.watch().borrow().get(key).map(|it| *it.instance == *instance);
-        match local.or_else(|| presence.filter(is_running).map(|it| process::owns(instance, &it))) {
+        let is_owner = presence.as_ref().map(|presence| process::owns(instance, presence));
+        match local.or_else(|| is_owner.filter(|_| presence.as_ref().is_some_and(is_running))) {
             // A successor has the name, and therefore the mirror.
             Some(false) => return,
             Some(true) => {}
-            // It lost its stream before it could leave, and would stay registered for minutes.
-            None if self.mirroring.is_active() && snapshot.get(&insight_key(key)).is_some() => {
+            // Its replica failed before it could leave, so it would stay registered for minutes.
+            None if is_owner == Some(true) && self.mirroring.is_active() => {
                 let records = [key.clone(), insight_key(key), Presence::key(key)];
                 let unchanged = |key: &Key| match snapshot.get(key) {
                     Some(it) => Check::Unchanged { key: key.clone(), modified_at: it.modified_at },

@@ -121,10 +121,20 @@ reach that URL. Run it again to replace them.")]
     #[command(after_long_help = "\
 Examples:
   higuma migrate status --kuma-token-file admin.token --context east
+  higuma migrate status --ready api-2   # before you stop the instance that api-2 replaces
 
 Waits until the mirrors are current, and compares the policies and CAs with Kuma's. The exit code is
-0 only if it is safe to move an instance.")]
-    Status(MigrationFlags),
+1 if there are problems or drift. It is 5 if the mirrors are stale, or if the named instance is not
+ready; without --ready, if any instance in Higuma is not.")]
+    Status {
+        /// Also wait until this Dataplane is ready
+        ///
+        /// An instance in Kuma is named mirror-of-kuma.NAME.
+        #[arg(long, value_name = "NAME")]
+        ready: Option<String>,
+        #[command(flatten)]
+        status: MigrationFlags,
+    },
     /// Stop mirroring once Kuma has no proxies
     #[command(after_long_help = "\
 Examples:

@@ -89,7 +89,18 @@ async fn read(args: &ImportArgs) -> Result<Plan<'_>, Failure> {
         None => ZonePolicies::Merge,
     };
     let check_export = is_export && !args.assume_complete;
-    Ok(Plan::new(documents, Options { zones, check_export, new_ca: args.new_ca }))
+    let plan = Plan::new(documents, Options { zones, check_export, new_ca: args.new_ca });
+    // An export in the Kubernetes format names no zones.
+    let is_checkable = args.prune || !plan.source_zones.is_empty();
+    if let Some(zone) =
+        args.zone.as_ref().filter(|it| is_checkable && !plan.source_zones.contains(*it))
+    {
+        return Err(Failure::error(format!(
+            "the source does not have zone {zone}: import from Kuma's global control plane, or from \
+             that zone. Nothing was imported."
+        )));
+    }
+    Ok(plan)
 }
 
 /// Sends one mesh as one transaction and returns the response. Returns `None` if there is nothing

@@ -12,7 +12,7 @@ use higuma_api::migration::{KumaApi, Migration, StopMode, StopRequest};
 use higuma_migrate::KumaClient;
 use higuma_model::{Kind, labels};
 use reqwest::{Method, StatusCode};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::Session;
@@ -21,6 +21,7 @@ use crate::client::{CallError, Client, Request};
 use crate::failure::{Exit, Failure};
 use crate::output::{confirm, count, indent, note, print};
 use drift::Drift;
+use status::Purpose;
 
 /// Each poll makes the zone list Kuma's Dataplanes.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -31,9 +32,9 @@ pub(crate) async fn migrate(command: &MigrateCommand) -> Result<(), Failure> {
         MigrateCommand::Start { url, allow_drift, status } => {
             start(url, *allow_drift, status).await
         }
-        MigrateCommand::Status(flags) => {
-            let (client, _) = connect(&flags.zone).await?;
-            status::show(&client, flags, None).await
+        MigrateCommand::Status { ready, status } => {
+            let (client, _) = connect(&status.zone).await?;
+            status::show(&client, status, Purpose::Status { ready: ready.as_deref() }).await
         }
         MigrateCommand::Finish { kuma_global, kuma, zone } => {
             finish(kuma_global.as_deref(), kuma, zone).await
@@ -80,7 +81,7 @@ async fn start(url: &str, allow_drift: bool, flags: &MigrationFlags) -> Result<(
     }
     client.send(&Request::new(Method::PUT, &["_migration"]).body(json!(api)).inspection()).await?;
     note(format!("zone {zone} now mirrors its proxies to and from {url}"));
-    status::show(&client, flags, Some((drift, allow_drift))).await
+    status::show(&client, flags, Purpose::Start { drift, allow_drift }).await
 }
 
 async fn finish(global: Option<&str>, kuma: &KumaFlags, flags: &ZoneFlags) -> Result<(), Failure> {
@@ -118,7 +119,11 @@ async fn check_no_proxies(global: &KumaApi, zone: &str) -> Result<(), Failure> {
         let reason = format!("{} is not the Kuma global control plane of zone {zone}", global.url);
         return Err(Failure::usage(reason));
     }
-    let proxies = of_kind(Kind::Dataplane).filter(|it| it["labels"][labels::MIRROR_OF].is_null());
+    let is_mirror = |labels: &Value| {
+        let label = |key| labels[key].as_str().unwrap_or_default();
+        higuma_migrate::is_mirror_in_kuma(label(labels::DISPLAY_NAME), label(labels::MIRROR_OF))
+    };
+    let proxies = of_kind(Kind::Dataplane).filter(|it| !is_mirror(&it["labels"]));
     let zones: Vec<_> =
         proxies.map(|it| it["labels"][labels::ZONE].as_str().unwrap_or("?")).collect();
     if zones.is_empty() {

@@ -94,9 +94,9 @@ fn absence_alone_deletes_nothing() {
     let malformed = listing(STRICT, &[json!({"name": "a"}), items[1].clone()]);
     let no_mesh = Listing { meshes: BTreeMap::new(), ..listing(STRICT, &items) };
     let invalid = listing(STRICT, &[kuma("a", json!({"port": 0})), items[1].clone()]);
-    for listing in [malformed, no_mesh, invalid, Listing::default()] {
+    for listing in [malformed, no_mesh, invalid, Listing::default(), listing(None, &[])] {
         let plan = plan(&state, &listing);
-        assert!(pending(&plan).is_empty() && plan.problems.len() == 1, "{plan:?}");
+        assert!(pending(&plan).is_empty() && !plan.problems.is_empty(), "{plan:?}");
     }
 }
 
@@ -104,6 +104,7 @@ fn absence_alone_deletes_nothing() {
 fn changes_only_its_own_mirrors() {
     let mut foreign = kuma("other-1", json!({}));
     foreign["labels"] = json!({labels::MIRROR_OF: "higuma"});
+    assert_eq!(listing(STRICT, &[foreign.clone()]).instances().count(), 1);
     let items = [kuma("higuma-web-1", json!({"health": {}})), foreign];
     let plan = plan(&state([own("web-1", "web")]), &listing(STRICT, &items));
     assert!(pending(&plan).is_empty(), "{plan:?}");
@@ -113,10 +114,10 @@ fn changes_only_its_own_mirrors() {
 #[test]
 fn removes_mirrors_from_permissive_or_plaintext_mesh() {
     let (state, items) = converged(state([own("web-1", "web")]), &[kuma("a", json!({}))]);
-    for (mode, deletions) in [(Some(MtlsMode::Permissive), 1), (None, 2)] {
+    for mode in [Some(MtlsMode::Permissive), None] {
         let plan = plan(&state, &listing(mode, &items));
-        assert!(matches!(plan.remote[..], [(_, None)]) && plan.problems.len() == 1, "{plan:?}");
-        assert_eq!(plan.pending().count(), deletions);
+        assert!(matches!(plan.remote[..], [(_, None)]) && !plan.problems.is_empty(), "{plan:?}");
+        assert_eq!(plan.pending().count(), 1);
     }
 }
 

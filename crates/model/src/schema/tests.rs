@@ -119,7 +119,7 @@ fn rejects_wrong_types_in_mesh() {
             json!({"mtls": {"backends": [{"name": "c", "type": "builtin",
                 "dpCert": {"requestTimeout": "10"}}]}}),
             "mtls.backends[0].dpCert.requestTimeout",
-            "must be a duration in seconds such as \"10s\" or \"0.250s\", not \"10\"",
+            "must be a duration such as \"10s\" or \"250ms\", not \"10\"",
         ),
         Case(
             Kind::Mesh,
@@ -204,20 +204,31 @@ fn rejects_unsupported_ca_fields() {
 
 #[test]
 fn rejects_unsupported_dataplane_fields() {
-    assert_unsupported([
-        Case(
-            Kind::Dataplane,
-            json!({"networking": {"gateway": {"type": "BUILTIN"}}}),
-            "networking.gateway.type",
-            "Higuma does not support \"BUILTIN\" yet",
-        ),
-        Case(
-            Kind::Dataplane,
-            json!({"networking": {"inbound": [{"state": "Ignored"}]}}),
-            "networking.inbound[0].state",
-            "Higuma does not support \"Ignored\" yet",
-        ),
-    ]);
+    assert_unsupported([Case(
+        Kind::Dataplane,
+        json!({"networking": {"gateway": {"type": "BUILTIN"}}}),
+        "networking.gateway.type",
+        "Higuma does not support \"BUILTIN\" yet",
+    )]);
+}
+
+#[test]
+fn stores_inbound_state_and_protocol_as_health_and_tag() {
+    let canonical = |inbound: Value| {
+        let spec = json!({"networking": {"inbound": [inbound]}});
+        canonicalize(Kind::Dataplane, spec.as_object().unwrap(), Source::Operator)
+            .unwrap()
+            .spec
+            .to_string()
+    };
+    let tags = |protocol| json!({"kuma.io/protocol": protocol, "z": "1"});
+    let expected =
+        canonical(json!({"tags": tags("grpc"), "health": {"ready": false}, "name": "a"}));
+    for state in ["NotReady", "Ignored"] {
+        let inbound = json!({"name": "a", "protocol": "grpc", "state": state, "health": {"ready": true}, "tags": tags("tcp")});
+        assert_eq!(canonical(inbound), expected);
+    }
+    assert_eq!(canonical(json!({"state": "Ready", "port": 1})), canonical(json!({"port": 1})));
 }
 
 #[test]
@@ -282,7 +293,8 @@ fn canonicalizes_durations() {
         ("-0s", Some("0s")),
         ("010s", Some("10s")),
         ("10", None),
-        ("10m", None),
+        ("1m30s", Some("90s")),
+        ("250ms", Some("0.250s")),
         ("s", None),
         ("1.s", Some("1s")),
         (".5s", None),

@@ -67,6 +67,13 @@ struct PathParams {
 }
 
 impl PathParams {
+    /// Like [`Self::token_kind`], but a zone also shows its copy of what the global manages.
+    fn readable_kind(&self, api: &Api) -> Result<TokenKind, ApiError> {
+        self.mesh
+            .as_deref()
+            .map_or_else(|| self.token_kind(api), |mesh| Ok(TokenKind::dataplane(mesh)))
+    }
+
     fn token_kind(&self, api: &Api) -> Result<TokenKind, ApiError> {
         match (&self.mesh, &*self.family) {
             (Some(mesh), _) => dataplane_token_kind(api, mesh),
@@ -145,10 +152,10 @@ async fn signing_keys(
     State(api): Shared,
     Path(params): Path<PathParams>,
 ) -> Result<ApiResponse, ApiError> {
-    let kind = params.token_kind(&api)?;
+    let kind = params.readable_kind(&api)?;
     let snapshot = api.store.read(Consistency::Linearizable).await.map_err(|e| (ACTION, e))?;
     mesh(&snapshot, &kind)?;
-    let keys = kind.signing_key_ids(&snapshot);
+    let keys = kind.public_key_ids(&snapshot);
     let newest = keys.last().copied();
     let to_json = |kid: &u32| json!({"kid": kid.to_string(), "signs": Some(*kid) == newest});
     let imported =
@@ -201,7 +208,7 @@ async fn revocations(
     State(api): Shared,
     Path(params): Path<PathParams>,
 ) -> Result<ApiResponse, ApiError> {
-    let kind = params.token_kind(&api)?;
+    let kind = params.readable_kind(&api)?;
     let snapshot = api.store.read(Consistency::Linearizable).await.map_err(|e| (ACTION, e))?;
     mesh(&snapshot, &kind)?;
     Ok(list_response(&snapshot, kind.revoked(&snapshot).map(Value::from).collect()))

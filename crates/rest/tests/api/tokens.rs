@@ -72,7 +72,10 @@ async fn remote_callers_require_token() {
     let server = Server::start().await;
     let (status, body) = server.call_as(None, "GET", "/who-am-i").await;
     assert_eq!((status, &body["name"]), (200, &json!("mesh-system:anonymous")));
-    assert_eq!(server.call_as(None, "GET", "/").await, (200, json!({"product": "Higuma"})));
+    assert_eq!(
+        server.call_as(None, "GET", "/").await,
+        (200, json!({"product": "Higuma", "version": "preview"}))
+    );
     let rejected = server.router.clone().oneshot(remote_request("GET", "/meshes", None, "")).await;
     let rejected = rejected.unwrap();
     assert_eq!(rejected.status(), StatusCode::UNAUTHORIZED);

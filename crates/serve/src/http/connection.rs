@@ -93,7 +93,8 @@ impl Connection {
         let Self { router, slot, stop, limits, .. } = self;
         let detector = Arc::<StallDetector>::default();
         let shared = (slot.clone(), detector.clone());
-        let client = limits.transport_authenticates.then(|| peer.client());
+        let client =
+            (limits.transport_authenticates && !peer.lacks_certificate()).then(|| peer.client());
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             let (router, peer) = (router.clone(), peer.clone());
             let (in_request, detector) = (shared.0.request(), shared.1.clone());

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use higuma_kubernetes::POD_UID_LABEL;
 use higuma_model::spec::{DataplaneInsight, DiscoverySubscription, Presence};
 use higuma_model::vip::Services;
 use higuma_model::{
@@ -270,7 +271,7 @@ impl Planner<'_> {
             return health::apply(&document, report).unwrap_or(document);
         }
         // The health of a pod comes from Kubernetes, so its document is already current.
-        if self.context.now < settled_at && proxy.verified.principal().pod().is_none() {
+        if self.context.now < settled_at && !document.labels.contains_key(POD_UID_LABEL) {
             let last_report = self.snapshot.get(key).map(|stored| health::stored_report(stored));
             if let Some(document) =
                 last_report.and_then(|last_report| health::apply(&document, &last_report))

@@ -21,7 +21,6 @@ async fn every_example_applies() -> Result<()> {
         if let Some(role @ ("ingress" | "egress")) =
             name.strip_prefix("zone-").and_then(|it| it.strip_suffix(".yaml"))
         {
-            // Only its agent can register it.
             let address = lab.address(role)?.to_string();
             lab.write(
                 &format!("proxies/{role}-east.yaml"),

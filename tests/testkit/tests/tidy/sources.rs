@@ -34,6 +34,7 @@ fn every_source_file_is_reachable() {
             visit(target.src_path.as_std_path(), true, &mut visited);
         }
     }
+    visit(&root().join("store/patches/base2histogram/src/lib.rs"), true, &mut visited);
     let orphans: Vec<_> = with_extension("rs")
         .iter()
         .filter(|path| !visited.contains(*path))

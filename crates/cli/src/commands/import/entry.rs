@@ -111,6 +111,10 @@ impl Entry {
         self.kind() == kind.name()
     }
 
+    pub(crate) fn is_proxy(&self) -> bool {
+        self.kind().parse().is_ok_and(Kind::is_proxy)
+    }
+
     pub(crate) fn name(&self) -> &str {
         self.text("name")
     }

@@ -36,14 +36,16 @@ pub(crate) struct Plan<'a> {
     pub(crate) truncated: bool,
     /// The source is a zone without a global control plane.
     pub(crate) is_standalone: bool,
+    /// The zones whose own policies the source has.
+    pub(super) source_zones: BTreeSet<String>,
     pub(super) zones: ZonePolicies<'a>,
 }
 
 impl<'a> Plan<'a> {
     pub(crate) fn new(documents: Vec<Value>, options: Options<'a>) -> Self {
-        let (Options { zones, check_export, .. }, (meshes, warnings)) =
-            (options, Default::default());
-        let mut plan = Self { meshes, warnings, truncated: false, is_standalone: false, zones };
+        let Options { zones, check_export, .. } = options;
+        let (meshes, warnings, source_zones, (truncated, is_standalone)) = Default::default();
+        let mut plan = Self { meshes, warnings, truncated, is_standalone, source_zones, zones };
         if check_export && documents.iter().any(|document| document.get("apiVersion").is_some()) {
             let warning = "kumactl's Kubernetes format drops labels, so shadow policies will be \
                 enforced: import Kuma's URL, or export with --format universal";
@@ -59,6 +61,12 @@ impl<'a> Plan<'a> {
             plan.warnings.push(warning.to_owned());
         }
         plan.is_standalone = policies::is_standalone(&entries);
+        plan.source_zones = policies::source_zones(&entries);
+        // All policies of a standalone zone carry its label, but they apply to the whole mesh.
+        if plan.is_standalone && zones == ZonePolicies::Skip {
+            plan.zones = ZonePolicies::Merge;
+        }
+        let options = Options { zones: plan.zones, ..options };
         entries.sort_by_key(|entry| !entry.is(Kind::Mesh));
         for entry in entries {
             plan.meshes.entry(entry.mesh().to_owned()).or_default().push(entry);
@@ -110,11 +118,7 @@ impl<'a> Plan<'a> {
                 export with --profile federation-with-policies, or pass --assume-complete";
             self.warnings.push(warning.to_owned());
             self.truncated = true;
-            // Without a TrafficPermission the mesh denies every call, so no denial is lost.
-            let allows = |group: &&mut Vec<Entry>| {
-                group.iter().any(|entry| entry.is(Kind::TrafficPermission))
-            };
-            self.meshes.values_mut().filter(allows).for_each(|group| withhold(group, REASON));
+            self.meshes.values_mut().for_each(|group| withhold(group, REASON));
         }
         for (mesh, entries) in &mut self.meshes {
             let mut kinds = BTreeMap::<&str, Vec<&Entry>>::new();

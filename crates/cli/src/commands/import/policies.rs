@@ -54,7 +54,7 @@ impl Entry {
     }
 
     pub(crate) fn is_from_global(&self) -> bool {
-        self.is_synced_copy() && !self.is_from_zone()
+        self.is_synced_copy() && !self.is_from_zone() && !self.is_proxy()
     }
 
     fn only_denies(&self) -> bool {
@@ -73,12 +73,25 @@ impl Entry {
 
 /// Returns whether the source is a standalone zone, whose policies apply to the entire mesh.
 pub(super) fn is_standalone(entries: &[Entry]) -> bool {
-    let declared = entries.iter().filter(|entry| entry.is(Kind::Zone)).map(Entry::name);
-    let zones: BTreeSet<_> =
-        entries.iter().filter_map(|entry| entry.label(labels::ZONE)).chain(declared).collect();
+    // Any proxy chooses its own name and labels.
+    let trusted = || entries.iter().filter(|entry| !entry.is_proxy());
     let federated =
         |entry: &Entry| entry.is_synced_copy() || entry.label(labels::ORIGIN) == Some("global");
-    zones.len() <= 1 && !entries.iter().any(federated)
+    zone_names(trusted()).len() <= 1 && !trusted().any(federated)
+}
+
+/// Returns the zones whose own policies the source has completely.
+pub(super) fn source_zones(entries: &[Entry]) -> BTreeSet<String> {
+    let at_zone = entries.iter().any(Entry::is_from_global);
+    let own = entries.iter().filter(|entry| !at_zone || !entry.is_synced_copy());
+    zone_names(own).into_iter().map(str::to_owned).collect()
+}
+
+fn zone_names<'a>(entries: impl Iterator<Item = &'a Entry>) -> BTreeSet<&'a str> {
+    let zone = |entry: &'a Entry| {
+        if entry.is(Kind::Zone) { Some(entry.name()) } else { entry.label(labels::ZONE) }
+    };
+    entries.filter_map(zone).collect()
 }
 
 /// Leaves a namespace label on exactly the policies that are limited to their namespace. Returns a

@@ -89,8 +89,7 @@ impl Plan<'_> {
                     && !matches!(mesh.outcome, Outcome::Rejected | Outcome::Withheld)
             }),
         };
-        let is_same =
-            |it: &Entry| it.is(kind) && it.name() == entry.name() && it.outcome != Outcome::Skipped;
+        let is_same = |it: &Entry| it.is(kind) && it.name() == entry.name();
         let is_lost = source.iter().any(|it| it.outcome == Outcome::Withheld);
         let is_stale = is_in_scope && is_complete && !is_lost && !source.iter().any(is_same);
         entry.mark(Outcome::Deleted, "no longer in Kuma");

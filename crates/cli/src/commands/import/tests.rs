@@ -58,6 +58,19 @@ fn imports_standalone_zone_policies() {
 }
 
 #[test]
+fn standalone_policies_are_never_skipped() {
+    let own = json!({"kuma.io/zone": "default", "kuma.io/origin": "zone"});
+    let hostile = json!({"type": "Dataplane", "mesh": "m", "name": "job-v4526b8f6wc2z2w7", "labels": {"kuma.io/origin": "global"}});
+    let documents =
+        [vec![mesh("STRICT"), permission("a", "Deny", own), hostile], secrets()].concat();
+    for zones in [ZonePolicies::Merge, ZonePolicies::Skip] {
+        let plan = Plan::new(documents.clone(), zones.into());
+        assert!(plan.check_complete().is_ok() && plan.warnings.is_empty());
+        assert_eq!(written(&plan), [("a", None)]);
+    }
+}
+
+#[test]
 fn zone_scoped_policy_never_widens_access() {
     let east = Labels::from([("kuma.io/zone".into(), "east".into())]);
     // The Kubernetes format has no labels.

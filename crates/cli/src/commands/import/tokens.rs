@@ -58,7 +58,7 @@ pub(super) async fn send(
 }
 
 impl Plan<'_> {
-    pub(super) fn kuma_keys(&self, mesh: &str) -> Result<KumaKeys, String> {
+    pub(crate) fn kuma_keys(&self, mesh: &str) -> Result<KumaKeys, String> {
         let (kind, mut keys) = (TokenKind::dataplane(mesh), KumaKeys::default());
         let (prefixes, revocations) = (kind.key_secrets(""), kind.revocations_secret());
         let own = self

@@ -151,7 +151,7 @@ impl Findings {
             Some(Err(error)) => self.add(Level::Error, mesh, &error.to_string()),
             Some(Ok(ca)) if !ca.allows_zone_cas => {
                 let message = "its CA has a path length of 0. Under a global control plane, each Higuma \
-                    zone signs with an intermediate CA, which Kuma's proxies would reject";
+                    zone signs with an intermediate CA, which Envoy accepts but other verifiers may not";
                 self.add(Level::Warning, mesh, message);
             }
             _ => {}
@@ -169,8 +169,7 @@ impl Findings {
 
     /// Checks that a proxy could start with the same file.
     fn check_proxy(&mut self, entry: &Entry) {
-        let is_proxy = entry.kind().parse().is_ok_and(Kind::is_proxy);
-        if entry.label(labels::ENV) == Some("kubernetes") && is_proxy {
+        if entry.label(labels::ENV) == Some("kubernetes") && entry.is_proxy() {
             return self.add(Level::Error, entry, KUBERNETES);
         }
         if !entry.is(Kind::Dataplane) || entry.label(labels::MIRROR_OF).is_some() {

@@ -1,12 +1,13 @@
 //! Compares the policies and CAs of a Higuma zone with what an import would write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use higuma_api::migration::KumaApi;
 use higuma_migrate::KumaClient;
 use higuma_model::{
     Document, Kind, Labels, Spec, ca_certificate_key, check, labels, unhashed_name,
 };
+use higuma_tokens::KUMA_KEY_PREFIX;
 use reqwest::Method;
 
 use super::check::{enabled_ca, side_by_side_blockers};
@@ -48,6 +49,9 @@ impl Drift {
                     .blockers
                     .extend(blockers.map(|(entry, reason)| format!("{entry} in {side}: {reason}")));
             }
+            if higuma.iter().any(|entry| entry.is(Kind::Mesh)) {
+                drift.policies.extend(token_drift(client, mesh, &plans[0]).await?);
+            }
             if let Some(own) = higuma.iter().find(|entry| entry.is(Kind::Mesh))
                 && !has_same_root(client, own, entries).await?
             {
@@ -59,6 +63,29 @@ impl Drift {
         }
         Ok(drift)
     }
+}
+
+/// Reports tokens that Higuma accepts although Kuma has revoked them, or deleted their key.
+async fn token_drift(
+    client: &Client,
+    mesh: &str,
+    kuma: &Plan<'_>,
+) -> Result<Option<String>, Failure> {
+    let list = async |what| {
+        let body = client.send(&Request::get(&["tokens", "dataplane", mesh, what])).await?.body;
+        Ok::<_, Failure>(body["items"].as_array().cloned().unwrap_or_default())
+    };
+    let (keys, revoked) = (list("signing-keys").await?, list("revocations").await?);
+    let imported = keys
+        .iter()
+        .filter_map(|key| key["kid"].as_str()?.strip_prefix(KUMA_KEY_PREFIX)?.parse().ok());
+    let (imported, kuma): (Vec<u32>, _) =
+        (imported.collect(), kuma.kuma_keys(mesh).unwrap_or_default());
+    let revoked: BTreeSet<_> = revoked.iter().filter_map(|id| id.as_str()).collect();
+    let is_current = imported.iter().all(|kid| kuma.public_keys.contains_key(kid))
+        && (imported.is_empty() || kuma.revoked.iter().all(|id| revoked.contains(&**id)));
+    Ok((!is_current)
+        .then(|| format!("mesh {mesh} accepts dataplane tokens that are revoked in Kuma")))
 }
 
 async fn has_same_root(client: &Client, mesh: &Entry, kuma: &[Entry]) -> Result<bool, Failure> {
@@ -82,8 +109,9 @@ fn differences(plans: &[Plan<'_>], stored: &[Entry], zone: &str) -> Vec<String> 
         let is_foreign = [IMPORTED_ZONE, labels::ZONE]
             .iter()
             .any(|key| entry.label(key).is_some_and(|it| it != zone));
+        let is_generated = entry.is(Kind::MeshService) && entry.label(labels::MANAGED_BY).is_some();
         let is_shared = entry.mesh().is_empty() || plans[0].meshes.contains_key(entry.mesh());
-        if is_shared && !is_foreign && entry.label(labels::MANAGED_BY).is_none() {
+        if is_shared && !is_foreign && !is_generated {
             actual.entry(describe(entry)).or_default().push(content(entry));
         }
     }

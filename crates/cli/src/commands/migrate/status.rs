@@ -4,14 +4,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use higuma_api::migration::{Instances, MAX_LISTED, Migration};
-use higuma_model::printable;
-use serde::Serialize;
+use higuma_model::spec::{Dataplane, Inbound};
+use higuma_model::{Kind, labels, printable};
+use serde::{Deserialize as _, Serialize};
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::drift::Drift;
 use super::{POLL_INTERVAL, get_migration};
 use crate::args::MigrationFlags;
-use crate::client::Client;
+use crate::client::{Client, Request};
+use crate::commands::get;
 use crate::failure::{Exit, Failure};
 use crate::output::{indent, report, table};
 
@@ -23,18 +26,35 @@ struct Status {
     next: String,
 }
 
-/// Prints the status, and fails unless instances can be moved. `known` is a comparison that was
-/// just made, and whether the user accepts different policies.
+/// The command that shows the status.
+pub(super) enum Purpose<'a> {
+    /// Both sides were just compared.
+    Start { drift: Drift, allow_drift: bool },
+    /// `ready` is the Dataplane that must be ready. It defaults to all of Higuma's.
+    Status { ready: Option<&'a str> },
+}
+
+/// Prints the status, and fails unless instances can be moved.
 pub(super) async fn show(
     client: &Client,
     flags: &MigrationFlags,
-    known: Option<(Drift, bool)>,
+    purpose: Purpose<'_>,
 ) -> Result<(), Failure> {
+    let named = match purpose {
+        Purpose::Status { ready: Some(name) } => {
+            Some(becomes_ready(client, name, flags.zone.timeout).await?)
+        }
+        _ => None,
+    };
     let mut migration = settled(client, flags.zone.timeout).await?;
-    let (drift, allow_drift) = match known {
-        Some(known) => known,
-        None if migration.error.is_some() || migration.stopping => Default::default(),
-        None => {
+    let is_ready = matches!(purpose, Purpose::Start { .. })
+        || named.unwrap_or_else(|| {
+            migration.services.iter().all(|it| it.higuma.ready == it.higuma.total)
+        });
+    let (drift, allow_drift) = match purpose {
+        Purpose::Start { drift, allow_drift } => (drift, allow_drift),
+        _ if migration.error.is_some() || migration.stopping => Default::default(),
+        Purpose::Status { .. } => {
             let api = flags.kuma.api(&migration.kuma_url)?;
             let failed = |error: Failure| Drift {
                 blockers: vec![format!(
@@ -47,7 +67,19 @@ pub(super) async fn show(
         }
     };
     migration.problems.extend(drift.blockers);
-    let failure = match &migration {
+    let failure = verdict(&migration, !drift.policies.is_empty() && !allow_drift, is_ready);
+    let next = failure.map_or_else(|| next_step(&migration), |(.., step)| step).to_owned();
+    report(&Status { migration, drift: drift.policies, next }, flags.output, render)?;
+    failure.map_or(Ok(()), |(exit, reason, _)| Err(Failure::new(exit, reason)))
+}
+
+/// Returns the exit code, its reason and the next step, unless instances can be moved.
+fn verdict(
+    migration: &Migration,
+    has_drift: bool,
+    is_ready: bool,
+) -> Option<(Exit, &'static str, &'static str)> {
+    match migration {
         Migration { error: Some(_), .. } => Some((
             Exit::Failed,
             "the zone cannot read from Kuma",
@@ -66,16 +98,39 @@ pub(super) async fn show(
             "the mirrors are stale",
             "run this command again; if they remain stale, see the log of the zone's leader",
         )),
-        _ if !drift.policies.is_empty() && !allow_drift => Some((
+        _ if has_drift => Some((
             Exit::Failed,
             "the policies differ",
             "change the policies in Kuma only, and run `higuma import --prune` again",
         )),
+        _ if !is_ready => Some((
+            Exit::Lagging,
+            "an instance is missing or not ready",
+            "find the cause with `higuma inspect dataplanes`, and do not stop the instance it replaces",
+        )),
         _ => None,
+    }
+}
+
+/// Polls until the zone has a Dataplane of this name whose inbounds are all ready.
+async fn becomes_ready(client: &Client, name: &str, timeout: Duration) -> Result<bool, Failure> {
+    let (deadline, request) =
+        (Instant::now() + timeout, Request::list(Kind::Dataplane, None).query("name", name));
+    let is_ready = |proxy: &Value| {
+        let inbounds = Dataplane::deserialize(proxy).map(|it| it.networking.inbound);
+        proxy["labels"][labels::SILENT].is_null()
+            && inbounds.is_ok_and(|all| all.iter().all(Inbound::is_ready))
     };
-    let next = failure.map_or_else(|| next_step(&migration), |(.., step)| step).to_owned();
-    report(&Status { migration, drift: drift.policies, next }, flags.output, render)?;
-    failure.map_or(Ok(()), |(exit, reason, _)| Err(Failure::new(exit, reason)))
+    loop {
+        // Several meshes may use the name.
+        let mut found = get::list(client, &request).await?;
+        found.retain(|proxy| proxy["name"] == name);
+        let is_done = !found.is_empty() && found.iter().all(is_ready);
+        if is_done || Instant::now() >= deadline {
+            return Ok(is_done);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Polls until the changes that were pending at first are done. Later ones are not waited for, or a
@@ -100,7 +155,7 @@ async fn settled(client: &Client, timeout: Duration) -> Result<Migration, Failur
 fn next_step(migration: &Migration) -> &'static str {
     match migration.services.iter().any(|service| service.kuma.total > 0) {
         true => {
-            "move an instance: start it with `higuma dp run`, run this command, then stop its kuma-dp"
+            "move an instance: start it with `higuma dp run`, run this command with --ready, then stop its kuma-dp"
         }
         false if migration.federated => {
             "once no zone has proxies in Kuma, run `higuma migrate finish --kuma-global URL`"

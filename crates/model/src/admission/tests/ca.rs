@@ -9,6 +9,32 @@ fn ca_secrets(version: u64) -> [Resource; 2] {
 }
 
 #[test]
+fn recreated_identity_replaces_its_ca_only_without_proxies() {
+    let backend = "identity.main";
+    let derived = [ca_spares_key("default", backend), zone_ca_key("default", backend, "east")];
+    let keys = [ca_certificate_key, ca_private_key_key].map(|key| key("default", backend));
+    let secret = |key: &Key| testing::secret(key.mesh(), key.name(), b"pem", Owner::Global, 1);
+    let mut stored: Vec<_> = keys.iter().chain(&derived).map(secret).collect();
+    stored[0].labels.insert("higuma.io/ca".to_owned(), "Secrets a and b".to_owned());
+    stored.push(testing::mesh("default").resource(Owner::Global, 1));
+    let bundled = json!({"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}});
+    let identity = json!({"type": "MeshIdentity", "mesh": "default", "name": "main",
+        "spec": {"selector": {"dataplane": {}}, "provider": {"type": "Bundled", "bundled": bundled}}});
+    let recreate = |stored: &[Resource]| {
+        put(
+            &testing::snapshot(stored.to_vec()),
+            &Role::Global,
+            Document::parse(identity.clone()).unwrap(),
+        )
+    };
+    let admitted = recreate(&stored).unwrap();
+    assert_eq!(admitted.ca_requests.len(), 1);
+    assert_eq!(admitted.transaction.unwrap().operations[1..], derived.map(Operation::Delete));
+    stored.push(testing::dataplane("web-1").resource(Owner::zone("east"), 2));
+    assert!(recreate(&stored).unwrap_err().to_string().contains("cannot switch"));
+}
+
+#[test]
 fn mtls_mesh_requests_ca() {
     let snapshot = testing::snapshot([]);
     let document = testing::mesh("default").mtls("ca-1").document();

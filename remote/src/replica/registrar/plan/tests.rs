@@ -177,6 +177,27 @@ fn keeps_stored_health_during_start_grace() {
 }
 
 #[test]
+fn pod_becomes_ready_during_start_grace() {
+    let mut fixture = Fixture::new();
+    for (stream, is_ready) in [(1, false), (2, true)] {
+        let pod = dataplane("web-1").label(POD_UID_LABEL, "uid").tag("kuma.io/service", "web");
+        let mut document = pod.inbound(80).document();
+        document.spec["networking"]["inbound"][0]["health"] =
+            serde_json::json!({"ready": is_ready});
+        let key = document.key();
+        fixture
+            .connected
+            .insert(key.clone(), ConnectedProxy::new(stream, "i", document, Timestamp(1_000)));
+        fixture.step(stream, "cp");
+        let stored = fixture.resources.iter().find(|resource| resource.key == key).unwrap();
+        assert_eq!(
+            stored.decode::<Dataplane>().unwrap().networking.inbound[0].is_ready(),
+            is_ready
+        );
+    }
+}
+
+#[test]
 fn removes_leaving_proxy_but_keeps_manual_dataplane() {
     let mut fixture = Fixture::new();
     let key = fixture.connect(1);

@@ -76,6 +76,7 @@ async fn bad_responses_delete_nothing_and_abort_restores_kuma() -> Result<()> {
     lab.cli(&format!("migrate start {url} {KUMA_FLAGS}")).ok().await?;
     lab.cli("inspect dataplanes -m shop").prints("Managed by Kuma").await?;
     lab.cli("migrate finish").fails(1, "such as old").await?;
+    status().args(["--ready", "missing"]).fails(5, "not ready").await?;
 
     let (writes, version) =
         (kuma.count("writes").await?, lab.cli("cluster status").json().await?["version"].clone());
@@ -86,8 +87,9 @@ async fn bad_responses_delete_nothing_and_abort_restores_kuma() -> Result<()> {
         rounds(&kuma).await?;
         assert_eq!(names(&higuma).await?, "mirror-of-kuma.old new", "{fault}");
         assert_eq!(status().run().await?.code == Some(0), fault == "none", "{fault}");
-        if fault == "malformed" {
-            assert_eq!(kuma.count("writes").await?, writes, "nothing has changed");
+        // A list that lacks the mirror makes the zone write it again.
+        if !matches!(fault, "skipped" | "none") {
+            assert_eq!(kuma.count("writes").await?, writes, "{fault}");
         }
     }
     assert_eq!(names(api).await?, "higuma-new old");
@@ -138,6 +140,7 @@ async fn importing_again_applies_changes_deletions_and_revocations() -> Result<(
     // Higuma's first key has the same ID as Kuma's.
     let own = lab.cli("generate dataplane-token --mesh shop --valid-for 1h").ok().await?.stdout;
     assert!(!accepts(&kept).await?);
+    import("--zone west --prune").fails(1, "does not have zone west").await?;
     import("--keep-tokens").ok().await?;
     assert!(accepts(&revoked).await? && accepts(&own).await?);
     lab.cli(&format!("migrate start {url} {KUMA_FLAGS}")).ok().await?;
@@ -150,6 +153,7 @@ async fn importing_again_applies_changes_deletions_and_revocations() -> Result<(
     kuma.send("east", "PUT", "/meshes/shop/meshtrafficpermissions/to-api", &deny).await?;
     let status = || lab.cli(&format!("migrate status {KUMA_FLAGS}"));
     let drift = status().fails(1, "the policies differ").await?;
+    drift.assert_stdout("revoked in Kuma");
     drift.assert_stdout("to-api in mesh shop differs");
     drift.assert_stdout("to-db in mesh shop exists only in Higuma");
 
@@ -166,8 +170,29 @@ async fn importing_again_applies_changes_deletions_and_revocations() -> Result<(
     lab.cli("delete mtp manual -m shop").ok().await?;
     status().ok().await?;
 
-    kuma.send("east", "DELETE", "/meshes/shop/dataplanes/old", &json!({})).await?;
+    let mesh = kuma.api("east")?.get("/meshes/shop").await?.json()?;
+    for path in ["/meshes/shop", "/meshes/shop/dataplanes/old"] {
+        kuma.send("east", "DELETE", path, &json!({})).await?;
+    }
+    lab.cli("migrate finish").fails(1, "lost its state").await?;
+    kuma.send("east", "PUT", "/meshes/shop", &mesh).await?;
     lab.cli("migrate finish").ok().await?;
     assert_eq!(names(&lab.rest("east")?).await?, "");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn kuma_zone_is_rejected_with_a_link_to_the_guide() -> Result<()> {
+    require!(Binary("curl"));
+    let lab = Lab::loopback(Topology::new().globals(1)).await?;
+    for method in ["kuma.mesh.v1alpha1.KDSSyncService/GlobalToZoneSync", "unknown.Service/Method"] {
+        let url = format!("https://{}:{}/{method}", lab.address("global")?, port::KDS);
+        let flags = "--http2 --cacert pki/ca.pem -i -X POST -H content-type:application/grpc -H client-id:east";
+        let response =
+            curl(&lab, "global", &url).args(flags.split(' ')).prints("grpc-status: 16").await?;
+        response.assert_stdout("migrate-from-kuma.md");
+    }
+    assert_contains(&lab.log("global")?, "KDS requires a client certificate");
+    assert_eq!(lab.cli("get zones").json().await?["items"], json!([]));
     lab.finish()
 }

@@ -60,10 +60,14 @@ fn topology() -> Topology {
 impl Migration {
     async fn new() -> Result<Self> {
         let lab = Lab::loopback(topology()).await?;
-        lab.start(
-            "api-kuma-app,api-higuma-app,db-kuma-app,db-higuma-app,web-higuma-app,guest-higuma-app",
-        )
-        .await?;
+        // Kuma's users get the token of an ingress from the global.
+        let issue = || lab.cli("generate zone-token --zone west --valid-for 1h").ok();
+        lab.write(
+            "proxies/ingress-west.token",
+            &eventually("west is connected", issue).await?.stdout,
+        )?;
+        lab.restart("ingress-west").await?;
+        lab.start("app").await?;
         let kuma = FakeKuma::start(&lab, &ZONES).await?;
         for cluster in ["global", "east", "west"] {
             let nodes = lab.nodes(cluster)?.into_iter().filter(|node| node.id().is_some());
@@ -195,8 +199,13 @@ impl Migration {
         for service in services {
             old.extend(running.insert(service, self.start(service, side).await?));
         }
-        self.block("migrate status", "west")?.ok().await?;
-        Ok((old, self.block("migrate status", "east")?.ok().await?))
+        let (text, mut status) =
+            (if side == Side::Kuma { "--ready \"mirror" } else { "--ready \"$NAME" }, None);
+        for service in services {
+            let command = self.block(text, zone_of(service))?.env("NAME", &running[service].name);
+            status = Some(command.ok().await?);
+        }
+        Ok((old, status.context("no service was moved")?))
     }
 
     /// Stops instances, and checks that `web` then reaches both of its upstreams.
@@ -293,6 +302,7 @@ async fn guide_moves_a_mesh_without_a_failed_request() -> Result<()> {
     migration.in_each_zone("migrate finish").await?;
     assert_eq!(migration.kuma.api("global")?.get("/dataplanes").await?.json()?["total"], 0);
     migration.block("set_ca", "east")?.ok().await?;
+    migration.block("delete secret", "east")?.ok().await?;
     for instance in running.values() {
         migration
             .block("generate dataplane-token", "east")?
