@@ -206,6 +206,8 @@ async fn creates_updates_reads_and_deletes_resource() {
     assert_eq!(missing.body["title"], "Could not delete a resource");
 }
 
+const INGRESS: &str = r#"{"type": "ZoneIngress", "name": "i"}"#;
+
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_bad_input_in_kuma_format() {
     let server = Server::start().await;
@@ -261,14 +263,7 @@ async fn rejects_bad_input_in_kuma_format() {
         ),
         ("type", "PUT", "/meshes/default/meshgateways/t", &plain, 404, "no route"),
         ("dataplane", "PUT", "/meshes/default/dataplanes/d", &dataplane, 405, "zone"),
-        (
-            "ingress",
-            "PUT",
-            "/zoneingresses/i",
-            r#"{"type":"ZoneIngress","name":"i"}"#,
-            405,
-            "higuma ingress run",
-        ),
+        ("ingress", "PUT", "/zoneingresses/i", INGRESS, 405, "higuma ingress run"),
         ("secret", "GET", "/globalsecrets", "", 405, "internal to"),
         ("method", "POST", "/meshes", "", 405, "POST is not supported"),
         ("query", "GET", "/meshes?size=0", "", 400, "from 1 to 1000"),

@@ -58,10 +58,8 @@ pub(crate) async fn run(args: &Args, report: &mut Report) -> Result<()> {
                 (kuma.api("east")?.clone(), path("higuma-dp-2-0"))
             };
             let has_changed = async || {
-                Ok(ensure!(
-                    other.get(&mirror).await?.body.contains(&format!("\"v{version}\"")),
-                    "old"
-                ))
+                ensure!(other.get(&mirror).await?.body.contains(&format!("\"v{version}\"")), "old");
+                Ok(())
             };
             poll(20, "the mirror changes", has_changed).await?;
             samples.push(started.elapsed());

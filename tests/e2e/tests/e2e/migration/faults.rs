@@ -32,7 +32,10 @@ async fn names(api: &Endpoint) -> Result<String> {
 /// Waits until the zone has completed a round that began after this call.
 async fn rounds(kuma: &FakeKuma) -> Result<()> {
     let target = kuma.count("dataplanes").await? + 2;
-    let done = || async { Ok(ensure!(kuma.count("dataplanes").await? >= target, "not yet")) };
+    let done = || async {
+        ensure!(kuma.count("dataplanes").await? >= target, "not yet");
+        Ok(())
+    };
     eventually("the zone lists Kuma's Dataplanes", done).await
 }
 

@@ -1,7 +1,7 @@
 //! Runs the commands of `docs/guides/migrate-from-kuma.md` under load.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 
 use higuma_e2e::*;
 use tokio::process::Child;
@@ -31,7 +31,7 @@ struct Migration {
     lab: Lab,
     kuma: FakeKuma,
     /// The `sh` blocks that have not run yet.
-    unused: Mutex<BTreeSet<&'static str>>,
+    unused: RefCell<BTreeSet<&'static str>>,
 }
 
 fn blocks(language: &str) -> impl Iterator<Item = &'static str> {
@@ -90,13 +90,13 @@ impl Migration {
             )?;
         }
         lab.exec("*", "chmod").args(["+x", "bin/kuma-dp", "bin/kumactl"]).ok().await?;
-        Ok(Self { lab, kuma, unused: Mutex::new(blocks("sh\n").collect()) })
+        Ok(Self { lab, kuma, unused: RefCell::new(blocks("sh\n").collect()) })
     }
 
     /// Prepares the first block that contains `text`, with the variables of `zone`.
     fn block(&self, text: &str, zone: &str) -> Result<Exec> {
         let block = blocks("sh\n").find(|block| block.contains(text)).context(text.to_owned())?;
-        self.unused.lock().unwrap().remove(block);
+        self.unused.borrow_mut().remove(block);
         let (dir, path) = (self.lab.dir(), std::env::var("PATH")?);
         // A block of one command replaces the shell, so that it receives signals.
         let exec =
@@ -171,7 +171,10 @@ impl Migration {
         ensure!(responses.is_empty(), "forbidden calls succeeded: {responses:?}");
         let mut http = failures.iter().filter(|failure| failure.contains(" to api ")).peekable();
         ensure!(http.peek().is_some(), "no forbidden call was made");
-        http.try_for_each(|failure| Ok(ensure!(failure.contains("HTTP 403"), "{failure}")))
+        http.try_for_each(|failure| {
+            ensure!(failure.contains("HTTP 403"), "{failure}");
+            Ok(())
+        })
     }
 
     /// Moves services to a side, and returns the status while they run on both.
@@ -244,7 +247,8 @@ async fn prepare(migration: &Migration) -> Result<Running> {
                 let published = || async {
                     let text =
                         crate::support::read(&migration.lab, format!("kuma/eds-{file}.json"))?;
-                    Ok(ensure!(text.contains(&address), "{text}"))
+                    ensure!(text.contains(&address), "{text}");
+                    Ok(())
                 };
                 eventually("Kuma publishes an endpoint", published).await?;
             }
@@ -319,6 +323,6 @@ async fn guide_moves_a_mesh_without_a_failed_request() -> Result<()> {
     for instance in running.values_mut() {
         Migration::check(instance).await?;
     }
-    assert_eq!(*migration.unused.lock().unwrap(), BTreeSet::new(), "blocks that did not run");
+    assert_eq!(*migration.unused.borrow(), BTreeSet::new(), "blocks that did not run");
     migration.lab.finish()
 }
