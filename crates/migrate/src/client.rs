@@ -147,12 +147,28 @@ impl KumaClient {
         Ok(all)
     }
 
-    /// Returns every resource of a type in all meshes, each converted from JSON by `parse`.
+    /// Like [`pages`](Self::pages), but fails if the list changed while it was read.
     pub(crate) async fn list<T>(
         &self,
         path: &str,
         parse: impl Fn(&str) -> serde_json::Result<T>,
     ) -> Result<Vec<T>, KumaError> {
+        let (items, is_stable) = self.pages(path, parse).await?;
+        if is_stable { Ok(items) } else { Err(self.changed(path)) }
+    }
+
+    pub(crate) fn changed(&self, path: &str) -> KumaError {
+        self.invalid(path, "the list is incomplete or changed while it was read; try again")
+    }
+
+    /// Returns the resources of a type in all meshes, each converted from JSON by `parse`, and whether
+    /// their number stayed the same. Pages use offsets, so a concurrent change can skip or repeat one.
+    pub(crate) async fn pages<T>(
+        &self,
+        path: &str,
+        parse: impl Fn(&str) -> serde_json::Result<T>,
+    ) -> Result<(Vec<T>, bool), KumaError> {
+        let mut is_stable = true;
         let (mut items, mut bytes, mut first_total) = (Vec::new(), 0, None);
         for _ in 0..MAX_LIST_ITEMS / PAGE_SIZE * 2 {
             let mut url = self.url(&[path]);
@@ -166,19 +182,16 @@ impl KumaClient {
             if bytes > MAX_LIST_BYTES || page.total.max(count) > MAX_LIST_ITEMS {
                 break;
             }
-            // Pages use offsets, so a concurrent deletion would skip a resource.
             let is_last = page.items.is_empty() || page.next.is_none();
-            if *first_total.get_or_insert(page.total) != page.total
-                || is_last && count != page.total
-            {
-                let reason = "the list is incomplete or changed while it was read; try again";
-                return Err(self.invalid(path, reason));
+            is_stable &= *first_total.get_or_insert(page.total) == page.total;
+            if is_last && count < page.total {
+                return Err(self.changed(path));
             }
             for item in page.items {
                 items.push(parse(item.get()).map_err(|error| self.invalid(path, error))?);
             }
             if is_last {
-                return Ok(items);
+                return Ok((items, is_stable));
             }
         }
         let reason = format!("the list exceeds {MAX_LIST_ITEMS} items or {MAX_LIST_BYTES} bytes");

@@ -1,4 +1,4 @@
-//! The meshes and Dataplanes of a Kuma zone, from complete lists.
+//! The meshes and Dataplanes of a Kuma zone.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +23,9 @@ pub(crate) struct Listing {
     pub(crate) proxies: BTreeMap<Key, Option<Proxy>>,
     /// Whether the zone has a global control plane.
     pub(crate) is_federated: bool,
+    /// Whether the Dataplanes changed between pages, so that some may be missing. A busy zone must
+    /// still be mirrored, but such a list cannot show that something is absent.
+    pub(crate) is_unstable: bool,
 }
 
 #[derive(Deserialize)]
@@ -61,11 +64,11 @@ impl Listing {
             let proxy = Some(json).filter(|json| json.len() <= MAX_DATAPLANE_BYTES);
             Ok((mesh, name, proxy.and_then(|json| serde_json::from_str(json).ok())))
         };
-        let (meshes, dataplanes) = tokio::try_join!(
+        let (meshes, (dataplanes, is_stable)) = tokio::try_join!(
             kuma.list("meshes", |json| serde_json::from_str::<Mesh>(json)),
-            kuma.list("dataplanes", dataplane)
+            kuma.pages("dataplanes", dataplane)
         )?;
-        let mut listing = Self::default();
+        let mut listing = Self { is_unstable: !is_stable, ..Self::default() };
         for Mesh { name, labels, mtls } in meshes {
             let enabled = mtls.backends.iter().find(|it| it.name == mtls.enabled_backend);
             listing.is_federated |= labels.get(labels::ORIGIN).is_some_and(|it| it == "global");
@@ -81,11 +84,8 @@ impl Listing {
             if !is_name(&mesh) || !is_name(&name) {
                 return Err(kuma.invalid("dataplanes", format!("invalid name {mesh}/{name}")));
             }
-            if listing.proxies.insert(Key::new(Kind::Dataplane, &mesh, &name), proxy).is_some() {
-                return Err(
-                    kuma.invalid("dataplanes", format!("{name} is listed twice; try again"))
-                );
-            }
+            let key = Key::new(Kind::Dataplane, &mesh, &name);
+            listing.is_unstable |= listing.proxies.insert(key, proxy).is_some();
         }
         Ok(listing)
     }

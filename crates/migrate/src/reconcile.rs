@@ -67,12 +67,13 @@ impl Mirroring {
         if Settings::read(&snapshot).is_none_or(|(_, check)| check != unchanged) {
             return Ok(BTreeSet::new());
         }
+        let is_complete = !listing.is_unstable;
         let plan = self.compare(snapshot, listing, move |sides| match stop {
             Some(_) => sides.plan_stop(),
             None => sides.plan(),
         });
         let Plan { remote, mut local, unlisted, mut problems, .. } = plan.await?;
-        if stop.is_some() && remote.is_empty() {
+        if stop.is_some() && remote.is_empty() && is_complete {
             local.push(Operation::Delete(Settings::key()));
         }
         let update_local = async {

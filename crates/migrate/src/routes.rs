@@ -113,6 +113,9 @@ async fn stop(State(mirroring): Shared, body: Body<StopRequest>) -> Result<Json<
                 names[..names.len().min(MAX_NAMED)].join(", ")
             )));
         }
+        if mode == StopMode::Finish && listing.is_unstable {
+            return Err(conflict("Kuma's Dataplanes changed while they were read: try again"));
+        }
         let is_empty = listing.meshes.is_empty();
         let has_orphans =
             mirroring.compare(snapshot, listing, |sides| sides.plan().has_orphans).await;

@@ -29,7 +29,7 @@ fn listing(mode: Option<MtlsMode>, items: &[Value]) -> Listing {
         (key, serde_json::from_value(item.clone()).ok())
     };
     let meshes = [("default".to_owned(), mode)].into();
-    Listing { meshes, proxies: items.iter().map(entry).collect(), is_federated: false }
+    Listing { meshes, proxies: items.iter().map(entry).collect(), ..Listing::default() }
 }
 
 fn plan(snapshot: &Snapshot, kuma: &Listing) -> Plan {

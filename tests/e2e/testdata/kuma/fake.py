@@ -125,6 +125,7 @@ class Kuma:
             "html": lambda: (200, "<html>"),
             "truncated": lambda: (200, {**page, "items": []}),
             "skipped": lambda: (200, {"total": 0, "items": [], "next": None}),
+            "changing": lambda: (200, {"total": 2 - offset, "items": items[:1 - offset], "next": None if offset else "more"}),
             "malformed": lambda: (200, {**page, "items": [{**item, "networking": 1} for item in page["items"]]}),
             "oversized": lambda: (200, {"total": 0, "items": [], "next": None, "padding": "x" * (17 << 20)}),
         }[fault]()

@@ -95,6 +95,13 @@ async fn bad_responses_delete_nothing_and_abort_restores_kuma() -> Result<()> {
             assert_eq!(kuma.count("writes").await?, writes, "{fault}");
         }
     }
+    // A list that changes between its pages skips `old`. That neither stops mirroring nor deletes it.
+    kuma.send("east", "PUT", "/_fault/changing", &json!({})).await?;
+    rounds(&kuma).await?;
+    rounds(&kuma).await?;
+    assert_eq!(names(&higuma).await?, "mirror-of-kuma.old new");
+    lab.cli("migrate finish").fails(1, "changed while they were read").await?;
+    kuma.send("east", "PUT", "/_fault/none", &json!({})).await?;
     assert_eq!(names(api).await?, "higuma-new old");
     assert_eq!(lab.cli("cluster status").json().await?["version"], version);
 
