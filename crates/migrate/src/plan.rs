@@ -138,9 +138,9 @@ impl<'a> Sides<'a> {
             {
                 Some(None) => {
                     plan.problems.insert(format!(
-                    "{key} is not mirrored, because Kuma has another Dataplane named {}: rename one",
-                    target.name()
-                ));
+                        "{key} is not mirrored: Kuma has another Dataplane named {}. Rename one",
+                        target.name()
+                    ));
                 }
                 Some(Some(current)) if current.to_mirror(self.zone) == mirror => {}
                 _ => puts.push((target.clone(), Some(mirror.document(&target, HIGUMA)))),

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use higuma_api::migration::{KumaApi, Migration, StopMode, StopRequest};
-use higuma_migrate::KumaClient;
+use higuma_migrate::{KumaClient, is_mirror_in_kuma};
 use higuma_model::{Kind, labels};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -119,11 +119,12 @@ async fn check_no_proxies(global: &KumaApi, zone: &str) -> Result<(), Failure> {
         let reason = format!("{} is not the Kuma global control plane of zone {zone}", global.url);
         return Err(Failure::usage(reason));
     }
-    let is_mirror = |labels: &Value| {
-        let label = |key| labels[key].as_str().unwrap_or_default();
-        higuma_migrate::is_mirror_in_kuma(label(labels::DISPLAY_NAME), label(labels::MIRROR_OF))
+    let is_mirror = |proxy: &Value| {
+        let [name, label] = [&proxy["name"], &proxy["labels"][labels::MIRROR_OF]]
+            .map(|value| value.as_str().unwrap_or_default());
+        is_mirror_in_kuma(name, label)
     };
-    let proxies = of_kind(Kind::Dataplane).filter(|it| !is_mirror(&it["labels"]));
+    let proxies = of_kind(Kind::Dataplane).filter(|proxy| !is_mirror(proxy));
     let zones: Vec<_> =
         proxies.map(|it| it["labels"][labels::ZONE].as_str().unwrap_or("?")).collect();
     if zones.is_empty() {

@@ -186,8 +186,11 @@ async fn importing_again_applies_changes_deletions_and_revocations() -> Result<(
     }
     lab.cli("migrate finish").fails(1, "lost its state").await?;
     kuma.send("east", "PUT", "/meshes/shop", &mesh).await?;
-    lab.cli("migrate finish").ok().await?;
-    assert_eq!(names(&lab.rest("east")?).await?, "");
+    lab.cli("apply -f -").stdin(&dataplane("new", "192.0.2.2").to_string()).ok().await?;
+    status().ok().await?;
+    // A standalone zone is its own global control plane.
+    lab.cli(&format!("migrate finish --kuma-global {url} {KUMA_FLAGS}")).ok().await?;
+    assert_eq!(names(&lab.rest("east")?).await?, "new");
     lab.finish()
 }
 
