@@ -292,10 +292,10 @@ async fn agrees_on_random_policies(seed: u64, rounds: usize) -> Result<()> {
             agreed(&lab, pair, "/moved/x").await.with_context(context)?;
             let now = agreed(&lab, pair, "/").await.with_context(context)?;
             let actual = (allowed.insert(pair, now) != Some(now)).then_some(now);
-            let mut calls = plan["calls"].as_array().into_iter().flatten();
-            let planned = calls.find(|call| call["from"] == pair.0 && call["to"] == pair.1);
             // A call with a reason is broken on some route, which need not be that of `/`.
-            let planned = planned.filter(|call| call["reason"].is_null());
+            let calls = plan["calls"].as_array().into_iter().flatten();
+            let mut calls = calls.filter(|call| call["reason"].is_null());
+            let planned = calls.find(|call| call["from"] == pair.0 && call["to"] == pair.1);
             assert_eq!(
                 planned.and_then(|call| call["allowed"].as_bool()),
                 actual,
