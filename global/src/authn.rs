@@ -7,9 +7,10 @@ use higuma_kds::{CERTIFICATE, Certificate};
 use higuma_model::{ClusterName, PROXY_URI_PREFIX, printable, zone_from_uri};
 use higuma_serve::axum::Router;
 use higuma_serve::axum::extract::{Request, State};
-use higuma_serve::axum::http::HeaderValue;
+use higuma_serve::axum::http::header::CONTENT_TYPE;
+use higuma_serve::axum::http::{HeaderValue, StatusCode};
 use higuma_serve::axum::middleware::{self, Next};
-use higuma_serve::axum::response::Response;
+use higuma_serve::axum::response::{IntoResponse as _, Response};
 use higuma_serve::pki::CertInfo;
 use higuma_serve::{LogRateLimiter, Peer};
 use tonic::Status;
@@ -62,7 +63,12 @@ async fn require_certificate(
     warnings.log(
         |suppressed| tracing::warn!(client = %peer.addr, suppressed, "{NO_CERTIFICATE_ERROR}"),
     );
-    Status::unauthenticated(NO_CERTIFICATE_ERROR).into_http()
+    // A gRPC error has the HTTP status 200, which any other client would read as success.
+    let content_type = request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+    match content_type.is_some_and(|it| it.starts_with(b"application/grpc")) {
+        true => Status::unauthenticated(NO_CERTIFICATE_ERROR).into_http(),
+        false => (StatusCode::UNAUTHORIZED, NO_CERTIFICATE_ERROR).into_response(),
+    }
 }
 
 /// Returns the client certificate.

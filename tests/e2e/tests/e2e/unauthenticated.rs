@@ -103,7 +103,7 @@ async fn probe(request: Exec) -> Result<u16> {
     let (body, status) = output.stdout.rsplit_once('\n').with_context(|| output.to_string())?;
     ensure!(!CONFIDENTIAL.iter().any(|text| body.contains(text)), "information leak: {output}");
     let public = [
-        json!({"product": "Higuma"}),
+        json!({"product": "Higuma", "version": "preview"}),
         json!({"name": "mesh-system:anonymous", "groups": ["mesh-system:unauthenticated"]}),
     ];
     let is_public = body.parse().is_ok_and(|body| public.contains(&body));
