@@ -305,7 +305,10 @@ spec:
                 type: array
                 items:
                   x-kubernetes-preserve-unknown-fields: true
-                description: "Accepted for compatibility with Kuma: Higuma never creates default policies."
+                description: >-
+                  With `MeshRetry` or `*`, only a policy retries a request that the application
+                  may have received. Other kinds have no effect, because Higuma creates no default
+                  policies.
               meshServices:
                 type: object
                 properties:

@@ -14,8 +14,10 @@ pub(super) const MESH: &[Field] = &[
     field(5, "networking", Message(NETWORKING)).doc("Settings for traffic that leaves the mesh."),
     field(6, "routing", Message(ROUTING)).doc("Mesh-wide routing settings."),
     field(7, "constraints", Message(CONSTRAINTS)).doc("Limits on which proxies may join the mesh."),
-    field(8, "skipCreatingInitialPolicies", List(&Text))
-        .doc("Accepted for compatibility with Kuma: Higuma never creates default policies."),
+    field(8, "skipCreatingInitialPolicies", List(&Text)).doc(
+        "With `MeshRetry` or `*`, only a policy retries a request that the application may have \
+         received. Other kinds have no effect, because Higuma creates no default policies.",
+    ),
     field(9, "meshServices", Message(MESH_SERVICES))
         .doc("How MeshServices are generated and used."),
 ];

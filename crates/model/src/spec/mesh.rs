@@ -31,7 +31,7 @@ pub struct Mesh {
     pub routing: Option<Routing>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub constraints: Option<Constraints>,
-    /// Default policies that Kuma should not create. Higuma never creates any.
+    /// Default policies that Kuma should not create. See [`Mesh::skips_default_retries`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skip_creating_initial_policies: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -94,6 +94,11 @@ impl Mesh {
     /// Returns whether traffic to other zones and to external services leaves through a zone egress.
     pub fn uses_egress(&self) -> bool {
         self.routing.as_ref().is_some_and(|routing| routing.zone_egress)
+    }
+
+    /// Returns whether the mesh opts out of Kuma's default MeshRetry.
+    pub fn skips_default_retries(&self) -> bool {
+        self.skip_creating_initial_policies.iter().any(|kind| kind == "*" || kind == "MeshRetry")
     }
 
     pub fn prefers_local_zone(&self) -> bool {

@@ -21,7 +21,9 @@ pub use select::{Selection, Selector};
 use crate::destination::{Destination, Protocol};
 use crate::kind::{Phase, PolicyKind};
 use crate::kinds::{Logging, MeshTracing};
-use crate::plan::{ClusterSettings, Collector, InboundPlan, OutboundPlan, ProxySettings, RuleId};
+use crate::plan::{
+    ClusterSettings, Collector, InboundPlan, OutboundPlan, ProxySettings, RetryRule, RuleId,
+};
 use crate::policy::{Item, Order, Policy};
 use crate::services::{ServiceId, ServicePort, ServiceRef};
 use crate::target::{Labels, TargetKind, TargetRef};
@@ -47,6 +49,8 @@ pub struct MeshContext {
     pub tracing: Option<MeshTracing>,
     /// The MeshOpenTelemetryBackends with their labels, the oldest first.
     pub collectors: Vec<(Labels, Collector)>,
+    /// Whether only a policy may retry a request that the application may have received.
+    pub skips_default_retries: bool,
 }
 
 /// The facts about a mesh's services that policies depend on.
@@ -121,6 +125,9 @@ impl Selection {
         report: &mut Report,
     ) -> InboundPlan {
         let mut plan = InboundPlan::new(protocol);
+        if cx.mesh.skips_default_retries {
+            plan.retries = RetryRule::undelivered_only(&plan.retries);
+        }
         let subject = format!("the inbound of {service:?}");
         let mut evaluation = Evaluation::new(cx, protocol, subject, report);
         for policy in self.0.iter().filter(|policy| policy.fails_closed) {
@@ -171,6 +178,9 @@ impl Selection {
             }
         }
         plan.finish_routes(|service| cx.services.protocol(service));
+        for route in plan.routes.iter_mut().filter(|_| cx.mesh.skips_default_retries) {
+            route.retries = RetryRule::undelivered_only(&route.retries).into();
+        }
         // The routes of an outbound without instances serve only a listener that used to be HTTP.
         evaluation.protocol = plan.protocol.unwrap_or(Protocol::Http);
         for kind in settings {

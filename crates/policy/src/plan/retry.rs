@@ -136,6 +136,11 @@ impl RetryRule {
         Self::defaults(retry, Some(HeaderMatch::new(RETRY_POLICY_HEADER, ValueMatch::Absent)))
     }
 
+    /// Removes the rule for safe methods from the default rules.
+    pub(crate) fn undelivered_only(defaults: &[Self]) -> Vec<Self> {
+        defaults.iter().filter(|rule| rule.when.is_empty()).cloned().collect()
+    }
+
     /// Extends `retry` for safe methods, which are retried even if they may have been received.
     fn defaults(retry: Retry, condition: Option<HeaderMatch>) -> Vec<Self> {
         let mut safe = retry.clone();

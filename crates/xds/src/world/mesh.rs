@@ -76,7 +76,10 @@ impl MeshWorld {
         let mut collectors: Vec<_> = self.collectors.values().collect();
         collectors.sort_by_key(|(created, _)| created);
         let collectors = collectors.into_iter().map(|(_, collector)| collector.clone()).collect();
-        self.context = Arc::new(MeshContext { logging, tracing, collectors });
+        let skips_default_retries =
+            self.spec.as_ref().is_some_and(|mesh| mesh.skips_default_retries());
+        self.context =
+            Arc::new(MeshContext { logging, tracing, collectors, skips_default_retries });
         let metrics = self.spec.as_ref().and_then(|mesh| mesh.metrics.as_ref()?.enabled());
         let tags = |conf: Option<&Prometheus>| conf.cloned().unwrap_or_default().tags();
         self.metrics_tags = metrics.map(|backend| Arc::new(tags(backend.conf.as_ref())));

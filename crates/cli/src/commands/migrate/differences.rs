@@ -28,7 +28,7 @@ const DIFFERENCES: &[(&str, When, &str)] = &[
     (
         "Mesh",
         MeshLacks(&["MeshRetry", "Retry"]),
-        "requests that reached no application, and safe requests that lost their connection, are retried by default",
+        "requests that reached no application are retried by default; so are safe requests that lost their connection, unless skipCreatingInitialPolicies has MeshRetry or *",
     ),
     (
         "Mesh",

@@ -17,8 +17,12 @@ use crate::traffic::{ALLOW, Client, MESH, api, host, serve, web};
 
 /// Runs `web` on the first host and an instance of `api` on each other one.
 async fn start(hosts: &[String]) -> (ControlPlane, Vec<Envoy>) {
+    start_with(MESH, hosts).await
+}
+
+async fn start_with(mesh: &str, hosts: &[String]) -> (ControlPlane, Vec<Envoy>) {
     let names = ["web-1", "api-1", "api-2"];
-    let mut documents = vec![MESH.to_owned(), ALLOW.to_owned(), web(&hosts[0])];
+    let mut documents = vec![mesh.to_owned(), ALLOW.to_owned(), web(&hosts[0])];
     documents.extend(names.iter().zip(hosts).skip(1).map(|(name, host)| api(name, host)));
     let authority = Arc::new(Authority::new());
     let state = state(1, "east", &[&documents.join("---\n")]);
@@ -55,6 +59,23 @@ async fn retries_get_but_not_post_on_closed_connection() {
     assert!(read_head(&mut socket).await.unwrap().starts_with("HTTP/1.1 503"));
     let heads = std::iter::from_fn(|| requests.try_recv().ok()).flatten();
     assert_eq!(heads.filter(|head| head.starts_with("POST")).count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mesh_that_skips_default_retries_sends_get_once() {
+    let hosts = [host(), host()];
+    let listener = TcpListener::bind((hosts[1].as_str(), 18080)).await.unwrap();
+    let (received, mut requests) = mpsc::unbounded_channel();
+    let mut application = JoinSet::new();
+    application.spawn(async move {
+        while let Ok((mut socket, _)) = listener.accept().await {
+            received.send(read_head(&mut socket).await).unwrap();
+        }
+    });
+    let mesh = format!("{MESH}skipCreatingInitialPolicies: [MeshRetry]\n");
+    let _mesh = start_with(&mesh, &hosts).await;
+    assert_eq!(Client::connect(&hosts[0], 9001).await.get().await.0, 503);
+    assert_eq!(std::iter::from_fn(|| requests.try_recv().ok()).flatten().count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
