@@ -35,7 +35,10 @@ pub(crate) fn serve_peers(zone: &Arc<Zone>) {
     zone.store.set_call_handler(move |request: Bytes| {
         let (zone, query) = (weak.upgrade(), serde_json::from_slice::<Query>(&request).ok());
         async move {
-            let Some((zone, query)) = zone.zip(query) else { return Bytes::new() };
+            let Some(zone) = zone else { return Bytes::new() };
+            let Some(query) = query else {
+                return zone.mirroring.answer_peer(&request).unwrap_or_default().into();
+            };
             encode(&answer_locally(&zone, &query).await).into()
         }
     });

@@ -45,6 +45,8 @@ schemas! {
         /// The reason that Kuma could not be read. The following fields are then empty.
         pub error: Option<String>,
         pub services: Vec<ServiceInstances>,
+        /// Whether the instance that the request names is ready.
+        pub ready: Option<bool>,
         /// The mirrors that are still to be written or deleted, at most 100.
         pub pending: Vec<String>,
         /// The reasons that proxies are not mirrored, at most 100.

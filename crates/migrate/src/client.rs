@@ -120,7 +120,8 @@ impl KumaClient {
         Ok(Self { url, http: builder.build().map_err(|error| invalid(&reason(&error)))? })
     }
 
-    /// Returns all resources except insights, in the universal format.
+    /// Returns all resources except insights, in the universal format. Dataplanes that change
+    /// meanwhile can cause others to be missing or repeated; [`complete`](Self::complete) cannot.
     ///
     /// # Errors
     /// Fails if any type cannot be listed completely.
@@ -140,11 +141,39 @@ impl KumaClient {
         // `readOnly` is no filter: Kuma sets it for every type on Kubernetes and in federated zones.
         for kind in types {
             let [name, path] = ["name", "path"].map(|key| kind[key].as_str().unwrap_or_default());
-            if !name.ends_with("Insight") && !path.is_empty() {
-                all.extend(self.list(path, |item| serde_json::from_str::<Value>(item)).await?);
+            if name == "Dataplane" {
+                all.extend(self.pages(path, |item| serde_json::from_str::<Value>(item)).await?.0);
+            } else if !name.ends_with("Insight") && !path.is_empty() {
+                all.extend(self.complete(path).await?);
             }
         }
         Ok(all)
+    }
+
+    /// Returns the resources at a path such as `dataplanes`, in the universal format.
+    ///
+    /// # Errors
+    /// Fails if the list is incomplete, or changed while it was read.
+    pub async fn complete(&self, path: &str) -> Result<Vec<Value>, KumaError> {
+        self.list(path, |item| serde_json::from_str::<Value>(item)).await
+    }
+
+    /// Returns the text at a JSON pointer of an optional endpoint, which a gateway may not expose.
+    pub(crate) async fn metadata(&self, path: &str, pointer: &str) -> Option<String> {
+        let body = self.send(self.request(Method::GET, &[path])).await.ok()??;
+        Some(serde_json::from_slice::<Value>(&body).ok()?.pointer(pointer)?.as_str()?.to_owned())
+    }
+
+    /// Limits the total time of several requests.
+    pub(crate) async fn within<T>(
+        &self,
+        limit: Duration,
+        requests: impl Future<Output = Result<T, KumaError>>,
+    ) -> Result<T, KumaError> {
+        tokio::time::timeout(limit, requests).await.map_err(|_| KumaError::Unreachable {
+            request: self.url.to_string(),
+            reason: format!("Kuma did not respond completely within {limit:?}"),
+        })?
     }
 
     /// Like [`pages`](Self::pages), but fails if the list changed while it was read.

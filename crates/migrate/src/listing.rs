@@ -64,7 +64,18 @@ impl Listing {
             let proxy = Some(json).filter(|json| json.len() <= MAX_DATAPLANE_BYTES);
             Ok((mesh, name, proxy.and_then(|json| serde_json::from_str(json).ok())))
         };
-        let (meshes, (dataplanes, is_stable)) = tokio::try_join!(
+        // Higuma has the same API and port, so a zone could otherwise mirror itself.
+        let is_kuma = async {
+            match kuma.metadata("", "/product").await.as_deref() {
+                Some("Higuma") => Err(kuma.invalid(
+                    "",
+                    "this is Higuma, not Kuma: use a URL at which the zone's replicas reach Kuma",
+                )),
+                _ => Ok(()),
+            }
+        };
+        let ((), meshes, (dataplanes, is_stable)) = tokio::try_join!(
+            is_kuma,
             kuma.list("meshes", |json| serde_json::from_str::<Mesh>(json)),
             kuma.pages("dataplanes", dataplane)
         )?;
@@ -81,9 +92,9 @@ impl Listing {
                 && name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_.".contains(&c))
         };
         for (mesh, name, proxy) in dataplanes {
-            if !is_name(&mesh) || !is_name(&name) {
-                return Err(kuma.invalid("dataplanes", format!("invalid name {mesh}/{name}")));
-            }
+            let proxy = proxy.filter(|_| is_name(&mesh) && is_name(&name));
+            let [mesh, name] = [mesh, name]
+                .map(|name| if is_name(&name) { name } else { format!("\"{}\"", excerpt(&name)) });
             let key = Key::new(Kind::Dataplane, &mesh, &name);
             listing.is_unstable |= listing.proxies.insert(key, proxy).is_some();
         }
@@ -103,11 +114,7 @@ impl Listing {
         }
         let other =
             values(labels::ZONE).next().filter(|_| values(labels::ZONE).all(|it| it != zone))?;
-        Some(format!(
-            "Kuma's zone is named {}, but this zone is {zone}: both must have the same name, so that \
-             rules on kuma.io/zone keep their meaning",
-            excerpt(other)
-        ))
+        Some(other_zone(other, zone))
     }
 
     /// Returns the Dataplanes that are not mirrors, including malformed ones.
@@ -115,4 +122,12 @@ impl Listing {
         let all = self.proxies.iter().map(|(key, proxy)| (key, proxy.as_ref()));
         all.filter(|(key, proxy)| proxy.is_none_or(|proxy| !is_own(key, proxy)))
     }
+}
+
+pub(crate) fn other_zone(kuma: &str, own: &str) -> String {
+    format!(
+        "Kuma's zone is named {}, but this zone is {own}: both must have the same name, so that \
+         rules on kuma.io/zone keep their meaning",
+        excerpt(kuma)
+    )
 }

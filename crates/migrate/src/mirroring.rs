@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use higuma_api::migration::{KumaApi, StopMode};
+use higuma_api::migration::{KumaApi, MAX_LISTED, StopMode};
 use higuma_model::{
     Admission, Audience, Check, Draft, Key, Kind, Labels, Loopback, Operation, Role, SecretBytes,
     Snapshot, Spec, Timestamp, Transaction, WriteOptions,
@@ -13,6 +13,7 @@ use higuma_serve::Metrics;
 use higuma_store::{Store, WriteError};
 use prometheus_client::metrics::gauge::Gauge;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::client::{KumaClient, KumaError};
 use crate::listing::Listing;
@@ -21,6 +22,9 @@ use crate::proxy::Proxy;
 
 /// The time between checks for the deletion of one mirror.
 const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Asks the leader for its errors.
+const PEER_REQUEST: &[u8] = b"migration";
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The mirroring of one zone. It is idle until a migration is started through its REST routes.
 pub struct Mirroring {
@@ -30,9 +34,17 @@ pub struct Mirroring {
     quota: u64,
     /// The last client and its settings, so that connections are reused.
     client: Mutex<Option<(KumaApi, KumaClient)>>,
-    /// On the leader, the error of each mirror whose last write to Kuma failed.
-    failures: Mutex<BTreeMap<Key, String>>,
+    failures: Mutex<Failures>,
     pub(crate) problems: Gauge,
+}
+
+/// The errors that only the leader knows of.
+#[derive(Default)]
+pub(crate) struct Failures {
+    /// The reason that the last round did not complete.
+    pub(crate) round: Option<String>,
+    /// The error of each mirror whose last write to Kuma failed.
+    pub(crate) writes: BTreeMap<Key, String>,
 }
 
 /// A migration in progress. It has Kuma's token, so it is stored as a secret.
@@ -113,8 +125,34 @@ impl Mirroring {
         }
     }
 
-    pub(crate) fn failures(&self) -> MutexGuard<'_, BTreeMap<Key, String>> {
+    pub(crate) fn failures(&self) -> MutexGuard<'_, Failures> {
         self.failures.lock().expect("invariant: lock is not poisoned")
+    }
+
+    /// Answers a request of another replica, or returns `None` if it is not about mirroring.
+    pub fn answer_peer(&self, request: &[u8]) -> Option<Vec<u8>> {
+        (request == PEER_REQUEST).then(|| json!(self.errors()).to_string().into_bytes())
+    }
+
+    fn errors(&self) -> Vec<String> {
+        let Failures { round, writes } = &*self.failures();
+        round.iter().chain(writes.values()).take(MAX_LISTED).cloned().collect()
+    }
+
+    /// Returns the errors of the leader, which may be unable to reach a Kuma that this replica can.
+    pub(crate) async fn leader_errors(&self) -> Vec<String> {
+        let errors = async {
+            match self.store.leader()? {
+                leader if leader == self.store.node() => Some(self.errors()),
+                leader => {
+                    let reply = self.store.call_peer(leader, PEER_REQUEST.into()).await?;
+                    serde_json::from_slice(&reply).ok()
+                }
+            }
+        };
+        let errors = tokio::time::timeout(PEER_TIMEOUT, errors).await.ok().flatten();
+        let errors = errors.unwrap_or_else(|| vec!["it did not respond".to_owned()]);
+        errors.iter().map(|error| format!("the zone's leader: {error}")).collect()
     }
 
     /// Compares both sides on a blocking thread, because a large zone takes tens of milliseconds.

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use higuma_api::migration::{Instances, ServiceInstances};
-use higuma_model::spec::MtlsMode;
-use higuma_model::{Admission, Document, Key, Kind, MIRROR_PREFIX, Operation, Rejection};
+use higuma_model::spec::{Mesh, MtlsMode};
+use higuma_model::{Admission, Document, Key, Kind, Loopback, MIRROR_PREFIX, Operation, Rejection};
 use serde_json::Value;
 
 use crate::client::excerpt;
 use crate::listing::Listing;
-use crate::proxy::Proxy;
+use crate::proxy::{Inbound, Proxy};
 
 /// The name prefix of the mirrors in Kuma.
 const KUMA_MIRROR_PREFIX: &str = "higuma-";
@@ -81,6 +81,11 @@ impl<'a> Sides<'a> {
             let (directions, problem) = self.directions(mesh);
             into_kuma.extend(directions[0].then_some(mesh));
             into_higuma.extend(directions[1].then_some(mesh));
+            let problem = problem.or_else(|| {
+                let problem = "has routing.zoneEgress, but this zone has no egress in Higuma: run \
+                    `higuma egress run`";
+                self.lacks_egress(mesh).then_some(problem)
+            });
             plan.problems.extend(problem.map(|problem| format!("mesh {mesh} {problem}")));
         }
         self.plan_remote(&into_kuma, &mut plan);
@@ -107,10 +112,19 @@ impl<'a> Sides<'a> {
         }
     }
 
+    fn lacks_egress(&self, mesh: &str) -> bool {
+        let Admission { snapshot, role, .. } = self.admission;
+        let mesh = snapshot.get(&Key::mesh_resource(mesh)).and_then(|it| it.decode::<Mesh>().ok());
+        mesh.is_some_and(|mesh| mesh.uses_egress())
+            && !snapshot.of_kind(Kind::ZoneEgress).any(|egress| egress.owner == role.owner())
+    }
+
+    fn is_silent(&self, key: &Key) -> bool {
+        self.admission.snapshot.get(key).is_some_and(|it| it.is_silent())
+    }
+
     fn plan_remote(&self, meshes: &BTreeSet<&str>, plan: &mut Plan) {
-        let is_silent =
-            |key: &Key| self.admission.snapshot.get(key).is_some_and(|it| it.is_silent());
-        let connected = self.higuma.iter().filter(|(key, _)| !is_silent(key));
+        let connected = self.higuma.iter().filter(|(key, _)| !self.is_silent(key));
         let kuma = self.kuma.instances().filter_map(|(key, proxy)| Some((key, proxy?)));
         let mut served = BTreeSet::new();
         for (key, proxy) in connected.map(|(key, proxy)| (*key, proxy)).chain(kuma) {
@@ -121,13 +135,17 @@ impl<'a> Sides<'a> {
         for (key, proxy) in self.higuma.iter().filter(|(key, _)| meshes.contains(key.mesh())) {
             let (mut mirror, target) = (proxy.to_mirror(self.zone), remote_key(key));
             // Kuma has no priorities, so it gets a silent proxy only as the last resort.
-            if is_silent(key) {
+            if self.is_silent(key) {
                 mirror
                     .networking
                     .inbound
                     .retain(|it| !served.contains(&(key.mesh(), it.service())));
             }
             if mirror.networking.inbound.is_empty() {
+                continue;
+            }
+            if self.admission.loopback == Loopback::Denied && mirror.is_localhost() {
+                plan.problems.insert(format!("{key} is not mirrored: its address is localhost"));
                 continue;
             }
             match self
@@ -220,6 +238,32 @@ impl<'a> Sides<'a> {
         }
     }
 
+    /// Returns whether the instance `[MESH/]NAME` exists and all its inbounds are ready. One in Kuma
+    /// has the name of its mirror. Without a mesh, it must be ready in each that uses the name.
+    pub(crate) fn is_ready(&self, instance: &str) -> bool {
+        let (mesh, name) = instance.split_once('/').map_or((None, instance), |(m, n)| (Some(m), n));
+        let in_kuma = name.strip_prefix(MIRROR_PREFIX);
+        let name = in_kuma.unwrap_or(name);
+        let keys = self.kuma.instances().map(|(key, _)| key).chain(self.higuma.keys().copied());
+        let mut keys = keys
+            .filter(|key| key.name() == name && mesh.is_none_or(|mesh| mesh == key.mesh()))
+            .peekable();
+        keys.peek().is_some()
+            && keys.all(|key| {
+                let proxy = match in_kuma {
+                    Some(_) => self.kuma.proxies.get(key).and_then(Option::as_ref),
+                    None => self.higuma.get(key).filter(|_| !self.is_silent(key)),
+                };
+                proxy.is_some_and(|it| it.networking.inbound.iter().all(Inbound::is_ready))
+            })
+    }
+
+    /// Returns whether there are mirrors in Higuma, and Kuma lists none of their proxies.
+    pub(crate) fn shares_no_instance(&self) -> bool {
+        !self.mirrors.is_empty()
+            && !self.kuma.instances().any(|(key, _)| self.mirrors.contains_key(&local_key(key)))
+    }
+
     /// Counts the proxies of each service.
     pub(crate) fn services(&self) -> Vec<ServiceInstances> {
         let mut counts = BTreeMap::<_, [Instances; 2]>::new();
@@ -227,8 +271,7 @@ impl<'a> Sides<'a> {
         for (side, key, proxy) in
             kuma.chain(self.higuma.iter().map(|(key, it)| (1, *key, Some(it))))
         {
-            let is_silent =
-                side == 1 && self.admission.snapshot.get(key).is_some_and(|it| it.is_silent());
+            let is_silent = side == 1 && self.is_silent(key);
             for (service, is_ready) in proxy.map_or_else(|| vec![("", false)], Proxy::services) {
                 let count = &mut counts.entry((key.mesh(), service)).or_default()[side];
                 count.total += 1;

@@ -77,6 +77,15 @@ impl Proxy {
         self.labels.get(labels::MIRROR_OF).map(String::as_str)
     }
 
+    /// Returns whether callers would connect to their own host. Admission checks only IP addresses.
+    pub(crate) fn is_localhost(&self) -> bool {
+        let Networking { address, advertised_address, .. } = &self.networking;
+        [advertised_address, address]
+            .iter()
+            .find(|it| !it.is_empty())
+            .is_some_and(|it| *it == "localhost")
+    }
+
     /// Returns each service of the proxy, and whether it is ready. A proxy that offers none yields
     /// an empty name.
     pub(crate) fn services(&self) -> Vec<(&str, bool)> {

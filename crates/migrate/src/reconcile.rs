@@ -2,22 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{StreamExt as _, stream};
+use anyhow::Context as _;
+use futures::{FutureExt as _, StreamExt as _, stream};
 use higuma_api::migration::StopMode;
-use higuma_model::{Check, Key, MAX_OPERATIONS, MAX_RESOURCE_BYTES, Operation};
+use higuma_model::{Check, Key, MAX_OPERATIONS, MAX_RESOURCE_BYTES, Operation, Snapshot};
 use higuma_store::{Consistency, WriteError};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::client::KumaClient;
+use crate::client::{KumaClient, KumaError};
 use crate::listing::Listing;
-use crate::mirroring::{Mirroring, Settings};
-use crate::plan::{Plan, local_key};
+use crate::mirroring::{Failures, Mirroring, Settings};
+use crate::plan::{Plan, is_own, local_key};
+use crate::proxy::Proxy;
 
 /// The time between rounds. Kuma's REST API has no watch.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The limit for all pages of a round. Traffic continues meanwhile, with stale mirrors.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time after which a round starts no more requests, so that a backlog cannot delay a deletion.
 const REQUEST_WINDOW: Duration = Duration::from_millis(750);
 const MAX_CONCURRENT_REQUESTS: usize = 8;
@@ -36,7 +41,9 @@ impl Mirroring {
                 std::future::pending::<()>().await;
             }
             let next = Instant::now() + INTERVAL;
-            let problems = self.round().await.unwrap_or_else(|error| [format!("{error:#}")].into());
+            let result = self.round().await.map_err(|error| format!("{error:#}"));
+            self.failures().round = result.as_ref().err().cloned();
+            let problems = result.unwrap_or_else(|error| [error].into());
             for problem in problems.difference(&known).take(MAX_LOGGED) {
                 tracing::warn!(problem, "mirroring with Kuma is incomplete");
             }
@@ -55,16 +62,23 @@ impl Mirroring {
             return Ok(BTreeSet::new());
         };
         let (kuma, stop) = (self.client(&settings.kuma)?, settings.stop);
+        let is_stale = |snapshot: &Arc<Snapshot>| {
+            Settings::read(snapshot).is_none_or(|(_, check)| check != unchanged)
+        };
+        let mut snapshots = self.store.watch();
         let listing = match stop {
             Some(StopMode::Detach) => Listing::default(),
-            _ => Listing::fetch(&kuma).await?,
+            _ => tokio::select! {
+                listing = kuma.within(LISTING_TIMEOUT, Listing::fetch(&kuma)) => listing?,
+                () = snapshots.wait_for(is_stale).map(drop) => return Ok(BTreeSet::new()),
+            },
         };
         if let Some(mismatch) = listing.mismatch(self.zone()).filter(|_| stop.is_none()) {
             anyhow::bail!(mismatch);
         }
         // A replica that was deposed or paused during the listing must not write stale mirrors.
         let snapshot = self.store.read(Consistency::Linearizable).await?;
-        if Settings::read(&snapshot).is_none_or(|(_, check)| check != unchanged) {
+        if is_stale(&snapshot) {
             return Ok(BTreeSet::new());
         }
         let is_complete = !listing.is_unstable;
@@ -81,8 +95,8 @@ impl Mirroring {
             self.write_all(&unchanged, confirm_deletions(&kuma, unlisted).await).await
         };
         let (written, ()) = tokio::join!(update_local, self.update_remote(&kuma, remote));
-        problems.extend(written.err().map(|error| format!("failed to store mirrors: {error}")));
-        problems.extend(self.failures().values().cloned());
+        written.context("failed to store mirrors")?;
+        problems.extend(self.failures().writes.values().cloned());
         Ok(problems)
     }
 
@@ -116,7 +130,7 @@ impl Mirroring {
     }
 
     async fn update_remote(&self, kuma: &KumaClient, mut changes: Vec<(Key, Option<Value>)>) {
-        let earlier = self.failures().clone();
+        let earlier = self.failures().writes.clone();
         // Mirrors that Kuma rejects must not starve the others.
         changes.sort_by_key(|(key, _)| earlier.contains_key(key));
         let pending = changes.iter().filter_map(|(key, _)| earlier.get_key_value(key));
@@ -125,7 +139,7 @@ impl Mirroring {
         let requests = stream::iter(changes).take_until(sleep(REQUEST_WINDOW));
         let requests = requests.map(|(key, document)| async move {
             let result = match document {
-                Some(document) => kuma.put(&key, &document).await,
+                Some(document) => put_mirror(kuma, &key, &document).await,
                 None => kuma.delete(&key).await,
             };
             (key, result)
@@ -138,12 +152,23 @@ impl Mirroring {
                 Err(error) => failures.insert(key, error.to_string()),
             };
         }
-        *self.failures() = failures;
+        self.failures().writes = failures;
+    }
+}
+
+/// Writes a mirror, unless its name is taken by a Dataplane that the list skipped.
+async fn put_mirror(kuma: &KumaClient, key: &Key, document: &Value) -> Result<(), KumaError> {
+    let is_mirror = |json: Vec<u8>| {
+        serde_json::from_slice::<Proxy>(&json).is_ok_and(|found| is_own(key, &found))
+    };
+    match kuma.get(key).await?.is_none_or(is_mirror) {
+        true => kuma.put(key, document).await,
+        false => Err(KumaError::Settings(format!("Kuma has another {key}. Rename it"))),
     }
 }
 
 /// Returns the deletions of the mirrors of those `proxies` that Kuma reports as not found.
-async fn confirm_deletions(kuma: &KumaClient, proxies: Vec<Key>) -> Vec<Operation> {
+pub(crate) async fn confirm_deletions(kuma: &KumaClient, proxies: Vec<Key>) -> Vec<Operation> {
     let requests = stream::iter(proxies).take_until(sleep(REQUEST_WINDOW)).map(|key| async move {
         matches!(kuma.get(&key).await, Ok(None)).then(|| Operation::Delete(local_key(&key)))
     });
@@ -162,7 +187,7 @@ struct ResetOnDrop<'a>(&'a Mirroring);
 
 impl Drop for ResetOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.failures().clear();
+        *self.0.failures() = Failures::default();
         self.0.problems.set(0);
     }
 }

@@ -29,7 +29,8 @@ impl FakeKuma {
         let command = Self::command(lab, &["cp", &address.to_string()]).args(zones);
         let process = command.into_command()?.spawn()?;
         let names = (zones.len() > 1).then_some("global").into_iter().chain(zones.iter().copied());
-        let server = |(name, port): (&str, u16)| Ok((name.to_owned(), lab.local("*", port)?));
+        let server =
+            |(name, port): (&str, u16)| Ok((name.to_owned(), lab.endpoint("*", "*", port)?));
         let servers =
             names.zip((FIRST_PORT..).step_by(2)).map(server).collect::<Result<Vec<_>>>()?;
         wait_for_ok(&servers[0].1, "/_resources").await?;

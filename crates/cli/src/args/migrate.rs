@@ -121,7 +121,7 @@ reach that URL. Run it again to replace them.")]
     #[command(after_long_help = "\
 Examples:
   higuma migrate status --kuma-token-file admin.token --context east
-  higuma migrate status --ready api-2   # before you stop the instance that api-2 replaces
+  higuma migrate status --ready shop/api-2   # before you stop the instance that api-2 replaces
 
 Waits until the mirrors are current, and compares the policies and CAs with Kuma's. The exit code is
 1 if there are problems or drift. It is 5 if the mirrors are stale, or if the named instance is not
@@ -129,8 +129,9 @@ ready; without --ready, if any instance in Higuma is not.")]
     Status {
         /// Also wait until this Dataplane is ready
         ///
-        /// An instance in Kuma is named mirror-of-kuma.NAME.
-        #[arg(long, value_name = "NAME")]
+        /// An instance in Kuma is named mirror-of-kuma.NAME. Without a mesh, it must be ready in every
+        /// mesh that uses the name on either side.
+        #[arg(long, value_name = "[MESH/]NAME")]
         ready: Option<String>,
         #[command(flatten)]
         status: MigrationFlags,

@@ -89,8 +89,9 @@ async fn finish(global: Option<&str>, kuma: &KumaFlags, flags: &ZoneFlags) -> Re
     let migration: Migration = client.fetch(&get_migration()).await?;
     if let Some(error) = migration.error {
         return Err(Failure::error(format!(
-            "cannot confirm that Kuma has no proxies: {error}\nIf Kuma is gone permanently, run \
-             `higuma migrate abort --force`."
+            "cannot confirm that Kuma has no proxies: {error}\nIf Kuma's address or token changed, \
+             run `higuma migrate start` again. If it is gone permanently, run `higuma migrate abort \
+             --force`."
         )));
     }
     match global {
@@ -112,10 +113,9 @@ async fn finish(global: Option<&str>, kuma: &KumaFlags, flags: &ZoneFlags) -> Re
 
 /// Fails unless `global` is the global control plane of `zone`, and none of its zones has proxies.
 async fn check_no_proxies(global: &KumaApi, zone: &str) -> Result<(), Failure> {
-    let resources = KumaClient::new(global)?.resources().await?;
-    let of_kind = |kind: Kind| resources.iter().filter(move |it| it["type"] == kind.name());
+    let kuma = KumaClient::new(global)?;
     // A federated zone has no Zone resources.
-    if !of_kind(Kind::Zone).any(|it| it["name"] == zone) {
+    if !kuma.complete("zones").await?.iter().any(|it| it["name"] == zone) {
         let reason = format!("{} is not the Kuma global control plane of zone {zone}", global.url);
         return Err(Failure::usage(reason));
     }
@@ -124,7 +124,8 @@ async fn check_no_proxies(global: &KumaApi, zone: &str) -> Result<(), Failure> {
             .map(|value| value.as_str().unwrap_or_default());
         is_mirror_in_kuma(name, label)
     };
-    let proxies = of_kind(Kind::Dataplane).filter(|proxy| !is_mirror(proxy));
+    let proxies = kuma.complete("dataplanes").await?;
+    let proxies = proxies.iter().filter(|proxy| !is_mirror(proxy));
     let zones: Vec<_> =
         proxies.map(|it| it["labels"][labels::ZONE].as_str().unwrap_or("?")).collect();
     if zones.is_empty() {
@@ -186,7 +187,7 @@ async fn stop(client: &Client, mode: StopMode, timeout: Duration) -> Result<(), 
             return Err(Failure::new(
                 Exit::Lagging,
                 format!(
-                    "mirrors are still being deleted ({reason}). Run the command again to keep waiting."
+                    "mirrors are still being deleted ({reason}). They are gone once `higuma migrate status` reports no migration."
                 ),
             ));
         }

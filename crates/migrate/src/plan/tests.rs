@@ -33,11 +33,15 @@ fn listing(mode: Option<MtlsMode>, items: &[Value]) -> Listing {
 }
 
 fn plan(snapshot: &Snapshot, kuma: &Listing) -> Plan {
+    compare(snapshot, kuma, |sides| sides.plan())
+}
+
+fn compare<T>(snapshot: &Snapshot, kuma: &Listing, evaluate: impl Fn(&Sides<'_>) -> T) -> T {
     let (role, now) = (&Role::Zone("east".into()), Timestamp(0));
     let (id, loopback) = (RequestId { at: now, random: 0 }, Loopback::Denied);
     let admission =
         Admission { snapshot, role, id, now, strict: true, disable_mtls: false, loopback };
-    Sides::new(admission, kuma).plan()
+    evaluate(&Sides::new(admission, kuma))
 }
 
 fn pending(plan: &Plan) -> Vec<String> {
@@ -128,4 +132,26 @@ fn mirrors_silent_proxy_only_as_last_resort() {
     let state = state([silent]);
     assert_eq!(plan(&state, &listing(STRICT, &[])).remote.len(), 1);
     assert!(plan(&state, &listing(STRICT, &[kuma("a", json!({}))])).remote.is_empty());
+}
+
+#[test]
+fn instance_is_ready_only_with_all_inbounds_in_all_meshes() {
+    let mut partial = kuma("partial", json!({}));
+    let starting = json!({"port": 81, "state": "NotReady", "tags": {"kuma.io/service": "b"}});
+    partial["networking"]["inbound"].as_array_mut().unwrap().push(starting);
+    let gateway = json!({"name": "edge", "networking": {"address": "10.0.0.3", "gateway": {}}});
+    let mut kuma = listing(STRICT, &[partial, gateway]);
+    kuma.proxies.insert(Key::new(Kind::Dataplane, "other", "web-1"), Some(Proxy::default()));
+    let state = state([own("web-1", "web")]);
+    for (instance, expected) in [
+        ("mirror-of-kuma.edge", true),
+        ("edge", false),
+        ("mirror-of-kuma.partial", false),
+        ("default/web-1", true),
+        ("other/web-1", false),
+        ("web-1", false),
+        ("missing", false),
+    ] {
+        assert_eq!(compare(&state, &kuma, |it| it.is_ready(instance)), expected, "{instance}");
+    }
 }

@@ -143,6 +143,7 @@ fn parameter(name: &str) -> Value {
         "bulk" => (flag, "Allow up to 2,048 operations. Requires an administrator."),
         "cascade" => (flag, "Also delete the resources that a zone owns."),
         "shadow" => (text, "Treat the stored shadow policies of this mesh as enforced."),
+        "ready" => (text, "Also report whether the instance `[MESH/]NAME` is ready."),
         "include_eds" => (flag, "Include the endpoints."),
         "source" => (text, "The calling service or Dataplane."),
         "destination" => (text, "A service, `HOST[:PORT]` or a URL."),

@@ -163,6 +163,7 @@ fn zones() -> Vec<Route> {
         post("/_kds/adopt", Admin, "Adopt the global at a previewed position, in a zone")
             .takes(Content::Object),
         get("/_migration", Admin, "Compare the proxies in Kuma and Higuma, in a zone")
+            .query(&["ready"])
             .returns(Content::of::<Migration>()),
         Route::new(Method::PUT, "/_migration", Admin, "Start mirroring with Kuma, in a zone")
             .takes(Content::of::<KumaApi>()),

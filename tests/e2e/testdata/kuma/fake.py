@@ -126,6 +126,7 @@ class Kuma:
             "truncated": lambda: (200, {**page, "items": []}),
             "skipped": lambda: (200, {"total": 0, "items": [], "next": None}),
             "changing": lambda: (200, {"total": 2 - offset, "items": items[:1 - offset], "next": None if offset else "more"}),
+            "endless": lambda: (200, {**page, "total": 9999, "next": "more", "items": self.view(zone, path)[:1]}),
             "malformed": lambda: (200, {**page, "items": [{**item, "networking": 1} for item in page["items"]]}),
             "oversized": lambda: (200, {"total": 0, "items": [], "next": None, "padding": "x" * (17 << 20)}),
         }[fault]()
@@ -134,6 +135,10 @@ class Kuma:
         parts, query = url.path.strip("/").split("/"), dict(urllib.parse.parse_qsl(url.query))
         if parts == ["_resources"]:
             return 200, {"resources": [{"name": name, "path": path, "readOnly": True} for path, name in TYPES.items()]}
+        if parts == [""]:
+            return 200, {"product": "Kuma", "version": "2.14.3"}
+        if parts == ["config"]:
+            return 200, {"multizone": {"zone": {"name": zone or "default"}}}
         if parts == ["_stats"]:
             return 200, self.stats
         if parts[0] == "_fault":
@@ -190,6 +195,8 @@ def serve(kuma, zone, port, is_tls):
             with kuma.lock:
                 status, value = kuma.handle(zone, self.command, urllib.parse.urlsplit(self.path), body, is_admin)
                 data = (value if isinstance(value, str) else json.dumps(value)).encode()
+            if kuma.faults.get(zone) == "endless" and self.path.startswith("/dataplanes"):
+                time.sleep(4)
             self.send_response(status)
             self.send_header("content-length", len(data))
             self.end_headers()

@@ -2,7 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use higuma_model::{Document, Kind, MAX_BULK_OPERATIONS, MAX_TRANSACTION_BYTES, labels};
+use higuma_migrate::is_mirror_in_kuma;
+use higuma_model::{
+    Document, Kind, Loopback, MAX_BULK_OPERATIONS, MAX_TRANSACTION_BYTES, MIRROR_PREFIX,
+    advertise_error, advertised_addresses, labels,
+};
 use higuma_serve::pki::{InvalidCa, ProvidedCa};
 use serde::Serialize;
 use serde_json::Value;
@@ -16,6 +20,8 @@ use crate::output::{Format, count, indent, note, report};
 
 /// The number of resources that the text of a finding names.
 const MAX_NAMED: usize = 5;
+/// The limit for the name of a resource, on both sides.
+const MAX_NAME_BYTES: usize = 253;
 
 const KUBERNETES: &str = "runs on Kubernetes, where mirroring is not supported. Import Kuma's resources, \
     and move all services that call each other together: see \"Kuma on Kubernetes\" in \
@@ -172,14 +178,31 @@ impl Findings {
         if entry.label(labels::ENV) == Some("kubernetes") && entry.is_proxy() {
             return self.add(Level::Error, entry, KUBERNETES);
         }
-        if !entry.is(Kind::Dataplane) || entry.label(labels::MIRROR_OF).is_some() {
+        let mirror_of = entry.label(labels::MIRROR_OF);
+        let name = entry.label(labels::DISPLAY_NAME).unwrap_or_else(|| entry.name());
+        if !entry.is(Kind::Dataplane) || mirror_of.is_some_and(|it| is_mirror_in_kuma(name, it)) {
             return;
+        }
+        if mirror_of.is_some() {
+            return self.add(
+                Level::Error,
+                entry,
+                "has the label higuma.io/mirror-of, which is reserved",
+            );
+        }
+        if MIRROR_PREFIX.len() + name.len() > MAX_NAME_BYTES {
+            self.add(Level::Error, entry, "its name is too long for the prefix of a mirror");
         }
         let checked =
             Document::parse(entry.body.clone()).and_then(|it| higuma_model::check(&it, true));
         match checked {
             Ok(checked) => {
-                checked.warnings.iter().for_each(|it| self.add(Level::Warning, entry, it))
+                checked.warnings.iter().for_each(|it| self.add(Level::Warning, entry, it));
+                for (field, ip) in advertised_addresses(Kind::Dataplane, &checked.spec) {
+                    if let Some(reason) = advertise_error(ip, Loopback::Denied) {
+                        self.add(Level::Warning, entry, &format!("{field} {reason}"));
+                    }
+                }
             }
             Err(violations) => {
                 violations.iter().for_each(|it| self.add(Level::Error, entry, &it.to_string()))
@@ -236,7 +259,8 @@ mod tests {
     #[test]
     fn reports_rejections_blockers_and_differences() {
         let backend = json!({"name": "ca", "type": "builtin", "mode": "PERMISSIVE"});
-        let proxy = |name, env, gateway| {
+        let long = "a".repeat(245);
+        let proxy = |name: &str, env, gateway| {
             json!({"type": "Dataplane", "mesh": "m", "name": name,
             "labels": {"kuma.io/env": env},
             "networking": {"address": "10.0.0.1", "gateway": {"type": gateway, "tags": {"kuma.io/service": "g"}}}})
@@ -247,6 +271,8 @@ mod tests {
             proxy("pod", "kubernetes", "DELEGATED"),
             proxy("builtin", "universal", "BUILTIN"),
             proxy("fine", "universal", "DELEGATED"),
+            proxy(&long, "universal", "DELEGATED"),
+            json!({"type": "Dataplane", "mesh": "m", "name": "a", "labels": {labels::MIRROR_OF: "higuma"}}),
         ];
         let findings = Findings::new(Source { documents, is_export: false }).0;
         for (level, text, resource) in [
@@ -255,6 +281,8 @@ mod tests {
             (Level::Error, "MeshGateway", "MeshGateway edge in mesh m"),
             (Level::Error, "Kubernetes", "Dataplane pod in mesh m"),
             (Level::Error, "BUILTIN", "Dataplane builtin in mesh m"),
+            (Level::Error, "too long", &format!("Dataplane {long} in mesh m")),
+            (Level::Error, "reserved", "Dataplane a in mesh m"),
             (Level::Warning, "no default timeout", "Mesh m"),
         ] {
             let matches = |((found, message), names): (&(Level, String), &BTreeSet<String>)| {

@@ -4,17 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use higuma_api::migration::{Instances, MAX_LISTED, Migration};
-use higuma_model::spec::{Dataplane, Inbound};
-use higuma_model::{Kind, labels, printable};
-use serde::{Deserialize as _, Serialize};
-use serde_json::Value;
+use higuma_model::printable;
+use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::drift::Drift;
 use super::{POLL_INTERVAL, get_migration};
 use crate::args::MigrationFlags;
-use crate::client::{Client, Request};
-use crate::commands::get;
+use crate::client::Client;
 use crate::failure::{Exit, Failure};
 use crate::output::{indent, report, table};
 
@@ -40,16 +37,12 @@ pub(super) async fn show(
     flags: &MigrationFlags,
     purpose: Purpose<'_>,
 ) -> Result<(), Failure> {
-    let named = match purpose {
-        Purpose::Status { ready: Some(name) } => {
-            Some(becomes_ready(client, name, flags.zone.timeout).await?)
-        }
-        _ => None,
-    };
-    let mut migration = settled(client, flags.zone.timeout).await?;
+    let instance = if let Purpose::Status { ready } = purpose { ready } else { None };
+    let mut migration = settled(client, instance, flags.zone.timeout).await?;
     let is_ready = matches!(purpose, Purpose::Start { .. })
-        || named.unwrap_or_else(|| {
-            migration.services.iter().all(|it| it.higuma.ready == it.higuma.total)
+        || migration.ready.unwrap_or_else(|| {
+            instance.is_none()
+                && migration.services.iter().all(|it| it.higuma.ready == it.higuma.total)
         });
     let (drift, allow_drift) = match purpose {
         Purpose::Start { drift, allow_drift } => (drift, allow_drift),
@@ -112,41 +105,26 @@ fn verdict(
     }
 }
 
-/// Polls until the zone has a Dataplane of this name whose inbounds are all ready.
-async fn becomes_ready(client: &Client, name: &str, timeout: Duration) -> Result<bool, Failure> {
-    let (deadline, request) =
-        (Instant::now() + timeout, Request::list(Kind::Dataplane, None).query("name", name));
-    let is_ready = |proxy: &Value| {
-        let inbounds = Dataplane::deserialize(proxy).map(|it| it.networking.inbound);
-        proxy["labels"][labels::SILENT].is_null()
-            && inbounds.is_ok_and(|all| all.iter().all(Inbound::is_ready))
-    };
-    loop {
-        // Several meshes may use the name.
-        let mut found = get::list(client, &request).await?;
-        found.retain(|proxy| proxy["name"] == name);
-        let is_done = !found.is_empty() && found.iter().all(is_ready);
-        if is_done || Instant::now() >= deadline {
-            return Ok(is_done);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Polls until the changes that were pending at first are done. Later ones are not waited for, or a
-/// busy zone would never settle.
-async fn settled(client: &Client, timeout: Duration) -> Result<Migration, Failure> {
+/// Polls until `instance` is ready and the changes that were pending then are done. Later ones are not
+/// waited for, or a busy zone would never settle.
+async fn settled(
+    client: &Client,
+    instance: Option<&str>,
+    timeout: Duration,
+) -> Result<Migration, Failure> {
     let (deadline, mut waiting) = (Instant::now() + timeout, None::<BTreeSet<String>>);
+    let request = instance.into_iter().fold(get_migration(), |it, name| it.query("ready", name));
     loop {
-        let mut migration: Migration = client.fetch(&get_migration()).await?;
+        let mut migration: Migration = client.fetch(&request).await?;
+        let is_starting = migration.ready == Some(false);
         // The list is truncated while there is a backlog.
         if let Some(waiting) = waiting.filter(|_| migration.pending.len() < MAX_LISTED) {
             migration.pending.retain(|change| waiting.contains(change));
         }
-        if migration.pending.is_empty() || Instant::now() >= deadline {
+        if migration.pending.is_empty() && !is_starting || Instant::now() >= deadline {
             return Ok(migration);
         }
-        let is_complete = migration.pending.len() < MAX_LISTED;
+        let is_complete = migration.pending.len() < MAX_LISTED && !is_starting;
         waiting = is_complete.then(|| migration.pending.into_iter().collect());
         sleep(POLL_INTERVAL).await;
     }

@@ -90,6 +90,7 @@ async fn bad_responses_delete_nothing_and_abort_restores_kuma() -> Result<()> {
         rounds(&kuma).await?;
         assert_eq!(names(&higuma).await?, "mirror-of-kuma.old new", "{fault}");
         assert_eq!(status().run().await?.code == Some(0), fault == "none", "{fault}");
+        lab.cli("migrate finish").exits(1).await?;
         // A list that lacks the mirror makes the zone write it again.
         if !matches!(fault, "skipped" | "none") {
             assert_eq!(kuma.count("writes").await?, writes, "{fault}");
@@ -101,6 +102,7 @@ async fn bad_responses_delete_nothing_and_abort_restores_kuma() -> Result<()> {
     rounds(&kuma).await?;
     assert_eq!(names(&higuma).await?, "mirror-of-kuma.old new");
     lab.cli("migrate finish").fails(1, "changed while they were read").await?;
+    assert_omits(&status().run().await?.stdout, "were not compared");
     kuma.send("east", "PUT", "/_fault/none", &json!({})).await?;
     assert_eq!(names(api).await?, "higuma-new old");
     assert_eq!(lab.cli("cluster status").json().await?["version"], version);
@@ -133,6 +135,74 @@ async fn bad_responses_delete_nothing_and_abort_restores_kuma() -> Result<()> {
     assert_eq!((&*names(api).await?, &*names(&higuma).await?), ("old", "new"));
     status().fails(1, "no migration in progress").await?;
     assert_omits(&lab.log("east")?, "kuma-admin-token");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn rejects_wrong_server_and_reports_slow_kuma() -> Result<()> {
+    require!(Binary("openssl"), Binary("python3"));
+    let lab = Lab::loopback(Topology::new().zone("east", 1).manifests(&[])).await?;
+    let kuma = FakeKuma::start(&lab, &["east", "west"]).await?;
+    kuma.send("east", "PUT", "/meshes/shop/dataplanes/old", &dataplane("old", "192.0.2.1")).await?;
+    let import = format!("import {} {KUMA_FLAGS} --yes --skip-zone-policies", kuma.url("global")?);
+    lab.cli(&import).ok().await?;
+    let higuma = lab.rest("east")?;
+    let start = async |api: &Endpoint| {
+        let body = json!({"url": format!("http://{}", api.address)});
+        Ok::<_, anyhow::Error>(higuma.request("PUT", "/_migration", Some(&body)).await?.body)
+    };
+    assert_contains(&start(&higuma).await?, "this is Higuma");
+    assert_contains(&start(kuma.api("west")?).await?, "is named west");
+    assert_contains(&start(kuma.api("east")?).await?, "version");
+
+    // Neither a name that is not valid in a URL nor a missing egress stops the mirroring of others.
+    kuma.send("east", "PUT", "/meshes/shop/dataplanes/...", &dataplane("...", "192.0.2.3")).await?;
+    kuma.send("east", "PUT", "/meshes/shop/dataplanes/two", &dataplane("two", "192.0.2.4")).await?;
+    let mut mesh = lab.cli("get mesh shop").json().await?;
+    mesh["routing"] = json!({"zoneEgress": true});
+    lab.cli("apply --yes -f -").stdin(&mesh.to_string()).ok().await?;
+    let status = lab.cli("migrate status").exits(1).await?;
+    status.assert_stdout("higuma egress run");
+    status.assert_stdout("is not mirrored");
+    assert_eq!(names(&higuma).await?, "mirror-of-kuma.old mirror-of-kuma.two");
+
+    kuma.send("east", "PUT", "/_fault/endless", &json!({})).await?;
+    let status = lab.cli("migrate status").exits(1).await?;
+    status.assert_stdout("Kuma did not respond");
+    lab.cli("migrate abort --force --timeout 15s").ok().await?;
+    assert_eq!(names(&higuma).await?, "");
+    lab.finish()
+}
+
+#[tokio::test]
+async fn follower_reports_that_leader_cannot_reach_kuma() -> Result<()> {
+    require!(Namespaces, Binary("nft"), Binary("openssl"), Binary("python3"));
+    let lab = Lab::namespaces(Topology::new().zone("east", 3).manifests(&[])).await?;
+    let kuma = FakeKuma::start(&lab, &["east"]).await?;
+    let url = kuma.url("east")?;
+    lab.cli(&format!("import {url} {KUMA_FLAGS} --yes")).ok().await?;
+    lab.cli(&format!("migrate start {url} {KUMA_FLAGS}")).ok().await?;
+    let leader = lab.leader("east").await?;
+    let follower =
+        lab.nodes("east")?.into_iter().find(|it| it.name != leader).context("no follower")?;
+    let port = kuma.api("east")?.address.port() + 1;
+    let block = format!(
+        "table ip kuma {{ chain out {{ type filter hook output priority 0; tcp dport {port} reject with tcp reset; }}; }}"
+    );
+    lab.exec(&leader, "nft").args([block]).ok().await?;
+    let status =
+        |flags: &str| lab.cli_at(&follower.name, &format!("migrate status {KUMA_FLAGS} {flags}"));
+    eventually("the follower reports the leader's error", || async {
+        let output = status("--timeout 1s").run().await?;
+        ensure!(
+            output.code == Some(1) && output.stdout.contains("the zone's leader: GET"),
+            "{output}"
+        );
+        Ok(())
+    })
+    .await?;
+    lab.exec(&leader, "nft").args(["delete table ip kuma"]).ok().await?;
+    status("").ok().await?;
     lab.finish()
 }
 

@@ -203,7 +203,7 @@ impl Migration {
             old.extend(running.insert(service, self.start(service, side).await?));
         }
         let (text, mut status) =
-            (if side == Side::Kuma { "--ready \"mirror" } else { "--ready \"$NAME" }, None);
+            (if side == Side::Kuma { "$MESH/mirror" } else { "$MESH/$NAME" }, None);
         for service in services {
             let command = self.block(text, zone_of(service))?.env("NAME", &running[service].name);
             status = Some(command.ok().await?);
