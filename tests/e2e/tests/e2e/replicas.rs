@@ -86,8 +86,11 @@ mod long {
 
         for (id, replica) in [(1, first), (2, second)] {
             lab.cli_at("west", &format!("cluster remove {id}")).ok().await?;
-            lab.signal(replica, Signal::TERM)?;
-            assert_eq!(lab.wait_exit(replica).await?, Some(0));
+            assert_eq!(lab.wait_exit(replica).await?, Some(1));
+            crate::support::assert_contains(
+                &lab.log(replica)?,
+                &format!("node {id} was removed from cluster"),
+            );
             std::fs::remove_dir_all(lab.data_dir(replica)?)?;
         }
         wait_until_served_by(&lab, &[third]).await?;
