@@ -12,6 +12,7 @@ use crate::api::{port, split, switch};
 use crate::cluster::Cluster;
 use crate::objects::{ALLOWED_SERVICES, PROTOCOLS, Pod, SERVICE_NAME, Service, ServicePort};
 use crate::placement::Placement;
+use crate::rollout::awaits_replacement;
 use crate::token::PodIdentity;
 
 /// The label of the pods that a zone watches, set to `sidecar`, `ingress` or `egress`.
@@ -59,6 +60,9 @@ pub struct PodProxy {
     pub document: Document,
     /// The settings that were ignored, and why.
     pub problems: Vec<String>,
+    /// Whether the pod is terminating, but stays ready until the store has its replacement as ready.
+    /// If so, the resource must be derived again when the store changes.
+    pub awaits_replacement: bool,
 }
 
 /// The reason a pod has no proxy.
@@ -107,7 +111,15 @@ impl Cluster {
         let pod = pod.ok_or_else(|| PodError::Unknown(key.name().to_owned()))?;
         let address = pod.addresses.first();
         let address = address.ok_or_else(|| PodError::Pending("the pod has no IP yet".into()))?;
-        let mut builder = Builder { cluster: self, identity, pod, problems: Vec::new() };
+        let mut builder = Builder {
+            cluster: self,
+            snapshot,
+            mesh: key.mesh(),
+            identity,
+            pod,
+            problems: Vec::new(),
+            awaits_replacement: false,
+        };
         let mut networking = match key.kind() {
             Kind::Dataplane => builder.sidecar(),
             Kind::ZoneEgress => json!({"port": EGRESS_PORT}),
@@ -121,7 +133,8 @@ impl Cluster {
             labels: builder.labels(),
             spec: [("networking".to_owned(), networking)].into_iter().collect(),
         };
-        Ok(PodProxy { document, problems: builder.problems })
+        let Builder { problems, awaits_replacement, .. } = builder;
+        Ok(PodProxy { document, problems, awaits_replacement })
     }
 
     /// Returns the proxies that may be defined differently than in `before`.
@@ -183,14 +196,17 @@ fn stored_proxy(identity: &PodIdentity, stored: Option<&Resource>) -> Result<Pod
     let mut document = document.ok_or_else(|| PodError::Pending(reason.to_owned()))?;
     document.labels.remove(labels::SILENT);
     document.spec.remove("availableServices");
-    Ok(PodProxy { document, problems: Vec::new() })
+    Ok(PodProxy { document, problems: Vec::new(), awaits_replacement: false })
 }
 
 struct Builder<'a> {
     cluster: &'a Cluster,
+    snapshot: &'a Snapshot,
+    mesh: &'a str,
     identity: &'a PodIdentity,
     pod: &'a Pod,
     problems: Vec<String>,
+    awaits_replacement: bool,
 }
 
 /// A port of a Service that leads to the pod.
@@ -287,18 +303,26 @@ impl Builder<'_> {
     }
 
     fn exposed_ports(&mut self) -> Vec<Exposed> {
-        let Self { cluster, identity, pod, .. } = *self;
+        let Self { cluster, snapshot, mesh, identity, pod, .. } = *self;
         let (namespace, mut exposed) = (&*identity.namespace, Vec::new());
         for (name, service) in cluster.services.find(namespace, String::new()) {
-            if service.selector.iter().any(|(key, value)| pod.labels.get(key) != Some(value)) {
+            let is_selected = service.selects(pod);
+            if !is_selected && !service.selector.is_empty() {
                 continue;
             }
             let slices = cluster.slices.find(namespace, format!("{name}/"));
             let states = slices.filter_map(|(_, slice)| slice.0.get(&*identity.name));
             let state = states.filter(|(uid, _)| *uid == pod.uid).map(|(_, ready)| *ready).max();
-            if service.selector.is_empty() && state.is_none() {
+            if !is_selected && state.is_none() {
                 continue;
             }
+            // The pod's condition arrives before its EndpointSlice does.
+            let is_serving = is_selected && pod.is_ready;
+            let awaits = pod.is_terminating
+                && is_serving
+                && awaits_replacement(cluster, snapshot, identity, mesh, (name, service));
+            self.awaits_replacement |= awaits;
+            let is_ready = awaits || !pod.is_terminating && (is_serving || state == Some(true));
             for of in &service.ports {
                 let Some(port) = self.target_port(of) else { continue };
                 let (tag, problem) = cluster.service_tag((namespace, name), service, of.port);
@@ -309,7 +333,6 @@ impl Builder<'_> {
                 if service.addresses.is_empty() && pod.labels.contains_key(POD_NAME_LABEL) {
                     tags.insert("kuma.io/instance".to_owned(), identity.name.clone());
                 }
-                let is_ready = state == Some(true) && !pod.is_terminating;
                 exposed.push(Exposed { port, protocol: of.protocol, tags, is_ready });
             }
         }

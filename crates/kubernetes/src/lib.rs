@@ -19,6 +19,7 @@ pub mod injector;
 pub mod manifest;
 mod objects;
 mod placement;
+mod rollout;
 mod status;
 #[cfg(test)]
 mod tests;

@@ -73,6 +73,8 @@ pub(crate) struct Pod {
     pub(crate) workload: String,
     /// The containers' named TCP ports.
     pub(crate) ports: Vec<(String, u16)>,
+    /// Its `Ready` condition.
+    pub(crate) is_ready: bool,
     pub(crate) is_terminating: bool,
 }
 
@@ -98,6 +100,9 @@ impl Retained for Pod {
             host_address: text(&status["hostIP"]).parse().ok(),
             workload: workload.or(metadata.name)?,
             ports: ports.collect(),
+            is_ready: items(&status["conditions"])
+                .iter()
+                .any(|it| it["type"] == "Ready" && it["status"] == "True"),
             is_terminating: metadata.deletion_timestamp.is_some(),
         })
     }
@@ -133,6 +138,14 @@ pub(crate) struct Service {
     pub(crate) exposure: String,
     /// The IP address or host name of its load balancer.
     pub(crate) external_address: Option<String>,
+}
+
+impl Service {
+    /// A Service without a selector selects no pod: its EndpointSlices are managed by the user.
+    pub(crate) fn selects(&self, pod: &Pod) -> bool {
+        !self.selector.is_empty()
+            && self.selector.iter().all(|(key, value)| pod.labels.get(key) == Some(value))
+    }
 }
 
 /// A TCP port of a Service.

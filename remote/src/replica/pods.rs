@@ -3,6 +3,7 @@
 //! A pod's proxy is registered because it has a stream, as on a VM. The API server only tells what the
 //! proxy is, and the last known state stays in effect while it is down.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,14 +72,20 @@ pub(super) fn is_deleted(zone: &Zone, caller: &Principal) -> bool {
 async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
     let (mut clusters, mut tables) = (watcher.cluster(), zone.connected.watch());
     let mut before = (Cluster::default(), ProxyTable::default());
+    // The terminating pods whose readiness depends on the store.
+    let (mut snapshots, mut waiting) = (zone.store.watch(), BTreeSet::new());
     loop {
+        snapshots.mark_unchanged();
         let (cluster, table) =
             (clusters.borrow_and_update().clone(), tables.borrow_and_update().clone());
         let mut keys = cluster.changed_proxies(&before.0);
         // A new stream may have been verified against an earlier state.
         keys.extend(table.changed_since(&before.1));
+        keys.append(&mut waiting);
         for proxy in keys.iter().filter_map(|key| table.get(key)) {
-            refresh(zone, proxy);
+            if refresh(zone, proxy) {
+                waiting.insert(proxy.verified.key().clone());
+            }
             tokio::task::consume_budget().await;
         }
         before = (cluster, table);
@@ -86,17 +93,21 @@ async fn follow_pods(zone: &Zone, watcher: &Watcher) -> Infallible {
         tokio::select! {
             _ = clusters.changed() => {}
             _ = tables.changed() => {}
+            Ok(()) = snapshots.changed(), if !waiting.is_empty() => {}
         }
     }
 }
 
-fn refresh(zone: &Zone, proxy: &ConnectedProxy) {
+/// Returns whether the proxy must be refreshed again when the store changes.
+fn refresh(zone: &Zone, proxy: &ConnectedProxy) -> bool {
     let (principal, key) = (proxy.verified.principal(), proxy.verified.key());
     match VerifiedProxy::for_pod(zone, principal).filter(|_| !proxy.leaving) {
         Some(Ok(verified)) => {
             let has_other_problems = verified.problems() != proxy.verified.problems();
+            let awaits_replacement = verified.awaits_replacement();
             zone.connected.update(proxy.stream, verified);
             has_other_problems.then(|| zone.fanout.replan(key));
+            return awaits_replacement;
         }
         Some(Err(VerifyError::Pod(PodError::Unknown(_)))) => {
             zone.connected.leave(principal, &proxy.instance);
@@ -106,6 +117,7 @@ fn refresh(zone: &Zone, proxy: &ConnectedProxy) {
         }
         _ => {}
     }
+    false
 }
 
 async fn lead(zone: &Zone, watcher: &Watcher, api: &Api) -> Infallible {

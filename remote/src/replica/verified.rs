@@ -24,6 +24,8 @@ pub(crate) struct VerifiedProxy {
     uris: Arc<[String]>,
     /// The settings of a pod that were ignored.
     problems: Vec<String>,
+    /// See [`PodProxy::awaits_replacement`].
+    awaits_replacement: bool,
 }
 
 /// The reason a proxy's document was rejected.
@@ -73,6 +75,7 @@ impl VerifiedProxy {
             role,
             uris,
             problems: Vec::new(),
+            awaits_replacement: false,
         }))
     }
 
@@ -84,16 +87,21 @@ impl VerifiedProxy {
         let (pod, cluster) =
             (principal.pod()?, zone.kubernetes.as_ref()?.cluster().borrow().clone());
         let derived = cluster.proxy(pod, principal.key(), &zone.store.snapshot());
-        Some(derived.map_err(VerifyError::Pod).and_then(|PodProxy { document, problems }| {
+        Some(derived.map_err(VerifyError::Pod).and_then(|proxy| {
+            let PodProxy { document, problems, awaits_replacement } = proxy;
             let dataplane = canonical(&zone.role, &document).map_err(VerifyError::Invalid)?;
             let (role, uris) = (zone.role.clone(), uris(principal.key(), &dataplane));
             let (principal, document) = (principal.clone(), document.into());
-            Ok(Arc::new(Self { principal, document, role, uris, problems }))
+            Ok(Arc::new(Self { principal, document, role, uris, problems, awaits_replacement }))
         }))
     }
 
     pub(super) fn problems(&self) -> &[String] {
         &self.problems
+    }
+
+    pub(super) fn awaits_replacement(&self) -> bool {
+        self.awaits_replacement
     }
 
     pub(crate) fn principal(&self) -> &Principal {
@@ -191,6 +199,13 @@ impl VerifiedProxy {
         let (key, role) = (document.key(), Role::Zone("east".into()));
         let uris = uris(&key, &canonical(&role, &document).unwrap_or_default());
         let principal = Principal::for_test(key, service);
-        Arc::new(Self { principal, document: document.into(), role, uris, problems: Vec::new() })
+        Arc::new(Self {
+            principal,
+            document: document.into(),
+            role,
+            uris,
+            problems: Vec::new(),
+            awaits_replacement: false,
+        })
     }
 }

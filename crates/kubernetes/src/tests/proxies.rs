@@ -99,3 +99,61 @@ fn stored_proxy_stays_until_its_own_cluster_has_lost_the_pod() {
     }
     assert!(emptied.is_deleted(&resource) && !cluster().is_deleted(&resource));
 }
+
+fn ready_pod(name: &str) -> Value {
+    let mut pod = pod();
+    pod["metadata"]["name"] = name.into();
+    pod["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
+    pod
+}
+
+fn is_ready(proxy: &Document) -> bool {
+    proxy.spec["networking"]["inbound"][0]["health"].is_null()
+}
+
+/// The EndpointSlice controller can lag behind the Deployment controller.
+#[test]
+fn ready_pod_does_not_wait_for_its_endpoint_slice_unless_the_service_has_no_selector() {
+    let mut manual = service();
+    manual["spec"]["selector"] = json!({});
+    let (pods, slices) = (table(&[ready_pod("api-5f-x")]), table(&[slice(false)]));
+    let lagging = Cluster { pods, slices, ..cluster() };
+    assert!(networking(&lagging)["inbound"][0]["health"].is_null());
+    let manual = Cluster { services: table(&[manual]), ..lagging };
+    assert_eq!(networking(&manual)["inbound"][0]["health"]["ready"], false);
+}
+
+/// The two pods may be connected to different replicas, whose writes are not ordered.
+#[test]
+fn terminating_pod_stays_ready_until_its_replacement_is_stored() {
+    let record = |name: &str, slice_is_ready| {
+        let cluster = Cluster { slices: table(&[slice(slice_is_ready)]), ..cluster() };
+        let document = cluster.proxy(&identity(), &key(), &snapshot([])).unwrap().document;
+        stored(&Document { name: format!("{name}.shop"), ..document }, Owner::Zone("east".into()))
+    };
+    let [mut old, new, mut starting, mut unrelated, mut other_mesh] =
+        ["api-5f-x", "new", "new", "new", "new"].map(ready_pod);
+    old["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    let mut failing = old.clone();
+    failing["status"]["conditions"][0]["status"] = "False".into();
+    starting["status"]["conditions"][0]["status"] = "False".into();
+    unrelated["metadata"]["labels"]["app"] = "web".into();
+    other_mesh["metadata"]["labels"]["kuma.io/mesh"] = "other".into();
+    for (case, pods, old_is_ready, new_is_ready, expected) in [
+        ("replacement is not stored", [&old, &new], true, None, true),
+        ("replacement is stored as unready", [&old, &new], true, Some(false), true),
+        ("replacement is stored as ready", [&old, &new], true, Some(true), false),
+        ("already drained", [&old, &new], false, None, false),
+        ("failing its probe", [&failing, &new], true, None, false),
+        ("replacement is starting", [&old, &starting], true, None, false),
+        ("another service", [&old, &unrelated], true, None, false),
+        ("another mesh", [&old, &other_mesh], true, None, false),
+    ] {
+        let cluster = Cluster { pods: table(&pods.map(Value::clone)), ..cluster() };
+        let new = new_is_ready.map(|is_ready| record("new", is_ready));
+        let state = snapshot(new.into_iter().chain([record("api-5f-x", old_is_ready)]));
+        let proxy = cluster.proxy(&identity(), &key(), &state).unwrap();
+        assert_eq!(is_ready(&proxy.document), expected, "{case}");
+        assert_eq!(proxy.awaits_replacement, expected, "{case}");
+    }
+}

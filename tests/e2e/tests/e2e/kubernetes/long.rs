@@ -185,7 +185,10 @@ async fn replicated_zone_renews_its_credentials() -> Result<()> {
         }
         cluster.run(&format!("kubectl -n {ZONE} rollout restart statefulset higuma-control-plane")).await?;
         wait_for_release(cluster, ZONE).await?;
-        roll_application(cluster).await?;
+        // In most of these, the old and the new pod are connected to different replicas.
+        for _ in 0..8 {
+            roll_application(cluster).await?;
+        }
         change_policy(cluster, 11).await?;
         let restarts = "kubectl -n shop get pods -o jsonpath={..restartCount}";
         ensure!(cluster.run(restarts).await?.split(' ').all(|count| count == "0"));
