@@ -18,6 +18,9 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// Metrics are streamed, so this includes the time that the scraper takes to read them.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
 const LISTENER_STATS: &str = "/stats?format=json&filter=^listener_manager\\.(lds\\.update_(success|rejected)|workers_started)$";
+/// Only inbounds terminate TLS.
+const INBOUND_CONNECTION_STATS: &str =
+    "/stats?format=json&usedonly&filter=^http\\..*\\.downstream_cx_ssl_active$";
 
 /// A failed admin request, or the reason Envoy is not ready.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -98,11 +101,17 @@ impl Admin {
         if !live {
             return Err(AdminError::NotLive(String::from_utf8_lossy(&state).trim().to_owned()));
         }
-        let body = call::read_body(self.get(LISTENER_STATS).await?, MAX_RESPONSE_BYTES).await?;
-        let stats = serde_json::from_slice::<Stats>(&body);
-        stats
-            .map_err(|error| AdminError::Stats(error.to_string()))?
-            .check_listeners(from_control_plane)
+        self.stats(LISTENER_STATS).await?.check_listeners(from_control_plane)
+    }
+
+    /// Returns whether another proxy has an mTLS connection open to an HTTP inbound.
+    pub(crate) async fn has_http_callers(&self) -> Result<bool, AdminError> {
+        Ok(self.stats(INBOUND_CONNECTION_STATS).await?.stats.iter().any(|stat| stat.value > 0))
+    }
+
+    async fn stats(&self, path: &str) -> Result<Stats, AdminError> {
+        let body = call::read_body(self.get(path).await?, MAX_RESPONSE_BYTES).await?;
+        serde_json::from_slice(&body).map_err(|error| AdminError::Stats(error.to_string()))
     }
 
     /// Makes Envoy fail incoming health checks.

@@ -18,16 +18,19 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use crate::{ControlPlane, ProxyDocument, call};
+use crate::{Admin, AdminAddress, ControlPlane, ProxyDocument, call};
 
 /// The kubelet has a few requests per container in flight.
 const MAX_CONNECTIONS: usize = 64;
 /// Shorter than the timeout of the startup probe.
 const START_TIMEOUT: Duration = Duration::from_secs(8);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Concurrent requests to the zone that callers of `/drained` can cause.
+/// The lifetime of an HTTP connection between proxies.
+const CALLERS_TIMEOUT: Duration = Duration::from_secs(10);
+const CALLERS_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Concurrent requests to the zone or to Envoy that callers of `/drained` can cause.
 const MAX_DRAINS: usize = 16;
 /// `HealthCheckResponse { status: SERVING }` in a gRPC frame.
 const SERVING: [u8; 7] = [0, 0, 0, 0, 2, 8, 1];
@@ -78,6 +81,7 @@ struct Kubelet {
     http: reqwest::Client,
     readiness: watch::Receiver<Readiness>,
     control_plane: ControlPlane,
+    admin: Admin,
     /// The body of `POST /drained`.
     proxy: Value,
     drains: Semaphore,
@@ -89,6 +93,7 @@ impl KubeletArgs {
         &self,
         document: &ProxyDocument,
         control_plane: &ControlPlane,
+        admin: &AdminAddress,
         (readiness, metrics): (watch::Receiver<Readiness>, &Metrics),
     ) -> Result<Option<HttpServer>> {
         let Some((port, dataplane)) = self.probe_port.zip(document.dataplane()) else {
@@ -110,6 +115,7 @@ impl KubeletArgs {
                 .build()?,
             readiness: readiness.clone(),
             control_plane: control_plane.clone(),
+            admin: Admin::new(admin)?,
             proxy: json!({"mesh": document.mesh, "name": document.name}),
             drains: Semaphore::new(MAX_DRAINS),
         };
@@ -147,6 +153,14 @@ async fn drained(State(kubelet): State<Arc<Kubelet>>) {
         }
     };
     drop(timeout(DRAIN_TIMEOUT, confirmed).await);
+    // An ingress pins a connection to this pod, so a caller in another zone uses it until it ends.
+    let disconnected = async {
+        let _permit = kubelet.drains.acquire().await;
+        while kubelet.admin.has_http_callers().await == Ok(true) {
+            sleep(CALLERS_POLL_INTERVAL).await;
+        }
+    };
+    drop(timeout(CALLERS_TIMEOUT, disconnected).await);
 }
 
 async fn probe(

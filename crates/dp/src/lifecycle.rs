@@ -125,8 +125,8 @@ pub async fn run_proxy(
         crate::dns::start(port, agent.names(), &metrics, (&mut tasks, &done))?;
     }
     let status = (readiness_rx.clone(), &metrics);
-    if let Some(server) = sidecar.kubelet.server(&document, &settings.control_plane, status).await?
-    {
+    let probes = sidecar.kubelet.server(&document, &settings.control_plane, &agent.admin, status);
+    if let Some(server) = probes.await? {
         tasks.spawn("probes", server.run(done.clone()));
     }
     let shutdown_timeout = args.drain_time + SHUTDOWN_STEPS + SHUTDOWN_MARGIN;

@@ -119,7 +119,15 @@ async fn failures_cost_no_request() -> Result<()> {
         cluster.join_cluster_zone("", "").await?;
         let traffic = Traffic::start(cluster).await?;
 
-        roll_application(cluster).await?;
+        // The preStop hook does not return early while the pod has callers.
+        let pod = cluster.run("kubectl -n shop get pods -l app=api -o jsonpath={..podIP}").await?;
+        let started = tokio::time::Instant::now();
+        cluster.on_node(&format!("curl -sSf --noproxy '*' {}:9001/drained", pod.trim())).await?;
+        ensure!(started.elapsed() >= Duration::from_secs(10), "the hook ignored the callers");
+
+        for _ in 0..4 {
+            roll_application(cluster).await?;
+        }
         traffic.check("a rolling update").await?;
 
         cluster.run(&format!("kubectl -n {GLOBAL} delete pods {CONTROL_PLANE} --now")).await?;
