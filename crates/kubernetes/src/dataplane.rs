@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use higuma_model::spec::{
     Inbound, PROTOCOL_TAG, SERVICE_TAG, Tags, TransparentProxying, VERIFIED_ACCOUNT_LABEL,
 };
-use higuma_model::{DEFAULT_MESH, Document, Key, Kind, Labels, Resource, Snapshot, labels, render};
+use higuma_model::{Document, Key, Kind, Labels, Resource, Snapshot, labels, render};
 use serde_json::{Value, json};
 
 use crate::api::{port, split, switch};
@@ -114,7 +114,6 @@ impl Cluster {
         let mut builder = Builder {
             cluster: self,
             snapshot,
-            mesh: key.mesh(),
             identity,
             pod,
             problems: Vec::new(),
@@ -181,8 +180,7 @@ impl Cluster {
 
 /// Returns the keys that a pod's proxy could have.
 fn keys(name: &str, pod: &Pod) -> [Key; 3] {
-    let mesh = pod.labels.get(labels::MESH).map_or(DEFAULT_MESH, String::as_str);
-    [(Kind::Dataplane, mesh), (Kind::ZoneIngress, ""), (Kind::ZoneEgress, "")]
+    [(Kind::Dataplane, pod.mesh()), (Kind::ZoneIngress, ""), (Kind::ZoneEgress, "")]
         .map(|(kind, mesh)| Key::new(kind, mesh, name))
 }
 
@@ -202,7 +200,6 @@ fn stored_proxy(identity: &PodIdentity, stored: Option<&Resource>) -> Result<Pod
 struct Builder<'a> {
     cluster: &'a Cluster,
     snapshot: &'a Snapshot,
-    mesh: &'a str,
     identity: &'a PodIdentity,
     pod: &'a Pod,
     problems: Vec<String>,
@@ -303,7 +300,7 @@ impl Builder<'_> {
     }
 
     fn exposed_ports(&mut self) -> Vec<Exposed> {
-        let Self { cluster, snapshot, mesh, identity, pod, .. } = *self;
+        let Self { cluster, snapshot, identity, pod, .. } = *self;
         let (namespace, mut exposed) = (&*identity.namespace, Vec::new());
         for (name, service) in cluster.services.find(namespace, String::new()) {
             let is_selected = service.selects(pod);
@@ -320,7 +317,7 @@ impl Builder<'_> {
             let is_serving = is_selected && pod.is_ready;
             let awaits = pod.is_terminating
                 && is_serving
-                && awaits_replacement(cluster, snapshot, identity, mesh, (name, service));
+                && awaits_replacement(cluster, snapshot, identity, pod.mesh(), (name, service));
             self.awaits_replacement |= awaits;
             let is_ready = awaits || !pod.is_terminating && (is_serving || state == Some(true));
             for of in &service.ports {

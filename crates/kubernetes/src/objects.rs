@@ -78,6 +78,12 @@ pub(crate) struct Pod {
     pub(crate) is_terminating: bool,
 }
 
+impl Pod {
+    pub(crate) fn mesh(&self) -> &str {
+        self.labels.get(labels::MESH).map_or(higuma_model::DEFAULT_MESH, String::as_str)
+    }
+}
+
 impl Retained for Pod {
     fn parse(DynamicObject { metadata, data, .. }: DynamicObject) -> Option<Self> {
         let (spec, status) = (&data["spec"], &data["status"]);

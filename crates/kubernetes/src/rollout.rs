@@ -5,7 +5,7 @@
 //! service without endpoints.
 
 use higuma_model::spec::{Dataplane, Inbound};
-use higuma_model::{DEFAULT_MESH, Key, Kind, Snapshot, labels};
+use higuma_model::{Key, Kind, Snapshot};
 
 use crate::cluster::Cluster;
 use crate::dataplane::SERVICE_NAME_TAG;
@@ -32,8 +32,7 @@ pub(crate) fn awaits_replacement(
         stored.is_some_and(|stored| stored.networking.inbound.iter().any(serves))
     };
     let others = cluster.pods.find(&identity.namespace, String::new()).filter(|(_, pod)| {
-        let is_in_mesh = pod.labels.get(labels::MESH).map_or(DEFAULT_MESH, String::as_str) == mesh;
-        pod.is_ready && !pod.is_terminating && is_in_mesh && service.selects(pod)
+        pod.is_ready && !pod.is_terminating && pod.mesh() == mesh && service.selects(pod)
     });
     let mut others = others.peekable();
     is_stored_ready(&identity.name)
