@@ -121,7 +121,7 @@ impl KumaClient {
     }
 
     /// Returns all resources except insights, in the universal format. Dataplanes that change
-    /// meanwhile can cause others to be missing or repeated; [`complete`](Self::complete) cannot.
+    /// meanwhile can cause others to be missing or repeated; [`list_json`](Self::list_json) cannot.
     ///
     /// # Errors
     /// Fails if any type cannot be listed completely.
@@ -144,7 +144,7 @@ impl KumaClient {
             if name == "Dataplane" {
                 all.extend(self.pages(path, |item| serde_json::from_str::<Value>(item)).await?.0);
             } else if !name.ends_with("Insight") && !path.is_empty() {
-                all.extend(self.complete(path).await?);
+                all.extend(self.list_json(path).await?);
             }
         }
         Ok(all)
@@ -154,7 +154,7 @@ impl KumaClient {
     ///
     /// # Errors
     /// Fails if the list is incomplete, or changed while it was read.
-    pub async fn complete(&self, path: &str) -> Result<Vec<Value>, KumaError> {
+    pub async fn list_json(&self, path: &str) -> Result<Vec<Value>, KumaError> {
         self.list(path, |item| serde_json::from_str::<Value>(item)).await
     }
 

@@ -115,7 +115,7 @@ async fn finish(global: Option<&str>, kuma: &KumaFlags, flags: &ZoneFlags) -> Re
 async fn check_no_proxies(global: &KumaApi, zone: &str) -> Result<(), Failure> {
     let kuma = KumaClient::new(global)?;
     // A federated zone has no Zone resources.
-    if !kuma.complete("zones").await?.iter().any(|it| it["name"] == zone) {
+    if !kuma.list_json("zones").await?.iter().any(|it| it["name"] == zone) {
         let reason = format!("{} is not the Kuma global control plane of zone {zone}", global.url);
         return Err(Failure::usage(reason));
     }
@@ -124,7 +124,7 @@ async fn check_no_proxies(global: &KumaApi, zone: &str) -> Result<(), Failure> {
             .map(|value| value.as_str().unwrap_or_default());
         is_mirror_in_kuma(name, label)
     };
-    let proxies = kuma.complete("dataplanes").await?;
+    let proxies = kuma.list_json("dataplanes").await?;
     let proxies = proxies.iter().filter(|proxy| !is_mirror(proxy));
     let zones: Vec<_> =
         proxies.map(|it| it["labels"][labels::ZONE].as_str().unwrap_or("?")).collect();
