@@ -17,7 +17,7 @@ use prost::Message as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::{Admin, AdminAddress, ControlPlane, ProxyDocument, call};
@@ -30,7 +30,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The lifetime of an HTTP connection between proxies.
 const CALLERS_TIMEOUT: Duration = Duration::from_secs(10);
 const CALLERS_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Concurrent requests to the zone or to Envoy that callers of `/drained` can cause.
+/// Concurrent requests to the zone that callers of `/drained` can cause.
 const MAX_DRAINS: usize = 16;
 /// `HealthCheckResponse { status: SERVING }` in a gRPC frame.
 const SERVING: [u8; 7] = [0, 0, 0, 0, 2, 8, 1];
@@ -85,6 +85,8 @@ struct Kubelet {
     /// The body of `POST /drained`.
     proxy: Value,
     drains: Semaphore,
+    /// Held by the one caller of `/drained` that polls Envoy. The others wait for the same condition.
+    poller: Mutex<()>,
 }
 
 impl KubeletArgs {
@@ -118,6 +120,7 @@ impl KubeletArgs {
             admin: Admin::new(admin)?,
             proxy: json!({"mesh": document.mesh, "name": document.name}),
             drains: Semaphore::new(MAX_DRAINS),
+            poller: Mutex::new(()),
         };
         let routes = Router::new()
             .route("/probes/{id}", get(probe))
@@ -155,7 +158,7 @@ async fn drained(State(kubelet): State<Arc<Kubelet>>) {
     drop(timeout(DRAIN_TIMEOUT, confirmed).await);
     // An ingress pins a connection to this pod, so a caller in another zone uses it until it ends.
     let disconnected = async {
-        let _permit = kubelet.drains.acquire().await;
+        let _poller = kubelet.poller.lock().await;
         while kubelet.admin.has_http_callers().await == Ok(true) {
             sleep(CALLERS_POLL_INTERVAL).await;
         }
